@@ -1,5 +1,4 @@
-//! Strangers at the ports, messages that are meant for somebody else, and directories of others:
-//! refused with a reason, while the cluster goes on serving.
+//! Nodes refuse garbage, misaddressed peer messages and foreign data directories. The cluster keeps serving.
 
 use std::time::Duration;
 
@@ -8,16 +7,20 @@ use holdfast_proto::peer::{
     peer_client::PeerClient,
 };
 use holdfast_server::config::Config;
-use rand::{Rng, rngs::StdRng};
+use holdfast_testing::ports::free_address;
+use rand::Rng;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
 use tonic::{Code, Request};
 
-use crate::harness::{Cluster, Node, PATIENCE, channel, free_ports, run, until, within};
+use crate::{
+    harness::{Cluster, Node, PATIENCE, channel, run, until},
+    protocol::requests::{fails, succeeds},
+};
 
-/// What begins every HTTP/2 connection (RFC 9113, section 3.4).
+/// The first bytes of every HTTP/2 connection (RFC 9113, section 3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 #[test]
@@ -31,15 +34,15 @@ fn garbage_on_the_ports_does_not_disturb_a_node() {
                 for begins in [b"".as_slice(), HTTP2_PREFACE, b"GET / HTTP/1.1\r\n\r\n"] {
                     let mut garbage = vec![0; 64 * 1024];
                     rng.fill_bytes(&mut garbage);
-                    let mut stranger = TcpStream::connect(port).await.unwrap();
-                    // The node may hang up at any moment: that is what is expected of it.
-                    let _ = stranger.write_all(begins).await;
-                    let _ = stranger.write_all(&garbage).await;
-                    let _ = stranger.shutdown().await;
+                    let mut outsider = TcpStream::connect(port).await.unwrap();
+                    // The node may close the connection at any moment.
+                    let _ = outsider.write_all(begins).await;
+                    let _ = outsider.write_all(&garbage).await;
+                    let _ = outsider.shutdown().await;
                     let mut answer = Vec::new();
-                    let hung_up = stranger.read_to_end(&mut answer);
+                    let hung_up = outsider.read_to_end(&mut answer);
                     let hung_up = tokio::time::timeout(PATIENCE, hung_up).await;
-                    assert!(hung_up.is_ok(), "{port} keeps a stranger waiting");
+                    assert!(hung_up.is_ok(), "{port} keeps an outsider waiting");
                 }
             }
         }
@@ -79,39 +82,32 @@ impl Signature {
     }
 }
 
-/// What a node has written down about itself.
-fn identity(node: &Node, field: &str) -> u64 {
-    let text = std::fs::read(node.data_dir().join("identity.json")).unwrap();
-    let identity: serde_json::Value = serde_json::from_slice(&text).unwrap();
-    identity[field].as_u64().unwrap()
-}
-
 #[test]
-fn messages_of_strangers_and_for_others_are_refused() {
+fn peer_messages_with_a_wrong_sender_or_receiver_are_refused() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
-        let history = cluster.load_of(8, 100).await.finish().await;
+        let history = cluster.write(8, 100).await;
         let term = cluster.node(1).groups().await.unwrap().groups[1].term;
         let right = Signature {
-            cluster: identity(cluster.node(1), "cluster_id"),
+            cluster: cluster.node(1).identity("cluster_id"),
             from: 2,
-            incarnation: identity(cluster.node(2), "incarnation"),
+            incarnation: cluster.node(2).identity("incarnation"),
             to: 1,
         };
         let at = channel(&cluster.node(1).peer_url());
-        let stranger = Signature {
+        let outsider = Signature {
             cluster: right.cluster ^ 1,
             ..right
         };
         let misled = Signature { to: 3, ..right };
         let unknown = Signature { from: 4, ..right };
         let impostor = Signature { from: 1, ..right };
-        let amnesiac = Signature {
+        let wiped = Signature {
             incarnation: right.incarnation ^ 1,
             ..right
         };
         for (who, code, reason) in [
-            (stranger, Code::FailedPrecondition, "cluster ID mismatch"),
+            (outsider, Code::FailedPrecondition, "cluster ID mismatch"),
             (
                 misled,
                 Code::FailedPrecondition,
@@ -119,10 +115,10 @@ fn messages_of_strangers_and_for_others_are_refused() {
             ),
             (unknown, Code::PermissionDenied, "node 4 is not a peer"),
             (impostor, Code::PermissionDenied, "node 1 is not a peer"),
-            (amnesiac, Code::FailedPrecondition, "has lost its data"),
+            (wiped, Code::FailedPrecondition, "has lost its data"),
         ] {
             let mut peer = PeerClient::new(at.clone());
-            // A vote that would be granted to a peer: it is refused before it is looked at.
+            // A real peer would get this vote. The node must refuse the request before Raft sees it.
             let vote = who.sign(VoteRequest {
                 group_id: 2,
                 vote: Some(holdfast_proto::peer::Vote {
@@ -145,18 +141,9 @@ fn messages_of_strangers_and_for_others_are_refused() {
                 }],
             }]));
             let refusals = [
-                within(PATIENCE, peer.vote(vote))
-                    .await
-                    .map(drop)
-                    .unwrap_err(),
-                within(PATIENCE, peer.append(append))
-                    .await
-                    .map(drop)
-                    .unwrap_err(),
-                within(PATIENCE, peer.forward(forward))
-                    .await
-                    .map(drop)
-                    .unwrap_err(),
+                fails(peer.vote(vote)).await,
+                fails(peer.append(append)).await,
+                fails(peer.forward(forward)).await,
             ];
             for status in refusals {
                 assert_eq!(status.code(), code, "{status}");
@@ -164,27 +151,25 @@ fn messages_of_strangers_and_for_others_are_refused() {
             }
         }
         let mut peer = PeerClient::new(at);
-        let unsigned = within(PATIENCE, peer.vote(VoteRequest::default()))
-            .await
-            .unwrap_err();
+        let unsigned = fails(peer.vote(VoteRequest::default())).await;
         assert_eq!(unsigned.code(), Code::InvalidArgument, "{unsigned}");
-        // An introduction is how a node with another memory finds out: it is answered, not refused.
-        let hello = amnesiac.sign(HelloRequest {
-            cluster_id: amnesiac.cluster,
+        // A `Hello` is answered and not refused, because the answer shows a node that it has lost its data.
+        let hello = wiped.sign(HelloRequest {
+            cluster_id: wiped.cluster,
             node_id: 2,
-            incarnation: amnesiac.incarnation,
+            incarnation: wiped.incarnation,
             fresh: true,
             ..Default::default()
         });
-        let told = within(PATIENCE, peer.hello(hello)).await.unwrap();
+        let reply = succeeds(peer.hello(hello)).await;
         assert_eq!(
-            told.recorded_incarnation, right.incarnation,
-            "the first stays on record"
+            reply.recorded_incarnation, right.incarnation,
+            "the first incarnation stays on record"
         );
-        // A copy of node 2 has the right ids, and is another process.
+        // A copy of node 2 has the right ids, but another process id.
         let mut vote = right.sign(VoteRequest::default());
         vote.metadata_mut().insert("holdfast-process-id", 1.into());
-        let refusal = within(PATIENCE, peer.vote(vote)).await.unwrap_err();
+        let refusal = fails(peer.vote(vote)).await;
         assert!(refusal.message().contains("another process"), "{refusal}");
         let now = cluster.node(1).groups().await.unwrap().groups[1].term;
         assert!(now < term + 1_000, "a refused vote moves no term");
@@ -196,77 +181,59 @@ fn messages_of_strangers_and_for_others_are_refused() {
 fn a_node_of_another_cluster_is_refused() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
-        let history = cluster.load_of(8, 100).await.finish().await;
-        let config = stranger(&cluster, rng);
+        let history = cluster.write(8, 100).await;
+        let config = foreign_config(&cluster);
         let mut other = Node::new(config);
         other.start();
-        until(
-            "the stranger learns that it is refused",
-            PATIENCE,
-            async || {
-                other.check_alive()?;
-                let log = other.log();
-                match log.contains("refuses this node") && log.contains("cluster ID mismatch") {
-                    true => Ok(()),
-                    false => Err(log),
-                }
-            },
-        )
+        until("the foreign node logs the refusal", PATIENCE, async || {
+            other.check_alive()?;
+            let log = other.log();
+            let is_refused =
+                log.contains("refuses this node") && log.contains("cluster ID mismatch");
+            is_refused.then_some(()).ok_or(log)
+        })
         .await;
-        let told = other.groups().await.unwrap();
-        assert!(told.groups.is_empty(), "it takes part in nothing: {told:?}");
+        let reply = other.groups().await.unwrap();
+        assert!(
+            reply.groups.is_empty(),
+            "it takes part in nothing: {reply:?}"
+        );
         for node in &cluster.nodes {
-            until("the members tell of it", PATIENCE, async || {
-                match node.log().contains("refused a peer of another cluster") {
-                    true => Ok(()),
-                    false => Err(format!("node {}", node.id)),
-                }
-            })
-            .await;
+            node.until_line(0, &["refused a peer of another cluster"])
+                .await;
         }
-        assert!(other.term().await.success());
+        other.stop().await;
         cluster.verify(&history).await;
     });
 }
 
-/// The configuration of a fourth node that counts the members of a cluster among its own.
-fn stranger(cluster: &Cluster, rng: &mut StdRng) -> Config {
-    let ports = free_ports(rng, 2);
+/// Returns the configuration of a node of another cluster, whose member list includes the nodes of `cluster`.
+fn foreign_config(cluster: &Cluster) -> Config {
     let mut config = cluster.node(1).config.clone();
     config.cluster.name = "another".to_string();
     config.node.id = 4;
     config.node.zone = "zone-d".to_string();
-    config.node.data_dir = cluster.dir().join("stranger");
-    config.node.client_addr = ([127, 0, 0, 1], ports[0]).into();
-    config.node.peer_addr = ([127, 0, 0, 1], ports[1]).into();
+    config.node.data_dir = cluster.dir().join("outsider");
+    config.node.client_addr = free_address();
+    config.node.peer_addr = free_address();
     let mut member = config.cluster.members[0].clone();
     member.id = 4;
     member.zone = "zone-d".to_string();
-    member.client_url = format!("http://127.0.0.1:{}", ports[0]);
-    member.peer_url = format!("http://127.0.0.1:{}", ports[1]);
+    member.client_url = format!("http://{}", config.node.client_addr);
+    member.peer_url = format!("http://{}", config.node.peer_addr);
     config.cluster.members.push(member);
     config
 }
 
 #[test]
-fn a_data_directory_of_somebody_else_is_refused() {
+fn a_data_directory_of_another_process_node_or_cluster_is_refused() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
-        let history = cluster.load_of(8, 100).await.finish().await;
+        let history = cluster.write(8, 100).await;
         let own = cluster.node(2).config.clone();
 
-        // In use: by the very node that owns it.
-        let ports = free_ports(rng, 2);
-        let mut second = Node::new(Config {
-            node: holdfast_server::config::NodeConfig {
-                client_addr: ([127, 0, 0, 1], ports[0]).into(),
-                peer_addr: ([127, 0, 0, 1], ports[1]).into(),
-                advertise_client_url: own.cluster.members[1].client_url.clone(),
-                advertise_peer_url: own.cluster.members[1].peer_url.clone(),
-                ..own.node.clone()
-            },
-            ..own.clone()
-        });
+        // Node 2 is still using the directory.
+        let mut second = cluster.node(2).on_other_ports();
         refuses_to_start(&mut second, &["in use", "node.data_dir"]).await;
 
         cluster.node_mut(2).kill9();
@@ -290,15 +257,14 @@ fn a_data_directory_of_somebody_else_is_refused() {
         ];
         refuses_to_start(&mut other, &says).await;
 
-        // Nothing was harmed by the attempts.
+        // The refused starts have damaged no data.
         cluster.node_mut(2).start();
-        cluster.node_mut(3).start();
-        cluster.until_leaders().await;
+        cluster.start_and_wait(3).await;
         cluster.verify(&history).await;
     });
 }
 
-/// The process ends with an error that says all this.
+/// Starts the node, and asserts that it exits with an error that contains every text in `says`.
 async fn refuses_to_start(node: &mut Node, says: &[&str]) {
     let before = node.log().len();
     node.start();

@@ -1,9 +1,10 @@
 //! Automatic compaction: the default of the nodes, and the settings of keyspaces.
 
 use holdfast_client::proto::v1::{AutoCompaction, KeyspaceSettings};
+use holdfast_proto::v1::Group;
 use holdfast_server::config::CompactionMode;
 
-use crate::harness::{Cluster, PATIENCE, run, until};
+use crate::harness::{Cluster, run};
 
 fn keeping(revisions: u64, period_ms: u64) -> KeyspaceSettings {
     KeyspaceSettings {
@@ -16,13 +17,8 @@ fn keeping(revisions: u64, period_ms: u64) -> KeyspaceSettings {
 }
 
 async fn until_compacted(cluster: &Cluster, keyspace: &str, revision: i64) {
-    until("a compaction", PATIENCE, async || {
-        let told = cluster.node(1).groups().await?;
-        let group = told.groups.iter().find(|group| group.keyspace == keyspace);
-        let is_done = group.is_some_and(|group| group.compact_revision == revision);
-        is_done.then_some(()).ok_or(format!("{group:?}"))
-    })
-    .await;
+    let is_done = |group: &Group| group.compact_revision == revision;
+    cluster.node(1).until_group(keyspace, is_done).await;
 }
 
 #[test]
@@ -39,7 +35,7 @@ fn each_keyspace_keeps_the_history_that_is_set_for_it() {
         for (name, settings) in [("all", keeping(0, 0)), ("brief", keeping(0, 1000))] {
             client.create_keyspace(name, settings).await.unwrap();
         }
-        // Each ends at revision 5. Only that one is beyond the default, so one compaction is due.
+        // Each keyspace ends at revision 5. Only that revision exceeds the default retention, so one compaction is due.
         for name in ["all", "default", "brief"] {
             for _ in 0..4 {
                 client
@@ -52,7 +48,7 @@ fn each_keyspace_keeps_the_history_that_is_set_for_it() {
         }
         until_compacted(&cluster, "default", 2).await;
         until_compacted(&cluster, "brief", 5).await;
-        // The others were written later, so this one has had its turn.
+        // `all` was written before the other keyspaces, so the compactor has already checked it.
         until_compacted(&cluster, "all", -1).await;
 
         let owner = client

@@ -1,21 +1,21 @@
-//! A node that was away gets what it missed: from the log while the log holds it, else as a
-//! snapshot.
+//! A node that was down catches up: from the leader's log if that still has the entries, or else from a snapshot.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use holdfast_proto::etcdserverpb::PutRequest;
+use holdfast_proto::v1::Group;
 
 use crate::{
-    harness::{Cluster, PATIENCE, default_group, run, until},
+    harness::{Cluster, PATIENCE, run, until},
+    protocol::requests::put_request,
     retry_table::{Sender, put},
 };
 
 const REQUESTS: usize = 256;
 /// Writes that a node misses and gets from the log.
 const MISSED: u64 = 10_000;
-/// Entries that the log keeps in the test of snapshots, and writes that a node misses there. Many share an entry, but
-/// never more than a hundred or so.
+/// Entries that the log keeps in the snapshot test.
 const KEPT_ENTRIES: u64 = 10;
+/// Writes that a node misses in the snapshot test. At most about a hundred writes share one entry.
 const MISSED_AND_PURGED: u64 = 6_000;
 
 #[test]
@@ -27,48 +27,31 @@ fn a_node_catches_up_by_a_snapshot_and_has_the_retry_table() {
         .await;
         let leader = cluster.leader().await;
         let away = cluster.others(leader)[0];
-        let mut history = cluster.load_of(REQUESTS, 500).await.finish().await;
+        let mut history = cluster.write(REQUESTS, 500).await;
         cluster.until_caught_up(&[1, 2, 3]).await;
-        let told = cluster.node(away).groups().await.unwrap();
-        let known = default_group(&told).unwrap().last_log_index;
+        let known = cluster.node(away).default_group().await.last_log_index;
         cluster.node_mut(away).kill9();
 
         let sender = Sender::register(cluster.node(leader)).await;
-        let request = PutRequest {
-            key: "retried".into(),
-            value: "once".into(),
-            ..Default::default()
-        };
+        let request = put_request("retried", "once");
         let first = put(cluster.node(leader), &sender, request.clone())
             .await
             .unwrap();
         let revision = first.header.unwrap().revision;
         history.acknowledge("retried", "once", revision);
-        let load = cluster.load_of(REQUESTS, MISSED_AND_PURGED).await;
-        history.extend(load.finish().await);
-        history.assert_no_failures();
-        for id in cluster.up() {
-            until("the log is purged", PATIENCE, async || {
-                let told = cluster.node(id).groups().await?;
-                let group = default_group(&told)?;
-                // An entry beyond the node's last would still be enough for it.
-                if group.first_log_index > known + 1 {
-                    return Ok(());
-                }
-                Err(format!(
-                    "node {away} has up to {known}, node {id} says {group:?}"
-                ))
-            })
+        cluster
+            .write_more(&mut history, REQUESTS, MISSED_AND_PURGED)
             .await;
+        for id in cluster.up() {
+            // The log is of no use to the node once the entry after its last one is purged.
+            cluster.node(id).until_purged(known + 1).await;
         }
 
         let begun = Instant::now();
-        cluster.node_mut(away).start();
-        cluster.until_leaders().await;
+        cluster.start_and_wait(away).await;
         cluster.until_caught_up(&[1, 2, 3]).await;
         println!("caught up by a snapshot in {:?}", begun.elapsed());
-        let told = cluster.node(away).groups().await.unwrap();
-        let group = default_group(&told).unwrap();
+        let group = cluster.node(away).default_group().await;
         assert!(
             group.snapshots_installed >= 1,
             "the log lacked entries: {group:?}"
@@ -84,12 +67,10 @@ fn a_node_catches_up_by_a_snapshot_and_has_the_retry_table() {
             revision,
             "the first answer again"
         );
-        // More work for the node that came from a snapshot, and a restart on top of it.
-        history.extend(cluster.load_of(REQUESTS, 500).await.finish().await);
-        history.assert_no_failures();
+        // The node that installed the snapshot takes more writes and then survives a restart.
+        cluster.write_more(&mut history, REQUESTS, 500).await;
         cluster.node_mut(away).kill9();
-        cluster.node_mut(away).start();
-        cluster.until_leaders().await;
+        cluster.start_and_wait(away).await;
         cluster.verify(&history).await;
     });
 }
@@ -102,19 +83,15 @@ mod slow {
     fn a_node_catches_up_from_the_log() {
         run(async |rng| {
             let mut cluster = Cluster::start(rng).await;
-            let leader = cluster.leader().await;
-            let away = cluster.others(leader)[0];
-            let mut history = cluster.load_of(REQUESTS, 1_000).await.finish().await;
+            let away = cluster.follower().await;
+            let mut history = cluster.write(REQUESTS, 1_000).await;
             cluster.node_mut(away).kill9();
-            history.extend(cluster.load_of(REQUESTS, MISSED).await.finish().await);
-            history.assert_no_failures();
+            cluster.write_more(&mut history, REQUESTS, MISSED).await;
             let begun = Instant::now();
-            cluster.node_mut(away).start();
-            cluster.until_leaders().await;
+            cluster.start_and_wait(away).await;
             cluster.until_caught_up(&[1, 2, 3]).await;
             println!("caught up from the log in {:?}", begun.elapsed());
-            let told = cluster.node(away).groups().await.unwrap();
-            let group = default_group(&told).unwrap();
+            let group = cluster.node(away).default_group().await;
             assert_eq!(
                 group.snapshots_installed, 0,
                 "the log had everything: {group:?}"
@@ -123,51 +100,33 @@ mod slow {
         });
     }
 
-    /// A node that is away again and again, each time for a little longer than the log reaches back.
+    /// A node is down several times. Each time, the others purge the entries that it has missed.
     #[test]
     #[ignore = "slow"]
     fn snapshots_follow_one_another() {
         run(async |rng| {
             let mut cluster =
                 Cluster::start_with(rng, |config| config.raft.log_entries_max = 100).await;
-            let away = cluster.others(cluster.leader().await)[0];
-            let mut history = cluster.load_of(64, 300).await.finish().await;
+            let away = cluster.follower().await;
+            let mut history = cluster.write(64, 300).await;
             for _ in 0..3 {
                 cluster.node_mut(away).kill9();
-                let told = cluster
-                    .node(cluster.others(away)[0])
-                    .groups()
-                    .await
-                    .unwrap();
-                let known = default_group(&told).unwrap().last_log_index;
-                // Writes share entries, so it is not known how many fill the log.
+                let survivor = cluster.node(cluster.others(away)[0]);
+                let known = survivor.default_group().await.last_log_index;
+                // Writes share entries, so the number of writes that fills the log is unknown.
                 until("the log is purged", PATIENCE, async || {
-                    history.extend(cluster.load_of(64, 400).await.finish().await);
-                    for id in cluster.up() {
-                        let told = cluster.node(id).groups().await?;
-                        let group = default_group(&told)?;
-                        if group.first_log_index <= known + 1 {
-                            return Err(format!("node {id}: {group:?}"));
-                        }
-                    }
-                    Ok(())
+                    history.extend(cluster.write(64, 400).await);
+                    cluster.has_purged(known + 1).await
                 })
                 .await;
-                // It comes back under load: the snapshot is taken while writes go on.
+                // The node returns under load, so the snapshot is taken during writes.
                 let load = cluster.load(64).await;
                 cluster.node_mut(away).start();
-                until(
-                    "a snapshot is installed",
-                    Duration::from_secs(60),
-                    async || {
-                        let told = cluster.node(away).groups().await?;
-                        match default_group(&told)?.snapshots_installed {
-                            0 => Err(format!("{told:?}")),
-                            _ => Ok(()),
-                        }
-                    },
-                )
-                .await;
+                let has_snapshot = |group: &Group| group.snapshots_installed > 0;
+                cluster
+                    .node(away)
+                    .until_group("default", has_snapshot)
+                    .await;
                 load.until_more(100).await;
                 history.extend(load.stop().await);
                 history.assert_no_failures();

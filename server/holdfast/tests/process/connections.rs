@@ -1,22 +1,24 @@
-//! Strangers who open connections and say nothing, more of them than a node may open files.
+//! Idle connections are closed. They do no harm even if they outnumber the files that a node may open.
 
 use std::{os::unix::process::CommandExt, time::Duration};
 
 use futures_util::future::join_all;
-use holdfast_proto::etcdserverpb::PutRequest;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
 
-use crate::harness::{Cluster, History, PATIENCE, run, within};
+use crate::{
+    harness::{Cluster, History, run},
+    protocol::requests::{put_request, succeeds},
+};
 
-/// Files that a node may open, at most.
+/// The hard limit of open files for each node.
 const FILES: u64 = 256;
-/// Strangers at each port.
-const STRANGERS: usize = 260;
+/// Idle connections to each port in each round.
+const OUTSIDERS: usize = 260;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// The preface, settings, and the acknowledgement of the server's.
+/// The HTTP/2 preface, a SETTINGS frame, and the acknowledgement of the server's SETTINGS.
 const HANDSHAKE: &[u8] =
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\0\x04\x01\0\0\0\0";
 
@@ -26,14 +28,14 @@ fn a_connection_that_says_nothing_is_closed() {
         let cluster = Cluster::start(rng).await;
         let node = cluster.node(1);
         let ports = [node.config.node.client_addr, node.config.node.peer_addr];
-        let strangers = ports
+        let outsiders = ports
             .iter()
             .flat_map(|port| [(port, b"".as_slice()), (port, PREFACE)]);
-        let closed = strangers.map(async |(port, begins)| {
-            let mut stranger = TcpStream::connect(port).await.unwrap();
-            stranger.write_all(begins).await.unwrap();
+        let closed = outsiders.map(async |(port, begins)| {
+            let mut outsider = TcpStream::connect(port).await.unwrap();
+            outsider.write_all(begins).await.unwrap();
             let mut answer = Vec::new();
-            let closed = stranger.read_to_end(&mut answer);
+            let closed = outsider.read_to_end(&mut answer);
             let closed = tokio::time::timeout(Duration::from_secs(60), closed).await;
             assert!(closed.is_ok(), "{port} keeps a silent connection");
         });
@@ -46,7 +48,7 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn strangers_take_no_files_and_keep_nobody_out() {
+    fn idle_connections_use_up_no_files_and_block_no_client() {
         run(async |rng| {
             holdfast_server::raise_open_files();
             let mut cluster = Cluster::start(rng).await;
@@ -72,29 +74,25 @@ mod slow {
             }
             cluster.until_leaders().await;
             let mut history = History::default();
-            let mut strangers = Vec::new();
+            let mut outsiders = Vec::new();
             for (round, begins) in [b"".as_slice(), PREFACE, HANDSHAKE].into_iter().enumerate() {
                 for node in &cluster.nodes {
                     for port in [node.config.node.client_addr, node.config.node.peer_addr] {
-                        for _ in 0..STRANGERS {
-                            let mut stranger = TcpStream::connect(port).await.unwrap();
-                            // It may have been closed already: that is what is expected.
-                            let _ = stranger.write_all(begins).await;
-                            strangers.push(stranger);
+                        for _ in 0..OUTSIDERS {
+                            let mut outsider = TcpStream::connect(port).await.unwrap();
+                            // The node may have closed the connection already.
+                            let _ = outsider.write_all(begins).await;
+                            outsiders.push(outsider);
                         }
                     }
                 }
-                // The channels of the harness were made in the first round, among the strangers.
+                // The harness opens its own channels in the first round, so they compete with the idle connections.
                 for number in 0..16 {
                     let key = format!("{round}/{number}");
                     let value = "x".repeat(1 << 20);
-                    let request = PutRequest {
-                        key: key.clone().into(),
-                        value: value.clone().into(),
-                        ..Default::default()
-                    };
+                    let request = put_request(key.clone(), value.clone());
                     let mut kv = cluster.node(1 + number % 3).kv();
-                    let answer = within(PATIENCE, kv.put(request)).await.unwrap();
+                    let answer = succeeds(kv.put(request)).await;
                     history.acknowledge(&key, &value, answer.header.unwrap().revision);
                 }
                 for node in &mut cluster.nodes {
@@ -109,7 +107,7 @@ mod slow {
                 assert!(warnings < 50, "{warnings} lines");
             }
             cluster.verify(&history).await;
-            drop(strangers);
+            drop(outsiders);
         });
     }
 }

@@ -1,5 +1,6 @@
-//! Nodes are killed, hang, and are asked to go, under load. Nothing acknowledged is lost, nothing
-//! takes effect twice.
+//! Nodes are killed, paused and stopped under load. No acknowledged write is lost or applied twice.
+
+pub mod steps;
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +12,7 @@ use tokio::{
 use crate::harness::{Cluster, run};
 
 const WRITERS: usize = 64;
-/// Writes before and after a blow, so that there is something to lose.
+/// Writes before and after a fault, so that there is data to lose.
 const SOME: u64 = 500;
 
 #[test]
@@ -24,8 +25,7 @@ fn the_leader_is_killed_under_load() {
         let killed = Instant::now();
         cluster.node_mut(leader).kill9();
         load.until_more(SOME).await;
-        cluster.node_mut(leader).start();
-        cluster.until_leaders().await;
+        cluster.start_and_wait(leader).await;
         load.until_more(SOME).await;
         let history = load.stop().await;
         let recovery = history.recovery(killed);
@@ -47,13 +47,8 @@ fn all_nodes_are_killed_at_once_under_load() {
         let load = cluster.load(WRITERS / 2).await;
         let giving_up = cluster.load_that_gives_up(WRITERS / 2).await;
         load.until_more(SOME).await;
-        for node in &mut cluster.nodes {
-            node.kill9();
-        }
-        for node in &mut cluster.nodes {
-            node.start();
-        }
-        cluster.until_leaders().await;
+        cluster.kill_all();
+        cluster.start_all_and_wait().await;
         load.until_more(SOME).await;
         giving_up.until_more(SOME).await;
         let mut history = load.stop().await;
@@ -67,7 +62,7 @@ fn all_nodes_are_killed_at_once_under_load() {
         );
         assert!(
             !history.unknown.is_empty(),
-            "the blow fell on writes under way"
+            "the kill interrupted some writes"
         );
         cluster.verify(&history).await;
     });
@@ -91,14 +86,12 @@ fn the_leader_hangs_and_comes_back_under_load() {
         cluster.node(leader).resume();
         cluster.until_leaders().await;
         load.until_more(SOME).await;
-        let history = load.stop().await;
-        history.assert_no_failures();
-        cluster.verify(&history).await;
+        cluster.stop_and_verify(load).await;
     });
 }
 
 #[test]
-fn the_leader_is_asked_to_go_under_load() {
+fn the_leader_is_stopped_under_load() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         let load = cluster.load(WRITERS).await;
@@ -106,63 +99,57 @@ fn the_leader_is_asked_to_go_under_load() {
         let leader = cluster.leader().await;
         let asked = Instant::now();
         let status = cluster.node_mut(leader).term().await;
-        println!("leader asked to go: it ended after {:?}", asked.elapsed());
-        assert!(
-            status.success(),
-            "a node that is asked to go ends well: {status}"
-        );
+        println!("leader stopped: it exited after {:?}", asked.elapsed());
+        assert!(status.success(), "{status}");
         load.until_more(SOME).await;
-        cluster.node_mut(leader).start();
-        cluster.until_leaders().await;
+        cluster.start_and_wait(leader).await;
         load.until_more(SOME).await;
         let history = load.stop().await;
         let recovery = history.recovery(asked);
         let (first, longest) = recovery.expect("a write was acknowledged since");
         println!(
-            "leader asked to go: first acknowledgement after {first:?}, longest time without {longest:?}"
+            "leader stopped: first acknowledgement after {first:?}, longest time without {longest:?}"
         );
         history.assert_no_failures();
         cluster.verify(&history).await;
     });
 }
 
-/// A leader must not spend its time on knocking where nobody answers.
+/// A leader must not waste its time on connection attempts to a dead node.
 #[test]
-fn a_node_that_is_away_is_asked_for_at_a_measured_pace() {
+fn connection_attempts_to_a_dead_node_are_rate_limited() {
     const WATCHED: Duration = Duration::from_secs(3);
-    /// Both groups replicate and send heartbeats; the shortest pause of either is 50 ms.
-    const KNOCKS_A_SECOND_MAX: u32 = 4 * 20;
+    /// Both groups replicate and send heartbeats. Each of these four loops pauses for at least 50 ms.
+    const ATTEMPTS_PER_SECOND_MAX: u32 = 4 * 20;
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
-        let leader = cluster.leader().await;
-        let away = cluster.others(leader)[0];
+        let away = cluster.follower().await;
         cluster.node_mut(away).kill9();
         let load = cluster.load(WRITERS).await;
         load.until_more(SOME).await;
-        // Somebody answers the door, and shuts it.
-        let door = TcpListener::bind(cluster.node(away).config.node.peer_addr)
+        // A listener on the dead node's port counts connections and closes them.
+        let listener = TcpListener::bind(cluster.node(away).config.node.peer_addr)
             .await
             .unwrap();
-        let mut knocks = 0;
+        let mut attempts = 0;
         let begun = Instant::now();
         while begun.elapsed() < WATCHED {
             let left = WATCHED.saturating_sub(begun.elapsed());
-            if let Ok(visitor) = timeout(left, door.accept()).await {
-                drop(visitor.unwrap());
-                knocks += 1;
+            if let Ok(accepted) = timeout(left, listener.accept()).await {
+                drop(accepted.unwrap());
+                attempts += 1;
             }
         }
-        drop(door);
+        drop(listener);
         let history = load.stop().await;
         history.assert_no_failures();
-        println!("node {away} was asked for {knocks} times in {WATCHED:?}");
-        assert!(knocks > 0, "it would not be found when it came back");
+        println!("node {away} was dialed {attempts} times in {WATCHED:?}");
+        assert!(attempts > 0, "no node tries to reconnect");
         assert!(
-            knocks <= KNOCKS_A_SECOND_MAX * WATCHED.as_secs() as u32,
-            "{knocks} knocks"
+            attempts <= ATTEMPTS_PER_SECOND_MAX * WATCHED.as_secs() as u32,
+            "{attempts} attempts"
         );
-        cluster.node_mut(away).start();
-        cluster.until_leaders().await;
+        cluster.start_and_wait(away).await;
         cluster.verify(&history).await;
     });
 }

@@ -1,23 +1,21 @@
-//! The state of a node is damaged on disk. It is moved aside, never deleted, and rebuilt from the
-//! log, or from a peer when the log no longer reaches back; nobody has to help.
+//! A node's state is damaged on disk. The node moves it aside and rebuilds it without an operator: from the log, or
+//! from a peer if the log has been purged.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-use holdfast_proto::etcdserverpb::HashKvRequest;
+use holdfast_proto::{etcdserverpb::HashKvRequest, v1::Group};
 use holdfast_server::{
     config::{Config, EngineName},
     exit::{EXIT_DISK, EXIT_FAILED},
 };
 use rand::{Rng, rngs::StdRng};
 
-use crate::harness::{
-    Cluster, History, PATIENCE, POLL_INTERVAL, default_group, run, until, within,
-};
+use crate::harness::{Cluster, History, PATIENCE, POLL_INTERVAL, run, within};
 
-/// The file with the records of a node's database, which sled made.
+/// Returns the data file of each sled database of a node.
 fn databases(data_dir: &Path) -> Vec<PathBuf> {
     let databases = fs::read_dir(data_dir.join("state")).unwrap();
     let paths = databases.map(|entry| entry.unwrap().path().join("db"));
@@ -31,67 +29,50 @@ fn overwrite_with_garbage(path: &Path, rng: &mut StdRng) {
     fs::write(path, garbage).unwrap();
 }
 
-/// Two loads with a checkpoint between them: what the second one leaves on disk beside the database
-/// is not enough to make up for it.
+/// Runs two loads with a checkpoint between them. The files that the second load writes beside the database then cannot
+/// replace a damaged database.
 async fn two_checkpoints(cluster: &mut Cluster, writes: u64) -> History {
-    let mut history = cluster.load_of(64, writes / 2).await.finish().await;
+    let mut history = cluster.write(64, writes / 2).await;
     cluster.until_caught_up(&[1, 2, 3]).await;
     for id in 1..=3 {
-        until("a checkpoint", PATIENCE, async || {
-            let told = cluster.node(id).groups().await?;
-            let group = default_group(&told)?;
-            match group.durable_applied_index >= group.applied_index {
-                true => Ok(()),
-                false => Err(format!("{group:?}")),
-            }
-        })
-        .await;
+        let is_durable = |group: &Group| group.durable_applied_index >= group.applied_index;
+        cluster.node(id).until_group("default", is_durable).await;
     }
-    history.extend(cluster.load_of(64, writes / 2).await.finish().await);
-    history.assert_no_failures();
+    cluster.write_more(&mut history, 64, writes / 2).await;
     history
 }
 
-/// Checkpoints follow quickly, so that there have been several.
+/// Selects sled and a short flush interval, so that a test sees several checkpoints.
 fn settings(config: &mut Config) {
     config.storage.engine = EngineName::Sled;
     config.storage.flush_interval_ms = 300;
 }
 
-/// Stops a follower, damages its database, starts it again, and waits until it has all.
+/// Stops a follower, damages its database, starts it again, and waits until it has caught up.
 async fn damage_a_follower(cluster: &mut Cluster, rng: &mut StdRng) -> u64 {
-    let leader = cluster.leader().await;
-    let id = cluster.others(leader)[0];
-    let status = cluster.node_mut(id).term().await;
-    assert!(status.success(), "{status}");
+    let id = cluster.follower().await;
+    cluster.node_mut(id).stop().await;
     let damaged = databases(cluster.node(id).data_dir());
     assert!(!damaged.is_empty(), "there is a database");
     for database in &damaged {
         overwrite_with_garbage(database, rng);
     }
-    cluster.node_mut(id).start();
-    cluster.until_leaders().await;
+    cluster.start_and_wait(id).await;
     cluster.until_caught_up(&[1, 2, 3]).await;
     id
 }
 
-/// What could not be used was moved aside, and the log tells where it is.
+/// Asserts that the damaged database was moved aside, and that the node logged its new name.
 fn assert_moved_aside(cluster: &Cluster, id: u64) {
     let node = cluster.node(id);
     let log = node.log();
-    assert!(
-        log.contains("was moved aside"),
-        "the log of node {id} does not tell"
-    );
+    assert!(log.contains("was moved aside"), "node {id}: {log}");
     let aside = fs::read_dir(node.data_dir().join("state"))
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .find(|name| name.starts_with("broken-"));
     let aside = aside.expect("the broken database is kept");
-    assert!(
-        log.contains(&aside),
-        "the log of node {id} does not name {aside}"
-    );
+    assert!(log.contains(&aside), "node {id} does not name {aside}");
 }
 
 #[test]
@@ -102,26 +83,24 @@ fn a_damaged_state_is_rebuilt_from_the_log() {
         let id = damage_a_follower(&mut cluster, rng).await;
         assert_moved_aside(&cluster, id);
         cluster.verify(&history).await;
-        let told = cluster.node(id).groups().await.unwrap();
-        let group = default_group(&told).unwrap();
+        let group = cluster.node(id).default_group().await;
         assert_eq!(
             group.snapshots_installed, 0,
             "the log had everything: {group:?}"
         );
-        history.extend(cluster.load_of(64, 500).await.finish().await);
+        history.extend(cluster.write(64, 500).await);
         cluster.verify(&history).await;
     });
 }
 
-/// The files of the state vanish under a node: all its groups are on them. It ends, instead of standing there with groups
-/// that have stopped, and whoever starts it again has it back.
+/// The state of a running node is deleted, which affects all its groups. The node must exit instead of running on with
+/// stopped groups. A restart repairs it.
 #[test]
 fn a_node_whose_state_vanishes_ends_and_comes_back() {
     run(async |rng| {
         let mut cluster = Cluster::start_with(rng, settings).await;
-        let mut history = cluster.load_of(16, 200).await.finish().await;
-        let leader = cluster.leader().await;
-        let id = cluster.others(leader)[0];
+        let mut history = cluster.write(16, 200).await;
+        let id = cluster.follower().await;
         let state = cluster.node(id).data_dir().join("state");
         fs::remove_dir_all(state).unwrap();
         let load = cluster.load_of(16, 2_000).await;
@@ -148,39 +127,28 @@ mod slow {
             .await;
             let mut history = two_checkpoints(&mut cluster, 2_000).await;
             for id in 1..=3 {
-                until("the log is purged", PATIENCE, async || {
-                    let told = cluster.node(id).groups().await?;
-                    match default_group(&told)?.first_log_index {
-                        0..=1 => Err(format!("{told:?}")),
-                        _ => Ok(()),
-                    }
-                })
-                .await;
+                cluster.node(id).until_purged(1).await;
             }
             let id = damage_a_follower(&mut cluster, rng).await;
             assert_moved_aside(&cluster, id);
             let log = cluster.node(id).log();
-            assert!(
-                log.contains("state restored from a peer"),
-                "node {id} does not tell"
-            );
+            assert!(log.contains("state restored from a peer"), "{log}");
             cluster.verify(&history).await;
-            history.extend(cluster.load_of(64, 500).await.finish().await);
+            history.extend(cluster.write(64, 500).await);
             cluster.verify(&history).await;
-            // The rebuilt state is as good as another: it survives a crash, and its node may lead.
+            // The rebuilt state survives a crash, and its node can lead.
             cluster.node_mut(id).kill9();
-            cluster.node_mut(id).start();
-            cluster.until_leaders().await;
+            cluster.start_and_wait(id).await;
             cluster.make_leader(id).await;
-            history.extend(cluster.load_of(64, 500).await.finish().await);
+            history.extend(cluster.write(64, 500).await);
             cluster.verify(&history).await;
         });
     }
 
-    /// Damage that shows only when a record is read: the node ends, and is whole again when it is started.
+    /// Some damage shows only when a record is read. The node then exits, and repairs its state at the next start.
     #[test]
     #[ignore = "slow"]
-    fn damage_that_a_read_meets_is_mended_at_the_next_start() {
+    fn damage_that_a_read_meets_is_repaired_at_the_next_start() {
         run(async |rng| {
             let mut cluster = Cluster::start_with(rng, |config| {
                 settings(config);
@@ -188,28 +156,26 @@ mod slow {
             })
             .await;
             let mut history = two_checkpoints(&mut cluster, 3_000).await;
-            let leader = cluster.leader().await;
-            let id = cluster.others(leader)[0];
-            let status = cluster.node_mut(id).term().await;
-            assert!(status.success(), "{status}");
+            let id = cluster.follower().await;
+            cluster.node_mut(id).stop().await;
             let state = cluster.node(id).data_dir().join("state");
             let tables = fs::read_dir(state.join("db-1").join("tables")).unwrap();
             let tables = tables.map(|table| table.unwrap().path());
             let mut tables: Vec<_> = tables
                 .map(|path| (fs::read(&path).unwrap(), path))
                 .collect();
-            // The largest may be of a merge that the stop interrupted, which nobody reads any more, and those that are read
-            // may be small. The smallest have nothing but what is read at once.
+            // Damage all larger tables, because the largest may be unused output of an interrupted merge. The smallest
+            // tables hold only data that is read when the database opens.
             tables.retain(|(bytes, _)| bytes.len() >= 16 << 10);
             assert!(!tables.is_empty(), "there is a table");
             for (bytes, path) in &mut tables {
-                // What is read at once is at the beginning, the marks, and at the end.
+                // Spare the marks at the start of the table and the data at its end: opening the database reads those.
                 let records = bytes.len() / 4..bytes.len() / 2;
                 rng.fill_bytes(&mut bytes[records]);
                 fs::write(path, bytes).unwrap();
             }
             cluster.node_mut(id).start();
-            // Reads all there is, unless a merge has met the damage before.
+            // The hash reads every record. A merge may find the damage first.
             let mut maintenance = cluster.node(id).maintenance();
             let reads = async {
                 loop {
@@ -223,16 +189,15 @@ mod slow {
                 () = reads => unreachable!("it reads until the node ends"),
             };
             assert_eq!(status.code(), Some(i32::from(EXIT_DISK)), "{status}");
-            cluster.node_mut(id).start();
-            cluster.until_leaders().await;
+            cluster.start_and_wait(id).await;
             cluster.until_caught_up(&[1, 2, 3]).await;
             assert_moved_aside(&cluster, id);
-            history.extend(cluster.load_of(64, 500).await.finish().await);
+            history.extend(cluster.write(64, 500).await);
             cluster.verify(&history).await;
         });
     }
 
-    /// All states are gone, the logs are there: nothing is lost.
+    /// No data is lost if all nodes lose their states but keep their logs.
     #[test]
     #[ignore = "slow"]
     fn the_states_of_all_nodes_are_rebuilt_from_their_logs() {
@@ -245,10 +210,7 @@ mod slow {
                     overwrite_with_garbage(&database, rng);
                 }
             }
-            for node in &mut cluster.nodes {
-                node.start();
-            }
-            cluster.until_leaders().await;
+            cluster.start_all_and_wait().await;
             cluster.verify(&history).await;
         });
     }

@@ -15,7 +15,7 @@ use rand::rngs::StdRng;
 
 use crate::harness::{Cluster, PATIENCE, copy_dir, run, until};
 
-/// A cluster of one node that has not been started.
+/// Returns a cluster of one node that has not been started.
 pub fn single_node(rng: &mut StdRng, settings: impl Fn(&mut Config)) -> Cluster {
     let mut cluster = Cluster::down(rng, |config| {
         config.cluster.members.truncate(1);
@@ -27,7 +27,7 @@ pub fn single_node(rng: &mut StdRng, settings: impl Fn(&mut Config)) -> Cluster 
     cluster
 }
 
-/// A path and everything below it, sorted.
+/// Returns a path and all paths below it, sorted.
 pub fn walk(path: &Path) -> Vec<PathBuf> {
     let mut paths = vec![path.to_owned()];
     if path.is_dir() {
@@ -57,7 +57,7 @@ fn only_the_owner_can_read_the_data() {
             });
             cluster.until_leaders().await;
             cluster.client(1).await.put("key", "secret").await.unwrap();
-            assert!(cluster.node_mut(1).term().await.success());
+            cluster.node_mut(1).stop().await;
             for path in walk(cluster.node(1).data_dir()) {
                 let mode = path.metadata().unwrap().permissions().mode() & 0o777;
                 assert_eq!(mode, if path.is_dir() { 0o700 } else { 0o600 }, "{path:?}");
@@ -93,10 +93,9 @@ fn a_node_stops_when_its_files_are_deleted_or_replaced() {
     run(async |rng| {
         for (name, harm) in cases {
             println!("{name}");
-            // No flush must find the loss first.
+            // With a long flush interval, no flush notices the loss first.
             let mut cluster = single_node(rng, |config| config.storage.flush_interval_ms = 60_000);
-            cluster.node_mut(1).start();
-            cluster.until_leaders().await;
+            cluster.start_and_wait(1).await;
             cluster.client(1).await.put("key", "value").await.unwrap();
             until_next_segment_is_prepared(&cluster).await;
             harm(&cluster.dir().join(name));
@@ -111,7 +110,7 @@ fn a_node_stops_when_its_files_are_deleted_or_replaced() {
     });
 }
 
-/// After this, an idle node creates and renames no file.
+/// Waits until the node has prepared its second log segment. After that, an idle node creates and renames no file.
 async fn until_next_segment_is_prepared(cluster: &Cluster) {
     let next = cluster
         .node(1)
@@ -145,12 +144,10 @@ fn a_directory_of_etcd_is_refused_unless_it_holds_our_data_too() {
         assert_eq!(walk(&dir), before);
 
         fs::remove_dir_all(&dir).unwrap();
-        cluster.node_mut(1).start();
-        cluster.until_leaders().await;
+        cluster.start_and_wait(1).await;
         cluster.node_mut(1).kill9();
         add_etcd();
-        cluster.node_mut(1).start();
-        cluster.until_leaders().await;
+        cluster.start_and_wait(1).await;
         cluster
             .until_logged(1, 0, &["also holds files of etcd"])
             .await;

@@ -1,14 +1,16 @@
-//! What nodes see of one that is killed, that hangs, that is asked to go: the failure detector, as far as it
-//! shows in the log, and in what they tell operators.
+//! The failure detector, seen through logs and the admin API, when a node is killed, paused or stopped.
 
 use std::time::Instant;
 
 use holdfast_proto::v1::{PeerState, PeersRequest};
 
-use crate::harness::{Cluster, PATIENCE, run_alone, until};
+use crate::{
+    crashes::steps::ensure,
+    harness::{Cluster, PATIENCE, run_alone, until},
+};
 
-/// Waits until every other node has logged `line` of `subject` after the bytes of its log in `skip`.
-async fn all_say(cluster: &Cluster, skip: &[(u64, usize)], subject: u64, line: &str) {
+/// Waits until each node in `skip` has logged `line` about the peer `subject`, after the given offset in its log.
+async fn all_log(cluster: &Cluster, skip: &[(u64, usize)], subject: u64, line: &str) {
     let peer = format!("peer={subject}");
     for (id, skip) in skip {
         let what = format!("node {id} says {line:?} of {subject}");
@@ -17,33 +19,23 @@ async fn all_say(cluster: &Cluster, skip: &[(u64, usize)], subject: u64, line: &
             let says = |said: &str| {
                 said.contains(line) && said.split_whitespace().any(|word| word == peer)
             };
-            if log.lines().any(says) {
-                Ok(())
-            } else {
-                Err(log)
-            }
+            log.lines().any(says).then_some(()).ok_or(log)
         })
         .await;
     }
 }
 
-/// Waits until every other node tells operators that `subject` is in this state.
-async fn all_tell(cluster: &Cluster, subject: u64, state: PeerState) {
+/// Waits until the admin API of every other node reports `subject` in this state.
+async fn all_report(cluster: &Cluster, subject: u64, state: PeerState) {
     for id in cluster.others(subject) {
-        let what = format!("node {id} tells that node {subject} is {state:?}");
+        let what = format!("node {id} reports that node {subject} is {state:?}");
         until(&what, PATIENCE, async || {
             let mut admin = cluster.node(id).admin();
-            let told = admin.peers(PeersRequest {}).await;
-            let told = told.map_err(|status| status.to_string())?.into_inner();
-            let peer = told.peers.iter().find(|peer| peer.node_id == subject);
-            match peer {
-                Some(peer)
-                    if told.node_id == id && peer.state() == state && peer.patience_ms > 0 =>
-                {
-                    Ok(())
-                }
-                _ => Err(format!("{told:?}")),
-            }
+            let reply = admin.peers(PeersRequest {}).await;
+            let reply = reply.map_err(|status| status.to_string())?.into_inner();
+            let peer = reply.peers.iter().find(|peer| peer.node_id == subject);
+            let is_right = peer.is_some_and(|it| it.state() == state && it.patience_ms > 0);
+            ensure(reply.node_id == id && is_right, &reply)
         })
         .await;
     }
@@ -55,7 +47,7 @@ fn lengths(cluster: &Cluster, ids: &[u64]) -> Vec<(u64, usize)> {
 }
 
 #[test]
-fn who_is_killed_is_gone_who_hangs_is_silent_and_who_is_asked_to_go_says_so() {
+fn peers_distinguish_a_killed_a_paused_and_a_stopped_node() {
     run_alone(async |rng| {
         let mut cluster = Cluster::start(rng).await;
 
@@ -64,11 +56,11 @@ fn who_is_killed_is_gone_who_hangs_is_silent_and_who_is_asked_to_go_says_so() {
         let skip = lengths(&cluster, &others);
         cluster.node_mut(killed).kill9();
         let since = Instant::now();
-        all_say(&cluster, &skip, killed, "the process of a peer is gone").await;
+        all_log(&cluster, &skip, killed, "the process of a peer is gone").await;
         println!("killed: all others know after {:?}", since.elapsed());
-        all_tell(&cluster, killed, PeerState::Gone).await;
+        all_report(&cluster, killed, PeerState::Gone).await;
         cluster.node_mut(killed).start();
-        all_say(&cluster, &skip, killed, "a peer gives signs of life again").await;
+        all_log(&cluster, &skip, killed, "a peer gives signs of life again").await;
         cluster.until_leaders().await;
 
         let hung = cluster.leader().await;
@@ -76,23 +68,23 @@ fn who_is_killed_is_gone_who_hangs_is_silent_and_who_is_asked_to_go_says_so() {
         let skip = lengths(&cluster, &others);
         cluster.node(hung).pause();
         let since = Instant::now();
-        all_say(&cluster, &skip, hung, "a peer is silent").await;
+        all_log(&cluster, &skip, hung, "a peer is silent").await;
         println!("stopped: all others know after {:?}", since.elapsed());
-        all_tell(&cluster, hung, PeerState::Silent).await;
+        all_report(&cluster, hung, PeerState::Silent).await;
         let own = lengths(&cluster, &[hung]);
         cluster.node(hung).resume();
-        all_say(&cluster, &skip, hung, "a peer gives signs of life again").await;
+        all_log(&cluster, &skip, hung, "a peer gives signs of life again").await;
         cluster.until_leaders().await;
-        all_tell(&cluster, hung, PeerState::Alive).await;
+        all_report(&cluster, hung, PeerState::Alive).await;
         let log = cluster.node(hung).log().split_off(own[0].1);
         assert!(
             !log.contains("a peer is silent"),
-            "who did not run accuses nobody: {log}"
+            "a node that was paused suspects no peer: {log}"
         );
 
         let leaves = cluster.leader().await;
         let skip = lengths(&cluster, &cluster.others(leaves));
-        assert!(cluster.node_mut(leaves).term().await.success());
-        all_say(&cluster, &skip, leaves, "a peer has stopped").await;
+        cluster.node_mut(leaves).stop().await;
+        all_log(&cluster, &skip, leaves, "a peer has stopped").await;
     });
 }

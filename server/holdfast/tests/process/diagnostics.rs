@@ -1,5 +1,4 @@
-//! Diagnostics share no fate with consensus: whatever becomes of standard error, nodes serve, elect
-//! and stop.
+//! Logging never blocks consensus. Nodes serve, elect and stop even if standard error is blocked, closed or full.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +13,7 @@ use rand::rngs::StdRng;
 
 use crate::harness::{Cluster, PATIENCE, run, until};
 
-/// A standard error for a node, and what must live as long as it.
+/// Makes a node's standard error. The reader, if any, must stay open while the node runs.
 type Outlet = fn() -> (Stdio, Option<PipeReader>);
 
 fn full() -> (Stdio, Option<PipeReader>) {
@@ -28,7 +27,7 @@ fn closed() -> (Stdio, Option<PipeReader>) {
     (writer.into(), None)
 }
 
-/// A pipe that takes not one byte more until somebody reads.
+/// Returns a full pipe, which blocks every write until the test reads from it.
 fn unread() -> (Stdio, Option<PipeReader>) {
     let (reader, mut writer) = pipe().unwrap();
     // SAFETY: the descriptor is open, and the call touches no memory.
@@ -39,10 +38,10 @@ fn unread() -> (Stdio, Option<PipeReader>) {
     (writer.into(), Some(reader))
 }
 
-/// All nodes of a cluster run with such a standard error, under load, and one of them is killed.
+/// Runs all nodes under load with the standard error from `outlet`, kills the leader, and stops the others.
 async fn serves_elects_and_stops(rng: &mut StdRng, outlet: Outlet) {
     let mut cluster = Cluster::start_with(rng, |config| {
-        // As much as there is to log, so that queues fill.
+        // Verbose logging fills the queues of log lines.
         config.log.level = "debug".to_string();
     })
     .await;
@@ -74,18 +73,15 @@ async fn serves_elects_and_stops(rng: &mut StdRng, outlet: Outlet) {
             let read = read.clone();
             move || read_all(reader, &read)
         });
-        until("lost lines are told of", PATIENCE, async || {
+        until("the node reports lost lines", PATIENCE, async || {
             let text = String::from_utf8_lossy(&read.lock().unwrap()).into_owned();
-            match text.contains("lines of the log were lost here") {
-                true => Ok(()),
-                false => Err(text),
-            }
+            let is_reported = text.contains("lines of the log were lost here");
+            is_reported.then_some(()).ok_or(text)
         })
         .await;
     }
     for id in cluster.others(leader) {
-        let status = cluster.node_mut(id).term().await;
-        assert!(status.success(), "node {id}: {status}");
+        cluster.node_mut(id).stop().await;
     }
 }
 
@@ -97,7 +93,7 @@ fn read_all(mut reader: PipeReader, into: &Mutex<Vec<u8>>) {
 }
 
 #[test]
-fn a_standard_error_that_nobody_reads_costs_only_lines() {
+fn an_unread_standard_error_costs_only_lines() {
     run(async |rng| {
         serves_elects_and_stops(rng, unread).await;
     });

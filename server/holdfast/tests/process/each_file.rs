@@ -11,16 +11,15 @@ use std::{
 };
 
 use holdfast_client::proto::v1::KeyspaceSettings;
-use holdfast_proto::{
-    etcdserverpb::{RangeRequest, RangeResponse},
-    metadata::KEYSPACE,
-};
+use holdfast_proto::etcdserverpb::RangeResponse;
 use holdfast_server::config::{Config, EngineName};
 use rand::{RngExt, rngs::StdRng};
 
 use crate::{
+    crashes::steps::ensure,
     data_directory::{single_node, walk},
-    harness::{Cluster, Node, PATIENCE, copy_dir, default_group, run, until, within},
+    harness::{Cluster, Node, PATIENCE, copy_dir, run, until, within},
+    protocol::requests::{in_keyspace, range_request},
 };
 
 const KEYSPACES: [&str; 2] = ["default", "orders"];
@@ -56,30 +55,10 @@ fn settings(config: &mut Config) {
 }
 
 async fn read_all(node: &Node, keyspace: &str) -> Result<RangeResponse, String> {
-    let mut request = tonic::Request::new(RangeRequest {
-        key: "\0".into(),
-        range_end: "\0".into(),
-        ..Default::default()
-    });
-    request
-        .metadata_mut()
-        .insert(KEYSPACE, keyspace.parse().unwrap());
+    let request = in_keyspace(keyspace, range_request("\0", "\0"));
     within(Duration::from_secs(2), node.kv().range(request))
         .await
         .map_err(|status| status.to_string())
-}
-
-async fn start_all(cluster: &mut Cluster) {
-    cluster.nodes.iter_mut().for_each(Node::start);
-    cluster.until_leaders().await;
-}
-
-fn kill_all(cluster: &mut Cluster) {
-    cluster
-        .nodes
-        .iter_mut()
-        .filter(|node| node.is_up())
-        .for_each(Node::kill9);
 }
 
 /// Leaves killed nodes that have some keys only in the store, and others only in two log segments.
@@ -100,7 +79,7 @@ async fn fill(cluster: &mut Cluster) -> Vec<RangeResponse> {
             }
         }
     };
-    start_all(cluster).await;
+    cluster.start_all_and_wait().await;
     for name in &keyspaces[1..] {
         let client = cluster.client(1).await;
         client
@@ -110,18 +89,12 @@ async fn fill(cluster: &mut Cluster) -> Vec<RangeResponse> {
         cluster.groups += 1;
     }
     write(cluster, "stored", 500).await;
-    until("the log is purged", PATIENCE, async || {
-        let first = default_group(&cluster.node(1).groups().await?)?.first_log_index;
-        (first > 10)
-            .then_some(())
-            .ok_or(format!("it starts at {first}"))
-    })
-    .await;
+    cluster.node(1).until_purged(10).await;
     for node in &mut cluster.nodes {
-        assert!(node.term().await.success());
+        node.stop().await;
         node.configure(|config| config.raft.log_entries_max = 1_000);
     }
-    start_all(cluster).await;
+    cluster.start_all_and_wait().await;
     write(cluster, "logged", 60_000 / keyspaces.len()).await;
     // Damage to the very last batch of a log looks like a torn write. So the last write changes no key.
     cluster.client(1).await.delete("absent").await.unwrap();
@@ -139,12 +112,10 @@ async fn fill(cluster: &mut Cluster) -> Vec<RangeResponse> {
         let segments = files
             .iter()
             .filter(|path| path.extension() == Some("log".as_ref()));
-        (segments.count() == 3)
-            .then_some(())
-            .ok_or(format!("{files:?}"))
+        ensure(segments.count() == 3, &files)
     })
     .await;
-    kill_all(cluster);
+    cluster.kill_all();
     expected
 }
 
@@ -156,13 +127,13 @@ async fn serves(node: &mut Node, expected: &[RangeResponse]) -> bool {
             assert!(matches!(status.code(), Some(1 | 4)), "{status}");
             return Ok(false);
         }
-        let told = node.groups().await?;
-        if !told.stays_out_because.is_empty() {
+        let reply = node.groups().await?;
+        if !reply.stays_out_because.is_empty() {
             return Ok(false);
         }
         // Without its own replica, the node would pass the read on to a peer.
-        if told.groups.len() <= expected.len() {
-            return Err(format!("{told:?}"));
+        if reply.groups.len() <= expected.len() {
+            return Err(format!("{reply:?}"));
         }
         for (keyspace, expected) in KEYSPACES.iter().zip(expected) {
             let found = read_all(node, keyspace).await?;
@@ -208,7 +179,7 @@ async fn harm_each_file(mut cluster: Cluster, rng: &mut StdRng) {
                 .map(|file| (fs::read(&file).unwrap(), file))
                 .collect();
             let logged = cluster.node(1).log().len();
-            cluster.nodes.iter_mut().for_each(Node::start);
+            cluster.start_all();
             let served = serves(cluster.node_mut(1), &expected).await;
             if !served {
                 let name = if is_of_sled(&path) {
@@ -218,7 +189,7 @@ async fn harm_each_file(mut cluster: Cluster, rng: &mut StdRng) {
                 };
                 cluster.until_logged(1, logged, &[name]).await;
             }
-            kill_all(&mut cluster);
+            cluster.kill_all();
             if !served || dir.join("state/broken-1").exists() {
                 let kept: BTreeSet<_> = files(&dir).map(|file| fs::read(file).unwrap()).collect();
                 for (bytes, file) in to_keep {

@@ -1,4 +1,4 @@
-//! Keyspaces asked for through nodes that have no replica of them: five nodes, replicas on three.
+//! Requests through nodes that have no replica of the keyspace. The cluster has five nodes, and three have replicas.
 
 use std::time::Duration;
 
@@ -20,15 +20,17 @@ use holdfast_proto::{
 };
 use rand::rngs::StdRng;
 use tonic::{Code, Request, Response, Status, codec::CompressionEncoding, transport::Channel};
-use tonic_health::pb::{
-    HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
-};
+use tonic_health::pb::health_check_response::ServingStatus;
 
-use crate::harness::{Cluster, Node, PATIENCE, channel, run, until};
+use crate::{
+    crashes::steps::{ensure, until_error, until_written},
+    harness::{Cluster, Node, PATIENCE, channel, run, until},
+    protocol::requests::{get_request, in_keyspace, put_request, range_request},
+};
 
 const ORDERS: &str = "orders";
 
-/// Five nodes and a keyspace: nodes with a replica of it, and nodes without.
+/// Starts five nodes with the keyspace `orders`. Returns the cluster, the nodes with a replica, and the other nodes.
 pub async fn start(rng: &mut StdRng) -> (Cluster, Vec<u64>, Vec<u64>) {
     let cluster = Cluster::start_of(rng, 5, |_| {}).await;
     let client = cluster.client(1).await;
@@ -37,15 +39,18 @@ pub async fn start(rng: &mut StdRng) -> (Cluster, Vec<u64>, Vec<u64>) {
         ..Default::default()
     };
     let created = client.create_keyspace(ORDERS, three).await.unwrap();
-    assert!(created.serves, "whoever is asked answers for it");
+    assert!(
+        created.serves,
+        "the node that was asked serves the keyspace"
+    );
     let replicas = created.keyspace.unwrap().voters;
     assert_eq!(replicas.len(), 3);
     let others = (1..=5).filter(|id| !replicas.contains(id)).collect();
     (cluster, replicas, others)
 }
 
-/// A client of the keyspace that knows no node but this one.
-fn only_through(node: &Node) -> Client {
+/// Returns a client of `orders` that uses only this node.
+pub fn only_through(node: &Node) -> Client {
     Client::builder()
         .endpoints([node.client_url()])
         .discover(false)
@@ -56,9 +61,7 @@ fn only_through(node: &Node) -> Client {
 }
 
 pub fn orders<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    let name = ORDERS.parse().unwrap();
-    request.metadata_mut().insert("holdfast-keyspace", name);
+    let mut request = in_keyspace(ORDERS, message);
     request.set_timeout(Duration::from_secs(20));
     request
 }
@@ -69,10 +72,10 @@ fn operation(request: Operation) -> RequestOp {
     }
 }
 
-/// What answers of several nodes have in common: revisions count from that of the answer.
-struct Told(Vec<String>);
+/// The responses of one node as text. Revisions are relative to each response's header, so nodes can be compared.
+struct Transcript(Vec<String>);
 
-impl Told {
+impl Transcript {
     fn kvs(kvs: &[KeyValue], at: i64) -> String {
         let kvs = kvs.iter().map(|kv| {
             let (created, modified) = (at - kv.create_revision, at - kv.mod_revision);
@@ -82,7 +85,7 @@ impl Told {
         kvs.collect::<Vec<_>>().join(", ")
     }
 
-    fn tell<A>(
+    fn record<A>(
         &mut self,
         what: &str,
         answer: Result<Response<A>, Status>,
@@ -107,20 +110,14 @@ impl Told {
     }
 }
 
-/// One of each call, and what the node told.
+/// Makes every kind of KV call, and returns a transcript of the responses.
 async fn conversation(mut kv: KvClient<Channel>) -> Vec<String> {
-    let mut told = Told(Vec::new());
+    let mut seen = Transcript(Vec::new());
     let put = |key: &str, value: &str| PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
         prev_kv: true,
-        ..Default::default()
+        ..put_request(key.to_owned(), value.to_owned())
     };
-    let range = |key: &str, end: &str| RangeRequest {
-        key: key.to_owned().into(),
-        range_end: end.to_owned().into(),
-        ..Default::default()
-    };
+    let range = |key: &str, end: &str| range_request(key.to_owned(), end.to_owned());
     let delete = DeleteRangeRequest {
         key: "a".into(),
         range_end: "z".into(),
@@ -129,11 +126,11 @@ async fn conversation(mut kv: KvClient<Channel>) -> Vec<String> {
     kv.delete_range(orders(delete.clone())).await.unwrap();
     for (key, value) in [("b", "1"), ("b", "2"), ("c", "3"), ("", "no key")] {
         let answer = kv.put(orders(put(key, value))).await;
-        told.tell(
+        seen.record(
             "put",
             answer,
             |a| &a.header,
-            |a, at| Told::kvs(a.prev_kv.as_slice(), at),
+            |a, at| Transcript::kvs(a.prev_kv.as_slice(), at),
         );
     }
     let ranges = [
@@ -155,11 +152,11 @@ async fn conversation(mut kv: KvClient<Channel>) -> Vec<String> {
     ];
     for range in ranges {
         let answer = kv.range(orders(range)).await;
-        told.tell(
+        seen.record(
             "range",
             answer,
             |a| &a.header,
-            |a, at| format!("{} {} {}", Told::kvs(&a.kvs, at), a.count, a.more),
+            |a, at| format!("{} {} {}", Transcript::kvs(&a.kvs, at), a.count, a.more),
         );
     }
     let compare = |version| Compare {
@@ -186,13 +183,13 @@ async fn conversation(mut kv: KvClient<Channel>) -> Vec<String> {
     ];
     for txn in txns {
         let answer = kv.txn(orders(txn)).await;
-        told.tell(
+        seen.record(
             "txn",
             answer,
             |a| &a.header,
             |a, at| {
                 let responses = a.responses.iter().map(|response| match &response.response {
-                    Some(Answered::ResponseRange(range)) => Told::kvs(&range.kvs, at),
+                    Some(Answered::ResponseRange(range)) => Transcript::kvs(&range.kvs, at),
                     Some(Answered::ResponsePut(_)) => "put".to_owned(),
                     other => format!("{other:?}"),
                 });
@@ -201,11 +198,11 @@ async fn conversation(mut kv: KvClient<Channel>) -> Vec<String> {
         );
     }
     let answer = kv.delete_range(orders(delete)).await;
-    let now = told.tell(
+    let now = seen.record(
         "delete",
         answer,
         |a| &a.header,
-        |a, at| format!("{} {}", a.deleted, Told::kvs(&a.prev_kvs, at)),
+        |a, at| format!("{} {}", a.deleted, Transcript::kvs(&a.prev_kvs, at)),
     );
     for revision in [now, now, now + 1_000_000] {
         let compact = CompactionRequest {
@@ -216,20 +213,20 @@ async fn conversation(mut kv: KvClient<Channel>) -> Vec<String> {
         if let Err(status) = &answer {
             assert_eq!(status.code(), Code::OutOfRange, "{status}");
         }
-        told.tell("compact", answer, |a| &a.header, |_, _| String::new());
+        seen.record("compact", answer, |a| &a.header, |_, _| String::new());
     }
     let old = RangeRequest {
         revision: now - 1,
         ..range("b", "")
     };
     let answer = kv.range(orders(old)).await;
-    told.tell(
+    seen.record(
         "compacted",
         answer,
         |a| &a.header,
-        |a, at| Told::kvs(&a.kvs, at),
+        |a, at| Transcript::kvs(&a.kvs, at),
     );
-    told.0
+    seen.0
 }
 
 #[test]
@@ -239,26 +236,20 @@ fn a_node_without_a_replica_answers_every_call_as_one_with_a_replica_does() {
         let expected = conversation(cluster.node(replicas[0]).kv()).await;
         assert!(expected.len() > 15, "{expected:#?}");
         for id in replicas[1..].iter().chain(&others) {
-            let told = conversation(cluster.node(*id).kv()).await;
-            assert_eq!(told, expected, "node {id}, replicas on {replicas:?}");
+            let seen = conversation(cluster.node(*id).kv()).await;
+            assert_eq!(seen, expected, "node {id}, replicas on {replicas:?}");
         }
-        // What takes the way of the library: compressed, and larger than any message between nodes.
+        // A compressed request takes tonic's general path. The response of the transaction exceeds the size of a peer
+        // message.
         let node = cluster.node(others[0]);
         let value = "v".repeat(1 << 20);
         let mut packed = node
             .kv()
             .send_compressed(CompressionEncoding::Gzip)
             .accept_compressed(CompressionEncoding::Gzip);
-        let put = PutRequest {
-            key: "large".into(),
-            value: value.clone().into(),
-            ..Default::default()
-        };
+        let put = put_request("large", value.clone());
         packed.put(orders(put)).await.unwrap();
-        let read = RangeRequest {
-            key: "large".into(),
-            ..Default::default()
-        };
+        let read = get_request("large");
         let reads = TxnRequest {
             success: vec![operation(Operation::RequestRange(read)); 40],
             ..Default::default()
@@ -271,11 +262,7 @@ fn a_node_without_a_replica_answers_every_call_as_one_with_a_replica_does() {
             };
             assert_eq!(range.kvs[0].value, value.as_bytes());
         }
-        let put = PutRequest {
-            key: "larger".into(),
-            value: "v".repeat(1_700_000).into(),
-            ..Default::default()
-        };
+        let put = put_request("larger", "v".repeat(1_700_000));
         for id in [replicas[0], others[0]] {
             let refused = cluster.node(id).kv().put(orders(put.clone())).await;
             let refused = refused.unwrap_err();
@@ -285,7 +272,7 @@ fn a_node_without_a_replica_answers_every_call_as_one_with_a_replica_does() {
 }
 
 #[test]
-fn what_tells_of_a_node_says_that_it_has_no_replica() {
+fn status_and_maintenance_calls_work_on_a_node_without_a_replica() {
     run(async |rng| {
         let (cluster, replicas, others) = start(rng).await;
         let node = cluster.node(others[0]);
@@ -294,12 +281,12 @@ fn what_tells_of_a_node_says_that_it_has_no_replica() {
         let status = status.unwrap().into_inner();
         assert!(status.errors[0].contains(&nodes), "{status:?}");
         let term = until("the term is known", PATIENCE, async || {
-            let told = node.maintenance().status(orders(StatusRequest {})).await;
-            let told = told.unwrap().into_inner();
-            let is_known = told.raft_term > 0 && replicas.contains(&told.leader);
+            let seen = node.maintenance().status(orders(StatusRequest {})).await;
+            let seen = seen.unwrap().into_inner();
+            let is_known = seen.raft_term > 0 && replicas.contains(&seen.leader);
             is_known
-                .then_some(told.raft_term)
-                .ok_or(format!("{told:?}"))
+                .then_some(seen.raft_term)
+                .ok_or(format!("{seen:?}"))
         })
         .await;
         let to = MoveLeaderRequest {
@@ -326,16 +313,11 @@ fn what_tells_of_a_node_says_that_it_has_no_replica() {
         let refused = node.admin().transfer_leader(transfer).await.unwrap_err();
         assert_eq!(refused.code(), Code::NotFound, "{refused}");
         until("the node answers for the keyspace", PATIENCE, async || {
-            let mut health = HealthClient::new(channel(&node.client_url()));
-            let service = format!("holdfast.keyspace.{ORDERS}");
-            let answer = health.check(HealthCheckRequest { service }).await;
-            match answer.map(|answer| answer.into_inner().status()) {
-                Ok(ServingStatus::Serving) => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
+            let health = node.health("holdfast.keyspace.orders").await;
+            ensure(matches!(health, Ok(ServingStatus::Serving)), &health)
         })
         .await;
-        // As `etcdctl endpoint health` and `member list` ask.
+        // `etcdctl endpoint health` and `etcdctl member list` send these requests.
         let alarms = AlarmRequest::default();
         node.maintenance().alarm(orders(alarms)).await.unwrap();
         let linearizable = MemberListRequest { linearizable: true };
@@ -344,24 +326,18 @@ fn what_tells_of_a_node_says_that_it_has_no_replica() {
         let members = members.unwrap().into_inner();
         assert_eq!(members.members.len(), 5);
         assert!(members.header.unwrap().raft_term >= term);
-        // Whether it is in use is known to every node.
+        // A node without a replica also knows that the keyspace is in use.
         let client = only_through(node);
         client.put("key", "1").await.unwrap();
         let refused = client.drop_keyspace(ORDERS, ORDERS, false).await;
         let refused = refused.unwrap_err();
         assert!(refused.to_string().contains("is in use"), "{refused}");
         client.drop_keyspace(ORDERS, ORDERS, true).await.unwrap();
-        until("the keyspace is gone", PATIENCE, async || {
-            match client.get("key").await {
-                Err(error) if error.to_string().contains("does not exist") => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        })
-        .await;
+        until_error("does not exist", async || client.get("key").await).await;
     });
 }
 
-/// Nodes that do not answer may be cut off, and then they are a quorum of the old keyspace still.
+/// Unresponsive nodes may only be partitioned. They could then still form a quorum of the dropped keyspace.
 #[test]
 fn a_name_is_free_again_when_no_quorum_can_serve_the_keyspace_that_had_it() {
     run(async |rng| {
@@ -370,13 +346,13 @@ fn a_name_is_free_again_when_no_quorum_can_serve_the_keyspace_that_had_it() {
         for id in &replicas[..2] {
             cluster.node(*id).pause();
         }
-        until("somebody leads the registry", PATIENCE, async || {
+        until("the registry has a leader", PATIENCE, async || {
             client.keyspaces().await.map_err(|e| e.to_string())
         })
         .await;
         let not_heard_by = client.drop_keyspace(ORDERS, ORDERS, true).await;
         let not_heard_by = not_heard_by.unwrap();
-        // The third one may take its time too.
+        // The third replica may be listed too, if it answers late.
         let paused = replicas[..2].iter();
         assert!(
             { paused }.all(|id| not_heard_by.contains(id)),
@@ -408,16 +384,7 @@ fn writes_through_nodes_without_a_replica_outlive_nodes_with_one_and_take_effect
             .map(|id| only_through(cluster.node(*id)))
             .collect();
         let writers = Writers::waiting("w/", &clients, 16, u64::MAX);
-        let more = async |writes: u64| {
-            let goal = writers.ledger().acknowledged() + writes;
-            until("writes are acknowledged", PATIENCE, async || {
-                let now = writers.ledger().acknowledged();
-                (now >= goal)
-                    .then_some(())
-                    .ok_or(format!("{now} of {goal}"))
-            })
-            .await;
-        };
+        let more = async |writes| until_written(&writers, writes).await;
         more(200).await;
         for id in &replicas {
             cluster.node_mut(*id).kill9();
@@ -436,31 +403,24 @@ fn writes_through_nodes_without_a_replica_outlive_nodes_with_one_and_take_effect
 }
 
 #[test]
-fn a_write_that_nobody_can_take_is_refused_as_etcd_does() {
+fn a_write_without_any_replica_is_refused_as_etcd_does() {
     run(async |rng| {
         let (mut cluster, replicas, others) = start(rng).await;
         let mut kv = cluster.node(others[0]).kv();
         for id in &replicas {
             cluster.node_mut(*id).kill9();
         }
-        let put = PutRequest {
-            key: "key".into(),
-            ..Default::default()
-        };
-        // One that was on its way to a replica when that died gets another answer.
-        until(
-            "a write waits for somebody to take it",
-            PATIENCE,
-            async || {
-                let mut impatient = orders(put.clone());
-                impatient.set_timeout(Duration::from_millis(300));
-                let refused = kv.put(impatient).await.unwrap_err();
-                match refused.code() {
-                    Code::DeadlineExceeded | Code::Cancelled => Ok(()),
-                    _ => Err(refused.to_string()),
-                }
-            },
-        )
+        let put = put_request("key", "");
+        // A write that was on its way to a replica when that replica died gets a different error.
+        until("a write times out", PATIENCE, async || {
+            let mut impatient = orders(put.clone());
+            impatient.set_timeout(Duration::from_millis(300));
+            let refused = kv.put(impatient).await.unwrap_err();
+            match refused.code() {
+                Code::DeadlineExceeded | Code::Cancelled => Ok(()),
+                _ => Err(refused.to_string()),
+            }
+        })
         .await;
         let mut wants_leader = orders(put.clone());
         let yes = "true".parse().unwrap();
@@ -470,7 +430,7 @@ fn a_write_that_nobody_can_take_is_refused_as_etcd_does() {
             (refused.code(), refused.message()),
             (Code::Unavailable, "etcdserver: no leader")
         );
-        // It is taken as soon as somebody can.
+        // The write succeeds as soon as a quorum is back.
         for id in &replicas[1..] {
             cluster.node_mut(*id).start();
         }

@@ -1,24 +1,16 @@
-//! Leaders that die, hang or are started again are replaced long before any timer of a group runs out, and
-//! without need nobody is.
+//! A leader that dies, hangs or restarts is replaced long before an election timeout. A healthy leader is never
+//! replaced.
 
 use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use crate::harness::{Cluster, PATIENCE, default_group, run_alone, until};
+use crate::harness::{Cluster, default_group, run_alone, until};
 
 const WRITERS: usize = 16;
 const SOME: u64 = 200;
-/// Before this no timer elects: the lease of a leader is longer, and an election timeout comes on top.
+/// No timer starts an election this early: the leader's lease is longer, and an election timeout follows the lease.
 const TIMERS: Duration = Duration::from_secs(5);
-
-async fn term(cluster: &Cluster, id: u64) -> u64 {
-    until("a term", PATIENCE, async || {
-        let told = cluster.node(id).groups().await?;
-        Ok(default_group(&told)?.term)
-    })
-    .await
-}
 
 #[test]
 fn a_leader_that_is_killed_is_replaced_at_once() {
@@ -28,14 +20,18 @@ fn a_leader_that_is_killed_is_replaced_at_once() {
         load.until_more(SOME).await;
         let leader = cluster.leader().await;
         let others = cluster.others(leader);
-        let before = term(&cluster, others[0]).await;
+        let before = cluster.node(others[0]).raft_term().await;
         let killed = Instant::now();
         cluster.node_mut(leader).kill9();
         let next = cluster.leader_among(&others).await;
         let took = killed.elapsed();
         println!("node {leader} killed: node {next} leads after {took:?}");
         assert!(took < TIMERS, "{took:?}");
-        assert_eq!(term(&cluster, next).await, before + 1, "one election");
+        assert_eq!(
+            cluster.node(next).raft_term().await,
+            before + 1,
+            "one election"
+        );
         load.until_more(SOME).await;
         let history = load.stop().await;
         history.assert_no_failures();
@@ -61,8 +57,8 @@ fn a_leader_that_hangs_is_replaced_soon_and_leads_no_more_when_it_comes_back() {
         let back = Instant::now();
         cluster.node(leader).resume();
         until("the old leader follows", TIMERS, async || {
-            let told = cluster.node(leader).groups().await?;
-            match default_group(&told)?.leader {
+            let reply = cluster.node(leader).groups().await?;
+            match default_group(&reply)?.leader {
                 again if again == next => Ok(()),
                 other => Err(format!("it sees node {other}")),
             }
@@ -70,32 +66,21 @@ fn a_leader_that_hangs_is_replaced_soon_and_leads_no_more_when_it_comes_back() {
         .await;
         println!("it follows after {:?}", back.elapsed());
         load.until_more(SOME).await;
-        let history = load.stop().await;
-        history.assert_no_failures();
-        cluster.verify(&history).await;
+        cluster.stop_and_verify(load).await;
     });
 }
 
-/// Each comes back with a vote for a leader that leads no longer.
+/// After the restart, each node has a stored vote for a leader that no longer leads.
 #[test]
 fn a_cluster_that_starts_again_elects_before_any_timer_does() {
     run_alone(async |rng| {
         let mut cluster = Cluster::start(rng).await;
-        let history = cluster.load_of(WRITERS, SOME).await.finish().await;
-        for node in &mut cluster.nodes {
-            node.kill9();
+        let history = cluster.write(WRITERS, SOME).await;
+        cluster.kill_all();
+        cluster.start_all();
+        for node in &cluster.nodes {
+            node.until_group("default", |_| true).await;
         }
-        for node in &mut cluster.nodes {
-            node.start();
-        }
-        let up = cluster.up();
-        until("all nodes run their groups", PATIENCE, async || {
-            for id in &up {
-                default_group(&cluster.node(*id).groups().await?)?;
-            }
-            Ok(())
-        })
-        .await;
         let running = Instant::now();
         cluster.until_leaders().await;
         let took = running.elapsed();
@@ -105,20 +90,20 @@ fn a_cluster_that_starts_again_elects_before_any_timer_does() {
     });
 }
 
-/// The leader and the others rest; nothing happens, and the first write after that is served.
+/// An idle group holds no election, and serves the first write after the idle time.
 #[test]
 fn a_quiet_group_keeps_its_leader_and_serves_its_first_write() {
     run_alone(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         let leader = cluster.leader().await;
-        let before = term(&cluster, leader).await;
+        let before = cluster.node(leader).raft_term().await;
         sleep(2 * TIMERS).await;
         let begun = Instant::now();
-        let history = cluster.load_of(1, 1).await.finish().await;
+        let history = cluster.write(1, 1).await;
         println!("the first write took {:?} at most", begun.elapsed());
         history.assert_no_failures();
         assert_eq!(cluster.leader().await, leader);
-        assert_eq!(term(&cluster, leader).await, before);
+        assert_eq!(cluster.node(leader).raft_term().await, before);
         cluster.verify(&history).await;
     });
 }

@@ -1,11 +1,11 @@
-//! A cluster whose first configuration was wrong. As long as nobody has promised anything, founding
-//! it begins again with the corrected one; afterwards a node keeps the cluster that it has.
+//! A cluster starts with a wrong member list. While no node has acknowledged anything, a restart with the corrected
+//! list founds the cluster again. Later, a node keeps its cluster.
 
 use holdfast_server::config::Config;
 
-use crate::harness::{Cluster, PATIENCE, default_group, run, until};
+use crate::harness::{Cluster, PATIENCE, run, until};
 
-/// An address of the members that nobody listens on.
+/// Gives member `id` a peer address on which no process listens.
 fn misspell(config: &mut Config, id: u64) {
     let members = &mut config.cluster.members;
     let member = members.iter_mut().find(|member| member.id == id).unwrap();
@@ -17,20 +17,16 @@ fn misspell(config: &mut Config, id: u64) {
 
 async fn stop_and_correct(cluster: &mut Cluster, right: &[Config]) {
     for (node, right) in cluster.nodes.iter_mut().zip(right) {
-        let status = node.term().await;
-        assert!(status.success(), "{status}");
+        node.stop().await;
         node.config = right.clone();
     }
-    for node in &mut cluster.nodes {
-        node.start();
-    }
-    cluster.until_leaders().await;
+    cluster.start_all_and_wait().await;
 }
 
 mod slow {
     use super::*;
 
-    /// One node was told another port of one of the others.
+    /// Only node 3 has a wrong peer port for node 1.
     #[test]
     #[ignore = "slow"]
     fn a_cluster_forms_once_the_wrong_port_of_one_node_is_corrected() {
@@ -38,27 +34,23 @@ mod slow {
             let mut cluster = Cluster::down(rng, |_| {});
             let right: Vec<Config> = cluster.nodes.iter().map(|n| n.config.clone()).collect();
             misspell(&mut cluster.node_mut(3).config, 1);
-            for node in &mut cluster.nodes {
-                node.start();
-            }
+            cluster.start_all();
             until("the refusal names the remedy", PATIENCE, async || {
                 let log = cluster.node(1).log() + &cluster.node(3).log();
                 let remedy = "correct its list of members and start it again";
-                match log.contains("refuses this node") && log.contains(remedy) {
-                    true => Ok(()),
-                    false => Err(log),
-                }
+                let is_named = log.contains("refuses this node") && log.contains(remedy);
+                is_named.then_some(()).ok_or(log)
             })
             .await;
             stop_and_correct(&mut cluster, &right).await;
-            let history = cluster.load_of(8, 100).await.finish().await;
+            let history = cluster.write(8, 100).await;
             history.assert_no_failures();
             cluster.verify(&history).await;
         });
     }
 
-    /// All were told the same wrong port of one node: it reaches the others, they do not reach it. It
-    /// goes ahead alone, and can neither elect nor commit.
+    /// All nodes have the same wrong port for node 3, so only its outgoing connections work. Node 3 starts its groups
+    /// alone, and can neither elect nor commit.
     #[test]
     #[ignore = "slow"]
     fn a_node_that_went_ahead_alone_founds_again_with_the_corrected_list() {
@@ -69,23 +61,19 @@ mod slow {
                 misspell(&mut node.config, 3);
                 node.start();
             }
-            until("node 3 goes ahead", PATIENCE, async || {
-                let told = cluster.node(3).groups().await?;
-                default_group(&told).map(|_| ())
-            })
-            .await;
+            cluster.node(3).until_group("default", |_| true).await;
             stop_and_correct(&mut cluster, &right).await;
-            let mut history = cluster.load_of(8, 100).await.finish().await;
+            let mut history = cluster.write(8, 100).await;
             history.assert_no_failures();
             cluster.verify(&history).await;
 
-            // Now it has promised, and keeps what it has, whatever the list says.
+            // Node 3 has now acknowledged entries, so it keeps its cluster whatever the member list says.
             let node = cluster.node_mut(3);
             node.kill9();
             misspell(&mut node.config, 1);
             node.start();
             let others = [1, 2];
-            history.extend(cluster.load_of(8, 100).await.finish().await);
+            history.extend(cluster.write(8, 100).await);
             cluster.verify_on(&others, &history).await;
             let node = cluster.node_mut(3);
             node.kill9();

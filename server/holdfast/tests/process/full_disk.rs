@@ -1,8 +1,7 @@
-//! Small disks that become full: what grows the data is refused in time, a node that cannot go on ends
-//! and says why, and what was acknowledged is there afterwards.
+//! Small disks fill up. Writes that add data are refused in time. A node that cannot continue exits with the reason. No
+//! acknowledged write is lost.
 //!
-//! The disks are tmpfs mounts of a few MiB, which only root may make: these tests are run where they are asked
-//! for. `storage::room`, `group::space` and the log's own tests need no mount.
+//! The disks are small tmpfs mounts, which need root. These tests are therefore ignored by default.
 
 use std::{
     cell::RefCell,
@@ -13,9 +12,7 @@ use std::{
     time::Duration,
 };
 
-use holdfast_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, PutRequest, StatusRequest,
-};
+use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType, CompactionRequest, StatusRequest};
 use holdfast_server::{config::Config, exit::EXIT_NO_SPACE};
 use rand::{
     SeedableRng,
@@ -24,7 +21,10 @@ use rand::{
 };
 use tonic::Code;
 
-use crate::harness::{Cluster, History, Node, PATIENCE, run, until, within};
+use crate::{
+    harness::{Cluster, History, Node, PATIENCE, run, until, within},
+    protocol::requests::{delete_request, put_request, succeeds},
+};
 
 const MIB: u64 = 1 << 20;
 const DISK_BYTES: u64 = 64 * MIB;
@@ -46,7 +46,7 @@ impl Disk {
         assert!(set_size(&self.0, bytes, libc::MS_REMOUNT), "remounted");
     }
 
-    /// Takes all the room that there is.
+    /// Fills the disk with a ballast file.
     fn fill(&self) {
         let mut ballast = fs::File::create(self.ballast()).unwrap();
         let piece = vec![0; 64 << 10];
@@ -90,7 +90,7 @@ fn set_size(at: &Path, bytes: u64, flags: libc::c_ulong) -> bool {
     result == 0
 }
 
-/// Settings of a node whose data directory is a disk of its own.
+/// Mounts a small disk as the node's data directory, and selects small segments and tables.
 fn on_a_small_disk(disks: &RefCell<Vec<Disk>>, config: &mut Config) {
     config.storage.log_segment_bytes = 4 * MIB;
     config.storage.table_bytes_max = 4 * MIB;
@@ -104,20 +104,16 @@ fn disk_of<'a>(disks: &'a [Disk], node: &Node) -> &'a Disk {
     mine.expect("every node has a disk")
 }
 
-/// A value that does not compress.
+/// Returns a value that does not compress.
 fn value(n: usize) -> String {
     Alphanumeric.sample_string(&mut StdRng::seed_from_u64(n as u64), VALUE_BYTES)
 }
 
-/// Puts through a node until it refuses for want of space.
+/// Puts keys through a node until it answers "database space exceeded".
 async fn fill_up(node: &Node, history: &mut History, prefix: &str) {
     for n in 0..PUTS_MAX {
         let (key, value) = (format!("{prefix}-{n:04}"), value(n));
-        let put = PutRequest {
-            key: key.clone().into(),
-            value: value.clone().into(),
-            ..Default::default()
-        };
+        let put = put_request(key.clone(), value.clone());
         match within(PATIENCE, node.kv().put(put)).await {
             Ok(done) => history.acknowledge(&key, &value, done.header.unwrap().revision),
             Err(status) if status.code() == Code::ResourceExhausted => {
@@ -131,7 +127,7 @@ async fn fill_up(node: &Node, history: &mut History, prefix: &str) {
             }
         }
     }
-    panic!("none of {PUTS_MAX} puts is refused for want of space on {DISK_BYTES} bytes");
+    panic!("none of {PUTS_MAX} puts is refused on a disk of {DISK_BYTES} bytes");
 }
 
 mod needs_mount {
@@ -139,7 +135,7 @@ mod needs_mount {
 
     #[test]
     #[ignore = "needs root, to mount a tmpfs"]
-    fn small_disks_refuse_growth_in_time_and_go_on_when_there_is_room() {
+    fn small_disks_refuse_growth_in_time_and_go_on_when_they_are_enlarged() {
         run(async |rng| {
             let disks = RefCell::default();
             let mut cluster =
@@ -148,13 +144,13 @@ mod needs_mount {
             let leader = cluster.leader().await;
             let follower = cluster.others(leader)[0];
             fill_up(cluster.node(follower), &mut history, "first").await;
-            assert!(history.acknowledged.len() > 20, "most of the room is used");
+            assert!(history.acknowledged.len() > 20, "most of the disk is used");
             for id in 1..=3 {
                 cluster.node_mut(id).check_alive().unwrap();
             }
 
-            // It is seen, and what makes room passes, as do reads. The log gives way when room is short, and
-            // whoever looks then may find that there is room again: so there is more to fill.
+            // The alarm must show, and deletes, compactions and reads must still work. The log shrinks when disk space
+            // is short, which can clear the alarm. So each probe fills the disk again.
             let mut round = 0;
             until("an alarm", PATIENCE, async || {
                 round += 1;
@@ -162,34 +158,27 @@ mod needs_mount {
                 fill_up(cluster.node(follower), &mut history, &prefix).await;
                 let leader = cluster.leader().await;
                 let mut maintenance = cluster.node(leader).maintenance();
-                let told = within(PATIENCE, maintenance.alarm(AlarmRequest::default()));
-                let told = told.await.map_err(|status| status.to_string())?;
-                let alarms = told.alarms;
+                let reply = within(PATIENCE, maintenance.alarm(AlarmRequest::default()));
+                let reply = reply.await.map_err(|status| status.to_string())?;
+                let alarms = reply.alarms;
                 let status = within(PATIENCE, maintenance.status(StatusRequest {})).await;
                 let errors = status.map_err(|status| status.to_string())?.errors;
-                let is_told = alarms.iter().any(|a| a.alarm() == AlarmType::Nospace);
-                if is_told && errors.iter().any(|e| e.contains("NOSPACE")) {
+                let is_reported = alarms.iter().any(|a| a.alarm() == AlarmType::Nospace);
+                if is_reported && errors.iter().any(|e| e.contains("NOSPACE")) {
                     return Ok(());
                 }
                 Err(format!("alarms: {alarms:?}, errors: {errors:?}"))
             })
             .await;
-            let delete = DeleteRangeRequest {
-                key: "never-written".into(),
-                ..Default::default()
-            };
-            let deleted = within(PATIENCE, cluster.node(follower).kv().delete_range(delete))
-                .await
-                .unwrap();
+            let delete = delete_request("never-written");
+            let deleted = succeeds(cluster.node(follower).kv().delete_range(delete)).await;
             assert_eq!(deleted.deleted, 0);
             let revision = deleted.header.unwrap().revision;
             let compact = CompactionRequest {
                 revision,
                 physical: false,
             };
-            within(PATIENCE, cluster.node(follower).kv().compact(compact))
-                .await
-                .unwrap();
+            succeeds(cluster.node(follower).kv().compact(compact)).await;
             cluster.verify(&history).await;
 
             for disk in disks.borrow().iter() {
@@ -199,11 +188,7 @@ mod needs_mount {
             until("writes go on", PATIENCE, async || {
                 attempts += 1;
                 let again = format!("again-{attempts:04}");
-                let put = PutRequest {
-                    key: again.clone().into(),
-                    value: again.clone().into(),
-                    ..Default::default()
-                };
+                let put = put_request(again.clone(), again.clone());
                 match within(PATIENCE, cluster.node(follower).kv().put(put)).await {
                     Ok(done) => {
                         history.acknowledge(&again, &again, done.header.unwrap().revision);
@@ -218,8 +203,7 @@ mod needs_mount {
             .await;
             cluster.verify(&history).await;
             for id in 1..=3 {
-                let status = cluster.node_mut(id).term().await;
-                assert_eq!(status.code(), Some(0), "node {id}: {status}");
+                cluster.node_mut(id).stop().await;
             }
             drop(cluster);
         });
@@ -227,14 +211,14 @@ mod needs_mount {
 
     #[test]
     #[ignore = "needs root, to mount a tmpfs"]
-    fn a_full_disk_ends_its_node_and_stops_nobody_else() {
+    fn a_full_disk_ends_its_node_and_stops_no_other() {
         run(async |rng| {
             let disks = RefCell::default();
             let mut cluster =
                 Cluster::start_with(rng, |config| on_a_small_disk(&disks, config)).await;
             let full = cluster.leader().await;
             disk_of(&disks.borrow(), cluster.node(full)).fill();
-            // Its leaderships go to those that have room, before it ends.
+            // The node hands its leaderships to nodes with free space before it exits.
             until("another leader", PATIENCE, async || {
                 let rest = cluster.others(full);
                 match cluster.leader_among(&rest).await {
@@ -251,9 +235,9 @@ mod needs_mount {
             let history = load.stop().await;
             history.assert_no_failures();
             let log = cluster.node(full).log();
-            assert!(log.contains("make room on the disk"), "it says what to do");
+            assert!(log.contains("free space on the disk"), "it says what to do");
 
-            // Still full: it ends again, and is no zombie.
+            // The disk is still full, so the node exits again instead of hanging.
             cluster.node_mut(full).start();
             let begun = std::time::Instant::now();
             let again = cluster.node_mut(full).exit(PATIENCE).await;
@@ -261,8 +245,7 @@ mod needs_mount {
             assert!(begun.elapsed() < Duration::from_secs(60));
 
             disk_of(&disks.borrow(), cluster.node(full)).relieve();
-            cluster.node_mut(full).start();
-            cluster.until_leaders().await;
+            cluster.start_and_wait(full).await;
             cluster.verify(&history).await;
             drop(cluster);
         });

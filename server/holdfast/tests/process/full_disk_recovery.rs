@@ -15,7 +15,7 @@ use rand::{Rng, RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
     full_disk::Disk,
-    harness::{Cluster, Node, run, until},
+    harness::{Cluster, run, until},
 };
 
 const MIB: u64 = 1 << 20;
@@ -31,7 +31,7 @@ fn is_full_size() -> bool {
     std::env::var_os("HOLDFAST_TEST_FULL_SIZE").is_some()
 }
 
-/// Bytes that do not compress. Larger values fill the disks of the short test sooner.
+/// Returns bytes that do not compress. Larger values fill the disks of the short test sooner.
 fn value(id: u64) -> Vec<u8> {
     let mut value = vec![0; if is_full_size() { 4 << 10 } else { 64 << 10 }];
     StdRng::seed_from_u64(id).fill_bytes(&mut value);
@@ -48,7 +48,8 @@ async fn put_some(client: &Client, live: &mut BTreeSet<u64>, rng: &mut StdRng) -
             Ok(_) => assert!(live.insert(id)),
             Err(error) => {
                 assert!(matches!(error.kind(), ErrorKind::NoSpace), "{error}");
-                // A full leader hands over. The refused attempt may then follow one that took effect.
+                // A leader with a full disk hands over its leadership. An earlier attempt of this put may have taken
+                // effect.
                 if error.effect() == Effect::Unknown {
                     let deleted = client.delete(key(id)).await.unwrap().deleted;
                     println!("{error}; deleted {deleted}");
@@ -65,19 +66,10 @@ async fn crash_and_verify(cluster: &mut Cluster, live: &BTreeSet<u64>) {
         node.check_alive().unwrap();
         node.kill9();
     }
-    cluster.nodes.iter_mut().for_each(Node::start);
-    cluster.until_leaders().await;
+    cluster.start_all_and_wait().await;
     let client = cluster.client(1).await;
-    assert_eq!(
-        client
-            .get("key-")
-            .prefix()
-            .count_only()
-            .await
-            .unwrap()
-            .count,
-        live.len() as i64
-    );
+    let counted = client.get("key-").prefix().count_only().await.unwrap();
+    assert_eq!(counted.count, live.len() as i64);
     for page in Vec::from_iter(live).chunks(50) {
         let end = key(*page[page.len() - 1]) + "\0";
         let found = client.range(key(*page[0]), end).await.unwrap().kvs;

@@ -10,10 +10,12 @@ use std::{
 };
 
 use holdfast_client::Client;
-use holdfast_proto::etcdserverpb::{PutRequest, kv_client::KvClient};
-use holdfast_proto::v1::{
-    DebugCreateGroupsRequest, DebugDropGroupsRequest, DebugStartGroupsRequest,
-    DebugStopGroupsRequest, GroupsResponse, NewGroup,
+use holdfast_proto::{
+    etcdserverpb::kv_client::KvClient,
+    v1::{
+        DebugCreateGroupsRequest, DebugDropGroupsRequest, DebugStartGroupsRequest,
+        DebugStopGroupsRequest, NewGroup,
+    },
 };
 use holdfast_server::{
     config::Config,
@@ -22,12 +24,17 @@ use holdfast_server::{
 use rand::rngs::StdRng;
 use tonic::{Code, Status};
 
-use crate::harness::{Cluster, Node, PATIENCE, run, until};
+use crate::{
+    harness::{Cluster, Node, run},
+    protocol::requests::{put_request, with_timeout},
+};
 
-/// Time for a change of all groups.
-const CHANGE_WITHIN: Duration = Duration::from_secs(30);
+/// Adds the deadline for a change of all groups.
+fn in_time<T>(message: T) -> tonic::Request<T> {
+    with_timeout(message, Duration::from_secs(30))
+}
 
-/// Timers of groups are long: many groups with short ones are more than a small machine carries.
+/// Sets long Raft timers, because a small machine cannot run many groups with short ones.
 fn long_timers(config: &mut Config) {
     config.raft.heartbeat_interval_ms = 300;
     config.raft.election_timeout_min_ms = 1500;
@@ -52,28 +59,24 @@ async fn create_on(node: &Node, ids: &[u64]) -> Result<(), Status> {
         keyspace: name(id),
         voters: Vec::new(),
     });
-    let mut request = tonic::Request::new(DebugCreateGroupsRequest {
+    let request = in_time(DebugCreateGroupsRequest {
         groups: groups.collect(),
     });
-    request.set_timeout(CHANGE_WITHIN);
     node.admin().debug_create_groups(request).await.map(drop)
 }
 
 async fn drop_on(node: &Node, ids: &[u64]) -> Result<(), Status> {
-    let mut request = tonic::Request::new(DebugDropGroupsRequest { ids: ids.to_vec() });
-    request.set_timeout(CHANGE_WITHIN);
+    let request = in_time(DebugDropGroupsRequest { ids: ids.to_vec() });
     node.admin().debug_drop_groups(request).await.map(drop)
 }
 
 async fn stop_on(node: &Node, ids: &[u64]) -> Result<(), Status> {
-    let mut request = tonic::Request::new(DebugStopGroupsRequest { ids: ids.to_vec() });
-    request.set_timeout(CHANGE_WITHIN);
+    let request = in_time(DebugStopGroupsRequest { ids: ids.to_vec() });
     node.admin().debug_stop_groups(request).await.map(drop)
 }
 
 async fn start_on(node: &Node, ids: &[u64]) -> Result<(), Status> {
-    let mut request = tonic::Request::new(DebugStartGroupsRequest { ids: ids.to_vec() });
-    request.set_timeout(CHANGE_WITHIN);
+    let request = in_time(DebugStartGroupsRequest { ids: ids.to_vec() });
     node.admin().debug_start_groups(request).await.map(drop)
 }
 
@@ -93,8 +96,10 @@ async fn drop_groups(cluster: &mut Cluster, ids: &[u64]) {
     cluster.until_leaders().await;
 }
 
-fn next_id(told: &GroupsResponse) -> u64 {
-    told.next_group_id
+/// Waits until the node runs `count` groups and knows a leader of each.
+async fn until_all_led(node: &Node, count: usize) {
+    node.until_groups(|it| it.groups.len() == count && it.groups.iter().all(|g| g.leader != 0))
+        .await;
 }
 
 /// Writes a key to each of the keyspaces.
@@ -118,9 +123,9 @@ async fn read(client: &Client, ids: &[u64], value: &str) {
 fn groups_come_and_go_while_the_nodes_run_and_their_ids_never_come_back() {
     run(async |rng| {
         let mut cluster = cluster(rng).await;
-        assert_eq!(next_id(&cluster.node(1).groups().await.unwrap()), 3);
+        assert_eq!(cluster.node(1).groups().await.unwrap().next_group_id, 3);
         create(&mut cluster, &[3, 4, 5, 6]).await;
-        // Again, as by a caller that has no answer.
+        // A caller that got no answer may repeat the request.
         create_on(cluster.node(2), &[3, 4]).await.unwrap();
         let client = cluster.client(1).await;
         write(&client, &[3, 4, 5, 6], "first").await;
@@ -135,28 +140,22 @@ fn groups_come_and_go_while_the_nodes_run_and_their_ids_never_come_back() {
             assert_eq!(refused.code(), Code::NotFound, "{refused}");
         }
 
-        // All at once, as when the power goes; then in good order.
-        for node in &mut cluster.nodes {
-            node.kill9();
-        }
-        for node in &mut cluster.nodes {
-            node.start();
-        }
-        cluster.until_leaders().await;
+        // First all nodes crash at once. Later they restart cleanly, one by one.
+        cluster.kill_all();
+        cluster.start_all_and_wait().await;
         read(&client, &[3, 5], "first").await;
         create(&mut cluster, &[7]).await;
         for id in 1..=3 {
-            assert!(cluster.node_mut(id).term().await.success());
-            cluster.node_mut(id).start();
-            cluster.until_leaders().await;
+            cluster.node_mut(id).stop().await;
+            cluster.start_and_wait(id).await;
         }
         write(&client, &[7], "second").await;
         read(&client, &[7], "second").await;
         read(&client, &[3, 5], "first").await;
         for id in 1..=3 {
-            let told = cluster.node(id).groups().await.unwrap();
-            let ids: Vec<u64> = told.groups.iter().map(|group| group.id).collect();
-            assert_eq!((ids, next_id(&told)), (vec![1, 2, 3, 5, 7], 8));
+            let reply = cluster.node(id).groups().await.unwrap();
+            let ids: Vec<u64> = reply.groups.iter().map(|group| group.id).collect();
+            assert_eq!((ids, reply.next_group_id), (vec![1, 2, 3, 5, 7], 8));
             let refused = create_on(cluster.node(id), &[6]).await.unwrap_err();
             assert!(refused.message().contains("never used again"), "{refused}");
         }
@@ -181,7 +180,7 @@ fn groups_are_changed_from_outside_only_where_a_file_allows_it() {
     });
 }
 
-/// Others know what the node had promised in the group, and the node knows nothing of it any more.
+/// The peers remember what the node had acknowledged in the group, but the node has deleted that data.
 #[test]
 fn a_node_that_dropped_a_group_which_others_have_comes_back_and_takes_part() {
     run(async |rng| {
@@ -193,19 +192,11 @@ fn a_node_that_dropped_a_group_which_others_have_comes_back_and_takes_part() {
         for round in 0..2 {
             match round {
                 0 => cluster.node_mut(1).kill9(),
-                _ => assert!(cluster.node_mut(1).term().await.success()),
+                _ => cluster.node_mut(1).stop().await,
             }
             cluster.node_mut(1).start();
-            until("the node takes part", PATIENCE, async || {
-                let told = cluster.node(1).groups().await?;
-                let led = told.groups.len() == 3 && told.groups.iter().all(|g| g.leader != 0);
-                match led {
-                    true => Ok(()),
-                    false => Err(format!("{told:?}")),
-                }
-            })
-            .await;
-            // The rest of the voters goes on with it.
+            until_all_led(cluster.node(1), 3).await;
+            // The two remaining voters keep the dropped group available.
             write(&client, &[3, 4], "later").await;
         }
         for id in [2, 3] {
@@ -217,7 +208,7 @@ fn a_node_that_dropped_a_group_which_others_have_comes_back_and_takes_part() {
     });
 }
 
-/// Writes keys one after the other until told to end; gives those that were acknowledged.
+/// Writes keys one after the other until `ends` is set. Returns the acknowledged keys.
 async fn write_until(client: Client, id: u64, ends: Arc<AtomicBool>) -> Vec<String> {
     let client = client.keyspace(&name(id)).unwrap();
     let mut acknowledged = Vec::new();
@@ -251,16 +242,16 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn a_crash_between_two_steps_of_a_drop_is_made_good_at_the_next_start() {
+    fn a_crash_between_two_steps_of_a_drop_is_repaired_at_the_next_start() {
         run(async |rng| {
             let mut cluster = cluster(rng).await;
             create(&mut cluster, &[3, 4, 5]).await;
             let client = cluster.client(1).await;
             write(&client, &[3, 4, 5], "first").await;
             for node in &mut cluster.nodes {
-                assert!(node.term().await.success());
-                // Of group 3 nothing but the record in the log was written; of group 4 the state has gone,
-                // and nothing says that it was to go.
+                node.stop().await;
+                // Simulate two interrupted drops. Group 3 has only the drop record in the log. Group 4 has lost its
+                // state, but has no drop record.
                 let log = open_log(node.data_dir());
                 log.drop_group(3).await.unwrap();
                 log.close();
@@ -271,33 +262,30 @@ mod slow {
                 assert_eq!(database.groups(), [1, 2, 3, 4, 5]);
                 database.drop_group(database.group(4).unwrap()).unwrap();
             }
-            for node in &mut cluster.nodes {
-                node.start();
-            }
+            cluster.start_all();
             cluster.groups = 4;
             cluster.until_leaders().await;
             read(&client, &[4, 5], "first").await;
             for node in &mut cluster.nodes {
-                assert!(node.term().await.success());
+                node.stop().await;
                 assert_eq!(open_state(node.data_dir()).groups(), [1, 2, 4, 5]);
                 let incoming = node.data_dir().join("incoming");
                 assert!(!incoming.join("group-3.spool").exists());
                 assert!(incoming.join("group-30.spool").exists());
                 let listed = std::fs::read_to_string(node.data_dir().join("groups.json")).unwrap();
                 assert!(!listed.contains("extra-3") && listed.contains("extra-4"));
-                let peers = std::fs::read(node.data_dir().join("peers.json")).unwrap();
-                let peers: serde_json::Value = serde_json::from_slice(&peers).unwrap();
+                let peers = node.read_json("peers.json");
                 let peers = peers.as_object().unwrap().values();
                 let promised = peers.flat_map(|peer| {
                     let known = ["promised", "promised_before"];
                     known.map(|known| peer[known].as_array().unwrap().clone())
                 });
-                assert!(promised.flatten().all(|promise| promise["group"] != 3));
+                assert!(promised.flatten().all(|acked| acked["group"] != 3));
             }
         });
     }
 
-    /// Peers know what each had promised, whatever runs on it at the moment.
+    /// The peers remember what a node has acknowledged in a group, even while the group is stopped on that node.
     #[test]
     #[ignore = "slow"]
     fn a_group_is_stopped_and_started_on_one_node_after_the_other_under_writes() {
@@ -316,34 +304,24 @@ mod slow {
             for round in 0..6u64 {
                 let id = round % 3 + 1;
                 stop_on(cluster.node(id), &[3]).await.unwrap();
-                // The others go on without it, and one that comes back meanwhile takes part.
+                // The other nodes keep serving the group, and a node that restarts meanwhile takes part.
                 near.put(format!("round-{round}"), "value").await.unwrap();
                 let other = id % 3 + 1;
                 if round % 2 == 0 {
                     cluster.node_mut(other).kill9();
                     cluster.node_mut(other).start();
                 }
-                until("the other takes part", PATIENCE, async || {
-                    let told = cluster.node(other).groups().await?;
-                    let led = told.groups.len() == 4 && told.groups.iter().all(|g| g.leader != 0);
-                    match led {
-                        true => Ok(()),
-                        false => Err(format!("{told:?}")),
-                    }
-                })
-                .await;
-                let told = cluster.node(id).groups().await.unwrap();
-                let ids: Vec<u64> = told.groups.iter().map(|group| group.id).collect();
-                assert_eq!((ids, next_id(&told)), (vec![1, 2, 4], 5));
-                // By whatever name it is asked for, it is not taken for unknown, or for another.
+                until_all_led(cluster.node(other), 4).await;
+                let reply = cluster.node(id).groups().await.unwrap();
+                let ids: Vec<u64> = reply.groups.iter().map(|group| group.id).collect();
+                assert_eq!((ids, reply.next_group_id), (vec![1, 2, 4], 5));
+                // A request that names the stopped keyspace by host is refused. It must not count as unknown or reach
+                // `default`.
                 let endpoint =
                     tonic::transport::Endpoint::from_shared(cluster.node(id).client_url());
                 let origin = format!("http://{}.localhost", name(3)).parse().unwrap();
                 let mut named = KvClient::new(endpoint.unwrap().origin(origin).connect_lazy());
-                let put = PutRequest {
-                    key: "astray".into(),
-                    ..Default::default()
-                };
+                let put = put_request("astray", "");
                 let refused = named.put(put).await.unwrap_err();
                 assert_eq!(refused.code(), Code::Unavailable, "{refused}");
                 assert!(refused.message().contains("is stopped"), "{refused}");
@@ -370,7 +348,7 @@ mod slow {
     fn groups_under_load_share_the_syncs_of_the_log() {
         const GROUPS: u64 = 30;
         const WRITES_EACH: u64 = 40;
-        // It needs both cores. Beside other heavy tests, its groups lose their leaders.
+        // The test needs two cores. Beside other heavy tests, its groups lose their leaders.
         crate::harness::run_alone(async |rng| {
             let mut cluster = cluster(rng).await;
             let ids: Vec<u64> = (3..3 + GROUPS).collect();
@@ -395,7 +373,7 @@ mod slow {
             for (node, before) in cluster.nodes.iter().zip(before) {
                 let syncs = node.groups().await.unwrap().log_syncs - before;
                 println!("node {}: {syncs} syncs for {acknowledged} writes", node.id);
-                // Each node logs every write, so without sharing each would take as many.
+                // Each node logs every write, so without shared syncs it would need one sync per write.
                 assert!(syncs < acknowledged, "node {}: {syncs} syncs", node.id);
             }
         });

@@ -1,4 +1,4 @@
-//! A node loses its data or dies for good, and the cluster regains its redundancy without an operator.
+//! A node loses its data or stays down permanently. The cluster regains its redundancy without an operator.
 //!
 //! The tests print how long each healing took, from the start of the node or from its death.
 
@@ -10,9 +10,12 @@ use std::{
 
 use holdfast_proto::v1::PauseAutopilotRequest;
 
-use crate::harness::{Cluster, PATIENCE, copy_dir, run, until};
+use crate::{
+    crashes::steps::ensure,
+    harness::{Cluster, PATIENCE, copy_dir, run, until},
+};
 
-/// A name, and what happens to the data directory.
+/// The name of a case, and the function that damages the data directory.
 type Case = (&'static str, fn(&Path));
 
 fn flip_a_bit(path: &Path, at: usize) {
@@ -21,15 +24,14 @@ fn flip_a_bit(path: &Path, at: usize) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Harms node 2 once for each case, under load. Each time it must return with the next member id.
+/// Damages node 2 once for each case, under load. Each time the node must return with the next member id.
 async fn heals_after(mut cluster: Cluster, cases: &[Case]) {
-    let mut history = cluster.load_of(8, 200).await.finish().await;
+    let mut history = cluster.write(8, 200).await;
     let dir = cluster.node(2).data_dir().to_owned();
     cluster.node_mut(2).term().await;
     copy_dir(&dir, &dir.with_extension("old"));
-    cluster.node_mut(2).start();
-    cluster.until_leaders().await;
-    history.extend(cluster.load_of(8, 200).await.finish().await);
+    cluster.start_and_wait(2).await;
+    history.extend(cluster.write(8, 200).await);
     for (id, (name, harm)) in (4..).zip(cases) {
         let load = cluster.load(2).await;
         cluster.node_mut(2).kill9();
@@ -38,13 +40,8 @@ async fn heals_after(mut cluster: Cluster, cases: &[Case]) {
         cluster.node_mut(2).start();
         let listed = cluster.until_voters(1, &[1, 3, id]).await;
         println!("{name}: healed after {:.1?}", begun.elapsed());
-        let member = cluster
-            .node(2)
-            .find_in(&listed)
-            .unwrap()
-            .member
-            .clone()
-            .unwrap();
+        let status = cluster.node(2).find_in(&listed).unwrap();
+        let member = status.member.clone().unwrap();
         assert_eq!(
             (listed.members.len(), member.id, &*member.name),
             (3, id, "node-2")
@@ -52,19 +49,14 @@ async fn heals_after(mut cluster: Cluster, cases: &[Case]) {
         cluster.node_mut(2).check_alive().unwrap();
         history.extend(load.stop().await);
     }
-    // The new id is a real voter: without it there would be no quorum now.
+    // The new member must be a real voter, because the quorum now depends on it.
     cluster.node_mut(3).kill9();
-    history.extend(cluster.load_of(8, 100).await.finish().await);
-    history.assert_no_failures();
+    cluster.write_more(&mut history, 8, 100).await;
     cluster.verify_on(&[1, 2], &history).await;
-    cluster
-        .node(1)
-        .until_event("member", "as member 4, in place of member 2")
+    let node = cluster.node(1);
+    node.until_event("member", "as member 4, in place of member 2")
         .await;
-    cluster
-        .node(1)
-        .until_event("suspicion", "node 3 is gone")
-        .await;
+    node.until_event("suspicion", "node 3 is gone").await;
 }
 
 fn wipe(dir: &Path) {
@@ -74,11 +66,8 @@ fn wipe(dir: &Path) {
 #[test]
 fn a_node_with_an_empty_disk_heals_again_and_again() {
     run(async |rng| {
-        heals_after(
-            Cluster::start(rng).await,
-            &[("empty", wipe), ("empty again", wipe)],
-        )
-        .await
+        let cases: [Case; 2] = [("empty", wipe), ("empty again", wipe)];
+        heals_after(Cluster::start(rng).await, &cases).await
     });
 }
 
@@ -123,11 +112,8 @@ mod slow {
             ("directory of another node", |dir| {
                 wipe(dir);
                 fs::create_dir(dir).unwrap();
-                fs::copy(
-                    dir.with_file_name("node-3/identity.json"),
-                    dir.join("identity.json"),
-                )
-                .unwrap();
+                let foreign = dir.with_file_name("node-3/identity.json");
+                fs::copy(foreign, dir.join("identity.json")).unwrap();
             }),
         ];
         run(async |rng| heals_after(Cluster::start(rng).await, &cases).await);
@@ -142,7 +128,7 @@ mod slow {
                 config.placement.dead_after_ms = DEAD_AFTER.as_millis() as u64
             })
             .await;
-            let history = cluster.load_of(8, 200).await.finish().await;
+            let history = cluster.write(8, 200).await;
             let spare = cluster.add_node(rng, "zone-c");
             cluster.node_mut(spare).start();
             cluster
@@ -164,10 +150,8 @@ mod slow {
                 .until_logged(3, 0, &["this node has left groups"])
                 .await;
             let mut membership = cluster.node(1).membership();
-            membership
-                .pause_autopilot(PauseAutopilotRequest { for_ms: 600_000 })
-                .await
-                .unwrap();
+            let pause = |for_ms| PauseAutopilotRequest { for_ms };
+            membership.pause_autopilot(pause(600_000)).await.unwrap();
             cluster.node_mut(spare).kill9();
             until("the node has been dead for long", PATIENCE, async || {
                 let listed = cluster.node(1).members().await?;
@@ -178,15 +162,10 @@ mod slow {
                     listed.paused_for_ms > 0 && replicas.iter().all(|replica| !replica.is_voter),
                     "{listed:?}"
                 );
-                (down > 3 * DEAD_AFTER)
-                    .then_some(())
-                    .ok_or(format!("{down:?}"))
+                ensure(down > 3 * DEAD_AFTER, &down)
             })
             .await;
-            membership
-                .pause_autopilot(PauseAutopilotRequest { for_ms: 0 })
-                .await
-                .unwrap();
+            membership.pause_autopilot(pause(0)).await.unwrap();
             cluster.until_voters(1, &[1, 2, 3]).await;
             cluster.verify_on(&[1, 2, 3], &history).await;
         });

@@ -92,10 +92,10 @@ fn the_gateway_has_the_names_and_errors_of_etcd() {
         let hash_kv = http.ok("/v3/maintenance/hashkv", json!({})).await;
         assert!(hash["hash"].is_u64() && hash["hash"] == hash_kv["hash"]);
 
-        // A client that sends everything before it reads gets its refusal.
+        // A client that sends the whole body before it reads still gets the error response.
         let (status, _) = http.post("/v3/kv/put", &large.repeat(8)).await;
         assert_eq!(status, 429);
-        // The refusal does not wait for the body.
+        // The node refuses the request without waiting for the body.
         let mut http = Http::connect(cluster.node(1)).await;
         http.write("POST /v3/kv/put HTTP/1.1\r\nContent-Length: 99999999\r\n\r\n{")
             .await;
@@ -104,12 +104,8 @@ fn the_gateway_has_the_names_and_errors_of_etcd() {
         let client = cluster.client(1).await;
         let settings = KeyspaceSettings::default();
         client.create_keyspace("orders", settings).await.unwrap();
-        client
-            .keyspace("orders")
-            .unwrap()
-            .put("b", "1")
-            .await
-            .unwrap();
+        let orders = client.keyspace("orders").unwrap();
+        orders.put("b", "1").await.unwrap();
         let mut http = Http::connect(cluster.node(1)).await;
         for (extra, count) in [
             ("", Value::Null),
@@ -191,8 +187,8 @@ fn a_watch_outlives_its_request_and_keep_alives_end_with_theirs() {
     });
 }
 
-/// The value of the series whose line starts with `series`.
-fn metric(text: &str, series: &str) -> Option<f64> {
+/// Returns the value of `series` in the metrics text.
+pub fn metric(text: &str, series: &str) -> Option<f64> {
     let mut values = text.lines().filter_map(|line| line.strip_prefix(series));
     values.find_map(|rest| rest.strip_prefix(' ')?.parse().ok())
 }
@@ -206,7 +202,7 @@ fn probes_and_metrics_follow_the_quorum() {
         let version =
             format!(r#"{{"etcdserver":"3.5.30","etcdcluster":"3.5.0","holdfast":"{own}"}}"#);
         assert_eq!(http.get("/version").await, (200, version));
-        // Patroni sends a body here. The connection stays usable, however late the body comes.
+        // Patroni sends a body with this GET. The connection stays usable even if the body arrives late.
         http.write("GET /version HTTP/1.1\r\nContent-Length: 2\r\n\r\n")
             .await;
         assert_eq!(http.head().await, 200);

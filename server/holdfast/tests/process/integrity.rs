@@ -1,24 +1,25 @@
-//! A replica that differs is found, quarantined and rebuilt. Replicas that are equal never are.
+//! A replica whose data differs is found, quarantined and rebuilt. Equal replicas are never quarantined.
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use holdfast_proto::etcdserverpb::{AlarmRequest, AlarmType, PutRequest, RangeRequest};
-use holdfast_proto::v1::{KeyspaceSettings, PauseAutopilotRequest};
+use holdfast_proto::{
+    etcdserverpb::{AlarmRequest, AlarmType, RangeRequest},
+    v1::{KeyspaceSettings, PauseAutopilotRequest},
+};
 
 use crate::{
+    crashes::steps::ensure,
     harness::{Cluster, Node, PATIENCE, default_group, run, until, within},
     http::client::Http,
+    protocol::requests::{get_request, put_request, succeeds},
 };
 
 const REBUILT: &str = "the quarantined replica was rebuilt";
 
-/// The value of a metric without labels.
+/// Returns the value of a metric without labels.
 pub async fn metric(node: &Node, name: &str) -> f64 {
     let (_, text) = Http::connect(node).await.get("/metrics").await;
-    let value = text
-        .lines()
-        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
-    value.expect(name).parse().unwrap()
+    crate::http::metric(&text, name).expect(name)
 }
 
 async fn total(cluster: &Cluster, name: &str) -> f64 {
@@ -47,12 +48,11 @@ async fn write_keys(cluster: &Cluster) {
     cluster.until_caught_up(&[1, 2, 3]).await;
 }
 
-/// The value that a node answers without asking the leader.
+/// Returns the value of a key from a serializable read on this node.
 async fn value_at(node: &Node, key: &'static str) -> Result<String, String> {
     let request = RangeRequest {
-        key: key.into(),
         serializable: true,
-        ..Default::default()
+        ..get_request(key)
     };
     let found = within(PATIENCE, node.kv().range(request)).await;
     let found = found.map_err(|status| status.to_string())?;
@@ -60,22 +60,16 @@ async fn value_at(node: &Node, key: &'static str) -> Result<String, String> {
 }
 
 async fn until_corrupt(node: &Node, expected: &[u64]) {
-    until(
-        "the alarm CORRUPT names these nodes",
-        PATIENCE,
-        async || {
-            let request = AlarmRequest {
-                alarm: AlarmType::Corrupt.into(),
-                ..Default::default()
-            };
-            let told = within(PATIENCE, node.maintenance().alarm(request)).await;
-            let alarms = told.map_err(|status| status.to_string())?.alarms;
-            let nodes: Vec<u64> = alarms.iter().map(|alarm| alarm.member_id).collect();
-            (nodes == expected)
-                .then_some(())
-                .ok_or(format!("{nodes:?}"))
-        },
-    )
+    until("the CORRUPT alarm", PATIENCE, async || {
+        let request = AlarmRequest {
+            alarm: AlarmType::Corrupt.into(),
+            ..Default::default()
+        };
+        let reply = within(PATIENCE, node.maintenance().alarm(request)).await;
+        let alarms = reply.map_err(|status| status.to_string())?.alarms;
+        let nodes: Vec<u64> = alarms.iter().map(|alarm| alarm.member_id).collect();
+        ensure(nodes == expected, &nodes)
+    })
     .await;
 }
 
@@ -114,11 +108,8 @@ fn a_replica_that_differs_serves_nothing_stays_quarantined_and_is_rebuilt() {
         })
         .await;
         assert_eq!(value, "good", "another replica answers");
-        let put = PutRequest {
-            key: "forwarded".into(),
-            ..Default::default()
-        };
-        within(PATIENCE, node.kv().put(put)).await.unwrap();
+        let put = put_request("forwarded", "");
+        succeeds(node.kv().put(put)).await;
         assert!(default_group(&node.groups().await.unwrap()).is_err());
         assert_eq!(total(&cluster, "quarantined_replicas").await, 1.0);
         until_corrupt(node, &[3]).await;
@@ -177,14 +168,11 @@ fn a_replica_of_the_system_keyspace_is_rebuilt_too() {
         cluster.until_leaders().await;
         cluster.until_caught_up(&[1, 2, 3]).await;
         cluster.node_mut(2).term().await;
-        alter_key(
-            cluster.node(2).data_dir(),
-            "system",
-            "registry/keyspace/orders",
-        );
+        let dir = cluster.node(2).data_dir();
+        alter_key(dir, "system", "registry/keyspace/orders");
         cluster.node_mut(2).start();
         cluster.until_logged(2, 0, &[REBUILT]).await;
-        // The node follows the registry again.
+        // The repaired node must pick up a new keyspace from the registry.
         let created = client.create_keyspace("stock", KeyspaceSettings::default());
         created.await.unwrap();
         cluster.groups += 1;
@@ -192,7 +180,7 @@ fn a_replica_of_the_system_keyspace_is_rebuilt_too() {
     });
 }
 
-/// `HOLDFAST_TEST_RESTARTS` makes it longer.
+/// `HOLDFAST_TEST_RESTARTS` sets the number of restarts.
 #[test]
 fn compactions_leases_snapshots_and_crashes_raise_no_alarm() {
     let restarts = std::env::var("HOLDFAST_TEST_RESTARTS").map_or(1, |n| n.parse().unwrap());
@@ -219,15 +207,14 @@ fn compactions_leases_snapshots_and_crashes_raise_no_alarm() {
             until("more checks", PATIENCE, async || {
                 tokio::time::sleep(Duration::from_millis(200)).await;
                 let now = total(cluster, "checks_total").await;
-                (now >= before + 2.0).then_some(()).ok_or(format!("{now}"))
+                ensure(now >= before + 2.0, &now)
             })
             .await;
         };
         for id in (1..=3).cycle().take(restarts) {
             cluster.node_mut(id).kill9();
             two_more_checks(&cluster).await;
-            cluster.node_mut(id).start();
-            cluster.until_leaders().await;
+            cluster.start_and_wait(id).await;
             two_more_checks(&cluster).await;
         }
         assert!(!churn.is_finished());

@@ -8,20 +8,22 @@ use holdfast_proto::{
     v1::{DrainMemberRequest, RemoveMemberRequest},
 };
 use holdfast_server::config::Config;
+use holdfast_testing::ports::free_port;
 use tonic::Code;
 
 use crate::{
+    crashes::steps::ensure,
     data_directory::single_node,
-    harness::{Cluster, PATIENCE, channel, free_ports, run, until},
+    harness::{Cluster, PATIENCE, channel, run, until},
+    protocol::requests::{fails, succeeds},
 };
 
 #[test]
 fn one_node_grows_to_three_and_its_founder_heals() {
     run(async |rng| {
         let mut cluster = single_node(rng, |_| {});
-        cluster.node_mut(1).start();
-        cluster.until_leaders().await;
-        let mut history = cluster.load_of(8, 100).await.finish().await;
+        cluster.start_and_wait(1).await;
+        let mut history = cluster.write(8, 100).await;
         let cluster_id = cluster.node(1).members().await.unwrap().cluster_id;
         for zone in ["zone-b", "zone-c"] {
             let number = cluster.add_node(rng, zone);
@@ -36,7 +38,7 @@ fn one_node_grows_to_three_and_its_founder_heals() {
         }
         cluster.until_voters(1, &[1, 2, 3]).await;
 
-        // Its configuration names no peer. It must not found a second cluster.
+        // The configuration of node 1 names no peer. The wiped node must still not found a second cluster.
         cluster.node_mut(1).kill9();
         cluster.node(1).wipe();
         cluster.node_mut(1).start();
@@ -44,12 +46,11 @@ fn one_node_grows_to_three_and_its_founder_heals() {
             cluster.until_voters(1, &[2, 3, 4]).await.cluster_id,
             cluster_id
         );
-        history.extend(cluster.load_of(8, 100).await.finish().await);
-        history.assert_no_failures();
+        cluster.write_more(&mut history, 8, 100).await;
         cluster.verify_on(&[1, 2, 3], &history).await;
 
-        // The same configuration founds a cluster with another id.
-        cluster.nodes.iter_mut().for_each(|node| node.kill9());
+        // With all peers down, the same configuration founds a cluster with a new id.
+        cluster.kill_all();
         cluster.node(1).wipe();
         cluster.node_mut(1).start();
         assert_ne!(cluster.until_voters(1, &[1]).await.cluster_id, cluster_id);
@@ -67,26 +68,16 @@ fn a_member_is_replaced_as_the_manual_of_etcd_says() {
             peer_ur_ls: vec![url],
             is_learner: true,
         };
-        let added = etcd
-            .member_add(add("http://127.0.0.1:1".into()))
-            .await
-            .unwrap()
-            .into_inner();
+        let added = succeeds(etcd.member_add(add("http://127.0.0.1:1".into()))).await;
         assert_eq!((added.member.unwrap().id, added.members.len()), (4, 4));
         let update = MemberUpdateRequest {
             id: 4,
             peer_ur_ls: vec![cluster.node(new).peer_url()],
         };
         etcd.member_update(update).await.unwrap();
-        let twice = etcd
-            .member_add(add(cluster.node(new).peer_url()))
-            .await
-            .unwrap_err();
+        let twice = fails(etcd.member_add(add(cluster.node(new).peer_url()))).await;
         assert_eq!(twice.message(), "etcdserver: Peer URLs already exists");
-        let early = etcd
-            .member_promote(MemberPromoteRequest { id: 4 })
-            .await
-            .unwrap_err();
+        let early = fails(etcd.member_promote(MemberPromoteRequest { id: 4 })).await;
         assert!(early.message().ends_with("in sync with leader"), "{early}");
 
         cluster.node_mut(new).start();
@@ -95,15 +86,9 @@ fn a_member_is_replaced_as_the_manual_of_etcd_says() {
             promoted.map_err(|status| status.to_string())
         })
         .await;
-        etcd.member_remove(MemberRemoveRequest { id: 3 })
-            .await
-            .unwrap();
-        let members = etcd
-            .member_list(MemberListRequest { linearizable: true })
-            .await
-            .unwrap()
-            .into_inner()
-            .members;
+        succeeds(etcd.member_remove(MemberRemoveRequest { id: 3 })).await;
+        let list = MemberListRequest { linearizable: true };
+        let members = succeeds(etcd.member_list(list)).await.members;
         let names: Vec<_> = members
             .iter()
             .map(|member| (&*member.name, member.is_learner))
@@ -112,10 +97,7 @@ fn a_member_is_replaced_as_the_manual_of_etcd_says() {
             names,
             [("node-1", false), ("node-2", false), ("node-4", false)]
         );
-        let again = etcd
-            .member_remove(MemberRemoveRequest { id: 3 })
-            .await
-            .unwrap_err();
+        let again = fails(etcd.member_remove(MemberRemoveRequest { id: 3 })).await;
         assert_eq!(again.message(), "etcdserver: member not found");
         cluster.until_voters(new, &[1, 2, 4]).await;
         cluster
@@ -141,9 +123,10 @@ fn a_step_that_costs_a_quorum_is_refused_and_a_dead_node_may_go() {
         cluster.node_mut(3).kill9();
         until("the node is seen down", PATIENCE, async || {
             let listed = cluster.node(1).members().await?;
-            (!listed.members[2].is_up && listed.leaderless.is_empty())
-                .then_some(())
-                .ok_or(format!("{listed:?}"))
+            ensure(
+                !listed.members[2].is_up && listed.leaderless.is_empty(),
+                &listed,
+            )
         })
         .await;
         let remove = |id| RemoveMemberRequest { id, force: true };
@@ -155,20 +138,12 @@ fn a_step_that_costs_a_quorum_is_refused_and_a_dead_node_may_go() {
         );
         membership.remove_member(remove(3)).await.unwrap();
         assert_eq!(cluster.until_voters(1, &[1, 2]).await.members.len(), 2);
-        membership
-            .remove_member(remove(3))
-            .await
-            .expect("it is safe to repeat");
-        assert_eq!(
-            membership
-                .remove_member(remove(9))
-                .await
-                .unwrap_err()
-                .code(),
-            Code::NotFound
-        );
+        // A removal may be repeated.
+        membership.remove_member(remove(3)).await.unwrap();
+        let unknown = membership.remove_member(remove(9)).await.unwrap_err();
+        assert_eq!(unknown.code(), Code::NotFound);
 
-        // It was away when it was removed, and learns that from its former peers.
+        // Node 3 was down during its removal, and learns of it from its former peers.
         cluster.node_mut(3).start();
         cluster.until_stays_out(3, "start it with --join").await;
     });
@@ -178,19 +153,15 @@ fn a_step_that_costs_a_quorum_is_refused_and_a_dead_node_may_go() {
 fn one_node_or_all_get_new_peer_addresses_with_a_restart() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
-        let history = cluster.load_of(8, 100).await.finish().await;
+        let history = cluster.write(8, 100).await;
         for moved in [&[2][..], &[1, 2, 3]] {
-            let ports = free_ports(rng, 3);
+            let ports = [(); 3].map(|()| free_port());
             let port = |id: u64| ports[id as usize - 1];
             let change = |config: &mut Config| {
                 config.node.peer_addr.set_port(port(config.node.id));
-                // A single node leaves the list of founders as it is.
-                for member in config
-                    .cluster
-                    .members
-                    .iter_mut()
-                    .filter(|_| moved.len() > 1)
-                {
+                // If only one node moves, the list of founders stays unchanged.
+                let members = config.cluster.members.iter_mut();
+                for member in members.filter(|_| moved.len() > 1) {
                     member.peer_url = format!("http://127.0.0.1:{}", port(member.id));
                 }
             };
@@ -204,12 +175,7 @@ fn one_node_or_all_get_new_peer_addresses_with_a_restart() {
                 let is_up = |node: &crate::harness::Node| {
                     node.find_in(&listed).is_some_and(|status| status.is_up)
                 };
-                cluster
-                    .nodes
-                    .iter()
-                    .all(is_up)
-                    .then_some(())
-                    .ok_or(format!("{listed:?}"))
+                ensure(cluster.nodes.iter().all(is_up), &listed)
             })
             .await;
             cluster

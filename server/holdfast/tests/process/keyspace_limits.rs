@@ -1,12 +1,15 @@
-//! The limits of keyspaces: bytes of data, and requests a second.
+//! The limits of a keyspace: bytes of data, and requests per second.
 
 use std::time::{Duration, Instant};
 
 use holdfast_client::{Client, proto::v1::KeyspaceSettings};
-use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
-use tonic::{Code, Request, Status};
+use holdfast_proto::etcdserverpb::RangeRequest;
+use tonic::{Code, Status};
 
-use crate::harness::{Cluster, PATIENCE, run, until};
+use crate::{
+    harness::{Cluster, PATIENCE, run, until},
+    protocol::requests::{get_request, in_keyspace, put_request},
+};
 
 const OWNER: &str = "shop@example.com";
 
@@ -19,26 +22,15 @@ async fn create(client: &Client, name: &str, settings: KeyspaceSettings) {
     assert!(created.serves);
 }
 
-fn of<T>(keyspace: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    let name = keyspace.parse().unwrap();
-    request.metadata_mut().insert("holdfast-keyspace", name);
-    request
-}
-
 /// Puts a value of 16 KiB through a node, as a stock client does.
 async fn put(cluster: &Cluster, node: u64, number: u64) -> Result<(), Status> {
-    let put = PutRequest {
-        key: format!("key-{number:08}").into(),
-        value: vec![b'v'; 16 << 10].into(),
-        ..Default::default()
-    };
+    let put = put_request(format!("key-{number:08}"), vec![b'v'; 16 << 10]);
     let mut kv = cluster.node(node).kv();
-    kv.put(of("small", put)).await.map(drop)
+    kv.put(in_keyspace("small", put)).await.map(drop)
 }
 
 #[test]
-fn a_full_keyspace_refuses_what_adds_until_a_compaction_has_made_room() {
+fn a_full_keyspace_refuses_puts_until_a_compaction_frees_space() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
         let client = cluster.client(1).await;
@@ -50,7 +42,7 @@ fn a_full_keyspace_refuses_what_adds_until_a_compaction_has_made_room() {
         let mut written = 0;
         let begun = Instant::now();
         let refused = loop {
-            // Through the leader, and through those that forward.
+            // The puts alternate between the leader and the followers, which forward them.
             match put(&cluster, 1 + written % 3, written).await {
                 Ok(()) => written += 1,
                 Err(refused) => break refused,
@@ -62,21 +54,21 @@ fn a_full_keyspace_refuses_what_adds_until_a_compaction_has_made_room() {
             let refused = put(&cluster, node, written).await.unwrap_err();
             assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
         }
-        let told = refused.message();
-        assert!(told.starts_with("etcdserver: mvcc: database space exceeded: "));
+        let reply = refused.message();
+        assert!(reply.starts_with("etcdserver: mvcc: database space exceeded: "));
         for what in ["\"small\"", "1048576", "bytes_max", OWNER] {
-            assert!(told.contains(what), "{told}");
+            assert!(reply.contains(what), "{reply}");
         }
         let small = client.keyspace("small").unwrap();
         let refused = small.put("key", "1").await.unwrap_err();
         assert!(refused.to_string().contains(OWNER), "{refused}");
-        // Other keyspaces do not feel it; what takes away and what reads goes on here.
+        // Other keyspaces are unaffected. Deletes and compactions still work in the full keyspace.
         client.put("key", "1").await.unwrap();
         let deleted = small.delete("key-").prefix().await.unwrap();
         assert_eq!(deleted.deleted as u64, written);
         let revision = deleted.header.unwrap().revision;
         small.compact(revision).await.unwrap();
-        until("there is room again", PATIENCE, async || {
+        until("a put succeeds again", PATIENCE, async || {
             let put = put(&cluster, 2, 0).await;
             put.map_err(|status| status.to_string())
         })
@@ -88,7 +80,7 @@ fn a_full_keyspace_refuses_what_adds_until_a_compaction_has_made_room() {
 }
 
 #[test]
-fn a_node_takes_so_many_requests_a_second_for_a_keyspace_and_says_when_to_ask_again() {
+fn a_node_limits_the_request_rate_of_a_keyspace_and_says_when_to_retry() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
         let client = cluster.client(1).await;
@@ -100,11 +92,10 @@ fn a_node_takes_so_many_requests_a_second_for_a_keyspace_and_says_when_to_ask_ag
         let mut kv = cluster.node(1).kv();
         let mut get = async |keyspace: &str| {
             let range = RangeRequest {
-                key: "key".into(),
                 serializable: true,
-                ..Default::default()
+                ..get_request("key")
             };
-            kv.range(of(keyspace, range)).await.map(drop)
+            kv.range(in_keyspace(keyspace, range)).await.map(drop)
         };
         let refused = until("a request too many", PATIENCE, async || {
             match get("slow").await {
@@ -112,7 +103,7 @@ fn a_node_takes_so_many_requests_a_second_for_a_keyspace_and_says_when_to_ask_ag
                 Err(refused) => Ok(refused),
             }
         });
-        // A look every 20 ms is fifty a second.
+        // The wait probes every 20 ms, which is 50 requests per second.
         let refused = refused.await;
         assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
         for what in ["\"slow\"", "5 requests a second", OWNER, "ask again in"] {
@@ -126,7 +117,7 @@ fn a_node_takes_so_many_requests_a_second_for_a_keyspace_and_says_when_to_ask_ag
         for _ in 0..20 {
             get("default").await.unwrap();
         }
-        // The client library waits by itself.
+        // The client library waits and retries by itself.
         let slow = client.keyspace("slow").unwrap();
         for _ in 0..10 {
             slow.put("key", "1").await.unwrap();

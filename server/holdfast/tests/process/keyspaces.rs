@@ -1,4 +1,4 @@
-//! Keyspaces that operators create, alter and drop, on real nodes that are killed meanwhile.
+//! Operators create, alter and drop keyspaces while nodes are killed and restarted.
 
 use std::time::Duration;
 
@@ -7,41 +7,29 @@ use holdfast_client::{
     proto::v1::{Keyspace, KeyspaceSettings, SurvivalGoal},
 };
 use holdfast_proto::{
-    etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient},
-    v1::{CreateKeyspaceRequest, keyspaces_client::KeyspacesClient},
+    etcdserverpb::kv_client::KvClient,
+    v1::{CreateKeyspaceRequest, GroupsResponse, keyspaces_client::KeyspacesClient},
 };
 use tonic::{Code, transport::Endpoint};
-use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
-use crate::harness::{Cluster, PATIENCE, channel, run, until};
+use crate::{
+    crashes::steps::{ensure, until_code, until_error},
+    harness::{Cluster, PATIENCE, channel, run, until},
+    protocol::requests::{assert_error, fails, get_request, in_keyspace, put_request},
+};
 
 async fn create(client: &Client, name: &str) -> Keyspace {
-    let created = client
-        .create_keyspace(name, KeyspaceSettings::default())
-        .await
-        .unwrap();
+    let created = client.create_keyspace(name, KeyspaceSettings::default());
+    let created = created.await.unwrap();
     assert!(created.serves, "{name} serves when it is created");
     created.keyspace.unwrap()
 }
 
-/// Reads the key of a keyspace.
+/// Returns the value of `key` in a keyspace.
 async fn value(client: &Client, keyspace: &str) -> Option<Vec<u8>> {
     let keyspace = client.keyspace(keyspace).unwrap();
     let found = keyspace.get("key").await.unwrap().kvs;
     found.first().map(|kv| kv.value.to_vec())
-}
-
-async fn until_unknown(client: &Client, keyspace: &str) {
-    let what = format!("keyspace {keyspace} is gone");
-    until(&what, PATIENCE, async || {
-        let keyspace = client.keyspace(keyspace).unwrap();
-        match keyspace.get("key").await {
-            Ok(_) => Err("it answers".to_owned()),
-            Err(error) if error.to_string().contains("does not exist") => Ok(()),
-            Err(error) => Err(error.to_string()),
-        }
-    })
-    .await;
 }
 
 #[test]
@@ -53,28 +41,18 @@ fn a_keyspace_is_written_to_through_every_node_as_soon_as_it_is_created_and_is_t
         for round in 0..10 {
             let name = format!("orders-{round}");
             create(&client, &name).await;
-            // Every node by itself, at once: none may say that there is no such keyspace.
+            // Every node must know the keyspace immediately.
             for node in &cluster.nodes {
                 let mut kv = KvClient::new(channel(&node.client_url()));
-                let mut put = tonic::Request::new(PutRequest {
-                    key: "key".into(),
-                    value: format!("{round} of node {}", node.id).into(),
-                    ..Default::default()
-                });
+                let value = format!("{round} of node {}", node.id);
+                let mut put = in_keyspace(&name, put_request("key", value));
                 put.set_timeout(Duration::from_secs(5));
-                let keyspace = name.parse().unwrap();
-                put.metadata_mut().insert("holdfast-keyspace", keyspace);
                 kv.put(put).await.unwrap();
             }
         }
         cluster.groups += 10;
-        for id in 1..=3 {
-            cluster.node_mut(id).kill9();
-        }
-        for id in 1..=3 {
-            cluster.node_mut(id).start();
-        }
-        cluster.until_leaders().await;
+        cluster.kill_all();
+        cluster.start_all_and_wait().await;
         for round in 0..10 {
             let found = value(&client, &format!("orders-{round}")).await;
             assert_eq!(found, Some(format!("{round} of node 3").into_bytes()));
@@ -84,57 +62,35 @@ fn a_keyspace_is_written_to_through_every_node_as_soon_as_it_is_created_and_is_t
             None,
             "keyspaces share nothing"
         );
-        let names = client
-            .keyspaces()
-            .await
-            .unwrap()
-            .into_iter()
-            .map(|k| k.name);
-        let names: Vec<String> = names.collect();
+        let keyspaces = client.keyspaces().await.unwrap();
+        let names: Vec<String> = keyspaces.into_iter().map(|k| k.name).collect();
         assert_eq!(names.len(), 11, "{names:?}");
         assert_eq!(names[0], "default");
     });
 }
 
 #[test]
-fn a_keyspace_is_dropped_for_good_and_its_name_can_be_had_again() {
+fn a_keyspace_is_dropped_permanently_and_its_name_can_be_reused() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         let client = cluster.client(1).await;
         let first = create(&client, "orders").await;
         let orders = client.keyspace("orders").unwrap();
-        // Nobody has written to it, and still its name must be repeated.
-        let refused = client
-            .drop_keyspace("orders", "order", false)
-            .await
-            .unwrap_err();
-        assert!(
-            refused.to_string().contains("confirm = \"order\""),
-            "{refused}"
-        );
+        // Even an unused keyspace is dropped only if the confirmation repeats its name.
+        let refused = client.drop_keyspace("orders", "order", false).await;
+        assert_error(refused, "confirm = \"order\"");
         orders.put("key", "1").await.unwrap();
-        let refused = client
-            .drop_keyspace("orders", "orders", false)
-            .await
-            .unwrap_err();
-        assert!(refused.to_string().contains("is in use"), "{refused}");
+        let refused = client.drop_keyspace("orders", "orders", false).await;
+        assert_error(refused, "is in use");
         assert_eq!(value(&client, "orders").await, Some(b"1".to_vec()));
-        // A node that is away drops it when it comes back.
+        // A node that is down drops the keyspace when it returns.
         cluster.node_mut(3).kill9();
-        client
-            .drop_keyspace("orders", "orders", true)
-            .await
-            .unwrap();
-        until_unknown(&client, "orders").await;
-        until("its health is unknown", PATIENCE, async || {
-            let mut health = HealthClient::new(channel(&cluster.node(1).client_url()));
-            let service = "holdfast.keyspace.orders".to_owned();
-            match health.check(HealthCheckRequest { service }).await {
-                Err(status) if status.code() == Code::NotFound => Ok(()),
-                other => Err(format!("{other:?}")),
-            }
-        })
-        .await;
+        let dropped = client.drop_keyspace("orders", "orders", true).await;
+        dropped.unwrap();
+        let fresh = async || client.keyspace("orders").unwrap().get("key").await;
+        until_error("does not exist", fresh).await;
+        let health = async || cluster.node(1).health("holdfast.keyspace.orders").await;
+        until_code(Code::NotFound, health).await;
         let second = create(&client, "orders").await;
         assert!(second.group_id > first.group_id, "ids are never used again");
         assert_eq!(
@@ -146,25 +102,14 @@ fn a_keyspace_is_dropped_for_good_and_its_name_can_be_had_again() {
         cluster.node_mut(3).start();
         cluster.groups += 1;
         cluster.until_leaders().await;
-        until(
-            "node 3 runs the second and not the first",
-            PATIENCE,
-            async || {
-                let told = cluster.node(3).groups().await?;
-                let ids: Vec<u64> = told.groups.iter().map(|group| group.id).collect();
-                match ids.contains(&second.group_id) && !ids.contains(&first.group_id) {
-                    true => Ok(()),
-                    false => Err(format!("{ids:?}")),
-                }
-            },
-        )
-        .await;
+        let runs_only_the_second = |it: &GroupsResponse| {
+            let runs = |id| it.groups.iter().any(|group| group.id == id);
+            runs(second.group_id) && !runs(first.group_id)
+        };
+        cluster.node(3).until_groups(runs_only_the_second).await;
         assert_eq!(value(&client, "orders").await, Some(b"2".to_vec()));
-        let refused = client
-            .drop_keyspace("nope", "nope", true)
-            .await
-            .unwrap_err();
-        assert!(refused.to_string().contains("does not exist"), "{refused}");
+        let refused = client.drop_keyspace("nope", "nope", true).await;
+        assert_error(refused, "does not exist");
     });
 }
 
@@ -174,33 +119,19 @@ fn default_is_dropped_created_and_there_after_a_start_like_any_other() {
         let mut cluster = Cluster::start(rng).await;
         let client = cluster.client(1).await;
         create(&client, "orders").await;
-        // Names no keyspace, as a stock client does.
-        let put = async |id: u64| {
-            let put = PutRequest {
-                key: "key".into(),
-                value: "1".into(),
-                ..Default::default()
-            };
-            cluster.node(id).kv().put(put).await
-        };
+        // This put names no keyspace, like the put of a stock etcd client.
+        let put = async |id: u64| cluster.node(id).kv().put(put_request("key", "1")).await;
         put(1).await.unwrap();
         let refused = client.drop_keyspace("default", "default", false).await;
-        let refused = refused.unwrap_err().to_string();
-        assert!(refused.contains("is in use"), "{refused}");
+        assert_error(refused, "is in use");
         let dropped = client.drop_keyspace("default", "default", true).await;
         dropped.unwrap();
         let gone = async || {
             for id in 1..=3 {
-                until("stock clients are told", PATIENCE, async || {
-                    match put(id).await {
-                        Err(status)
-                            if status.code() == Code::NotFound
-                                && status.message().contains("\"default\"") =>
-                        {
-                            Ok(())
-                        }
-                        other => Err(format!("{other:?}")),
-                    }
+                until("stock clients get NotFound", PATIENCE, async || {
+                    let status = put(id).await.err().ok_or("the put succeeded")?;
+                    let is_named = status.message().contains("\"default\"");
+                    ensure(status.code() == Code::NotFound && is_named, &status)
                 })
                 .await;
             }
@@ -218,13 +149,9 @@ fn default_is_dropped_created_and_there_after_a_start_like_any_other() {
         let dropped = client.drop_keyspace("default", "default", true).await;
         dropped.unwrap();
         gone().await;
-        // None of it comes back with the nodes, of which each ran the first `default`.
-        for id in 1..=3 {
-            cluster.node_mut(id).kill9();
-        }
-        for id in 1..=3 {
-            cluster.node_mut(id).start();
-        }
+        // A restart must not bring back `default`, although every node was founded with it.
+        cluster.kill_all();
+        cluster.start_all();
         let client = cluster.client(2).await;
         until("the other keyspace serves", PATIENCE, async || {
             let orders = client.keyspace("orders").unwrap();
@@ -232,15 +159,15 @@ fn default_is_dropped_created_and_there_after_a_start_like_any_other() {
         })
         .await;
         for id in 1..=3 {
-            let told = cluster.node(id).groups().await.unwrap();
-            let names: Vec<_> = told.groups.iter().map(|group| &*group.keyspace).collect();
+            let reply = cluster.node(id).groups().await.unwrap();
+            let names: Vec<_> = reply.groups.iter().map(|group| &*group.keyspace).collect();
             assert_eq!(names, ["system", "orders"]);
         }
     });
 }
 
 #[test]
-fn what_a_keyspace_cannot_be_is_refused_with_the_reason() {
+fn invalid_names_and_settings_are_refused_with_the_reason() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
         let client = cluster.client(2).await;
@@ -279,11 +206,8 @@ fn what_a_keyspace_cannot_be_is_refused_with_the_reason() {
         assert_eq!(code, Code::FailedPrecondition, "{message}");
         assert!(message.contains("5"), "{message}");
         assert_eq!(client.keyspaces().await.unwrap().len(), 1, "only `default`");
-        let altered = client
-            .alter_keyspace("orders", settings(), &["owner"])
-            .await
-            .unwrap_err();
-        assert!(altered.to_string().contains("does not exist"), "{altered}");
+        let altered = client.alter_keyspace("orders", settings(), &["owner"]);
+        assert_error(altered.await, "does not exist");
     });
 }
 
@@ -298,10 +222,7 @@ fn settings_are_altered_one_by_one_also_those_of_default() {
             owner: "shop@example.com".into(),
             ..Default::default()
         };
-        client
-            .create_keyspace("orders", given.clone())
-            .await
-            .unwrap();
+        client.create_keyspace("orders", given).await.unwrap();
         let home = KeyspaceSettings {
             home: "zone-a".into(),
             owner: "not taken".into(),
@@ -328,11 +249,8 @@ fn settings_are_altered_one_by_one_also_those_of_default() {
             SurvivalGoal::Zone,
             "three zones"
         );
-        let refused = client
-            .alter_keyspace("orders", home, &["colour"])
-            .await
-            .unwrap_err();
-        assert!(refused.to_string().contains("colour"), "{refused}");
+        let refused = client.alter_keyspace("orders", home, &["colour"]).await;
+        assert_error(refused, "colour");
     });
 }
 
@@ -350,15 +268,10 @@ fn a_host_names_a_keyspace_below_a_domain_that_the_configuration_names_and_nowhe
             let origin = format!("http://{host}:2379").parse().unwrap();
             let endpoint = Endpoint::from_shared(url.clone()).unwrap().origin(origin);
             let mut kv = KvClient::new(endpoint.connect_lazy());
-            let put = PutRequest {
-                key: "key".into(),
-                value: host.to_owned().into(),
-                ..Default::default()
-            };
-            kv.put(put).await
+            kv.put(put_request("key", host.to_owned())).await
         };
         put("orders.db.example.com").await.unwrap();
-        // A host whose name happens to begin like that, and one that is the domain itself.
+        // These hosts are not below the configured domain, so they select `default`.
         put("orders.example.com").await.unwrap();
         put("orders.localhost").await.unwrap();
         put("orders").await.unwrap();
@@ -371,17 +284,8 @@ fn a_host_names_a_keyspace_below_a_domain_that_the_configuration_names_and_nowhe
         let unknown = put("stock.db.example.com").await.unwrap_err();
         assert_eq!(unknown.code(), Code::NotFound, "{unknown}");
         assert!(unknown.message().contains("\"stock\""), "{unknown}");
-        let read = RangeRequest {
-            key: "key".into(),
-            ..Default::default()
-        };
-        let mut system = tonic::Request::new(read);
-        let name = "system".parse().unwrap();
-        system.metadata_mut().insert("holdfast-keyspace", name);
-        let refused = KvClient::new(channel(&url))
-            .range(system)
-            .await
-            .unwrap_err();
+        let system = in_keyspace("system", get_request("key"));
+        let refused = fails(KvClient::new(channel(&url)).range(system)).await;
         assert_eq!(refused.code(), Code::PermissionDenied);
     });
 }

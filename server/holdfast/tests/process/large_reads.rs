@@ -1,24 +1,28 @@
-//! Reads of many keys: given up with their callers, bounded in memory together, which comes back; and a
-//! compaction that is waited for.
+//! Large reads stop when their callers give up, share one memory limit, and release their memory. A physical compaction
+//! waits for a running snapshot.
 
 use std::time::{Duration, Instant};
 
 use holdfast_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
-    range_request::SortOrder, range_request::SortTarget, request_op,
+    CompactionRequest, DeleteRangeRequest, RangeRequest,
+    range_request::{SortOrder, SortTarget},
+    request_op,
 };
 use holdfast_server::config::Config;
 use tokio::task::JoinSet;
 use tonic::{Code, Request};
 
-use crate::harness::{Cluster, Node, PATIENCE, Wire, default_group, run, until, within};
+use crate::{
+    crashes::steps::ensure,
+    harness::{Cluster, Node, PATIENCE, Wire, run, until, within},
+    protocol::requests::{RANGE, put_request, succeeds, txn_request},
+};
 
-const RANGE: &str = "/etcdserverpb.KV/Range";
 const KEYS: usize = 20_000;
 const OPS_IN_TXN: usize = 100;
 const READERS: usize = 100;
 
-/// A busy machine changes no leader meanwhile.
+/// Sets long Raft timers, so that a busy machine causes no election.
 fn calm(config: &mut Config) {
     config.raft.heartbeat_interval_ms = 200;
     config.raft.election_timeout_min_ms = 3_000;
@@ -28,17 +32,11 @@ fn calm(config: &mut Config) {
 /// Writes keys of 300 bytes each.
 async fn fill(node: &Node) {
     for first in (0..KEYS).step_by(OPS_IN_TXN) {
-        let puts = (first..first + OPS_IN_TXN).map(|n| RequestOp {
-            request: Some(request_op::Request::RequestPut(PutRequest {
-                key: format!("key-{:06}", n * 7919 % KEYS).into(),
-                value: vec![b'v'; 300].into(),
-                ..Default::default()
-            })),
+        let puts = (first..first + OPS_IN_TXN).map(|n| {
+            let key = format!("key-{:06}", n * 7919 % KEYS);
+            request_op::Request::RequestPut(put_request(key, vec![b'v'; 300]))
         });
-        let txn = TxnRequest {
-            success: puts.collect(),
-            ..Default::default()
-        };
+        let txn = txn_request(puts);
         until("a part is written", PATIENCE, async || {
             let written = within(PATIENCE, node.kv().txn(txn.clone())).await;
             written.map(drop).map_err(|status| status.to_string())
@@ -47,7 +45,7 @@ async fn fill(node: &Node) {
     }
 }
 
-/// Everything, by the time of its last change.
+/// Returns a request for all keys, sorted by their modification revision.
 fn sorted() -> RangeRequest {
     RangeRequest {
         key: "key".into(),
@@ -59,36 +57,28 @@ fn sorted() -> RangeRequest {
     }
 }
 
-/// Waits until a node does next to nothing, and tells what it has used by then.
+/// Waits until a node is nearly idle, and returns its total CPU time.
 async fn until_idle(node: &Node) -> Duration {
-    const LOOK: Duration = Duration::from_millis(500);
+    const SAMPLE: Duration = Duration::from_millis(500);
     until("the node has nothing to do", 3 * PATIENCE, async || {
         let before = node.cpu();
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(SAMPLE).await;
         let used = node.cpu() - before;
-        match used < LOOK / 3 {
-            true => Ok(node.cpu()),
-            false => Err(format!("it used {used:?} in {LOOK:?}")),
-        }
+        ensure(used < SAMPLE / 3, &used).map(|()| node.cpu())
     })
     .await
 }
 
-/// More than two nodes send each other in one message otherwise.
+/// The deleted values exceed the usual size limit of a message between nodes.
 #[test]
 fn a_deletion_through_a_follower_shows_all_that_it_has_deleted() {
     const VALUES: usize = 30;
     run(async |rng| {
         let cluster = Cluster::start_with(rng, calm).await;
-        let leader = cluster.leader().await;
-        let follower = cluster.node(cluster.others(leader)[0]);
+        let follower = cluster.node(cluster.follower().await);
         for n in 0..VALUES {
-            let put = PutRequest {
-                key: format!("large/{n:02}").into(),
-                value: vec![n as u8; 1_200 << 10].into(),
-                ..Default::default()
-            };
-            within(PATIENCE, follower.kv().put(put)).await.unwrap();
+            let put = put_request(format!("large/{n:02}"), vec![n as u8; 1_200 << 10]);
+            succeeds(follower.kv().put(put)).await;
         }
         let all = DeleteRangeRequest {
             key: "large/".into(),
@@ -105,8 +95,7 @@ fn a_deletion_through_a_follower_shows_all_that_it_has_deleted() {
 mod slow {
     use super::*;
 
-    /// A snapshot on its way to a node that was away holds the removal back for longer than a node works on
-    /// a request whose client sets no deadline.
+    /// A running snapshot transfer delays the compaction beyond the default timeout for requests without a deadline.
     #[test]
     #[ignore = "slow"]
     fn a_physical_compaction_is_waited_for_as_long_as_the_client_waits() {
@@ -122,42 +111,24 @@ mod slow {
             .await;
             let leader = cluster.leader().await;
             let away = cluster.others(leader)[0];
-            let told = cluster.node(away).groups().await.unwrap();
-            let known = default_group(&told).unwrap().last_log_index;
+            let known = cluster.node(away).default_group().await.last_log_index;
             cluster.node_mut(away).kill9();
             let mut kv = cluster.node(leader).kv();
             for n in 0..VALUES {
-                let put = PutRequest {
-                    key: format!("key-{n:03}").into(),
-                    value: vec![n as u8; VALUE_BYTES].into(),
-                    ..Default::default()
-                };
-                within(PATIENCE, kv.put(put)).await.unwrap();
+                let put = put_request(format!("key-{n:03}"), vec![n as u8; VALUE_BYTES]);
+                succeeds(kv.put(put)).await;
             }
-            until("the log is purged", PATIENCE, async || {
-                let told = cluster.node(leader).groups().await?;
-                match default_group(&told)?.first_log_index > known + 1 {
-                    true => Ok(()),
-                    false => Err(format!("{told:?}")),
-                }
-            })
-            .await;
+            cluster.node(leader).until_purged(known + 1).await;
             cluster.node_mut(away).start();
             let incoming = cluster.node(away).data_dir().join("incoming");
             until("a snapshot is on its way", PATIENCE, async || {
                 let files = std::fs::read_dir(&incoming).map_err(|e| e.to_string())?;
                 let bytes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
-                match bytes.sum::<u64>() {
-                    0 => Err("nothing has come".to_string()),
-                    _ => Ok(()),
-                }
+                ensure(bytes.sum::<u64>() > 0, &"no bytes yet")
             })
             .await;
-            let put = PutRequest {
-                key: "key-000".into(),
-                ..Default::default()
-            };
-            let written = within(PATIENCE, kv.put(put)).await.unwrap();
+            let put = put_request("key-000", "");
+            let written = succeeds(kv.put(put)).await;
             let mut request = Request::new(CompactionRequest {
                 revision: written.header.unwrap().revision,
                 physical: true,
@@ -168,10 +139,7 @@ mod slow {
             let waited = begun.elapsed();
             println!("held back for {waited:?}");
             answer.expect("the client waits long enough");
-            assert!(
-                waited > Duration::from_millis(7_500),
-                "nothing held it back"
-            );
+            assert!(waited > Duration::from_millis(7_500), "no delay");
             cluster.until_leaders().await;
             cluster.until_caught_up(&[1, 2, 3]).await;
             cluster.same_hash(&[1, 2, 3]).await;
@@ -222,7 +190,7 @@ mod slow {
                 assert_eq!(status.code(), Code::DeadlineExceeded, "{status}");
             }
 
-            // All are answered when they have time, a few at once.
+            // Without deadlines, all reads succeed. The node runs only a few at a time.
             let (quiet, _) = resident();
             let mut readers = JoinSet::new();
             for _ in 0..READERS {
@@ -238,12 +206,9 @@ mod slow {
             );
             until("memory comes back", PATIENCE, async || {
                 let (now, most) = resident();
-                // The reads together may keep 256 MiB.
+                // All reads together may use 256 MiB.
                 assert!(most < quiet + 400, "{most} MiB at most, {quiet} before");
-                match now < quiet + 100 {
-                    true => Ok(()),
-                    false => Err(format!("{now} MiB, {quiet} before")),
-                }
+                ensure(now < quiet + 100, &format!("{now} MiB, {quiet} before"))
             })
             .await;
         });

@@ -1,28 +1,35 @@
-//! Leases on real nodes: through every kind of node, across failover, without a quorum, over the quota.
+//! Leases on real nodes: through leaders, followers and nodes without a replica, across a failover, without a quorum,
+//! and in a full keyspace.
 
 mod slow;
 
 use std::time::{Duration, Instant};
 
 use holdfast_client::proto::v1::KeyspaceSettings;
-use holdfast_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse,
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest,
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest, RequestOp,
-    TxnRequest, kv_client::KvClient, lease_client::LeaseClient, request_op,
+use holdfast_proto::{
+    etcdserverpb::{
+        CompactionRequest, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
+        LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+        LeaseTimeToLiveResponse, PutRequest, RangeRequest, kv_client::KvClient,
+        lease_client::LeaseClient, request_op,
+    },
+    framing::framed,
 };
-use holdfast_proto::framing::framed;
 use rand::rngs::StdRng;
 use tokio::sync::mpsc;
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Code, Request, Status, Streaming, transport::Channel};
 
-use crate::harness::{Cluster, Ending, Node, PATIENCE, Wire, channel, default_group, run, until};
+use crate::{
+    crashes::steps::ensure,
+    harness::{Cluster, Ending, Node, PATIENCE, Wire, channel, run, until},
+    protocol::requests::{assert_refused, delete_request, in_keyspace, range_request, txn_request},
+};
 
 const DEFAULT: &str = "default";
 const ORDERS: &str = "orders";
 
-/// A stock client of one keyspace that knows one node.
+/// A stock etcd client that uses one keyspace through one node.
 #[derive(Clone)]
 struct Through {
     channel: Channel,
@@ -36,10 +43,7 @@ impl Through {
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        let name = self.keyspace.parse().unwrap();
-        request.metadata_mut().insert("holdfast-keyspace", name);
-        request
+        in_keyspace(self.keyspace, message)
     }
 
     fn kv(&self) -> KvClient<Channel> {
@@ -55,7 +59,7 @@ impl Through {
         Ok(self.leases().lease_grant(request).await?.into_inner())
     }
 
-    /// The revision after the revocation.
+    /// Revokes a lease, and returns the revision after the revocation.
     async fn revoke(&self, id: i64) -> Result<i64, Status> {
         let request = self.request(LeaseRevokeRequest { id });
         let answer = self.leases().lease_revoke(request).await?;
@@ -77,19 +81,17 @@ impl Through {
         answer.get_ref().leases.iter().map(|l| l.id).collect()
     }
 
-    /// The revision of the put.
+    /// Puts a key with a lease, and returns the revision.
     async fn put(&self, key: &str, lease: i64) -> Result<i64, Status> {
         let answer = self.kv().put(self.request(put(key, lease))).await?;
         Ok(answer.into_inner().header.unwrap().revision)
     }
 
-    /// How many keys are in `start..end`.
+    /// Counts the keys in `start..end`.
     async fn count(&self, start: &str, end: &str) -> i64 {
         let range = RangeRequest {
-            key: start.to_owned().into(),
-            range_end: end.to_owned().into(),
             count_only: true,
-            ..Default::default()
+            ..range_request(start.to_owned(), end.to_owned())
         };
         until("a count", PATIENCE, async || {
             let answer = self.kv().range(self.request(range.clone())).await;
@@ -118,7 +120,7 @@ struct KeepAlives {
 }
 
 impl KeepAlives {
-    /// The time to live in the answer.
+    /// Sends a keep-alive, and returns the time to live from the response.
     async fn renew(&mut self, id: i64) -> i64 {
         let request = LeaseKeepAliveRequest { id };
         self.requests.send(request).await.unwrap();
@@ -127,7 +129,7 @@ impl KeepAlives {
         answer.ttl
     }
 
-    /// The error that ends the idle stream.
+    /// Waits for the error that ends the idle stream.
     async fn end(&mut self) -> Status {
         let ended = tokio::time::timeout(PATIENCE, self.answers.message());
         ended.await.expect("the stream ends").unwrap_err()
@@ -142,31 +144,16 @@ fn put(key: &str, lease: i64) -> PutRequest {
     }
 }
 
-#[track_caller]
-fn assert_refused<T: std::fmt::Debug>(answer: Result<T, Status>, code: Code, message: &str) {
-    let status = answer.unwrap_err();
-    assert_eq!((status.code(), status.message()), (code, message));
-}
-
-/// Five nodes and a keyspace on three. Returns its leader, a follower and a node without a replica.
+/// Starts five nodes with `orders` on three. Returns its leader, a follower and a node without a replica.
 async fn start_with_orders(rng: &mut StdRng) -> (Cluster, [u64; 3]) {
-    let cluster = Cluster::start_of(rng, 5, |_| {}).await;
-    let client = cluster.client(1).await;
-    let three = KeyspaceSettings {
-        replicas: 3,
-        ..Default::default()
-    };
-    let created = client.create_keyspace(ORDERS, three).await.unwrap();
-    let replicas = created.keyspace.unwrap().voters;
-    let leader = until("a leader", PATIENCE, async || {
-        let told = cluster.node(replicas[0]).groups().await?;
-        let orders = told.groups.iter().find(|group| group.keyspace == ORDERS);
-        let leader = orders.map(|group| group.leader).filter(|id| *id != 0);
-        leader.ok_or_else(|| format!("{told:?}"))
-    })
-    .await;
+    let (cluster, replicas, others) = crate::elsewhere::start(rng).await;
+    let replica = cluster.node(replicas[0]);
+    let leader = replica
+        .until_group(ORDERS, |it| it.leader != 0)
+        .await
+        .leader;
     let follower = *replicas.iter().find(|id| **id != leader).unwrap();
-    let other = (1..=5).find(|id| !replicas.contains(id)).unwrap();
+    let other = others[0];
     (cluster, [leader, follower, other])
 }
 
@@ -198,7 +185,7 @@ fn every_kind_of_node_answers_every_call_as_etcd_does() {
             assert_eq!(time.header.unwrap().revision, revision);
             assert!(through.time_to_live(-7, false).await.keys.is_empty());
 
-            // More than one batch. The responses end after the requests.
+            // The requests fill more than one batch. The response stream ends after the request stream.
             let expected = [(-7, 500), (3, 0), (chosen, 600)].repeat(700);
             let requests = expected.clone().into_iter();
             let requests = tokio_stream::iter(requests.map(|(id, _)| LeaseKeepAliveRequest { id }));
@@ -262,8 +249,7 @@ fn keep_alives_make_no_log_entry_and_time_without_a_quorum_is_given_back() {
         through.grant(1, 3).await.unwrap();
         // Each new leader appends one entry.
         let entries = async || {
-            let told = cluster.node(leader).groups().await.unwrap();
-            let group = default_group(&told).unwrap();
+            let group = cluster.node(leader).default_group().await;
             group.committed_index as i64 - group.term as i64
         };
         let before = entries().await;
@@ -282,12 +268,12 @@ fn keep_alives_make_no_log_entry_and_time_without_a_quorum_is_given_back() {
         assert_eq!(through.time_to_live(1, false).await.granted_ttl, 3);
         assert_eq!(patient.renew(1).await, 3);
 
-        assert!(cluster.node_mut(leader).term().await.success());
+        cluster.node_mut(leader).stop().await;
         assert_eq!(patient.end().await.message(), "etcdserver: server stopped");
     });
 }
 
-/// Go clients send like this after they reconnect.
+/// Go clients send such a burst after they reconnect.
 #[test]
 fn a_burst_of_keep_alives_in_frames_of_their_own_is_answered() {
     run(async |rng| {
@@ -321,29 +307,17 @@ fn a_node_that_got_a_lease_in_a_snapshot_revokes_all_its_keys_in_one_revision() 
         through.grant(1, 600).await.unwrap();
         through.grant(2, 600).await.unwrap();
         cluster.node_mut(late).kill9();
-        // The keys take more bytes than a command may scan in place.
+        // The keys take more bytes than a command may scan inline.
         for txn in 0..40 {
             let puts = (0..32).map(|n| put(&format!("key-{txn}-{n:01000}"), 1));
-            let puts = puts.map(|put| RequestOp {
-                request: Some(request_op::Request::RequestPut(put)),
-            });
-            let txn = TxnRequest {
-                success: puts.collect(),
-                ..Default::default()
-            };
+            let txn = txn_request(puts.map(request_op::Request::RequestPut));
             through.kv().txn(txn).await.unwrap();
         }
         let revision = through.put("other", 2).await.unwrap();
-        until("the log is purged", PATIENCE, async || {
-            let told = cluster.node(leader).groups().await?;
-            let first = default_group(&told)?.first_log_index;
-            (first > 20).then_some(()).ok_or(format!("from {first}"))
-        })
-        .await;
+        cluster.node(leader).until_purged(20).await;
         cluster.node_mut(late).start();
         cluster.until_caught_up(&[1, 2, 3]).await;
-        let told = cluster.node(late).groups().await.unwrap();
-        assert!(default_group(&told).unwrap().snapshots_installed > 0);
+        assert!(cluster.node(late).default_group().await.snapshots_installed > 0);
         cluster.make_leader(late).await;
 
         let through = Through::new(cluster.node(late), DEFAULT);
@@ -357,12 +331,12 @@ fn a_node_that_got_a_lease_in_a_snapshot_revokes_all_its_keys_in_one_revision() 
 }
 
 #[test]
-fn a_full_keyspace_refuses_grants_and_lets_leases_end_until_it_has_room_again() {
+fn a_full_keyspace_refuses_grants_and_lets_leases_end_until_space_is_freed() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
         let client = cluster.client(1).await;
-        let roomy = KeyspaceSettings::default();
-        client.create_keyspace(ORDERS, roomy).await.unwrap();
+        let unlimited = KeyspaceSettings::default();
+        client.create_keyspace(ORDERS, unlimited).await.unwrap();
         let through = Through::new(cluster.node(2), ORDERS);
         through.grant(1, 600).await.unwrap();
         let large = PutRequest {
@@ -377,7 +351,7 @@ fn a_full_keyspace_refuses_grants_and_lets_leases_end_until_it_has_room_again() 
         };
         let altered = client.alter_keyspace(ORDERS, limit, &["bytes_max"]).await;
         altered.unwrap();
-        // The limit is soft: the first grants get in, with the shortest time to live.
+        // The limit is soft, so the first grants succeed. They ask for the shortest time to live.
         let refused = until("a grant is refused", PATIENCE, async || {
             through.grant(0, 1).await.err().ok_or("granted".to_owned())
         })
@@ -386,22 +360,19 @@ fn a_full_keyspace_refuses_grants_and_lets_leases_end_until_it_has_room_again() 
         assert_eq!(through.keep_alives(false).await.renew(1).await, 600);
         until("the short leases expire", PATIENCE, async || {
             let left = through.list().await;
-            (left == [1]).then_some(()).ok_or(format!("{left:?}"))
+            ensure(left == [1], &left)
         })
         .await;
 
         through.revoke(1).await.unwrap();
-        let delete = through.request(DeleteRangeRequest {
-            key: "plain".into(),
-            ..Default::default()
-        });
+        let delete = through.request(delete_request("plain"));
         let deleted = through.kv().delete_range(delete).await.unwrap();
         let compact = through.request(CompactionRequest {
             revision: deleted.into_inner().header.unwrap().revision,
             physical: true,
         });
         through.kv().compact(compact).await.unwrap();
-        until("there is room again", PATIENCE, async || {
+        until("a grant succeeds again", PATIENCE, async || {
             through.grant(2, 600).await.map_err(|e| e.to_string())
         })
         .await;

@@ -16,31 +16,24 @@ use crate::{
     elsewhere::{self, orders},
     harness::{Cluster, Node, channel, run},
     http::client::Http,
+    protocol::requests::{put_request, range_request},
 };
 
 const VALUE_BYTES: usize = 64 << 10;
 const KEYS_PER_MIB: usize = (1 << 20) / VALUE_BYTES;
 
 fn all() -> RangeRequest {
-    RangeRequest {
-        key: "key".into(),
-        range_end: "kez".into(),
-        ..Default::default()
-    }
+    range_request("key", "kez")
 }
 
-/// Writes so many MiB, and returns the last revision.
+/// Writes `mib` MiB of values, and returns the last revision.
 async fn fill(node: &Node, mib: usize, request: fn(PutRequest) -> Request<PutRequest>) -> i64 {
     let mut last = 0;
     for mib in 0..mib {
         let puts = (0..KEYS_PER_MIB).map(async |n| {
             let mut value = vec![0; VALUE_BYTES];
             StdRng::seed_from_u64(n as u64).fill_bytes(&mut value);
-            let put = PutRequest {
-                key: format!("key-{mib:06}-{n:02}").into(),
-                value: value.into(),
-                ..Default::default()
-            };
+            let put = put_request(format!("key-{mib:06}-{n:02}"), value);
             let written = node.kv().put(request(put)).await.unwrap();
             written.into_inner().header.unwrap().revision
         });
@@ -49,7 +42,7 @@ async fn fill(node: &Node, mib: usize, request: fn(PutRequest) -> Request<PutReq
     last
 }
 
-/// Joins the remaining chunks, and checks that only the last has more than keys.
+/// Joins the remaining chunks into one response. Asserts that only the last chunk has a header, `more` or `count`.
 async fn join(mut stream: Streaming<RangeStreamResponse>) -> RangeResponse {
     let mut whole = RangeResponse::default();
     while let Some(chunk) = stream.message().await.unwrap() {
@@ -80,7 +73,7 @@ async fn check_listings(replica: &Node, other: &Node) {
     const MIB: usize = 10;
     let revision = fill(replica, MIB, orders).await;
     let keys = MIB * KEYS_PER_MIB;
-    // A sorted range is answered from memory, by other code.
+    // A sorted range takes a different code path, which holds the result in memory. It serves as the reference.
     let descending = RangeRequest {
         sort_order: SortOrder::Descend.into(),
         ..all()
@@ -117,7 +110,7 @@ async fn check_listings(replica: &Node, other: &Node) {
     assert_eq!(json["kvs"].as_array().unwrap().len(), 20);
     assert_eq!(json["count"], keys.to_string());
 
-    // On a connection of its own, because the unread stream fills the window.
+    // The unread stream fills the HTTP/2 window, so it needs its own connection.
     let mut paused = KvClient::new(channel(&replica.client_url()));
     let paused = paused.range_stream(orders(all())).await.unwrap();
     let delete = DeleteRangeRequest {
@@ -184,10 +177,9 @@ mod slow {
         run(async |rng| {
             let mut cluster = Cluster::start_of(rng, 1, |_| {}).await;
             fill(cluster.node(1), mib, Request::new).await;
-            // A new process has no freed memory in which the listings could hide.
+            // Restart the node, because memory freed by the writes could hide the growth from the listings.
             cluster.node_mut(1).term().await;
-            cluster.node_mut(1).start();
-            cluster.until_leaders().await;
+            cluster.start_and_wait(1).await;
             let node = cluster.node(1);
             // The read cache has its own bound, `storage.cache_bytes`. One listing fills it.
             let cold = node.memory_kib("VmRSS") / 1024;

@@ -1,9 +1,7 @@
 //! The Lock and Election services on real nodes.
 
 use holdfast_proto::{
-    etcdserverpb::{
-        LeaseGrantRequest, LeaseRevokeRequest, RangeRequest, lease_client::LeaseClient,
-    },
+    etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, lease_client::LeaseClient},
     v3electionpb::{
         CampaignRequest, LeaderRequest, ProclaimRequest, ResignRequest,
         election_client::ElectionClient,
@@ -14,8 +12,10 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 
 use crate::{
+    crashes::steps::ensure,
     elsewhere::{self, orders},
     harness::{Cluster, Node, PATIENCE, channel, run, until, within},
+    protocol::requests::{in_keyspace, range_request},
 };
 
 /// Grants the leases `1..=count` in a keyspace.
@@ -23,9 +23,7 @@ async fn grant(node: &Node, keyspace: &str, count: i64) {
     let leases = LeaseClient::new(channel(&node.client_url()));
     for id in 1..=count {
         until("a lease is granted", PATIENCE, async || {
-            let mut request = tonic::Request::new(LeaseGrantRequest { id, ttl: 600 });
-            let name = keyspace.parse().unwrap();
-            request.metadata_mut().insert("holdfast-keyspace", name);
+            let request = in_keyspace(keyspace, LeaseGrantRequest { id, ttl: 600 });
             let granted = leases.clone().lease_grant(request).await;
             granted.map_err(|status| status.to_string())
         })
@@ -41,19 +39,10 @@ fn lock(node: &Node, lease: i64) -> JoinHandle<Result<LockResponse, Status>> {
 
 async fn until_contenders(node: &Node, expected: &[&str]) {
     until("the queue is as expected", PATIENCE, async || {
-        let all = RangeRequest {
-            key: "job/".into(),
-            range_end: "job0".into(),
-            ..Default::default()
-        };
+        let all = range_request("job/", "job0");
         let found = node.kv().range(all).await.map_err(|e| e.to_string())?;
-        let keys: Vec<_> = found
-            .into_inner()
-            .kvs
-            .into_iter()
-            .map(|kv| kv.key)
-            .collect();
-        (keys == expected).then_some(()).ok_or(format!("{keys:?}"))
+        let keys = Vec::from_iter(found.into_inner().kvs.into_iter().map(|kv| kv.key));
+        ensure(keys == expected, &keys)
     })
     .await;
 }
@@ -77,7 +66,7 @@ fn a_lock_goes_to_each_contender_in_turn_across_a_failover() {
         }
         let [gives_up, expires, second, third] = waiters.try_into().unwrap();
 
-        // Contenders that leave do not give the lock to those behind them.
+        // A waiter that leaves must not pass the lock to the waiters behind it.
         gives_up.abort();
         let mut leases = LeaseClient::new(channel(&node.client_url()));
         let revoke = |id| LeaseRevokeRequest { id };

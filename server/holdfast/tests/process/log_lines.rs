@@ -1,37 +1,24 @@
-//! What an operator finds in the log of a node, at the level that is the default.
+//! The lines that a node logs at the default level.
 
-use holdfast_server::config::{Config, NodeConfig};
-
-use crate::harness::{Cluster, Node, PATIENCE, free_ports, run, until};
-
-/// Waits for a line that says all this, after the first `skip` bytes of the log, and returns it.
-async fn says(node: &Node, skip: usize, parts: &[&str]) -> String {
-    let what = format!("node {} says {parts:?}", node.id);
-    until(&what, PATIENCE, async || {
-        let log = node.log().split_off(skip);
-        let line = log
-            .lines()
-            .find(|line| parts.iter().all(|part| line.contains(part)));
-        line.map(str::to_string).ok_or(log)
-    })
-    .await
-}
+use crate::harness::{Cluster, run};
 
 #[test]
-fn the_log_tells_of_addresses_peers_and_leaders_and_a_stop_is_no_error() {
+fn the_log_reports_addresses_peers_and_leaders_and_a_stop_is_no_error() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         for node in &cluster.nodes {
             let at = node.config.node.client_addr.to_string();
             let peers_at = node.config.node.peer_addr.to_string();
-            says(node, 0, &["listening", &at, &peers_at]).await;
-            says(node, 0, &["this node", "zone=", "cluster_id="]).await;
+            node.until_line(0, &["listening", &at, &peers_at]).await;
+            node.until_line(0, &["this node", "zone=", "cluster_id="])
+                .await;
             for other in cluster.others(node.id) {
                 let peer = format!("peer={other} ");
-                says(node, 0, &["a peer is reached", &peer]).await;
+                node.until_line(0, &["a peer is reached", &peer]).await;
             }
             for group in ["group=1 ", "group=2 "] {
-                says(node, 0, &["the group has a leader", group, "term="]).await;
+                node.until_line(0, &["the group has a leader", group, "term="])
+                    .await;
             }
         }
 
@@ -46,37 +33,24 @@ fn the_log_tells_of_addresses_peers_and_leaders_and_a_stop_is_no_error() {
         let (peer, before) = (format!("peer={leader} "), format!("before=Some({leader})"));
         for (id, skip) in others.iter().zip(&skip) {
             let node = cluster.node(*id);
-            says(
-                node,
-                *skip,
-                &["WARN", "a peer cannot be reached", &peer, &url],
-            )
-            .await;
-            says(
-                node,
-                *skip,
-                &["the group has a leader", "group=2 ", &before],
-            )
-            .await;
+            let unreachable = ["WARN", "a peer cannot be reached", &peer, &url];
+            node.until_line(*skip, &unreachable).await;
+            let elected = ["the group has a leader", "group=2 ", &before];
+            node.until_line(*skip, &elected).await;
         }
         cluster.node_mut(leader).start();
         for (id, skip) in others.iter().zip(&skip) {
             let node = cluster.node(*id);
-            says(
-                node,
-                *skip,
-                &["a peer can be reached again", &peer, "after="],
-            )
-            .await;
+            let reachable = ["a peer can be reached again", &peer, "after="];
+            node.until_line(*skip, &reachable).await;
             let log = node.log().split_off(*skip);
-            let told = log.matches("a peer cannot be reached").count();
-            assert_eq!(told, 1, "once: {log}");
+            let warnings = log.matches("a peer cannot be reached").count();
+            assert_eq!(warnings, 1, "{log}");
         }
         cluster.until_leaders().await;
 
         for id in [1, 2, 3] {
-            let status = cluster.node_mut(id).term().await;
-            assert!(status.success(), "{status}");
+            cluster.node_mut(id).stop().await;
         }
         for node in &cluster.nodes {
             let log = node.log();
@@ -86,41 +60,26 @@ fn the_log_tells_of_addresses_peers_and_leaders_and_a_stop_is_no_error() {
 }
 
 #[test]
-fn a_node_that_is_back_under_other_ports_is_told_of_on_both_sides() {
+fn both_sides_log_that_a_node_listens_on_ports_that_it_does_not_advertise() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
-        let leader = cluster.leader().await;
-        let moved = cluster.others(leader)[0];
+        let moved = cluster.follower().await;
         let own = cluster.node(moved).config.clone();
         cluster.node_mut(moved).term().await;
-        // It lacks something, so it cannot even serve what it has.
-        let written = cluster.load_of(4, 20).await.finish().await;
+        // The node misses these writes, so it cannot serve from its own state.
+        let written = cluster.write(4, 20).await;
         written.assert_no_failures();
-        let ports = free_ports(rng, 2);
         let member = own.this_member().unwrap();
-        let mut elsewhere = Node::new(Config {
-            node: NodeConfig {
-                client_addr: ([127, 0, 0, 1], ports[0]).into(),
-                peer_addr: ([127, 0, 0, 1], ports[1]).into(),
-                advertise_client_url: member.client_url.clone(),
-                advertise_peer_url: member.peer_url.clone(),
-                ..own.node.clone()
-            },
-            ..own.clone()
-        });
+        let mut elsewhere = cluster.node(moved).on_other_ports();
         let skip = elsewhere.log().len();
         elsewhere.start();
         let (peer, url) = (format!("peer={moved} "), member.peer_url.as_str());
         for id in cluster.others(moved) {
-            let parts = [
-                "a peer speaks to this node and cannot be reached",
-                &peer,
-                url,
-            ];
-            says(cluster.node(id), 0, &parts).await;
+            let parts = ["a peer calls this node but cannot be reached", &peer, url];
+            cluster.node(id).until_line(0, &parts).await;
         }
         let listens_on = format!("listens_on={}", elsewhere.config.node.peer_addr);
         let parts = ["WARN", "the group has no leader", &listens_on, url];
-        says(&elsewhere, skip, &parts).await;
+        elsewhere.until_line(skip, &parts).await;
     });
 }

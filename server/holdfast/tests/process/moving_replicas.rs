@@ -1,5 +1,4 @@
-//! Replicas of a keyspace that move while it serves: five nodes in three zones, of which some are lost for good,
-//! come back, or were only asleep.
+//! The replicas of a keyspace move while it serves. Five nodes run in three zones, and some are killed or paused.
 
 use std::time::{Duration, Instant};
 
@@ -8,21 +7,24 @@ use holdfast_client::{
     Client,
     proto::v1::{Keyspace, KeyspaceSettings, SurvivalGoal},
 };
-use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
 use rand::{RngExt, rngs::StdRng};
 use tonic::Request;
 
-use crate::harness::{Cluster, PATIENCE, run, until, within};
+use crate::{
+    crashes::steps::until_written,
+    harness::{Cluster, PATIENCE, run, until, within},
+    protocol::requests::{get_request, in_keyspace, put_request},
+};
 
 const ORDERS: &str = "orders";
-/// Time after which a node counts as lost for good, so short that a test can wait for it.
+/// Time after which a node counts as permanently down. It is short, so that a test can wait for it.
 const DEAD_AFTER: Duration = Duration::from_secs(3);
-/// Several changes one after the other, on a busy machine.
+/// Time for several membership changes in a row, on a busy machine.
 const MOVED_WITHIN: Duration = Duration::from_secs(120);
-/// How long a node that was replaced is asked: longer than it takes to learn of it.
+/// How long a replaced node gets requests. The node learns of its replacement sooner.
 const ASKED_FOR: Duration = Duration::from_secs(8);
 
-/// Nodes 1 and 2 are in zone a, 3 and 4 in zone b, 5 is in zone c.
+/// Starts five nodes: 1 and 2 in zone a, 3 and 4 in zone b, and 5 in zone c.
 pub async fn start(rng: &mut StdRng, dead_after: Duration) -> Cluster {
     let zone = |id: u64| ["zone-a", "zone-a", "zone-b", "zone-b", "zone-c"][id as usize - 1];
     Cluster::start_of(rng, 5, |config| {
@@ -49,7 +51,7 @@ async fn create(client: &Client, settings: KeyspaceSettings) -> Vec<u64> {
     created.keyspace.unwrap().voters
 }
 
-/// Writers of the keyspace, beside each node.
+/// Starts one writer of `orders` in the zone of each node.
 async fn writers(cluster: &Cluster, prefix: &str) -> Writers {
     let mut clients = Vec::new();
     for node in &cluster.nodes {
@@ -58,20 +60,7 @@ async fn writers(cluster: &Cluster, prefix: &str) -> Writers {
     Writers::waiting(prefix, &clients, clients.len(), u64::MAX)
 }
 
-async fn until_written(writers: &Writers, more: u64) {
-    let goal = writers.ledger().acknowledged() + more;
-    until(
-        "writes are acknowledged",
-        PATIENCE,
-        async || match writers.ledger().acknowledged() {
-            now if now >= goal => Ok(()),
-            now => Err(format!("{now} of {goal}")),
-        },
-    )
-    .await;
-}
-
-/// Waits until a keyspace has voters as wanted and nobody listens any more.
+/// Waits until `orders` satisfies `wanted` and has no learners. Returns its voters.
 async fn until_voters(client: &Client, wanted: impl Fn(&Keyspace) -> bool) -> Vec<u64> {
     until("the voters have moved", MOVED_WITHIN, async || {
         let described = client.describe_keyspace(ORDERS).await;
@@ -85,14 +74,14 @@ async fn until_voters(client: &Client, wanted: impl Fn(&Keyspace) -> bool) -> Ve
     .await
 }
 
-/// Waits until these nodes run the group of the keyspace, and no other that is up does.
+/// Waits until the nodes in `wanted` run the group, and no other running node does.
 async fn until_run_by(cluster: &Cluster, group: u64, wanted: &[u64]) {
     until("the right nodes run the group", PATIENCE, async || {
         for id in cluster.up() {
-            let told = cluster.node(id).groups().await?;
-            let runs = told.groups.iter().any(|told| told.id == group);
+            let reply = cluster.node(id).groups().await?;
+            let runs = reply.groups.iter().any(|reply| reply.id == group);
             if runs != wanted.contains(&id) {
-                return Err(format!("node {id}: {told:?}"));
+                return Err(format!("node {id}: {reply:?}"));
             }
         }
         Ok(())
@@ -100,21 +89,15 @@ async fn until_run_by(cluster: &Cluster, group: u64, wanted: &[u64]) {
     .await;
 }
 
-/// Checks that what was written is there, once, as the cluster tells it and as each of these nodes has it.
+/// Checks that each acknowledged write exists exactly once: in a linearizable read, and on each of `replicas`.
 async fn verify(cluster: &Cluster, replicas: &[u64], prefix: &str, history: &History) {
     let client = cluster.client(replicas[0]).await.keyspace(ORDERS).unwrap();
     let found = Contents::read(&client, prefix, false).await.unwrap();
     let findings = found.compare(history);
     assert!(findings.clean(), "{findings:?}");
     for id in replicas {
-        let here = Client::builder()
-            .endpoints([cluster.node(*id).client_url()])
-            .discover(false)
-            .keyspace(ORDERS)
-            .timeout(PATIENCE)
-            .connect_lazy()
-            .unwrap();
-        // What is there serializably after a linearizable read is what this node has.
+        let here = crate::elsewhere::only_through(cluster.node(*id));
+        // The linearizable read makes the node catch up. The serializable read then shows the node's own replica.
         here.get("none").await.unwrap();
         let found = Contents::read(&here, prefix, true).await.unwrap();
         let findings = found.compare(history);
@@ -135,7 +118,7 @@ fn a_change_that_would_lose_the_quorum_waits_and_is_on_record() {
             cluster.node_mut(id).kill9();
         }
         orders.put("key", "2").await.unwrap();
-        // Two of the three voters that this asks for are away.
+        // Two of the three voters that these settings require are down.
         let near_b = settings("zone-b", SurvivalGoal::Node, 3);
         let altered = client.alter_keyspace(ORDERS, near_b, &["home", "replicas"]);
         altered.await.unwrap();
@@ -165,9 +148,7 @@ fn a_change_that_would_lose_the_quorum_waits_and_is_on_record() {
 }
 
 fn in_orders<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    let orders = ORDERS.parse().unwrap();
-    request.metadata_mut().insert("holdfast-keyspace", orders);
+    let mut request = in_keyspace(ORDERS, message);
     request.set_timeout(Duration::from_secs(1));
     request
 }
@@ -177,7 +158,7 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn a_voter_that_is_gone_for_good_is_replaced_and_may_join_again_with_all_it_promised() {
+    fn a_dead_voter_is_replaced_and_can_become_a_voter_again() {
         run(async |rng| {
             let mut cluster = start(rng, DEAD_AFTER).await;
             let client = cluster.client(5).await;
@@ -194,14 +175,14 @@ mod slow {
             let replaced = |keyspace: &Keyspace| keyspace.voters.contains(&heir);
             let voters = until_voters(&client, replaced).await;
             assert!(!voters.contains(&lost), "{voters:?}");
-            // It comes back, learns that the others went on without it, and lets go of what it had.
+            // The old voter returns, learns that it was replaced, and deletes its replica.
             let from = cluster.node(lost).log().len();
             cluster.node_mut(lost).start();
             let left = ["this node has left groups"];
             cluster.until_logged(lost, from, &left).await;
             until_run_by(&cluster, group, &voters).await;
 
-            // Whoever took its place is lost, and it is asked for again, also after it was started anew.
+            // The old voter restarts once more. Then its replacement dies, and the old voter must get a replica again.
             cluster.node_mut(lost).kill9();
             cluster.node_mut(lost).start();
             until_run_by(&cluster, group, &voters).await;
@@ -212,7 +193,7 @@ mod slow {
             assert!(!voters.contains(&heir), "{voters:?}");
             let restored = ["state restored from a peer"];
             cluster.until_logged(lost, from, &restored).await;
-            // Its vote counts: with one of the others gone there is no quorum without it.
+            // The returned voter must count: with another voter down, the quorum depends on it.
             let other = voters.iter().copied().find(|id| *id != lost && *id != 5);
             cluster.node_mut(other.expect("one of zone b")).kill9();
             until_written(&writers, 200).await;
@@ -224,7 +205,7 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn voters_arrive_whoever_dies_on_the_way_and_nothing_is_lost() {
+    fn a_move_completes_and_loses_nothing_while_random_nodes_are_killed() {
         run(async |rng| {
             let mut cluster = start(rng, Duration::from_secs(300)).await;
             let client = cluster.client(5).await;
@@ -238,7 +219,7 @@ mod slow {
                 let home = settings(zone, SurvivalGoal::Node, 3);
                 let altered = client.alter_keyspace(ORDERS, home, &["home"]).await;
                 altered.unwrap();
-                // Somewhere between the first learner and the last that leaves.
+                // The kill falls at a random point of the move.
                 tokio::time::sleep(Duration::from_millis(rng.random_range(0..2_500))).await;
                 let killed = rng.random_range(1..=5);
                 cluster.node_mut(killed).kill9();
@@ -271,14 +252,14 @@ mod slow {
             let home = settings("zone-b", SurvivalGoal::Node, 3);
             let altered = client.alter_keyspace(ORDERS, home, &["home"]).await;
             altered.unwrap();
-            // On the way there may be four.
+            // During the move, the group may have four voters.
             let in_b = |keyspace: &Keyspace| {
                 let voters = &keyspace.voters;
                 voters.len() == 3 && [3, 4].iter().all(|id| voters.contains(id))
             };
             let voters = until_voters(&client, in_b).await;
             until_run_by(&cluster, group, &voters).await;
-            // As many as survive a zone, and back to few.
+            // Grow to five replicas that survive the loss of a zone, then shrink to three.
             let zone = settings("zone-b", SurvivalGoal::Zone, 5);
             let altered = client.alter_keyspace(ORDERS, zone, &["survive", "replicas"]);
             altered.await.unwrap();
@@ -298,7 +279,7 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn whoever_led_and_was_replaced_while_it_slept_tells_nothing_old_and_takes_no_write() {
+    fn a_leader_that_was_replaced_while_paused_serves_no_stale_read_and_loses_no_write() {
         run(async |rng| {
             let mut cluster = start(rng, DEAD_AFTER).await;
             let client = cluster.client(5).await;
@@ -307,8 +288,8 @@ mod slow {
             orders.put("number", "0").await.unwrap();
             let asked = cluster.node(5);
             let leader = until("the keyspace is led from home", MOVED_WITHIN, async || {
-                let told = asked.groups().await?;
-                let group = told.groups.iter().find(|group| group.keyspace == ORDERS);
+                let reply = asked.groups().await?;
+                let group = reply.groups.iter().find(|group| group.keyspace == ORDERS);
                 match group.map(|group| group.leader) {
                     Some(leader) if [1, 2].contains(&leader) => Ok(leader),
                     other => Err(format!("{other:?}")),
@@ -319,7 +300,7 @@ mod slow {
             let replaced = |keyspace: &Keyspace| !keyspace.voters.contains(&leader);
             until_voters(&client, replaced).await;
             let mut number = 0_u64;
-            // As soon as it wakes, and again as soon as it is started anew.
+            // Send requests to the old leader right after it resumes, and again right after a restart.
             for round in 0..2 {
                 match round {
                     0 => cluster.node(leader).resume(),
@@ -333,18 +314,12 @@ mod slow {
                 while begun.elapsed() < ASKED_FOR {
                     number += 1;
                     orders.put("number", number.to_string()).await.unwrap();
-                    let read = in_orders(RangeRequest {
-                        key: "number".into(),
-                        ..Default::default()
-                    });
+                    let read = in_orders(get_request("number"));
                     if let Ok(read) = within(PATIENCE, kv.range(read)).await {
                         assert_eq!(read.kvs[0].value, number.to_string(), "an old value");
                     }
                     let key = format!("written-{number}");
-                    let put = in_orders(PutRequest {
-                        key: key.clone().into(),
-                        ..Default::default()
-                    });
+                    let put = in_orders(put_request(key.clone(), ""));
                     if within(PATIENCE, kv.put(put)).await.is_ok() {
                         let found = orders.get(key).await.unwrap().kvs;
                         assert_eq!(found.len(), 1, "it was acknowledged");

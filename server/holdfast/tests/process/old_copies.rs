@@ -1,5 +1,5 @@
-//! A data directory, or a part of it, is put back from a copy. The node does not know any more what
-//! it had promised since, so it must not count; the others do, and go on without it.
+//! A data directory, or a part of it, is restored from an old copy. The node has forgotten what it acknowledged since
+//! then, so it must stay out. The other nodes continue without it.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ use crate::harness::{
 /// Longer than two elections with [`patient`] settings.
 const WATCHED: Duration = Duration::from_secs(12);
 
-/// Elections that a starved machine does not bring about, and nodes that stay out for good.
+/// Sets long Raft timers, so that a busy machine causes no election. Also turns rejoining off.
 fn patient(config: &mut Config) {
     never_rejoin(config);
     config.raft.heartbeat_interval_ms = 200;
@@ -39,22 +39,18 @@ fn put_back(real: &Path, aside: &Path) {
     fs::rename(aside, real).unwrap();
 }
 
-/// What a node has on disk about a peer.
+/// Returns the record of `peer` in the `peers.json` of `node`.
 fn record_of(cluster: &Cluster, node: u64, peer: u64) -> serde_json::Value {
-    let text = fs::read(cluster.node(node).data_dir().join("peers.json")).unwrap();
-    serde_json::from_slice::<serde_json::Value>(&text).unwrap()[peer.to_string()].take()
+    cluster.node(node).read_json("peers.json")[peer.to_string()].take()
 }
 
 async fn terms(cluster: &Cluster, id: u64) -> Vec<u64> {
-    let told = until("an answer", PATIENCE, async || {
-        cluster.node(id).groups().await
-    })
-    .await;
-    told.groups.iter().map(|group| group.term).collect()
+    let reply = cluster.node(id).until_groups(|_| true).await;
+    reply.groups.iter().map(|group| group.term).collect()
 }
 
-/// The node says why it stays out, the other two serve without an election, and once it is stopped
-/// and its real directory is back it takes part again.
+/// Checks that the node stays out with the reason `why`, while the other two serve without an election. Then restores
+/// the real directory from `aside`, and checks that the node takes part again.
 async fn stays_out_until_the_real_directory_is_back(
     cluster: &mut Cluster,
     id: u64,
@@ -63,13 +59,12 @@ async fn stays_out_until_the_real_directory_is_back(
     mut history: crate::harness::History,
 ) {
     cluster.until_stays_out(id, why).await;
-    let told = ["stays out of the cluster"];
-    cluster.until_logged(id, 0, &told).await;
+    let lines = ["stays out of the cluster"];
+    cluster.until_logged(id, 0, &lines).await;
     let others = cluster.others(id);
     let leader = cluster.leader_among(&others).await;
     let before = terms(cluster, leader).await;
-    history.extend(cluster.load_of(8, 200).await.finish().await);
-    history.assert_no_failures();
+    cluster.write_more(&mut history, 8, 200).await;
     let begun = Instant::now();
     while begun.elapsed() < WATCHED {
         let now = terms(cluster, leader).await;
@@ -81,11 +76,10 @@ async fn stays_out_until_the_real_directory_is_back(
     cluster.node_mut(id).kill9();
     let dir = cluster.node(id).data_dir().to_path_buf();
     put_back(&dir, aside);
-    // The record of a refusal stays if only a part of the directory is put back.
+    // The file that records a refusal remains if an operator restores only a part of the directory.
     let refusal = dir.join(format!("refused-by-{leader}"));
     fs::write(&refusal, "").unwrap();
-    cluster.node_mut(id).start();
-    cluster.until_leaders().await;
+    cluster.start_and_wait(id).await;
     cluster.verify_on(&[1, 2, 3], &history).await;
     assert!(!refusal.exists());
 }
@@ -94,15 +88,14 @@ async fn stays_out_until_the_real_directory_is_back(
 fn a_follower_put_back_from_a_copy_of_the_running_node_stays_out() {
     run(async |rng| {
         let mut cluster = Cluster::start_with(rng, patient).await;
-        let mut history = cluster.load_of(8, 100).await.finish().await;
+        let mut history = cluster.write(8, 100).await;
         let leader = cluster.leader().await;
         let id = cluster.others(leader)[1];
         let dir = cluster.node(id).data_dir().to_path_buf();
         let copy = cluster.dir().join("copy");
         copy_live_dir(&dir, &copy);
-        history.extend(cluster.load_of(8, 100).await.finish().await);
-        history.assert_no_failures();
-        // It has acknowledged all of it.
+        cluster.write_more(&mut history, 8, 100).await;
+        // The follower must have acknowledged every write before it is killed.
         cluster.until_caught_up(&[1, 2, 3]).await;
         cluster.node_mut(id).kill9();
         let aside = replace(&dir, &copy);
@@ -125,7 +118,7 @@ fn a_follower_put_back_from_a_copy_of_the_running_node_stays_out() {
                 .ok_or_else(|| now.to_string())
         })
         .await;
-        // Nothing marks the moment at which the copy would take part.
+        // No event shows that the copy stays out, so wait until it would have taken part.
         sleep(2 * limits::HELLO_GRACE).await;
         let now = record_of(&cluster, follower, id);
         assert_eq!(now["session"], before["session"], "the copy took part");
@@ -135,8 +128,8 @@ fn a_follower_put_back_from_a_copy_of_the_running_node_stays_out() {
     });
 }
 
-/// Segments of a log, oldest first.
-fn segments(data_dir: &Path) -> Vec<PathBuf> {
+/// Returns the log segments of a node, oldest first.
+pub fn segments(data_dir: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(data_dir.join("log")).unwrap();
     let files = files.map(|entry| entry.unwrap().path());
     let mut segments: Vec<_> = files
@@ -146,20 +139,17 @@ fn segments(data_dir: &Path) -> Vec<PathBuf> {
     segments
 }
 
-/// A node of three that is gone for good keeps no other from coming back.
+/// Two of three nodes can restart while the third stays down permanently.
 #[test]
 fn two_of_three_come_back_without_the_third() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
-        let mut history = cluster.load_of(8, 100).await.finish().await;
-        for node in &mut cluster.nodes {
-            node.kill9();
-        }
+        let mut history = cluster.write(8, 100).await;
+        cluster.kill_all();
         cluster.node_mut(1).start();
         cluster.node_mut(2).start();
         cluster.leader_among(&[1, 2]).await;
-        history.extend(cluster.load_of(8, 100).await.finish().await);
-        history.assert_no_failures();
+        cluster.write_more(&mut history, 8, 100).await;
         cluster.verify_on(&[1, 2], &history).await;
     });
 }
@@ -172,17 +162,14 @@ mod slow {
     fn a_follower_put_back_from_a_copy_of_the_stopped_node_stays_out() {
         run(async |rng| {
             let mut cluster = Cluster::start_with(rng, patient).await;
-            let mut history = cluster.load_of(8, 100).await.finish().await;
-            let leader = cluster.leader().await;
-            let id = cluster.others(leader)[0];
+            let mut history = cluster.write(8, 100).await;
+            let id = cluster.follower().await;
             let dir = cluster.node(id).data_dir().to_path_buf();
             let copy = cluster.dir().join("copy");
             cluster.node_mut(id).term().await;
             copy_dir(&dir, &copy);
-            cluster.node_mut(id).start();
-            cluster.until_leaders().await;
-            history.extend(cluster.load_of(8, 100).await.finish().await);
-            history.assert_no_failures();
+            cluster.start_and_wait(id).await;
+            cluster.write_more(&mut history, 8, 100).await;
             cluster.node_mut(id).term().await;
             let aside = replace(&dir, &copy);
             cluster.node_mut(id).start();
@@ -197,28 +184,18 @@ mod slow {
     fn a_leader_put_back_from_a_copy_of_the_running_node_stays_out() {
         run(async |rng| {
             let mut cluster = Cluster::start_with(rng, patient).await;
-            let mut history = cluster.load_of(8, 100).await.finish().await;
+            let mut history = cluster.write(8, 100).await;
             let id = cluster.leader().await;
             let dir = cluster.node(id).data_dir().to_path_buf();
             let copy = cluster.dir().join("copy");
             copy_live_dir(&dir, &copy);
-            history.extend(cluster.load_of(8, 100).await.finish().await);
-            history.assert_no_failures();
-            // The followers know how far its log had come: the next heartbeat tells them.
+            cluster.write_more(&mut history, 8, 100).await;
+            // The next heartbeat gives the followers the leader's last log index.
             until("the followers know", PATIENCE, async || {
-                let told = cluster.node(id).groups().await?;
-                let group = default_group(&told)?;
+                let reply = cluster.node(id).groups().await?;
+                let group = default_group(&reply)?;
                 for other in cluster.others(id) {
-                    let text = fs::read(cluster.node(other).data_dir().join("peers.json")).unwrap();
-                    let peers: serde_json::Value = serde_json::from_slice(&text).unwrap();
-                    let promised = peers[id.to_string()]["promised"].as_array().cloned();
-                    let mut promised = promised.unwrap_or_default().into_iter();
-                    let reach = promised.rfind(|reach| reach["group"] == group.id);
-                    if reach
-                        .is_none_or(|reach| reach["index"].as_u64() < Some(group.last_log_index))
-                    {
-                        return Err(format!("node {other} does not; {peers}"));
-                    }
+                    cluster.node(other).has_recorded_log_of(id, group)?;
                 }
                 Ok(())
             })
@@ -232,7 +209,7 @@ mod slow {
         });
     }
 
-    /// A log without its newest segments ends early, and looks whole; one without its oldest does not.
+    /// A log without its newest segments looks intact but ends early. A log without its oldest segment fails to open.
     #[test]
     #[ignore = "slow"]
     fn a_node_whose_log_was_cut_takes_no_part() {
@@ -243,7 +220,7 @@ mod slow {
                 config.limits.request_bytes_max = 256 << 10;
             })
             .await;
-            let mut history = cluster.load_of(64, 20_000).await.finish().await;
+            let mut history = cluster.write(64, 20_000).await;
             history.assert_no_failures();
             cluster.until_caught_up(&[1, 2, 3]).await;
             let leader = cluster.leader().await;
@@ -253,7 +230,7 @@ mod slow {
             cluster.node_mut(ended).kill9();
             let found = segments(cluster.node(ended).data_dir());
             assert!(found.len() >= 3, "{found:?}");
-            // The newest may be one that was prepared and never written to.
+            // The newest segment may be preallocated and still empty, so remove two.
             for path in &found[found.len() - 2..] {
                 fs::remove_file(path).unwrap();
             }
@@ -261,8 +238,7 @@ mod slow {
             cluster.until_stays_out(ended, "its log was cut").await;
             let others = cluster.others(ended);
             cluster.leader_among(&others).await;
-            history.extend(cluster.load_of(8, 100).await.finish().await);
-            history.assert_no_failures();
+            cluster.write_more(&mut history, 8, 100).await;
             cluster.verify_on(&others, &history).await;
 
             cluster.node_mut(begun).kill9();
@@ -271,8 +247,8 @@ mod slow {
             cluster.node_mut(begun).start();
             let status = cluster.node_mut(begun).exit(PATIENCE).await;
             assert!(!status.success(), "{status}");
-            let told = cluster.node(begun).log();
-            assert!(told.contains("the log:"), "{told}");
+            let log = cluster.node(begun).log();
+            assert!(log.contains("the log:"), "{log}");
         });
     }
 }

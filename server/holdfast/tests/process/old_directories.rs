@@ -1,10 +1,10 @@
-//! Data directories of earlier versions open whole. `testdata/record-data-directory` recorded them.
+//! Data directories of earlier versions open with all their data. `testdata/record-data-directory` recorded them.
 
 use std::{collections::BTreeMap, path::Path, process::Command};
 
 use holdfast_client::Client;
 
-use crate::harness::{Cluster, Node, run};
+use crate::harness::{Cluster, run};
 
 const COMPACTED: i64 = 26;
 
@@ -15,7 +15,7 @@ fn long_key() -> String {
     "0".repeat(32_800)
 }
 
-/// The recorded writes, from revision 2 on. The last two are only in the log.
+/// Returns the recorded writes, from revision 2 on. The last two are only in the Raft log.
 fn recorded(keyspace: &str) -> Vec<Write> {
     let value = |text: String| Some(format!("{keyspace}-{text}"));
     let mut writes = Vec::new();
@@ -48,12 +48,8 @@ async fn assert_history(client: &Client, writes: &[Write]) {
             .iter()
             .map(|kv| (&kv.key[..], (&kv.value[..], kv.mod_revision)));
         assert!(found.eq(model.clone()), "revision {revision} differs");
-        let single = client
-            .get(key.clone())
-            .revision(revision)
-            .first()
-            .await
-            .unwrap();
+        let single = client.get(key.clone()).revision(revision).first();
+        let single = single.await.unwrap();
         assert_eq!(single.map(|kv| kv.value), value.clone().map(Into::into));
     }
 }
@@ -64,19 +60,12 @@ fn opens_whole(version: &str, keyspaces: &[&str]) {
         cluster.groups = 1 + keyspaces.len();
         let archive =
             Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/testdata/{version}.tar.gz"));
-        assert!(
-            Command::new("tar")
-                .arg("-xzf")
-                .arg(archive)
-                .current_dir(cluster.dir())
-                .status()
-                .unwrap()
-                .success()
-        );
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(archive).current_dir(cluster.dir());
+        assert!(tar.status().unwrap().success());
         // The second start reads what this version has written on top of the old files.
         for start in 0..2 {
-            cluster.nodes.iter_mut().for_each(Node::start);
-            cluster.until_leaders().await;
+            cluster.start_all_and_wait().await;
             for keyspace in keyspaces {
                 let client = cluster.client(1).await.keyspace(keyspace).unwrap();
                 let mut writes = recorded(keyspace);
@@ -87,7 +76,7 @@ fn opens_whole(version: &str, keyspaces: &[&str]) {
             cluster.until_caught_up(&[1, 2, 3]).await;
             cluster.same_hash(&[1, 2, 3]).await;
             for node in &mut cluster.nodes {
-                assert!(node.term().await.success());
+                node.stop().await;
                 let log = node.log();
                 assert!(!log.contains("moved aside") && !log.contains("from a peer"));
             }
@@ -115,7 +104,7 @@ fn a_directory_of_format_4_opens_whole() {
     opens_whole("format-4", &["default", "orders"]);
 }
 
-/// Its roster has the addresses of the recording, so all nodes have also moved.
+/// The roster in this recording has the old ports, so the test also changes the address of every node.
 #[test]
 fn a_directory_of_format_5_opens_whole() {
     opens_whole("format-5", &["default", "orders"]);

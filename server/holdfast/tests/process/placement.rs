@@ -1,4 +1,4 @@
-//! Leaders are where their keyspaces are at home, on real nodes that are killed and come back.
+//! Each keyspace has its leader in its home zone, while nodes are killed and restarted.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use holdfast_client::{Client, proto::v1::KeyspaceSettings};
 
 use crate::harness::{Cluster, PATIENCE, run, until};
 
-/// A home must have been well for ten seconds, and a busy machine takes its time.
+/// Time for a leader to return home. The home zone must be healthy for ten seconds first, and a busy machine is slow.
 pub const HOME_WITHIN: Duration = Duration::from_secs(90);
 
 async fn create(client: &Client, name: &str, home: &str, failover: &[&str]) {
@@ -18,7 +18,7 @@ async fn create(client: &Client, name: &str, home: &str, failover: &[&str]) {
     client.create_keyspace(name, settings).await.unwrap();
 }
 
-/// Waits until a node leads a keyspace, as another node sees it.
+/// Waits until node `asked` reports `leader` as the leader of the keyspace.
 pub async fn until_led_by(
     cluster: &Cluster,
     keyspace: &str,
@@ -28,8 +28,8 @@ pub async fn until_led_by(
 ) {
     let what = format!("node {leader} leads {keyspace}");
     until(&what, patience, async || {
-        let told = cluster.node(asked).groups().await?;
-        let group = told.groups.iter().find(|group| group.keyspace == keyspace);
+        let reply = cluster.node(asked).groups().await?;
+        let group = reply.groups.iter().find(|group| group.keyspace == keyspace);
         match group {
             Some(group) if group.leader == leader => Ok(()),
             other => Err(format!("{other:?}")),
@@ -57,39 +57,29 @@ fn leaders_live_at_home_fail_over_in_the_stated_order_and_return_while_writes_go
         for (name, _, _, leader, _) in homes {
             until_led_by(&cluster, name, leader, 2, HOME_WITHIN).await;
         }
-        // Zone a is lost: what was led there goes where its order says, all else stays.
+        // Zone a fails. Its leaders follow their failover order, and the other leaders stay.
         cluster.node_mut(1).kill9();
         until_led_by(&cluster, "a-then-c", 3, 2, PATIENCE).await;
         until_led_by(&cluster, "a-then-b", 2, 3, PATIENCE).await;
         until_led_by(&cluster, "b-then-a", 2, 3, PATIENCE).await;
         until_led_by(&cluster, "c-then-a", 3, 2, PATIENCE).await;
-        // It comes back, and takes over without a write that fails.
+        // Zone a returns and takes its leaders back. No write may fail meanwhile.
         let near = cluster.client(2).await;
         let writer = tokio::spawn(async move {
-            let mut written = 0_u64;
-            let (orders, others) = (
-                near.keyspace("a-then-c").unwrap(),
-                near.keyspace("a-then-b").unwrap(),
-            );
-            loop {
-                let value = written.to_string();
-                orders
-                    .put("key", value.clone())
-                    .await
-                    .map_err(|e| e.to_string())?;
-                others.put("key", value).await.map_err(|e| e.to_string())?;
-                written += 1;
+            let keyspaces = ["a-then-c", "a-then-b"].map(|name| near.keyspace(name).unwrap());
+            for value in 0_u64.. {
+                for keyspace in &keyspaces {
+                    keyspace.put("key", value.to_string()).await.unwrap();
+                }
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
-            #[allow(unreachable_code, reason = "it names the type of the result")]
-            Ok::<(), String>(())
         });
         cluster.node_mut(1).start();
         until_led_by(&cluster, "a-then-c", 1, 2, HOME_WITHIN).await;
         until_led_by(&cluster, "a-then-b", 1, 2, HOME_WITHIN).await;
         assert!(!writer.is_finished(), "{:?}", writer.await);
         writer.abort();
-        // Every move is on record, with its reason.
+        // The placement history records every move with its reason.
         let records = client.placement_history(Some("a-then-c")).await.unwrap();
         let home = records.last().unwrap();
         assert_eq!(home.failed_because, "", "{records:?}");

@@ -1,4 +1,4 @@
-//! What operators are told of placement, held against what happens to real nodes.
+//! Placement reports and predictions agree with what happens to real nodes.
 
 use std::time::Duration;
 
@@ -9,28 +9,30 @@ use holdfast_client::{
 use holdfast_proto::v1::{ExplainRequest, Explanation, placement_client::PlacementClient};
 
 use crate::{
+    crashes::steps::ensure,
     harness::{Cluster, PATIENCE, channel, run, until},
     placement::{HOME_WITHIN, until_led_by},
+    protocol::requests::assert_error,
 };
 
-/// A zone that is lost shows so soon, even on a busy machine.
+/// Time until a report shows a lost zone, even on a busy machine.
 const SHOWN_WITHIN: Duration = Duration::from_secs(20);
 
-/// A keyspace as the overview of a node tells of it.
-async fn told_of(client: &Client, keyspace: &str) -> Result<PlacedKeyspace, String> {
-    let told = client.placement_overview().await;
-    let mut keyspaces = told.map_err(|e| e.to_string())?.keyspaces.into_iter();
-    let found = keyspaces.find(|told| told.name == keyspace);
+/// Returns the entry of a keyspace in the placement overview.
+async fn overview_of(client: &Client, keyspace: &str) -> Result<PlacedKeyspace, String> {
+    let reply = client.placement_overview().await;
+    let mut keyspaces = reply.map_err(|e| e.to_string())?.keyspaces.into_iter();
+    let found = keyspaces.find(|reply| reply.name == keyspace);
     found.ok_or_else(|| format!("there is no {keyspace}"))
 }
 
-/// Asks one node, whoever decides.
+/// Asks one node to explain the placement of a keyspace. That node need not run the placement controller.
 async fn explained_by(cluster: &Cluster, node: u64, keyspace: &str) -> Result<Explanation, String> {
     let mut placement = PlacementClient::new(channel(&cluster.node(node).client_url()));
     let keyspace = keyspace.to_owned();
-    let told = placement.explain(ExplainRequest { keyspace }).await;
-    let told = told.map_err(|status| status.to_string())?.into_inner();
-    told.explanation.ok_or_else(|| "no explanation".to_owned())
+    let reply = placement.explain(ExplainRequest { keyspace }).await;
+    let reply = reply.map_err(|status| status.to_string())?.into_inner();
+    reply.explanation.ok_or_else(|| "no explanation".to_owned())
 }
 
 mod slow {
@@ -38,7 +40,7 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn a_home_that_was_found_outlives_everybody_who_knew_it() {
+    fn an_automatically_chosen_home_survives_a_restart_of_all_nodes() {
         run(async |rng| {
             let mut cluster = Cluster::start(rng).await;
             let client = cluster.client(1).await;
@@ -46,25 +48,17 @@ mod slow {
             let created = client.create_keyspace("orders", settings).await.unwrap();
             cluster.groups += 1;
             let found = created.keyspace.unwrap().found_home;
-            let mut nodes = cluster.nodes.iter();
-            let home = nodes
-                .find(|node| node.config.node.zone == found)
-                .unwrap()
-                .id;
+            let is_home = |id: &u64| cluster.node(*id).config.node.zone == found;
+            let home = (1..=3).find(is_home).unwrap();
             let away = cluster.others(home);
             until_led_by(&cluster, "orders", home, away[0], HOME_WITHIN).await;
-            for id in 1..=3 {
-                cluster.node_mut(id).kill9();
-            }
+            cluster.kill_all();
             for id in &away {
                 cluster.node_mut(*id).start();
             }
             until("it is led away from home", PATIENCE, async || {
-                let told = explained_by(&cluster, away[0], "orders").await?;
-                match away.contains(&told.leader) && told.home == found {
-                    true => Ok(()),
-                    false => Err(format!("{told:?}")),
-                }
+                let reply = explained_by(&cluster, away[0], "orders").await?;
+                ensure(away.contains(&reply.leader) && reply.home == found, &reply)
             })
             .await;
             cluster.node_mut(home).start();
@@ -74,7 +68,7 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
-    fn what_was_predicted_of_a_lost_zone_comes_true_and_is_a_risk_until_the_zone_is_back() {
+    fn the_prediction_for_a_lost_zone_comes_true_and_is_a_risk_until_the_zone_is_back() {
         run(async |rng| {
             let mut cluster = Cluster::start(rng).await;
             let client = cluster.client(2).await;
@@ -90,24 +84,12 @@ mod slow {
             client.create_keyspace("orders", settings).await.unwrap();
             cluster.groups += 1;
             until_led_by(&cluster, "orders", 1, 2, HOME_WITHIN).await;
-            until(
-                "nothing is at risk, and all distances are known",
-                PATIENCE,
-                async || {
-                    let told = client
-                        .placement_overview()
-                        .await
-                        .map_err(|e| e.to_string())?;
-                    let is_well = told
-                        .keyspaces
-                        .iter()
-                        .all(|keyspace| keyspace.risks.is_empty());
-                    match is_well && told.distances.len() == 3 {
-                        true => Ok(()),
-                        false => Err(format!("{told:?}")),
-                    }
-                },
-            )
+            until("no risks, and all distances", PATIENCE, async || {
+                let reply = client.placement_overview().await;
+                let reply = reply.map_err(|e| e.to_string())?;
+                let is_well = reply.keyspaces.iter().all(|it| it.risks.is_empty());
+                ensure(is_well && reply.distances.len() == 3, &reply)
+            })
             .await;
             let then = client.what_if(vec!["zone-a".into()]).await.unwrap();
             assert_eq!(then.lost_nodes, [1]);
@@ -121,61 +103,46 @@ mod slow {
             );
             assert_eq!(predicted.writes.len(), 3);
             assert!(predicted.writes.iter().all(|write| write.then_us.is_some()));
-            let refused = client.what_if(vec!["zone-x".into()]).await.unwrap_err();
-            assert!(
-                refused
-                    .to_string()
-                    .contains("zones are zone-a, zone-b, zone-c"),
-                "{refused}"
-            );
+            let refused = client.what_if(vec!["zone-x".into()]).await;
+            assert_error(refused, "zones are zone-a, zone-b, zone-c");
 
             cluster.node_mut(1).kill9();
             until_led_by(&cluster, "orders", predicted.leader_then, 2, PATIENCE).await;
             let what = "the lost zone is a risk";
             until(what, SHOWN_WITHIN, async || {
-                let told = told_of(&client, "orders").await?;
-                let is_told = told
-                    .risks
-                    .iter()
-                    .any(|risk| risk.contains("the loss of zone-b or zone-c"));
-                match is_told && told.owner == "shop@example.com" {
-                    true => Ok(()),
-                    false => Err(format!("{told:?}")),
-                }
+                let reply = overview_of(&client, "orders").await?;
+                let mut risks = reply.risks.iter();
+                let is_reported = risks.any(|risk| risk.contains("the loss of zone-b or zone-c"));
+                ensure(is_reported && reply.owner == "shop@example.com", &reply)
             })
             .await;
             for node in [2, 3] {
                 until("what the leader waits for", PATIENCE, async || {
-                    let told = explained_by(&cluster, node, "orders").await?;
-                    let waits = told
-                        .waits
-                        .iter()
-                        .any(|wait| wait == "home zone-a (node 1) is down");
-                    match waits && (told.leader, told.wanted_leader) == (3, 1) {
-                        true => Ok(()),
-                        false => Err(format!("{told:?}")),
-                    }
+                    let reply = explained_by(&cluster, node, "orders").await?;
+                    let mut waits = reply.waits.iter();
+                    let waits = waits.any(|wait| wait == "home zone-a (node 1) is down");
+                    ensure(
+                        waits && (reply.leader, reply.wanted_leader) == (3, 1),
+                        &reply,
+                    )
                 })
                 .await;
             }
 
             cluster.node_mut(1).start();
             until("home is watched for a while", PATIENCE, async || {
-                let told = explained_by(&cluster, 2, "orders").await?;
-                let mut waits = told.waits.iter();
-                match waits.any(|wait| wait.contains("healthy and caught up for")) {
-                    true => Ok(()),
-                    false => Err(format!("{told:?}")),
-                }
+                let reply = explained_by(&cluster, 2, "orders").await?;
+                let mut waits = reply.waits.iter();
+                ensure(
+                    waits.any(|wait| wait.contains("healthy and caught up for")),
+                    &reply,
+                )
             })
             .await;
             until_led_by(&cluster, "orders", 1, 2, HOME_WITHIN).await;
             until("nothing is at risk any more", PATIENCE, async || {
-                let told = told_of(&client, "orders").await?;
-                match told.risks.is_empty() {
-                    true => Ok(()),
-                    false => Err(format!("{told:?}")),
-                }
+                let reply = overview_of(&client, "orders").await?;
+                ensure(reply.risks.is_empty(), &reply)
             })
             .await;
         });

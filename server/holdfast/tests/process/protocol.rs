@@ -1,11 +1,12 @@
-//! What clients of other makers send: compressed messages, large metadata, services that are not
-//! there. Each gets an answer of gRPC, and the connection goes on.
+//! Third-party clients send compressed messages, large metadata, and calls of unknown services. Each request gets a
+//! gRPC response, and the connection stays usable.
+
+pub mod requests;
 
 use bytes::Bytes;
 use holdfast_proto::{
     etcdserverpb::{
-        DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, kv_client::KvClient,
-        request_op::Request as Operation,
+        PutRequest, RangeRequest, TxnRequest, kv_client::KvClient, request_op::Request as Operation,
     },
     framing::framed,
 };
@@ -14,24 +15,20 @@ use tonic::{
 };
 use tower::{Service, ServiceExt};
 
-use crate::harness::{Cluster, Ending, PATIENCE, Wire, channel, run, within};
+use self::requests::{
+    delete_request, fails, get_request, put_request, range_request, succeeds, txn_request,
+};
+use crate::harness::{Cluster, Ending, PATIENCE, Wire, channel, run};
 
 fn put(value: Vec<u8>) -> PutRequest {
-    PutRequest {
-        key: b"k".as_slice().into(),
-        value: value.into(),
-        ..Default::default()
-    }
+    put_request("k", value)
 }
 
 fn get() -> RangeRequest {
-    RangeRequest {
-        key: b"k".as_slice().into(),
-        ..Default::default()
-    }
+    get_request("k")
 }
 
-/// How an answer was compressed.
+/// Returns the compression of a response.
 fn encoding<T>(answer: &tonic::Response<T>) -> Option<&str> {
     answer.metadata().get("grpc-encoding")?.to_str().ok()
 }
@@ -49,25 +46,23 @@ fn messages_are_compressed_as_the_client_asks_and_bounded_unpacked() {
             let mut packs = KvClient::new(at.clone())
                 .send_compressed(with)
                 .accept_compressed(with);
-            within(PATIENCE, packs.put(put(value.clone())))
-                .await
-                .unwrap();
+            succeeds(packs.put(put(value.clone()))).await;
             let answer = tokio::time::timeout(PATIENCE, packs.range(get()));
             let answer = answer.await.unwrap().unwrap();
             assert_eq!(encoding(&answer), Some(name));
             assert_eq!(answer.into_inner().kvs[0].value, value);
 
-            // One that could read it and has not asked for it.
+            // A client that accepts compression but sends plain requests gets plain responses.
             let mut could = KvClient::new(at.clone()).accept_compressed(with);
             let answer = tokio::time::timeout(PATIENCE, could.range(get()));
             let answer = answer.await.unwrap().unwrap();
             assert_eq!(encoding(&answer), None);
 
-            // Small on the wire, and 64 MiB of zeros.
+            // This request is small on the wire, but unpacks to 64 MiB of zeros.
             let bomb = packs.put(put(vec![0; 64 << 20]));
-            let refused = within(PATIENCE, bomb).await.unwrap_err();
+            let refused = fails(bomb).await;
             assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
-            let kept = within(PATIENCE, packs.range(get())).await.unwrap();
+            let kept = succeeds(packs.range(get())).await;
             assert_eq!(
                 kept.kvs[0].value, value,
                 "a refused request changes nothing"
@@ -87,10 +82,10 @@ fn large_metadata_and_unknown_services_get_a_status_and_the_connection_goes_on()
             let mut request = Request::new(get());
             let value = AsciiMetadataValue::try_from(vec![b'x'; bytes]).unwrap();
             request.metadata_mut().insert("large", value);
-            let refused = within(PATIENCE, kv.range(request)).await.unwrap_err();
+            let refused = fails(kv.range(request)).await;
             assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
             assert!(refused.message().contains("metadata"), "{refused}");
-            within(PATIENCE, kv.range(get())).await.unwrap();
+            succeeds(kv.range(get())).await;
         }
         for (path, says) in [
             ("/example.Other/Call", "service example.Other is not served"),
@@ -113,23 +108,14 @@ fn large_metadata_and_unknown_services_get_a_status_and_the_connection_goes_on()
 }
 
 #[test]
-fn what_is_answered_does_not_depend_on_how_a_request_was_cut() {
+fn a_response_does_not_depend_on_how_the_request_was_split_into_frames() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
         let wire = tokio::time::timeout(PATIENCE, Wire::connect(cluster.node(2)));
         let wire = wire.await.unwrap();
-        let delete = DeleteRangeRequest {
-            key: b"gone".as_slice().into(),
-            ..Default::default()
-        };
-        let mut all = get();
-        all.range_end = b"l".as_slice().into();
-        let txn = TxnRequest {
-            success: vec![RequestOp {
-                request: Some(Operation::RequestPut(put(b"w".to_vec()))),
-            }],
-            ..Default::default()
-        };
+        let delete = delete_request("gone");
+        let all = range_request("k", "l");
+        let txn = txn_request([Operation::RequestPut(put(b"w".to_vec()))]);
         for (method, request) in [
             ("Put", framed(&put(b"v".to_vec()))),
             ("Range", framed(&get())),
@@ -146,7 +132,7 @@ fn what_is_answered_does_not_depend_on_how_a_request_was_cut() {
                 let (answer, headers) = asked.unwrap();
                 let mut names: Vec<_> = headers.keys().map(|name| name.to_string()).collect();
                 names.sort();
-                // The header of an answer differs from one to the next, its form does not.
+                // The response header changes between calls, so compare only lengths and metadata names.
                 (answer.len(), answer[..5].to_vec(), names)
             };
             let alone = [request.clone()];
@@ -178,7 +164,7 @@ fn what_is_answered_does_not_depend_on_how_a_request_was_cut() {
             assert_eq!(refused.code(), code, "{refused}");
             assert!(refused.message().contains(says), "{refused}");
         }
-        // The connection goes on.
+        // The connection is still usable.
         let request = put(b"v".to_vec());
         let goes_on = wire.ask("/etcdserverpb.KV/Put", &request, &[]);
         tokio::time::timeout(PATIENCE, goes_on)

@@ -1,4 +1,4 @@
-//! A majority is lost for good. `holdfast recover` says what that may cost, and the cluster continues.
+//! A majority is lost permanently. `holdfast recover` states which writes may be lost, and the cluster continues.
 
 use std::{
     collections::BTreeMap,
@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
 use crate::{
+    crashes::steps::ensure,
     data_directory::walk,
     harness::{Cluster, PATIENCE, run, until},
 };
@@ -72,9 +73,7 @@ async fn trial(rng: &mut StdRng, nodes: u64) -> usize {
         };
         let goal = acknowledged.lock().len() + more;
         until("more writes", PATIENCE, async || {
-            (acknowledged.lock().len() >= goal)
-                .then_some(())
-                .ok_or(String::new())
+            ensure(acknowledged.lock().len() >= goal, &goal)
         })
         .await;
         cluster.node_mut(*id).kill9();
@@ -98,16 +97,11 @@ async fn trial(rng: &mut StdRng, nodes: u64) -> usize {
     let (is_ok, done) = recover(&cluster, &survivors, &CONFIRM);
     assert!(is_ok, "{done}");
 
-    survivors
-        .iter()
-        .for_each(|id| cluster.node_mut(*id).start());
-    let found = cluster
-        .client(survivors[0])
-        .await
-        .get("w/")
-        .prefix()
-        .await
-        .unwrap();
+    for id in &survivors {
+        cluster.node_mut(*id).start();
+    }
+    let client = cluster.client(survivors[0]).await;
+    let found = client.get("w/").prefix().await.unwrap();
     let revision = found.header.unwrap().revision;
     let found: BTreeMap<i64, &[u8]> = found
         .kvs
@@ -155,23 +149,17 @@ fn the_dead_return_as_new_members_of_the_recovered_cluster() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         let client = cluster.client(1).await;
-        client
-            .create_keyspace("orders", KeyspaceSettings::default())
-            .await
-            .unwrap();
-        client
-            .keyspace("orders")
-            .unwrap()
-            .put("order", "1")
-            .await
-            .unwrap();
-        let mut history = cluster.load_of(8, 100).await.finish().await;
+        let created = client.create_keyspace("orders", KeyspaceSettings::default());
+        created.await.unwrap();
+        let orders = client.keyspace("orders").unwrap();
+        orders.put("order", "1").await.unwrap();
+        let mut history = cluster.write(8, 100).await;
         cluster.groups += 1;
         cluster.until_caught_up(&[1, 2, 3]).await;
         let former_id = cluster.node(1).members().await.unwrap().cluster_id;
         let (is_ok, refusal) = recover(&cluster, &[1], &CONFIRM);
         assert!(!is_ok, "the node runs: {refusal}");
-        cluster.nodes.iter_mut().for_each(|node| node.kill9());
+        cluster.kill_all();
         let (_, plan) = recover(&cluster, &[1, 2], &["--dry-run"]);
         assert!(
             plan.contains("orders: nothing is lost") && plan.contains("given up: node-3"),
@@ -189,12 +177,11 @@ fn the_dead_return_as_new_members_of_the_recovered_cluster() {
             .until_event("recovery", "from members [1]")
             .await;
 
-        // Together they are a quorum of the former cluster.
+        // Nodes 2 and 3 form a quorum of the old cluster, but must join the recovered one.
         cluster.node_mut(2).start();
         cluster.node_mut(3).start();
         cluster.until_voters(1, &[1, 104, 105]).await;
-        history.extend(cluster.load_of(8, 100).await.finish().await);
-        history.assert_no_failures();
+        cluster.write_more(&mut history, 8, 100).await;
         let orders = cluster.client(2).await.keyspace("orders").unwrap();
         assert_eq!(orders.get("order").await.unwrap().kvs.len(), 1);
         cluster.same_hash(&[1, 2, 3]).await;

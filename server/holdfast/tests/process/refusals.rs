@@ -1,55 +1,37 @@
-//! Bad requests and limits, through a leader and through a follower: etcd's codes and messages,
-//! and nothing half done.
+//! Invalid and oversized requests, sent to a leader and to a follower, get etcd's errors and change nothing.
 
 use std::collections::BTreeSet;
 
-use holdfast_client::KEYSPACE;
 use holdfast_proto::etcdserverpb::{
     CompactionRequest, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp,
     TxnRequest, request_op::Request as Operation,
 };
 use holdfast_server::limits;
 use tokio::task::JoinSet;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Response, Status};
 
-use crate::harness::{Cluster, Node, PATIENCE, run, within};
+use crate::{
+    harness::{Cluster, Node, PATIENCE, run, within},
+    protocol::requests::{
+        fails, get_request, in_keyspace, put_request, succeeds, txn_request, with_metadata,
+    },
+};
 
 fn put(key: &str, value: &[u8]) -> PutRequest {
-    PutRequest {
-        key: key.to_string().into(),
-        value: value.to_vec().into(),
-        ..Default::default()
-    }
+    put_request(key.to_owned(), value.to_vec())
 }
 
-fn get(key: &str) -> RangeRequest {
-    RangeRequest {
-        key: key.to_string().into(),
-        ..Default::default()
-    }
-}
-
-fn txn(operations: impl IntoIterator<Item = Operation>) -> TxnRequest {
-    let success = operations.into_iter().map(|operation| RequestOp {
-        request: Some(operation),
-    });
-    TxnRequest {
-        success: success.collect(),
-        ..Default::default()
-    }
-}
-
-/// The refusal of a request that must be refused.
+/// Returns the code and the message of a request that must fail.
 async fn refusal<T: std::fmt::Debug>(
     request: impl Future<Output = Result<Response<T>, Status>>,
 ) -> (Code, String) {
-    let status = within(PATIENCE, request).await.unwrap_err();
+    let status = fails(request).await;
     (status.code(), status.message().to_string())
 }
 
-/// Revision of a node's keyspace, read linearizably.
+/// Returns the revision of `default` from a linearizable read on this node.
 async fn revision(node: &Node) -> i64 {
-    let answer = within(PATIENCE, node.kv().range(get("any"))).await.unwrap();
+    let answer = succeeds(node.kv().range(get_request("any"))).await;
     answer.header.unwrap().revision
 }
 
@@ -80,7 +62,7 @@ async fn keys_and_sizes(node: &Node) {
     let invalid = |message: &str| (Code::InvalidArgument, message.to_string());
     let no_key = invalid("etcdserver: key is not provided");
     assert_eq!(refusal(node.kv().put(put("", b"x"))).await, no_key);
-    assert_eq!(refusal(node.kv().range(get(""))).await, no_key);
+    assert_eq!(refusal(node.kv().range(get_request(""))).await, no_key);
     let delete = DeleteRangeRequest::default();
     assert_eq!(refusal(node.kv().delete_range(delete)).await, no_key);
     let compare = TxnRequest {
@@ -108,7 +90,7 @@ async fn keys_and_sizes(node: &Node) {
         refusal(node.kv().put(put("large", &vec![0; max]))).await,
         too_large
     );
-    // Far beyond the limit the transport itself refuses; the node goes on serving.
+    // Far above the limit, the gRPC layer refuses the message. The node keeps serving.
     let (code, message) = refusal(node.kv().put(put("huge", &vec![0; 4 * max]))).await;
     assert_eq!(code, Code::OutOfRange, "{message}");
 }
@@ -117,13 +99,13 @@ async fn transactions(node: &Node) {
     let invalid = |message: &str| (Code::InvalidArgument, message.to_string());
     let too_many = invalid("etcdserver: too many operations in txn request");
     let puts = |n: usize| (0..n).map(|n| Operation::RequestPut(put(&format!("t-{n}"), b"x")));
-    let many = txn(puts(limits::TXN_OPS_DEFAULT + 1));
+    let many = txn_request(puts(limits::TXN_OPS_DEFAULT + 1));
     assert_eq!(refusal(node.kv().txn(many)).await, too_many);
 
     let duplicate = invalid("etcdserver: duplicate key given in txn request");
-    let twice = txn(puts(2).chain(puts(1)));
+    let twice = txn_request(puts(2).chain(puts(1)));
     assert_eq!(refusal(node.kv().txn(twice)).await, duplicate);
-    let nested = txn(puts(1).chain([Operation::RequestTxn(txn(puts(1)))]));
+    let nested = txn_request(puts(1).chain([Operation::RequestTxn(txn_request(puts(1)))]));
     assert_eq!(refusal(node.kv().txn(nested)).await, duplicate);
 
     let empty = TxnRequest {
@@ -133,12 +115,12 @@ async fn transactions(node: &Node) {
     let key_not_found = invalid("etcdserver: key not found");
     assert_eq!(refusal(node.kv().txn(empty)).await, key_not_found);
 
-    // One part cannot be done, so none is.
+    // One operation of the transaction fails, so none takes effect.
     let future = RangeRequest {
         revision: 1_000_000,
-        ..get("key-1")
+        ..get_request("key-1")
     };
-    let half = txn(puts(1).chain([Operation::RequestRange(future)]));
+    let half = txn_request(puts(1).chain([Operation::RequestRange(future)]));
     assert_eq!(refusal(node.kv().txn(half)).await.0, Code::OutOfRange);
 }
 
@@ -151,7 +133,7 @@ async fn revisions(node: &Node) {
             let read = RangeRequest {
                 revision,
                 serializable,
-                ..get("key-1")
+                ..get_request("key-1")
             };
             assert_eq!(&refusal(node.kv().range(read)).await, refused);
         }
@@ -164,21 +146,13 @@ async fn revisions(node: &Node) {
 }
 
 async fn metadata(node: &Node) {
-    let mut elsewhere = Request::new(put("key", b"x"));
-    elsewhere
-        .metadata_mut()
-        .insert(KEYSPACE, "nowhere".parse().unwrap());
+    let elsewhere = in_keyspace("nowhere", put("key", b"x"));
     let (code, message) = refusal(node.kv().put(elsewhere)).await;
     assert_eq!(code, Code::NotFound, "{message}");
     assert!(message.contains("\"nowhere\" does not exist"), "{message}");
-    let mut system = Request::new(get("key"));
-    system
-        .metadata_mut()
-        .insert(KEYSPACE, "system".parse().unwrap());
-    assert_eq!(
-        refusal(node.kv().range(system)).await.0,
-        Code::PermissionDenied
-    );
+    let system = in_keyspace("system", get_request("key"));
+    let (code, message) = refusal(node.kv().range(system)).await;
+    assert_eq!(code, Code::PermissionDenied, "{message}");
 
     let long = "x".repeat(65);
     for (name, pairs) in [
@@ -197,12 +171,7 @@ async fn metadata(node: &Node) {
             vec![("holdfast-client-id", &long), ("holdfast-request-seq", "1")],
         ),
     ] {
-        let mut request = Request::new(put("key", b"x"));
-        for (field, value) in &pairs {
-            request
-                .metadata_mut()
-                .insert(*field, value.parse().unwrap());
-        }
+        let request = with_metadata(put("key", b"x"), &pairs);
         let (code, message) = refusal(node.kv().put(request)).await;
         assert_eq!(code, Code::InvalidArgument, "{pairs:?}: {message}");
         assert!(message.contains(name), "{pairs:?}: {message}");
@@ -213,23 +182,16 @@ async fn metadata(node: &Node) {
 fn requests_up_to_the_limits_are_served() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
-        let leader = cluster.leader().await;
-        let follower = cluster.node(cluster.others(leader)[0]);
+        let follower = cluster.node(cluster.follower().await);
         let max = usize::try_from(limits::REQUEST_BYTES_DEFAULT).unwrap();
         // Key, tags and lengths take a few bytes of the request.
         let value = vec![7; max - 64];
-        within(PATIENCE, follower.kv().put(put("large", &value)))
-            .await
-            .unwrap();
-        let read = within(PATIENCE, follower.kv().range(get("large")))
-            .await
-            .unwrap();
+        succeeds(follower.kv().put(put("large", &value))).await;
+        let read = succeeds(follower.kv().range(get_request("large"))).await;
         assert_eq!(read.kvs[0].value, value);
         let puts = (0..limits::TXN_OPS_DEFAULT)
             .map(|n| Operation::RequestPut(put(&format!("t-{n}"), b"x")));
-        let answer = within(PATIENCE, follower.kv().txn(txn(puts)))
-            .await
-            .unwrap();
+        let answer = succeeds(follower.kv().txn(txn_request(puts))).await;
         assert_eq!(answer.responses.len(), limits::TXN_OPS_DEFAULT);
         cluster.until_caught_up(&[1, 2, 3]).await;
         cluster.same_hash(&[1, 2, 3]).await;
@@ -238,10 +200,10 @@ fn requests_up_to_the_limits_are_served() {
 
 #[test]
 fn a_burst_beyond_the_proposals_in_flight_is_refused_with_nothing_done() {
-    const PLACES: usize = 4;
+    const SLOTS: usize = 4;
     const BURST: usize = 400;
     run(async |rng| {
-        let cluster = Cluster::start_with(rng, |c| c.limits.proposals_in_flight_max = PLACES).await;
+        let cluster = Cluster::start_with(rng, |c| c.limits.proposals_in_flight_max = SLOTS).await;
         let leader = cluster.leader().await;
         let mut expected = BTreeSet::new();
         let mut refused = 0;
@@ -274,20 +236,15 @@ fn a_burst_beyond_the_proposals_in_flight_is_refused_with_nothing_done() {
                 "through node {through}: {served} served, {} refused",
                 BURST - served
             );
-            assert!(served > 0, "those that found a place are served");
+            assert!(served > 0, "requests that find a slot are served");
         }
-        assert!(
-            refused > 0,
-            "{BURST} at once find no room in {PLACES} places"
-        );
+        assert!(refused > 0, "{BURST} requests fit into {SLOTS} slots");
         let all = RangeRequest {
             range_end: "burst/".into(),
             keys_only: true,
-            ..get("burst-")
+            ..get_request("burst-")
         };
-        let there = within(PATIENCE, cluster.node(1).kv().range(all))
-            .await
-            .unwrap();
+        let there = succeeds(cluster.node(1).kv().range(all)).await;
         let there: BTreeSet<String> = there
             .kvs
             .iter()
@@ -295,9 +252,7 @@ fn a_burst_beyond_the_proposals_in_flight_is_refused_with_nothing_done() {
             .collect();
         assert_eq!(there.len(), expected.len(), "served, and there");
         assert_eq!(there, expected);
-        // The places are free again.
-        within(PATIENCE, cluster.node(leader).kv().put(put("after", b"x")))
-            .await
-            .unwrap();
+        // The slots for proposals are free again.
+        succeeds(cluster.node(leader).kv().put(put("after", b"x"))).await;
     });
 }

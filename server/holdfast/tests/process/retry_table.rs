@@ -1,19 +1,21 @@
-//! A write that is sent again takes effect once and gets its first answer: at once, across a change
-//! of the leader, across a restart of all nodes, across a snapshot. A client that is not known is
-//! refused, however late its request arrives.
+//! A retried write takes effect once and gets its first response. This holds across a leader change, a restart of all
+//! nodes, and a snapshot. A request of an unknown client is refused, however late it arrives.
 
 use holdfast_client::{CLIENT_ID, REQUEST_SEQ, RETRY};
 use holdfast_proto::{
     etcdserverpb::{
-        DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest, RequestOp,
-        TxnRequest, request_op,
+        DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeRequest,
+        ResponseHeader, TxnRequest, request_op,
     },
     metadata::{OUTCOME, outcome},
     v1::RegisterRequest,
 };
 use tonic::{Code, Request, Status};
 
-use crate::harness::{Cluster, Node, PATIENCE, default_group, run, until, within};
+use crate::{
+    harness::{Cluster, Node, PATIENCE, run, until, within},
+    protocol::requests::{delete_request, fails, get_request, put_request, succeeds, txn_request},
+};
 
 /// Retry id of a request, and whether it was sent before.
 #[derive(Clone)]
@@ -24,12 +26,12 @@ pub struct Sender {
 }
 
 impl Sender {
-    /// The first request of a client that this node makes known.
+    /// Registers a client through this node, and returns the id of its first request.
     pub async fn register(node: &Node) -> Self {
         let registered = until("a client is registered", PATIENCE, async || {
             let mut sessions = node.sessions();
             match within(PATIENCE, sessions.register(RegisterRequest {})).await {
-                // The leader may change meanwhile. What was registered in vain is of no use to anybody.
+                // The leader may change meanwhile. An unused registration does no harm, so try again.
                 Err(status) if status.code() == Code::Unavailable => Err(status.to_string()),
                 answer => Ok(answer.unwrap()),
             }
@@ -46,7 +48,7 @@ impl Sender {
         }
     }
 
-    /// The same request, sent once more.
+    /// Returns the same id, marked as a retry.
     pub fn again(&self) -> Self {
         Self {
             again: true,
@@ -54,7 +56,7 @@ impl Sender {
         }
     }
 
-    /// The next request of the same client.
+    /// Returns the id of the client's next request.
     fn next(&self) -> Self {
         Self::new(&self.client_id, self.seq + 1)
     }
@@ -71,7 +73,7 @@ impl Sender {
     }
 }
 
-/// A put through one node, sent once.
+/// Sends a put through one node, without retries.
 pub async fn put(node: &Node, sender: &Sender, put: PutRequest) -> Result<PutResponse, Status> {
     within(PATIENCE, node.kv().put(sender.sign(put))).await
 }
@@ -86,21 +88,19 @@ async fn delete(
 
 fn put_of(key: &str, value: &str) -> PutRequest {
     PutRequest {
-        key: key.to_string().into(),
-        value: value.to_string().into(),
         prev_kv: true,
-        ..Default::default()
+        ..put_request(key.to_owned(), value.to_owned())
     }
 }
 
-/// Three requests of which a second effect would show, and their first answers.
+/// Three requests whose second execution would be visible, and their first responses.
 struct Repeated {
     cluster: Cluster,
     sender: [Sender; 3],
     put: (PutRequest, PutResponse),
     delete: (DeleteRangeRequest, DeleteRangeResponse),
     refused: (TxnRequest, String),
-    /// Revision after all of them.
+    /// The revision after all requests.
     revision: i64,
 }
 
@@ -115,32 +115,22 @@ impl Repeated {
             .unwrap();
         let request = put_of("counted", "1");
         let answer = put(node, &sender[0], request.clone()).await.unwrap();
-        let removal = DeleteRangeRequest {
-            key: "to-delete".into(),
-            ..Default::default()
-        };
+        let removal = delete_request("to-delete");
         let removed = delete(node, &sender[1], removal.clone()).await.unwrap();
         assert_eq!(removed.deleted, 1);
-        // An error of a request is an answer too, and is kept. This reads one revision too far.
-        let refused = TxnRequest {
-            success: vec![
-                RequestOp {
-                    request: Some(request_op::Request::RequestRange(RangeRequest {
-                        key: "counted".into(),
-                        revision: removed.header.as_ref().unwrap().revision + 1,
-                        ..Default::default()
-                    })),
-                },
-                RequestOp {
-                    request: Some(request_op::Request::RequestPut(put_of("refused", "x"))),
-                },
-            ],
-            ..Default::default()
+        // The retry table also stores errors. This transaction fails because it reads the next, future revision.
+        let future = RangeRequest {
+            revision: removed.header.as_ref().unwrap().revision + 1,
+            ..get_request("counted")
         };
+        let refused = txn_request([
+            request_op::Request::RequestRange(future),
+            request_op::Request::RequestPut(put_of("refused", "x")),
+        ]);
         let status = within(PATIENCE, node.kv().txn(sender[2].sign(refused.clone()))).await;
         let status = status.unwrap_err();
         assert_eq!(status.code(), Code::OutOfRange, "{status}");
-        // A request of its own in between: applied anew, the refused one would now be carried out.
+        // This put creates that revision, so a second execution of the refused transaction would succeed.
         let between = put(node, &prepared.next(), put_of("between", "x"))
             .await
             .unwrap();
@@ -155,18 +145,14 @@ impl Repeated {
         }
     }
 
-    /// Sends all again through every node: the first answers, and no effect.
+    /// Retries the three requests through every node. Each must get its first response and have no effect.
     async fn check(&self, when: &str) {
         for node in &self.cluster.nodes {
             let answer = put(node, &self.sender[0].again(), self.put.0.clone())
                 .await
                 .unwrap();
             let first = &self.put.1;
-            let revision = |header: &Option<_>| {
-                let header: &holdfast_proto::etcdserverpb::ResponseHeader =
-                    header.as_ref().unwrap();
-                header.revision
-            };
+            let revision = |header: &Option<ResponseHeader>| header.as_ref().unwrap().revision;
             assert_eq!(revision(&answer.header), revision(&first.header), "{when}");
             assert_eq!(answer.prev_kv, first.prev_kv, "{when}");
             let removal = self.delete.0.clone();
@@ -177,13 +163,10 @@ impl Repeated {
             assert_eq!(answer.deleted, 1, "{when}: deleted the first time");
             assert_eq!(revision(&answer.header), revision(&first.header), "{when}");
             let txn = self.sender[2].again().sign(self.refused.0.clone());
-            let status = within(PATIENCE, node.kv().txn(txn)).await.unwrap_err();
+            let status = fails(node.kv().txn(txn)).await;
             assert_eq!(status.message(), self.refused.1, "{when}");
-            let read = RangeRequest {
-                key: "counted".into(),
-                ..Default::default()
-            };
-            let read = within(PATIENCE, node.kv().range(read)).await.unwrap();
+            let read = get_request("counted");
+            let read = succeeds(node.kv().range(read)).await;
             assert_eq!(read.kvs[0].version, 1, "{when}: written once");
             assert_eq!(
                 revision(&read.header),
@@ -214,8 +197,7 @@ fn the_retry_table_survives_the_death_of_the_leader() {
         repeated.cluster.node_mut(leader).kill9();
         let others = repeated.cluster.others(leader);
         repeated.cluster.leader_among(&others).await;
-        repeated.cluster.node_mut(leader).start();
-        repeated.cluster.until_leaders().await;
+        repeated.cluster.start_and_wait(leader).await;
         repeated.check("after the leader was killed").await;
     });
 }
@@ -224,22 +206,14 @@ fn the_retry_table_survives_the_death_of_the_leader() {
 fn the_retry_table_survives_a_restart_of_all_nodes() {
     run(async |rng| {
         let mut repeated = Repeated::new(Cluster::start(rng).await).await;
-        for node in &mut repeated.cluster.nodes {
-            node.kill9();
-        }
-        for node in &mut repeated.cluster.nodes {
-            node.start();
-        }
-        repeated.cluster.until_leaders().await;
+        repeated.cluster.kill_all();
+        repeated.cluster.start_all_and_wait().await;
         repeated.check("after all were killed").await;
         for node in &mut repeated.cluster.nodes {
-            assert!(node.term().await.success());
+            node.stop().await;
         }
-        for node in &mut repeated.cluster.nodes {
-            node.start();
-        }
-        repeated.cluster.until_leaders().await;
-        repeated.check("after all were asked to go").await;
+        repeated.cluster.start_all_and_wait().await;
+        repeated.check("after all were stopped").await;
     });
 }
 
@@ -250,40 +224,27 @@ fn the_retry_table_is_in_the_snapshot() {
         let mut repeated = Repeated::new(cluster).await;
         let leader = repeated.cluster.leader().await;
         let away = repeated.cluster.others(leader)[0];
-        let told = repeated.cluster.node(leader).groups().await.unwrap();
-        let known = default_group(&told).unwrap().last_log_index;
+        let known = repeated
+            .cluster
+            .node(leader)
+            .default_group()
+            .await
+            .last_log_index;
         repeated.cluster.node_mut(away).kill9();
-        // The log moves on while the table does not: the repeats are entries without effect.
-        let mut sent = 0;
+        // Each retry appends a log entry but leaves the retry table unchanged.
         until("the log is purged", PATIENCE, async || {
             let repeat = put_of("counted", "1");
             let leader = repeated.cluster.leader().await;
-            put(
-                repeated.cluster.node(leader),
-                &repeated.sender[0].again(),
-                repeat,
-            )
-            .await
-            .map_err(|status| status.to_string())?;
-            sent += 1;
-            for id in repeated.cluster.up() {
-                let told = repeated.cluster.node(id).groups().await?;
-                let group = default_group(&told)?;
-                if group.first_log_index <= known + 1 {
-                    return Err(format!("node {id}, {sent} sent: {group:?}"));
-                }
-            }
-            Ok(())
+            let (node, retry) = (repeated.cluster.node(leader), repeated.sender[0].again());
+            let retried = put(node, &retry, repeat).await;
+            retried.map_err(|status| status.to_string())?;
+            repeated.cluster.has_purged(known + 1).await
         })
         .await;
-        repeated.cluster.node_mut(away).start();
-        repeated.cluster.until_leaders().await;
+        repeated.cluster.start_and_wait(away).await;
         repeated.cluster.until_caught_up(&[1, 2, 3]).await;
-        let told = repeated.cluster.node(away).groups().await.unwrap();
-        assert!(
-            default_group(&told).unwrap().snapshots_installed >= 1,
-            "{told:?}"
-        );
+        let group = repeated.cluster.node(away).default_group().await;
+        assert!(group.snapshots_installed >= 1, "{group:?}");
         repeated.cluster.make_leader(away).await;
         repeated
             .check("on a leader that came from a snapshot")
@@ -299,15 +260,15 @@ fn assert_unknown(status: &Status) {
 }
 
 #[test]
-fn a_client_that_did_not_register_is_refused_and_told_how_to() {
+fn a_client_that_did_not_register_is_refused_with_a_hint() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
-        let stranger = Sender::new("0123456789abcdef0123456789abcdef", 1);
+        let outsider = Sender::new("0123456789abcdef0123456789abcdef", 1);
         for node in &cluster.nodes {
-            // The state is raised to the version of registration by then.
+            // Once a registration succeeds, the state has the version that requires registration.
             let known = Sender::register(node).await;
             put(node, &known, put_of("known", "1")).await.unwrap();
-            for sender in [stranger.clone(), stranger.again(), stranger.next()] {
+            for sender in [outsider.clone(), outsider.again(), outsider.next()] {
                 let refused = put(node, &sender, put_of("unknown", "1")).await;
                 assert_unknown(&refused.unwrap_err());
             }
@@ -315,10 +276,10 @@ fn a_client_that_did_not_register_is_refused_and_told_how_to() {
     });
 }
 
-/// The first sending is held up in a paused node while the second takes effect, another client takes
-/// the place in the table, and the value is written over. Then it arrives, just as it was first sent.
+/// The first attempt of a put waits in a paused node. Meanwhile the retry takes effect, and another client evicts the
+/// first from the table and overwrites the key. Then the first attempt arrives.
 #[test]
-fn a_sending_that_was_held_up_until_its_client_was_forgotten_takes_no_effect() {
+fn an_attempt_that_was_delayed_until_its_client_was_forgotten_takes_no_effect() {
     run(async |rng| {
         let cluster = Cluster::start_with(rng, |config| config.limits.retry_clients_max = 1).await;
         let leader = cluster.leader().await;
@@ -340,35 +301,29 @@ fn a_sending_that_was_held_up_until_its_client_was_forgotten_takes_no_effect() {
             late.await.expect("the task of the request does not panic")
         });
         assert_unknown(&refused.await.unwrap_err());
-        let read = RangeRequest {
-            key: "k".into(),
-            ..Default::default()
-        };
-        let read = within(PATIENCE, leader.kv().range(read)).await.unwrap();
+        let read = get_request("k");
+        let read = succeeds(leader.kv().range(read)).await;
         let found = (&read.kvs[0].value[..], read.kvs[0].version);
         assert_eq!(found, (&b"new"[..], 2));
-        // Its client registers again, under an id that nothing old is under way with.
+        // The client registers again and gets a new id, which no delayed request carries.
         let again = Sender::register(held).await;
         assert_ne!(again.client_id, sender.client_id);
         put(held, &again, put_of("k", "newer")).await.unwrap();
     });
 }
 
-/// The bounds of the table are part of the state: what a node is configured with later changes
-/// nothing, so replicas that are configured differently stay equal.
+/// The limits of the retry table are replicated state. A later change of the configuration has no effect, so replicas
+/// with different configurations stay equal.
 #[test]
 fn the_bounds_of_the_table_are_those_that_the_keyspace_was_founded_with() {
     run(async |rng| {
         let mut cluster =
             Cluster::start_with(rng, |config| config.limits.retry_clients_max = 2).await;
         for node in &mut cluster.nodes {
-            assert!(node.term().await.success());
+            node.stop().await;
             node.configure(|config| config.limits.retry_clients_max = 100);
         }
-        for node in &mut cluster.nodes {
-            node.start();
-        }
-        cluster.until_leaders().await;
+        cluster.start_all_and_wait().await;
         let node = cluster.node(1);
         let first = Sender::register(node).await;
         put(node, &first, put_of("k", "1")).await.unwrap();

@@ -3,7 +3,7 @@
 //! `HOLDFAST_TEST_ROUNDS` sets the number of rounds. `HOLDFAST_TEST_OLD_PROGRAM` is the path of an older `holdfast`.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::{
@@ -15,6 +15,7 @@ use std::{
 
 use holdfast::unique_writes::{AuditedNode, audit};
 use holdfast_proto::v1::Member;
+use holdfast_testing::program;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     task::JoinSet,
@@ -30,17 +31,10 @@ fn rounds() -> u32 {
     rounds.map_or(1, |rounds| rounds.parse().expect("a number of rounds"))
 }
 
-/// `holdfastctl` with these arguments. `cargo test -p holdfast` does not build it, so this does if it is missing.
+/// Returns a `holdfastctl` command with these arguments and the cluster's endpoints.
 fn holdfastctl(cluster: &Cluster, arguments: &str) -> tokio::process::Command {
-    let program = Path::new(env!("CARGO_BIN_EXE_holdfast")).with_file_name("holdfastctl");
-    if !program.exists() {
-        let mut build = Command::new(env!("CARGO"));
-        build.args(["build", "-p", "holdfastctl"]);
-        build.args((!cfg!(debug_assertions)).then_some("--release"));
-        assert!(build.status().unwrap().success());
-    }
     let urls: Vec<String> = cluster.nodes.iter().map(Node::client_url).collect();
-    let mut command = tokio::process::Command::new(program);
+    let mut command = tokio::process::Command::new(program("holdfastctl"));
     command
         .args(["--timeout", "20s", "--endpoints", &urls.join(",")])
         .args(arguments.split(' '))
@@ -64,7 +58,7 @@ async fn until_succeeds(cluster: &Cluster, arguments: &str) -> String {
     .await
 }
 
-/// Starts a node with an older program. It gets flags, because it would refuse the newer settings in a file.
+/// Starts a node with an older program. The node gets flags, because the program would refuse newer settings in a file.
 fn start_old(node: &mut Node, program: &Path) {
     let members = node.config.cluster.members.iter();
     let members = members.map(|m| format!("{}={}={}={}", m.id, m.zone, m.peer_url, m.client_url));
@@ -88,7 +82,8 @@ fn start_old(node: &mut Node, program: &Path) {
     node.start_as(|command| *command = old);
 }
 
-/// Runs `holdfastctl rolling-restart`. Its command names the node and waits, and the test stops and starts it.
+/// Runs `holdfastctl rolling-restart`. Its restart command prints the node's id and waits while the test restarts the
+/// node.
 async fn roll(cluster: &mut Cluster, start: impl Fn(&mut Node)) {
     let mut tool = holdfastctl(cluster, "rolling-restart --settle 1s --command")
         .arg(r#"echo "restart $NODE_ID"; read restarted"#)
@@ -103,7 +98,7 @@ async fn roll(cluster: &mut Cluster, start: impl Fn(&mut Node)) {
         println!("{line}");
         if let Some(id) = line.strip_prefix("restart ") {
             let node = cluster.node_mut(id.parse().unwrap());
-            assert!(node.term().await.success());
+            node.stop().await;
             start(node);
             restarted.push(node.id);
             stdin.write_all(b"\n").await.unwrap();
@@ -115,6 +110,8 @@ async fn roll(cluster: &mut Cluster, start: impl Fn(&mut Node)) {
 
 /// Runs `work` under load. No request may fail, and every acknowledged write must be on every node afterwards.
 async fn under_load(cluster: &mut Cluster, work: impl AsyncFnOnce(&mut Cluster)) -> History {
+    // Build the tool before the load starts.
+    program("holdfastctl");
     let is_over = Arc::new(AtomicBool::new(false));
     let mut clients = Vec::new();
     for id in cluster.up() {
@@ -161,7 +158,7 @@ async fn under_load(cluster: &mut Cluster, work: impl AsyncFnOnce(&mut Cluster))
 fn an_only_voter_stops_without_a_warning_about_its_leadership() {
     run(async |rng| {
         let mut cluster = Cluster::start_of(rng, 1, |_| {}).await;
-        assert!(cluster.node_mut(1).term().await.success());
+        cluster.node_mut(1).stop().await;
         let log = cluster.node(1).log();
         assert!(log.contains("the node has stopped"), "{log}");
         assert!(!log.contains("not handed over"), "{log}");
@@ -235,7 +232,7 @@ mod needs_old_program {
         let client = cluster.client(1).await;
         let node = cluster.node_mut(2);
         node.kill9();
-        fs::remove_dir_all(node.data_dir()).unwrap();
+        node.wipe();
         node.start();
         until("the wiped node votes with a new id", PATIENCE, async || {
             let list = client.node_list().await.map_err(|e| e.to_string())?;
@@ -256,7 +253,7 @@ mod needs_old_program {
         assert!(found.clean(), "{found:#?}");
     }
 
-    /// The old program must read the present data format.
+    /// The older program must be able to read the current data format.
     #[test]
     #[ignore = "needs the previous program"]
     fn going_back_works_until_a_feature_is_enabled() {

@@ -1,4 +1,4 @@
-//! Serializable reads are as fresh as they say, and as a client demands, or they are refused.
+//! A serializable read is never staler than its response states or its client allows. Otherwise it is refused.
 
 use std::{
     sync::{
@@ -17,12 +17,15 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::task::JoinSet;
 use tonic::{Code, Request, Response, Status, transport::Channel};
 
-use crate::harness::{Cluster, PATIENCE, run_alone, until};
+use crate::{
+    crashes::steps::ensure,
+    harness::{Cluster, PATIENCE, run_alone, until},
+};
 
 const KEY: &str = "counter";
 const DEADLINE: Duration = Duration::from_secs(3);
 
-/// A serializable read of the counter. All keys that begin with its name take the way of large reads.
+/// Returns a serializable read of the counter. With `all`, it reads a range, which takes the code path for large reads.
 fn read(max_staleness: Option<&str>, all: bool) -> Request<RangeRequest> {
     let mut request = Request::new(RangeRequest {
         key: KEY.into(),
@@ -38,10 +41,10 @@ fn read(max_staleness: Option<&str>, all: bool) -> Request<RangeRequest> {
     request
 }
 
-/// How old the answer says that it may be.
+/// Returns the staleness that a response states.
 fn staleness<T>(answer: &Response<T>) -> Option<Duration> {
-    let told = answer.metadata().get(STALENESS_MS)?;
-    let ms = told.to_str().unwrap().parse().unwrap();
+    let reply = answer.metadata().get(STALENESS_MS)?;
+    let ms = reply.to_str().unwrap().parse().unwrap();
     Some(Duration::from_millis(ms))
 }
 
@@ -61,10 +64,10 @@ async fn ask(
 }
 
 #[test]
-fn a_node_that_is_cut_off_refuses_what_may_be_too_old_and_answers_the_rest() {
+fn a_node_that_is_cut_off_refuses_only_reads_that_may_be_too_stale() {
     run_alone(async |rng| {
         let cluster = Cluster::start(rng).await;
-        let cut = cluster.others(cluster.leader().await)[0];
+        let cut = cluster.follower().await;
         let kv = || cluster.node(cut).kv();
         cluster.client(cut).await.put(KEY, "1").await.unwrap();
         for all in [false, true] {
@@ -92,7 +95,7 @@ fn a_node_that_is_cut_off_refuses_what_may_be_too_old_and_answers_the_rest() {
         let (status, took) = refused;
         assert_eq!(status.code(), Code::Unavailable, "{status}");
         let message = status.message();
-        for part in ["what this node shows may be ", "allows 200ms"] {
+        for part in ["this node's data may be ", "allows 200ms"] {
             assert!(message.contains(part), "{message}");
         }
         assert!(took < DEADLINE, "{took:?}");
@@ -117,12 +120,12 @@ fn a_node_that_is_cut_off_refuses_what_may_be_too_old_and_answers_the_rest() {
     });
 }
 
-/// When each value of the counter was acknowledged, as its writer saw it.
+/// Each value of the counter, with the time at which its writer got the acknowledgement.
 #[derive(Default)]
 struct Acknowledged(Mutex<Vec<(Instant, u64)>>);
 
 impl Acknowledged {
-    /// The last value that was acknowledged by then.
+    /// Returns the last value that was acknowledged at or before `at`.
     fn by(&self, at: Option<Instant>) -> u64 {
         let acknowledged = self.0.lock();
         let before = acknowledged.partition_point(|(when, _)| Some(*when) <= at);
@@ -130,11 +133,11 @@ impl Acknowledged {
     }
 }
 
-/// What the readers of one node met.
+/// Counts the outcomes of the reads on one node.
 #[derive(Debug, Default)]
-struct Met {
+struct Outcomes {
     answered: AtomicU64,
-    /// Answered from what was known, and older than the newest write.
+    /// Reads that returned a value older than the latest acknowledged write.
     stale: AtomicU64,
     refused: AtomicU64,
 }
@@ -159,21 +162,21 @@ fn no_answer_is_older_than_it_says_or_may_be_while_leaders_die_and_hang() {
                 }
             }
         });
-        let met: Vec<Arc<Met>> = (0..3).map(|_| Arc::default()).collect();
-        for (node, met) in cluster.nodes.iter().zip(&met) {
+        let outcomes: Vec<Arc<Outcomes>> = (0..3).map(|_| Arc::default()).collect();
+        for (node, outcomes) in cluster.nodes.iter().zip(&outcomes) {
             for _ in 0..4 {
                 let mut rng = StdRng::seed_from_u64(rng.random());
                 let (acknowledged, over) = (acknowledged.clone(), over.clone());
-                let (kv, met) = (node.kv(), met.clone());
+                let (kv, outcomes) = (node.kv(), outcomes.clone());
                 tasks.spawn(async move {
                     while !over.load(Ordering::Relaxed) {
                         let max_ms = [0, 5, 50, 300, 2_000][rng.random_range(0..5)];
                         let max = format!("{max_ms}ms");
                         let sent = Instant::now();
-                        let newest = acknowledged.by(Some(sent));
+                        let latest = acknowledged.by(Some(sent));
                         let answer = ask(kv.clone(), read(Some(&max), rng.random_bool(0.2))).await;
                         let Ok((Some(staleness), value)) = answer else {
-                            met.refused.fetch_add(1, Ordering::Relaxed);
+                            outcomes.refused.fetch_add(1, Ordering::Relaxed);
                             tokio::time::sleep(Duration::from_millis(5)).await;
                             continue;
                         };
@@ -183,9 +186,10 @@ fn no_answer_is_older_than_it_says_or_may_be_while_leaders_die_and_hang() {
                             value >= due,
                             "{value} was read, and {due} was acknowledged {staleness:?} before"
                         );
-                        met.answered.fetch_add(1, Ordering::Relaxed);
-                        met.stale
-                            .fetch_add(u64::from(value < newest), Ordering::Relaxed);
+                        outcomes.answered.fetch_add(1, Ordering::Relaxed);
+                        outcomes
+                            .stale
+                            .fetch_add(u64::from(value < latest), Ordering::Relaxed);
                     }
                 });
             }
@@ -194,11 +198,7 @@ fn no_answer_is_older_than_it_says_or_may_be_while_leaders_die_and_hang() {
             let before = acknowledged.by(Some(Instant::now()));
             until("writes go on", PATIENCE, async || {
                 let more = acknowledged.by(Some(Instant::now())) - before;
-                if more >= 100 {
-                    Ok(())
-                } else {
-                    Err(format!("{more} writes"))
-                }
+                ensure(more >= 100, &more)
             })
             .await;
             let leader = cluster.leader().await;
@@ -217,17 +217,20 @@ fn no_answer_is_older_than_it_says_or_may_be_while_leaders_die_and_hang() {
         while let Some(ended) = tasks.join_next().await {
             ended.unwrap();
         }
-        println!("{met:?}");
-        for met in &met {
-            assert!(met.answered.load(Ordering::Relaxed) > 100, "{met:?}");
+        println!("{outcomes:?}");
+        for outcomes in &outcomes {
+            assert!(
+                outcomes.answered.load(Ordering::Relaxed) > 100,
+                "{outcomes:?}"
+            );
         }
-        let stale: u64 = met
+        let stale: u64 = outcomes
             .iter()
-            .map(|met| met.stale.load(Ordering::Relaxed))
+            .map(|outcomes| outcomes.stale.load(Ordering::Relaxed))
             .sum();
         assert!(
             stale > 0,
-            "every answer was the newest: bounds were not tried"
+            "every answer was the latest: bounds were not tried"
         );
     });
 }

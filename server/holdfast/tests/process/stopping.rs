@@ -1,17 +1,19 @@
-//! A node that is asked to stop ends: in good order, whatever it did last, or by force.
+//! A node exits after SIGTERM: cleanly whatever its last operation was, or by force after a second signal.
 
 use std::time::{Duration, Instant};
 
-use holdfast_proto::etcdserverpb::{CompactionRequest, PutRequest};
+use holdfast_proto::etcdserverpb::CompactionRequest;
 use holdfast_server::{exit::EXIT_FORCED, limits};
-use tonic::Request;
 
-use crate::harness::{Cluster, Node, PATIENCE, run, until, within};
+use crate::{
+    harness::{Cluster, run},
+    protocol::requests::{put_request, succeeds, with_timeout},
+};
 
-/// Longer than a stop may take that ends by itself, on a slow machine.
+/// An upper bound for a shutdown, even on a slow machine.
 const STOPS_WITHIN: Duration = Duration::from_secs(30);
 
-/// A write that waits for a quorum which does not exist is one thing that a stop waits for.
+/// A shutdown waits for pending writes, and this write can never reach a quorum.
 #[test]
 fn a_second_signal_ends_a_stop_that_waits() {
     run(async |rng| {
@@ -21,17 +23,12 @@ fn a_second_signal_ends_a_stop_that_waits() {
             cluster.node_mut(id).kill9();
         }
         let mut kv = cluster.node(left).kv();
-        let waiting = tokio::spawn(async move {
-            let mut request = Request::new(PutRequest {
-                key: "in-vain".into(),
-                ..Default::default()
-            });
-            request.set_timeout(Duration::from_secs(60));
-            kv.put(request).await
-        });
+        let request = with_timeout(put_request("no-quorum", ""), Duration::from_secs(60));
+        let waiting = tokio::spawn(async move { kv.put(request).await });
         let node = cluster.node_mut(left);
         node.signal(libc::SIGTERM);
-        until_logged(node, "hands its leaderships over and stops").await;
+        node.until_line(0, &["hands its leaderships over and stops"])
+            .await;
         // Within 250 ms, a signal counts as a duplicate of the first.
         tokio::time::sleep(Duration::from_millis(300)).await;
         node.signal(libc::SIGTERM);
@@ -45,19 +42,8 @@ fn a_second_signal_ends_a_stop_that_waits() {
             "it says why it ended:\n{log}"
         );
         assert!(waiting.await.unwrap().is_err(), "nothing was acknowledged");
-        for id in 1..=3 {
-            cluster.node_mut(id).start();
-        }
-        cluster.until_leaders().await;
+        cluster.start_all_and_wait().await;
     });
-}
-
-async fn until_logged(node: &Node, line: &str) {
-    until(line, PATIENCE, async || match node.log().contains(line) {
-        true => Ok(()),
-        false => Err(format!("node {} has not said so", node.id)),
-    })
-    .await;
 }
 
 mod slow {
@@ -69,48 +55,39 @@ mod slow {
         run(async |rng| {
             let mut cluster = Cluster::start(rng).await;
             let leader = cluster.leader().await;
-            let mut history = cluster.load_of(8, 500).await.finish().await;
+            let mut history = cluster.write(8, 500).await;
             history.assert_no_failures();
             let followers = cluster.others(leader);
             let mut kv = cluster.node(followers[0]).kv();
             let mut revision = 0;
             for n in 0..2 {
                 let key = format!("compacted-{n}");
-                let put = PutRequest {
-                    key: key.clone().into(),
-                    value: key.clone().into(),
-                    ..Default::default()
-                };
-                let put = within(PATIENCE, kv.put(put)).await.unwrap();
+                let put = put_request(key.clone(), key.clone());
+                let put = succeeds(kv.put(put)).await;
                 revision = put.header.unwrap().revision;
                 history.acknowledge(&key, &key, revision);
             }
-            // Answered when the node that is asked has scrubbed: what it wrote follows the last entry.
+            // A physical compaction returns after this node has scrubbed its store. The scrub writes after the last log
+            // entry.
             let compaction = CompactionRequest {
                 revision,
                 physical: true,
             };
-            within(PATIENCE, kv.compact(compaction)).await.unwrap();
-            // The leader goes last: handing its leadership over would append another entry.
+            succeeds(kv.compact(compaction)).await;
+            // The leader stops last, because a leadership transfer would append another entry.
             for id in followers.iter().copied().chain([leader]) {
-                let status = cluster.node_mut(id).term().await;
-                assert_eq!(status.code(), Some(0), "node {id}: {status}");
+                cluster.node_mut(id).stop().await;
             }
-            for id in 1..=3 {
-                cluster.node_mut(id).start();
-            }
-            cluster.until_leaders().await;
+            cluster.start_all_and_wait().await;
             cluster.verify(&history).await;
 
-            // After a scrub a kill takes nothing with it.
+            // A kill after a scrub loses no data.
             let killed = followers[0];
             cluster.node_mut(killed).kill9();
-            cluster.node_mut(killed).start();
-            cluster.until_leaders().await;
+            cluster.start_and_wait(killed).await;
             cluster.verify(&history).await;
             for id in 1..=3 {
-                let status = cluster.node_mut(id).term().await;
-                assert_eq!(status.code(), Some(0), "node {id}: {status}");
+                cluster.node_mut(id).stop().await;
             }
         });
     }

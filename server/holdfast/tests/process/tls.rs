@@ -17,7 +17,10 @@ use holdfast_tls::{
 };
 use rand::rngs::StdRng;
 
-use crate::harness::{Cluster, Node, PATIENCE, run, until};
+use crate::{
+    crashes::steps::{ensure, until_error},
+    harness::{Cluster, Node, PATIENCE, run, until},
+};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -31,7 +34,7 @@ fn certs(cluster: &Cluster) -> PathBuf {
     cluster.dir().join("certs")
 }
 
-/// Sets both ports of a node to these files.
+/// Configures both ports of a node with these TLS files.
 fn secure(node: &mut Node, files: Files) {
     let [cert, key, ca] = [files.cert, files.key, files.ca].map(Option::unwrap);
     node.config.tls = TlsConfig {
@@ -45,7 +48,7 @@ fn secure(node: &mut Node, files: Files) {
     };
 }
 
-/// Gives every node its certificate, and the test that of a client.
+/// Gives every node its certificate, and returns a client certificate for the test.
 fn secure_all(cluster: &mut Cluster) -> Files {
     let dir = certs(cluster);
     for node in &mut cluster.nodes {
@@ -73,27 +76,26 @@ async fn until_detectors_meet(cluster: &Cluster) {
             let seen = node.admin().peers(PeersRequest {}).await;
             let seen = seen.map_err(|status| status.to_string())?.into_inner();
             let is_alive = seen.peers.iter().all(|it| it.state() == PeerState::Alive);
-            is_alive.then_some(()).ok_or(format!("{seen:?}"))
+            ensure(is_alive, &seen)
         })
         .await;
     }
 }
 
 async fn restart(cluster: &mut Cluster, id: u64) {
-    assert!(cluster.node_mut(id).term().await.success());
-    cluster.node_mut(id).start();
-    cluster.until_leaders().await;
+    cluster.node_mut(id).stop().await;
+    cluster.start_and_wait(id).await;
     until_detectors_meet(cluster).await;
 }
 
-/// Waits until the warnings of a node are as many as `wanted`, and have these texts in them.
+/// Waits until the node has exactly one warning for each text in `wanted`, in this order.
 async fn until_warnings(node: &Node, wanted: &[&str]) {
     until("the warnings", PATIENCE, async || {
-        let told = node.admin().warnings(WarningsRequest {}).await;
-        let told = told.map_err(|it| it.to_string())?.into_inner().warnings;
-        let mut pairs = told.iter().zip(wanted);
-        let is_right = told.len() == wanted.len() && pairs.all(|(it, text)| it.contains(text));
-        is_right.then_some(()).ok_or(format!("{told:?}"))
+        let reply = node.admin().warnings(WarningsRequest {}).await;
+        let reply = reply.map_err(|it| it.to_string())?.into_inner().warnings;
+        let mut pairs = reply.iter().zip(wanted);
+        let is_right = reply.len() == wanted.len() && pairs.all(|(it, text)| it.contains(text));
+        ensure(is_right, &reply)
     })
     .await;
 }
@@ -136,8 +138,7 @@ fn the_ca_and_all_certificates_change_under_load_and_no_request_fails() {
         let leader = cluster.leader().await;
         cluster.node_mut(leader).kill9();
         load.until_more(50).await;
-        cluster.node_mut(leader).start();
-        cluster.until_leaders().await;
+        cluster.start_and_wait(leader).await;
         until_detectors_meet(&cluster).await;
         history.extend(load.stop().await);
         history.assert_no_failures();
@@ -198,7 +199,7 @@ fn only_a_node_with_its_own_certificate_joins() {
         assert!(!node.exit(PATIENCE).await.success());
         assert!(node.log().contains(r#""node-1" is not that of db-4"#));
 
-        // The client port lets this node in. That must not be enough.
+        // The client port accepts this node's certificate. That must not be enough to join.
         secure(node, own.clone());
         let tls = &mut node.config.tls;
         for path in [
@@ -221,7 +222,7 @@ fn only_a_node_with_its_own_certificate_joins() {
 }
 
 #[test]
-fn a_certificate_that_ends_soon_is_broken_or_is_anothers_is_a_warning() {
+fn an_expiring_broken_or_foreign_certificate_raises_a_warning() {
     run(async |rng| {
         let cluster = secure_cluster(rng).await;
         let (dir, node) = (certs(&cluster), cluster.node(1));
@@ -229,8 +230,8 @@ fn a_certificate_that_ends_soon_is_broken_or_is_anothers_is_a_warning() {
         let soon = SystemTime::now() + 13 * DAY;
         let ca = Authority::open(&dir).unwrap();
         ca.issue("node-1", Holder::Node(&[]), soon).unwrap();
-        until_warnings(node, &["node-1.pem ends at"]).await;
-        cluster.until_logged(1, 0, &["node-1.pem ends at"]).await;
+        until_warnings(node, &["node-1.pem expires at"]).await;
+        cluster.until_logged(1, 0, &["node-1.pem expires at"]).await;
         let app = authority::files(&dir, "app");
         let request = b"GET /metrics HTTP/1.0\r\n\r\n";
         let metrics = ports::exchange(&node.client_url(), Some(app), request).await;
@@ -245,7 +246,7 @@ fn a_certificate_that_ends_soon_is_broken_or_is_anothers_is_a_warning() {
         assert!(metrics.contains("\nholdfast_warnings 1\n"));
 
         fs::copy(dir.join("node-2.pem"), dir.join("node-1.pem")).unwrap();
-        until_warnings(node, &["ends at", "the key does not belong"]).await;
+        until_warnings(node, &["expires at", "the key does not belong"]).await;
         let client = cluster.client(1).await;
         client.status(&node.client_url()).await.unwrap();
         fs::copy(dir.join("node-2-key.pem"), dir.join("node-1-key.pem")).unwrap();
@@ -289,10 +290,8 @@ fn the_common_name_of_a_certificate_is_a_user() {
         secure_all(&mut cluster);
         let dir = certs(&cluster);
         for node in &mut cluster.nodes {
-            (
-                node.config.tls.client_cert_auth,
-                node.config.auth.bcrypt_cost,
-            ) = (true, 4);
+            node.config.tls.client_cert_auth = true;
+            node.config.auth.bcrypt_cost = 4;
             node.connect_with(issue(&dir, "root", Holder::Client));
             node.start();
         }
@@ -303,20 +302,14 @@ fn the_common_name_of_a_certificate_is_a_user() {
                 .connect(1, |it| it.tls(issue(&dir, name, Holder::Client)))
                 .await
         };
-        let (ann, stranger) = (connect("ann").await, connect("stranger").await);
-        // A watch from before goes on, because its certificate has named a user all along.
+        let (ann, outsider) = (connect("ann").await, connect("outsider").await);
+        // A watch opened before authentication is enabled continues, because its certificate already names a user.
         let mut watch = ann.watch("a/1").await.unwrap();
         crate::users::enable(&root).await;
         ann.put("a/1", "v").await.unwrap();
         assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
-        for (client, key) in [(&ann, "b"), (&stranger, "a/1")] {
-            until("the permission counts", PATIENCE, async || {
-                match client.get(key).await {
-                    Err(error) if error.to_string().contains("permission denied") => Ok(()),
-                    other => Err(format!("{other:?}")),
-                }
-            })
-            .await;
+        for (client, key) in [(&ann, "b"), (&outsider, "a/1")] {
+            until_error("permission denied", async || client.get(key).await).await;
         }
         until_warnings(cluster.node(1), &[]).await;
     });

@@ -1,4 +1,4 @@
-//! Clusters with users: what each caller is answered, through every node and every way in.
+//! Authentication and permissions hold on every node, and for gRPC, the JSON gateway and the peer port.
 
 mod audit;
 mod floods;
@@ -13,7 +13,7 @@ use holdfast_client::{
     proto::v1::KeyspaceSettings,
 };
 use holdfast_proto::{
-    etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient},
+    etcdserverpb::{RangeRequest, kv_client::KvClient},
     metadata::{self, CLIENT_ID, KEYSPACE, REQUEST_SEQ, TOKEN},
     v1::RegisterRequest,
 };
@@ -23,16 +23,19 @@ use serde_json::json;
 use tonic::{Code, Request};
 
 use crate::{
+    crashes::steps::{ensure, until_code, until_error},
     harness::{Cluster, PATIENCE, Wire, channel, run, until},
     http::client::Http,
+    protocol::requests::{
+        PUT, RANGE, assert_error, fails, get_request, put_request, succeeds, with_metadata,
+    },
     tls::ports::founding_id,
 };
 
 const PASSWORD: &str = "secret";
-const RANGE: &str = "/etcdserverpb.KV/Range";
-const PUT: &str = "/etcdserverpb.KV/Put";
 
-/// Authentication is on. `ann` may read and write the prefix `a/` of `default`. Returns a client of `root` too.
+/// Starts a cluster with authentication, and returns it with a client of `root`. `ann` may read and write the prefix
+/// `a/` of `default`.
 async fn start(rng: &mut StdRng, nodes: u64, settings: impl Fn(&mut Config)) -> (Cluster, Client) {
     let settings = |config: &mut Config| {
         config.auth.bcrypt_cost = 4;
@@ -65,16 +68,11 @@ async fn grant(root: &Client, prefix: &'static str) {
     root.role_grant_permission("ann", permission).await.unwrap();
 }
 
-/// A client that asks only this node, once the node knows that authentication is on.
+/// Waits until the node requires authentication, and returns a client of `user` that uses only this node.
 async fn through(cluster: &Cluster, node: u64, user: &str) -> Client {
     let wire = Wire::connect(cluster.node(node)).await;
-    until("the node asks for a user", PATIENCE, async || {
-        match wire.ask(RANGE, &get("a"), &[]).await {
-            Err(status) if status.code() == Code::InvalidArgument => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    })
-    .await;
+    let anonymous = async || wire.ask(RANGE, &get_request("a"), &[]).await;
+    until_code(Code::InvalidArgument, anonymous).await;
     let client = Client::builder()
         .endpoints([cluster.node(node).client_url()])
         .discover(false);
@@ -82,17 +80,15 @@ async fn through(cluster: &Cluster, node: u64, user: &str) -> Client {
     client.connect_timeout(PATIENCE).connect().await.unwrap()
 }
 
-fn get(key: &'static str) -> RangeRequest {
-    RangeRequest {
-        key: key.into(),
-        ..RangeRequest::default()
-    }
+/// Returns a client of `ann` for the keyspace `orders` that uses only this node.
+async fn ann_in_orders(cluster: &Cluster, node: u64) -> Client {
+    let ann = through(cluster, node, "ann").await;
+    ann.keyspace("orders").unwrap()
 }
 
 #[track_caller]
 fn assert_denied<T>(result: Result<T, Error>) {
-    let error = result.map(drop).unwrap_err();
-    assert!(error.to_string().contains("permission denied"), "{error}");
+    assert_error(result, "permission denied");
 }
 
 /// Creates `orders` on three of four nodes. Returns a node with a replica and the one without.
@@ -112,10 +108,7 @@ fn a_permission_holds_for_keys_transactions_leases_locks_and_watches_also_withou
         let (cluster, root) = start(rng, 4, |_| {}).await;
         let (nodes, orders) = (create_orders(&root).await, root.keyspace("orders").unwrap());
         for node in nodes {
-            let elsewhere = through(&cluster, node, "ann")
-                .await
-                .keyspace("orders")
-                .unwrap();
+            let elsewhere = ann_in_orders(&cluster, node).await;
             assert_denied(elsewhere.get("a/1").await);
             assert_denied(elsewhere.lease_grant(60).await);
         }
@@ -123,10 +116,7 @@ fn a_permission_holds_for_keys_transactions_leases_locks_and_watches_also_withou
         let foreign = orders.lease_grant(600).await.unwrap().id;
         orders.put("b/1", "secret").lease(foreign).await.unwrap();
         for node in nodes {
-            let ann = through(&cluster, node, "ann")
-                .await
-                .keyspace("orders")
-                .unwrap();
+            let ann = ann_in_orders(&cluster, node).await;
             let mut watch = ann.watch("a/").prefix().await.unwrap();
             let own = ann.lease_grant(600).await.unwrap().id;
             ann.put("a/1", "v").lease(own).await.unwrap();
@@ -153,21 +143,15 @@ fn a_permission_holds_for_keys_transactions_leases_locks_and_watches_also_withou
             assert_denied(ann.snapshot().await);
 
             let token = root.authenticate("ann", PASSWORD).await.unwrap();
-            let (wire, beside) = (
-                Wire::connect(cluster.node(node)).await,
-                [(TOKEN, &*token), (KEYSPACE, "orders")],
-            );
+            let wire = Wire::connect(cluster.node(node)).await;
+            let beside = [(TOKEN, &*token), (KEYSPACE, "orders")];
             let lock = |name: &'static str| holdfast_proto::v3lockpb::LockRequest {
                 name: name.into(),
                 lease: own,
             };
-            wire.ask("/v3lockpb.Lock/Lock", &lock("a/lock"), &beside)
-                .await
-                .unwrap();
-            let refusal = wire
-                .ask("/v3lockpb.Lock/Lock", &lock("b/lock"), &beside)
-                .await
-                .unwrap_err();
+            let path = "/v3lockpb.Lock/Lock";
+            wire.ask(path, &lock("a/lock"), &beside).await.unwrap();
+            let refusal = wire.ask(path, &lock("b/lock"), &beside).await.unwrap_err();
             assert_eq!(refusal.message(), "etcdserver: permission denied");
             ann.lease_revoke(own).await.unwrap();
         }
@@ -178,10 +162,7 @@ fn a_permission_holds_for_keys_transactions_leases_locks_and_watches_also_withou
 
         let mut watches = Vec::new();
         for node in nodes {
-            let ann = through(&cluster, node, "ann")
-                .await
-                .keyspace("orders")
-                .unwrap();
+            let ann = ann_in_orders(&cluster, node).await;
             watches.push(ann.watch("a/").prefix().await.unwrap());
         }
         orders
@@ -202,11 +183,11 @@ fn a_token_works_on_every_node_until_its_password_or_its_user_goes() {
         let until_all_answer = async |token: &str, code: Code| {
             for wire in &wires {
                 until("the token is judged", PATIENCE, async || {
-                    let answer = wire.ask(RANGE, &get("a/1"), &[(TOKEN, token)]).await;
+                    let answer = wire
+                        .ask(RANGE, &get_request("a/1"), &[(TOKEN, token)])
+                        .await;
                     let answered = answer.map_or_else(|status| status.code(), |()| Code::Ok);
-                    (answered == code)
-                        .then_some(())
-                        .ok_or(format!("{answered:?}"))
+                    ensure(answered == code, &answered)
                 })
                 .await;
             }
@@ -218,7 +199,7 @@ fn a_token_works_on_every_node_until_its_password_or_its_user_goes() {
         until_all_answer(&format!("{old}x"), Code::Unauthenticated).await;
         root.user_change_password("ann", PASSWORD).await.unwrap();
         until_all_answer(&old, Code::Unauthenticated).await;
-        // The library signs in again, and its watch misses nothing.
+        // The client library authenticates again, and its watch misses no event.
         ann.put("a/1", "v").await.unwrap();
         assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
 
@@ -232,57 +213,38 @@ fn a_token_works_on_every_node_until_its_password_or_its_user_goes() {
         let wrong = Client::builder()
             .endpoints([cluster.node(1).client_url()])
             .user("root", "wrong");
-        let error = wrong.connect_timeout(PATIENCE).connect().await.unwrap_err();
-        assert!(
-            error.to_string().contains("invalid user ID or password"),
-            "{error}"
-        );
+        let refused = wrong.connect_timeout(PATIENCE).connect().await;
+        assert_error(refused, "invalid user ID or password");
     });
 }
 
 #[test]
-fn a_node_without_a_quorum_stops_serving_data_but_still_tells_its_state() {
+fn a_node_without_a_quorum_stops_serving_data_but_still_reports_its_state() {
     run(async |rng| {
         let (mut cluster, root) =
             start(rng, 3, |config| config.auth.staleness_max_ms = 1_000).await;
         root.put("a/1", "v").await.unwrap();
-        let token = through(&cluster, 1, "ann")
-            .await
-            .authenticate("ann", PASSWORD)
-            .await
-            .unwrap();
-        let (wire, read) = (
-            Wire::connect(cluster.node(1)).await,
-            RangeRequest {
-                serializable: true,
-                ..get("a/1")
-            },
-        );
+        let ann = through(&cluster, 1, "ann").await;
+        let token = ann.authenticate("ann", PASSWORD).await.unwrap();
+        let wire = Wire::connect(cluster.node(1)).await;
+        let read = RangeRequest {
+            serializable: true,
+            ..get_request("a/1")
+        };
         cluster.node_mut(2).kill9();
         cluster.node_mut(3).kill9();
-        until("the permissions are too old", PATIENCE, async || match wire
-            .ask(RANGE, &read, &[(TOKEN, &token)])
-            .await
-        {
-            Err(status) if status.message().contains("cannot confirm its permissions") => Ok(()),
-            other => Err(format!("{other:?}")),
-        })
-        .await;
+        let ask = async || wire.ask(RANGE, &read, &[(TOKEN, &token)]).await;
+        until_error("cannot confirm its permissions", ask).await;
         let operator = cluster
             .connect(1, |client| client.user("root", PASSWORD).timeout(PATIENCE))
             .await;
         assert_eq!(operator.node_list().await.unwrap().members.len(), 3);
 
-        // The state on its disk is from before authentication was switched on.
+        // The node's last checkpoint on disk is older than the enabling of authentication.
         cluster.node_mut(1).kill9();
         cluster.node_mut(1).start();
         until("the node has opened its state", PATIENCE, async || {
-            let refusal = cluster
-                .node(1)
-                .kv()
-                .range(read.clone())
-                .await
-                .expect_err("nobody has signed in");
+            let refusal = fails(cluster.node(1).kv().range(read.clone())).await;
             let has_state = refusal.message().contains("cannot confirm")
                 && !refusal.message().contains("does not run");
             has_state.then_some(()).ok_or(refusal.to_string())
@@ -304,26 +266,12 @@ fn a_new_node_joins_and_never_answers_without_a_user() {
         root.add_node("", &node.peer_url()).await.unwrap();
         node.start();
         until("the node asks for a user", PATIENCE, async || {
-            let refusal = cluster
-                .node(new)
-                .kv()
-                .range(get("a/1"))
-                .await
-                .expect_err("nobody has signed in");
-            (refusal.code() == Code::InvalidArgument)
-                .then_some(())
-                .ok_or(refusal.to_string())
+            let refusal = fails(cluster.node(new).kv().range(get_request("a/1"))).await;
+            ensure(refusal.code() == Code::InvalidArgument, &refusal)
         })
         .await;
-        assert_eq!(
-            through(&cluster, new, "ann")
-                .await
-                .get("a/1")
-                .await
-                .unwrap()
-                .count,
-            1
-        );
+        let ann = through(&cluster, new, "ann").await;
+        assert_eq!(ann.get("a/1").await.unwrap().count, 1);
     });
 }
 
@@ -333,12 +281,8 @@ fn neither_the_gateway_nor_the_peer_port_nor_a_foreign_client_id_is_a_way_around
         let (cluster, root) = start(rng, 3, |_| {}).await;
         let (node, _) = (cluster.node(1), through(&cluster, 1, "ann").await);
         let mut http = Http::connect(node).await;
-        let signed_in = http
-            .ok(
-                "/v3/auth/authenticate",
-                json!({"name": "ann", "password": PASSWORD}),
-            )
-            .await;
+        let user = json!({"name": "ann", "password": PASSWORD});
+        let signed_in = http.ok("/v3/auth/authenticate", user).await;
         let ann = signed_in["token"].as_str().unwrap();
         // `a/` and `b` in base64.
         for (token, key, status) in [
@@ -365,44 +309,22 @@ fn neither_the_gateway_nor_the_peer_port_nor_a_foreign_client_id_is_a_way_around
             (metadata::CALLER, &*of_root, Code::Unauthenticated),
             (metadata::CALLER, "cm9vdA.0.AAAA", Code::Unauthenticated),
         ] {
-            let mut request = Request::new(get("a/1"));
+            let mut request = Request::new(get_request("a/1"));
             let beside = request.metadata_mut();
             beside.insert(metadata::CLUSTER_ID, founding_id(node).into());
             beside.insert(metadata::NODE_ID, 2_u64.into());
             beside.insert(metadata::TO_NODE, 1_u64.into());
             beside.insert(name, value.parse().unwrap());
-            let refusal = KvClient::new(channel(&node.peer_url()))
-                .range(request)
-                .await
-                .unwrap_err();
+            let refusal = fails(KvClient::new(channel(&node.peer_url())).range(request)).await;
             assert_eq!(refusal.code(), code, "{refusal}");
         }
 
-        let mut register = Request::new(RegisterRequest {});
-        register
-            .metadata_mut()
-            .insert(TOKEN, of_root.parse().unwrap());
-        let id = node
-            .sessions()
-            .register(register)
-            .await
-            .unwrap()
-            .into_inner()
-            .client_id;
-        let (wire, put) = (
-            Wire::connect(node).await,
-            PutRequest {
-                key: "a/1".into(),
-                ..Default::default()
-            },
-        );
+        let register = with_metadata(RegisterRequest {}, &[(TOKEN, &of_root)]);
+        let id = succeeds(node.sessions().register(register)).await.client_id;
+        let (wire, put) = (Wire::connect(node).await, put_request("a/1", ""));
         let send = async |token: &str, id: &str| {
-            wire.ask(
-                PUT,
-                &put,
-                &[(TOKEN, token), (CLIENT_ID, id), (REQUEST_SEQ, "1")],
-            )
-            .await
+            let metadata = [(TOKEN, token), (CLIENT_ID, id), (REQUEST_SEQ, "1")];
+            wire.ask(PUT, &put, &metadata).await
         };
         send(&of_root, &id).await.unwrap();
         for id in [&*id, id.split_once('~').unwrap().0] {

@@ -35,20 +35,16 @@ pub fn verify(data_dir: &Path) -> Verified {
     }
 }
 
+/// Returns the content of every file below `dir`.
 fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let mut found = BTreeMap::new();
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            found.extend(files(&path));
-        } else {
-            found.insert(path.clone(), fs::read(path).unwrap());
-        }
-    }
-    found
+    let paths = crate::data_directory::walk(dir).into_iter();
+    let files = paths.filter(|path| !path.is_dir());
+    files
+        .map(|path| (path.clone(), fs::read(path).unwrap()))
+        .collect()
 }
 
-/// The revision and the hash of `default`.
+/// Runs `holdfast verify`, asserts that no file changed, and returns the revision and the hash of `default`.
 fn summary(data_dir: &Path) -> (String, String) {
     let before = files(data_dir);
     let verified = verify(data_dir);
@@ -98,7 +94,7 @@ fn equal_replicas_have_equal_hashes_and_every_damaged_file_is_named() {
         let mut damaged = 0;
         for (path, bytes) in files(&dirs[0]) {
             let is_segment = path.extension().is_some_and(|ending| ending == "log");
-            // The rest of a segment is empty, and so is a segment that is prepared.
+            // Only the start of a log segment holds data, and a preallocated segment holds none.
             let at = if is_segment { 200 } else { bytes.len() / 2 };
             if bytes.is_empty() || (is_segment && bytes[100..].iter().all(|byte| *byte == 0)) {
                 continue;

@@ -1,5 +1,5 @@
-//! A group has lost its state, its log no longer reaches back, and no node can give the state to another:
-//! it waits. The other group of the same nodes serves meanwhile, and its nodes keep house as ever.
+//! A group has lost its state on every node, and its log has been purged. The group waits for a peer to supply the
+//! state. Meanwhile the other group keeps serving, and the nodes keep purging their logs.
 
 use std::{
     fs,
@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use holdfast_proto::etcdserverpb::RangeRequest;
+use holdfast_proto::v1::Group;
 use holdfast_server::{
     DEFAULT_KEYSPACE, SYSTEM_GROUP, SYSTEM_KEYSPACE,
     config::Config,
@@ -16,23 +16,27 @@ use holdfast_server::{
 };
 use rand::{Rng as _, rngs::StdRng};
 
-use crate::harness::{Cluster, History, PATIENCE, copy_dir, default_group, run, until, within};
+use crate::{
+    crashes::steps::ensure,
+    harness::{Cluster, History, PATIENCE, copy_dir, default_group, run, until, within},
+    protocol::requests::{assert_error, get_request},
+};
 
 const SEGMENT_BYTES: u64 = limits::LOG_SEGMENT_BYTES_MIN;
 const BUDGET_BYTES: u64 = limits::LOG_BUDGET_SLACK_SEGMENTS * SEGMENT_BYTES;
 const VALUE_BYTES: usize = 128 << 10;
 
-/// Where a node that is down keeps its states.
+/// Returns the directory that holds the states of a node's groups.
 fn state(data_dir: &Path) -> PathBuf {
     data_dir.join("state")
 }
 
-/// A copy of them from before one was lost.
+/// Returns the path at which the test keeps an intact copy of the state directory.
 fn aside(data_dir: &Path) -> PathBuf {
     data_dir.with_extension("whole-state")
 }
 
-/// A node that is down loses the state of a group.
+/// Deletes the state of one group on a stopped node.
 fn lose_the_state_of(group: u64, data_dir: &Path) {
     let (database, moved_aside) =
         Database::open(&state(data_dir), StateOptions::default()).unwrap();
@@ -42,37 +46,28 @@ fn lose_the_state_of(group: u64, data_dir: &Path) {
     database.drop_group(group).unwrap();
 }
 
-/// Three nodes that have each lost the state of the group `system`, with a log in which that is not to
-/// be found either.
+/// Returns three stopped nodes that have lost the state of `system` and cannot rebuild it from their purged logs.
 async fn without_the_state_of_system(rng: &mut StdRng) -> (Cluster, History) {
     let mut cluster = Cluster::start_with(rng, |config| {
         config.storage.log_segment_bytes = SEGMENT_BYTES;
         config.limits.request_bytes_max = 2 * VALUE_BYTES;
-        // As few as there can be: even `system` is purged.
+        // With the smallest limit, even the log of `system` is purged.
         config.raft.log_entries_max = 1;
     })
     .await;
-    let history = cluster.load_of(8, 100).await.finish().await;
+    let history = cluster.write(8, 100).await;
     history.assert_no_failures();
     for id in 1..=3 {
-        until("the log of `system` is purged", PATIENCE, async || {
-            let told = cluster.node(id).groups().await?;
-            let system = told
-                .groups
-                .iter()
-                .find(|group| group.keyspace == SYSTEM_KEYSPACE);
-            match system.is_some_and(|system| system.first_log_index > 1) {
-                true => Ok(()),
-                false => Err(format!("node {id}: {told:?}")),
-            }
-        })
-        .await;
+        let is_purged = |group: &Group| group.first_log_index > 1;
+        cluster
+            .node(id)
+            .until_group(SYSTEM_KEYSPACE, is_purged)
+            .await;
     }
     for node in &mut cluster.nodes {
-        let status = node.term().await;
-        assert!(status.success(), "{status}");
+        node.stop().await;
         copy_dir(&state(node.data_dir()), &aside(node.data_dir()));
-        // The first that it starts.
+        // `system` is the first group that a node starts, so it could block the others.
         lose_the_state_of(SYSTEM_GROUP, node.data_dir());
     }
     (cluster, history)
@@ -82,10 +77,10 @@ async fn without_the_state_of_system(rng: &mut StdRng) -> (Cluster, History) {
 async fn default_alone(cluster: &Cluster) {
     until("`default` is led, and alone", PATIENCE, async || {
         for id in 1..=3 {
-            let told = cluster.node(id).groups().await?;
-            match &told.groups[..] {
+            let reply = cluster.node(id).groups().await?;
+            match &reply.groups[..] {
                 [group] if group.keyspace == DEFAULT_KEYSPACE && group.leader != 0 => {}
-                _ => return Err(format!("node {id}: {told:?}")),
+                _ => return Err(format!("node {id}: {reply:?}")),
             }
         }
         Ok(())
@@ -93,14 +88,11 @@ async fn default_alone(cluster: &Cluster) {
     .await;
 }
 
-/// Waits until a node reads, in agreement with a quorum, what was written last.
+/// Waits until a linearizable read on this node returns the last acknowledged write.
 async fn until_it_serves_what_was_written(cluster: &Cluster, id: u64, history: &History) {
     let written = history.acknowledged.last().expect("a write");
     until("a read", PATIENCE, async || {
-        let request = RangeRequest {
-            key: written.key.clone().into(),
-            ..Default::default()
-        };
+        let request = get_request(written.key.clone());
         let mut kv = cluster.node(id).kv();
         let read = within(Duration::from_secs(5), kv.range(request)).await;
         let read = read.map_err(|status| format!("node {id}: {status}"))?;
@@ -114,77 +106,62 @@ async fn until_it_serves_what_was_written(cluster: &Cluster, id: u64, history: &
 fn a_group_that_waits_for_its_state_keeps_no_other_from_serving() {
     run(async |rng| {
         let (mut cluster, mut history) = without_the_state_of_system(rng).await;
-        for node in &mut cluster.nodes {
-            node.start();
-        }
+        cluster.start_all();
         default_alone(&cluster).await;
         for id in 1..=3 {
             let waits = ["the state is behind the log; fetching it from a peer group=1"];
             cluster.until_logged(id, 0, &waits).await;
         }
-        // Each node serves, leads and follows.
+        // Each node in turn is down, so the other two must form a quorum.
         for id in 1..=3 {
             cluster.node_mut(id).kill9();
-            history.extend(cluster.load_of(8, 100).await.finish().await);
+            history.extend(cluster.write(8, 100).await);
             cluster.node_mut(id).start();
             default_alone(&cluster).await;
         }
-        history.extend(cluster.load_of(8, 100).await.finish().await);
-        history.assert_no_failures();
+        cluster.write_more(&mut history, 8, 100).await;
         for id in 1..=3 {
             until_it_serves_what_was_written(&cluster, id, &history).await;
         }
         default_alone(&cluster).await;
 
-        // As soon as one node has the state again, all have.
+        // Once one node has the state again, the others fetch it.
         cluster.node_mut(2).kill9();
         let data_dir = cluster.node(2).data_dir();
         fs::remove_dir_all(state(data_dir)).unwrap();
         fs::rename(aside(data_dir), state(data_dir)).unwrap();
-        cluster.node_mut(2).start();
-        cluster.until_leaders().await;
+        cluster.start_and_wait(2).await;
         for id in [1, 3] {
             cluster
                 .until_logged(id, 0, &["state restored from a peer"])
                 .await;
         }
-        history.extend(cluster.load_of(8, 100).await.finish().await);
-        history.assert_no_failures();
+        cluster.write_more(&mut history, 8, 100).await;
         cluster.verify(&history).await;
     });
 }
 
-/// Bytes of the segments of a node's log.
+/// Returns the total size of a node's log segments in bytes.
 fn log_bytes(data_dir: &Path) -> u64 {
-    let files = fs::read_dir(data_dir.join("log")).unwrap();
-    let files = files.filter(|file| {
-        let path = file.as_ref().map(|file| file.path());
-        path.is_ok_and(|path| path.extension().is_some_and(|it| it == "log"))
-    });
-    // A file may go between the listing and the look at it.
-    let lengths = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
-    lengths.sum()
+    let segments = crate::old_copies::segments(data_dir);
+    // A segment may be deleted after the listing.
+    let files = segments.iter().flat_map(fs::metadata);
+    files.map(|file| file.len()).sum()
 }
 
-/// Waits until a node has on its disk what the leader of `default`, or as leader each follower, has
-/// promised it: all that the log holds. Nothing is written meanwhile.
-async fn until_promises_are_written_down(cluster: &Cluster, id: u64) {
-    until("promises are on the disk", PATIENCE, async || {
-        let told = cluster.node(id).groups().await?;
-        let group = default_group(&told)?;
-        let text = fs::read(cluster.node(id).data_dir().join("peers.json")).unwrap();
-        let peers: serde_json::Value = serde_json::from_slice(&text).unwrap();
-        let promisers = match group.leader == id {
-            true => cluster.others(id),
-            false => vec![group.leader],
+/// Waits until the node has saved in `peers.json` that its peers hold the whole log of `default`. A leader records each
+/// follower, and a follower records the leader. The cluster must be idle.
+async fn until_acks_are_saved(cluster: &Cluster, id: u64) {
+    until("acknowledgements are on disk", PATIENCE, async || {
+        let reply = cluster.node(id).groups().await?;
+        let group = default_group(&reply)?;
+        let peers = if group.leader == id {
+            cluster.others(id)
+        } else {
+            vec![group.leader]
         };
-        for peer in promisers {
-            let promised = peers[peer.to_string()]["promised"].as_array().cloned();
-            let mut promised = promised.unwrap_or_default().into_iter();
-            let reach = promised.find(|reach| reach["group"] == group.id);
-            if reach.is_none_or(|reach| reach["index"].as_u64() < Some(group.last_log_index)) {
-                return Err(format!("node {id} of node {peer}: {peers}; {group:?}"));
-            }
+        for peer in peers {
+            cluster.node(id).has_recorded_log_of(peer, group)?;
         }
         Ok(())
     })
@@ -192,11 +169,11 @@ async fn until_promises_are_written_down(cluster: &Cluster, id: u64) {
 }
 
 #[test]
-fn a_node_keeps_house_while_a_group_waits_for_its_state() {
+fn a_node_purges_its_log_and_saves_acks_while_a_group_waits_for_its_state() {
     run(async |rng| {
         let (mut cluster, _) = without_the_state_of_system(rng).await;
         for node in &mut cluster.nodes {
-            // Nothing else purges what is written here.
+            // With the default Raft limits, only the disk budget purges the log.
             node.configure(|config: &mut Config| {
                 config.raft.log_entries_max = limits::LOG_ENTRIES_DEFAULT;
                 config.raft.log_bytes_max = limits::LOG_BYTES_DEFAULT;
@@ -212,19 +189,15 @@ fn a_node_keeps_house_while_a_group_waits_for_its_state() {
             client.put(key, value).await.unwrap();
         }
         for id in 1..=3 {
-            until(
-                "the log is within its budget",
-                PATIENCE,
-                async || match log_bytes(cluster.node(id).data_dir()) {
-                    bytes if bytes <= BUDGET_BYTES => Ok(()),
-                    bytes => Err(format!("node {id}: {bytes} bytes of {BUDGET_BYTES}")),
-                },
-            )
+            until("the log is within its budget", PATIENCE, async || {
+                let bytes = log_bytes(cluster.node(id).data_dir());
+                ensure(bytes <= BUDGET_BYTES, &(id, bytes))
+            })
             .await;
         }
         default_alone(&cluster).await;
         for id in 1..=3 {
-            until_promises_are_written_down(&cluster, id).await;
+            until_acks_are_saved(&cluster, id).await;
         }
     });
 }
@@ -252,42 +225,27 @@ mod slow {
                 let put = orders.put(format!("{number}"), value.clone());
                 put.await.unwrap();
             }
-            until("the log is purged", PATIENCE, async || {
-                let told = cluster.node(3).groups().await?;
-                let orders = told.groups.iter().find(|known| known.id == group);
-                match orders.is_some_and(|orders| orders.first_log_index > 1) {
-                    true => Ok(()),
-                    false => Err(format!("{told:?}")),
-                }
-            })
-            .await;
-            assert!(cluster.node_mut(3).term().await.success());
+            let is_purged = |group: &Group| group.first_log_index > 1;
+            cluster.node(3).until_group("orders", is_purged).await;
+            cluster.node_mut(3).stop().await;
             lose_the_state_of(group, cluster.node(3).data_dir());
             cluster.node_mut(3).start();
             let fetches = format!("fetching it from a peer group={group}");
             cluster.until_logged(3, 0, &[&fetches]).await;
 
-            client
-                .drop_keyspace("orders", "orders", true)
-                .await
-                .unwrap();
-            client
-                .create_keyspace("stock", Default::default())
-                .await
-                .unwrap();
+            let dropped = client.drop_keyspace("orders", "orders", true).await;
+            dropped.unwrap();
+            let created = client.create_keyspace("stock", Default::default()).await;
+            created.unwrap();
             let soon = Duration::from_secs(20);
             until("the node runs the new one", soon, async || {
-                let told = cluster.node(3).groups().await?;
-                let mut names = told.groups.iter().map(|group| group.keyspace.as_str());
-                match names.any(|name| name == "stock") {
-                    true => Ok(()),
-                    false => Err(format!("{told:?}")),
-                }
+                let reply = cluster.node(3).groups().await?;
+                let mut names = reply.groups.iter().map(|group| group.keyspace.as_str());
+                ensure(names.any(|name| name == "stock"), &reply)
             })
             .await;
             let here = cluster.client(3).await.keyspace("orders").unwrap();
-            let gone = here.get("0").await.unwrap_err();
-            assert!(gone.to_string().contains("does not exist"), "{gone}");
+            assert_error(here.get("0").await, "does not exist");
         });
     }
 }

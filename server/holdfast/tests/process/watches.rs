@@ -1,4 +1,4 @@
-//! Watches on real nodes: what they deliver, and what they survive.
+//! Watches on real nodes deliver every event in order, across failovers, snapshots and moves of replicas.
 
 mod stream;
 
@@ -116,7 +116,7 @@ fn live_and_past_watches_get_the_same_events() {
         let events = stream.events_until(last).await;
         assert_eq!(show(&events), "a=4@5 -a@6<4 -ab@6<3");
 
-        // A watch of the future skips what comes before, and a cancelled one gets nothing.
+        // A watch from a future revision skips earlier events, and a cancelled watch gets no events.
         stream.cancel(1);
         assert!(stream.next().await.canceled);
         stream.create(prefix("a", last + 2)).await;
@@ -150,7 +150,7 @@ fn a_bad_watch_is_refused_and_the_stream_goes_on() {
             assert!(refused.canceled && refused.watch_id == -1, "{refused:?}");
             assert!(refused.cancel_reason.contains(reason), "{refused:?}");
         }
-        // The notification has the revision of a key that is not watched.
+        // A progress notification carries the latest revision, even if that revision changed no watched key.
         let last = put(&cluster.client(1).await, "b", "").await;
         loop {
             let progress = stream.next().await;
@@ -194,7 +194,7 @@ fn a_watcher_that_does_not_read_holds_up_no_other_and_catches_up() {
         let [fast, slow, too_slow] = &mut streams[..] else {
             unreachable!()
         };
-        // Several times what the ring and the buffers of a connection hold.
+        // The events are several times larger than the ring of recent events and the connection's buffers.
         let (count, value_bytes) = (400, limits::WATCH_RING_BYTES_MAX / 64);
         let (last, events) = tokio::join!(put_many(&client, "k", count, value_bytes), async {
             let mut events = Vec::new();
@@ -253,18 +253,17 @@ fn a_watch_survives_a_failover_and_a_snapshot_and_ends_without_a_quorum_if_asked
         put_many(&client, "k", 50, 10).await;
         cluster.node_mut(leader).kill9();
         put_many(&client, "k", 50, 10).await;
-        cluster.node_mut(leader).start();
-        cluster.until_leaders().await;
+        cluster.start_and_wait(leader).await;
         cluster.make_leader(other).await;
 
         let snapshots = async |cluster: &Cluster| {
-            let told = cluster.node(watched).groups().await?;
-            default_group(&told).map(|group| group.snapshots_installed)
+            let reply = cluster.node(watched).groups().await?;
+            default_group(&reply).map(|group| group.snapshots_installed)
         };
         let (before, mut last) = (snapshots(&cluster).await.unwrap(), 0);
         until("a snapshot is installed", PATIENCE, async || {
             cluster.node(watched).pause();
-            // More than the connection to the paused node buffers.
+            // Write more than the connection to the paused node can buffer.
             for _ in 0..20 {
                 last = put_many(&client, "k", 16, 64 * 1024).await;
             }
@@ -285,7 +284,7 @@ fn a_watch_survives_a_failover_and_a_snapshot_and_ends_without_a_quorum_if_asked
         assert_eq!((ended.code(), ended.message()), no_leader);
         assert_eq!(stream.events_until(last).await, []);
 
-        assert!(cluster.node_mut(watched).term().await.success());
+        cluster.node_mut(watched).stop().await;
         let ended = stream.try_next().await.unwrap_err();
         assert_eq!(ended.code(), Code::Unavailable, "{ended}");
     });
@@ -321,13 +320,13 @@ fn a_node_without_a_replica_relays_a_watch_through_the_loss_of_each_replica() {
 
 mod slow {
     use super::*;
-    use crate::members;
+    use crate::moving_replicas;
 
     #[test]
     #[ignore = "slow"]
     fn watches_go_on_when_their_keyspace_moves() {
         run(async |rng| {
-            let cluster = members::start(rng, std::time::Duration::from_secs(300)).await;
+            let cluster = moving_replicas::start(rng, std::time::Duration::from_secs(300)).await;
             let client = cluster.client(5).await;
             let home = |zone: &str| KeyspaceSettings {
                 home: zone.to_owned(),
@@ -349,8 +348,8 @@ mod slow {
             until("a replica has left", 2 * PATIENCE, async || {
                 put(&orders, "k", "").await;
                 for id in &before {
-                    let told = cluster.node(*id).groups().await?;
-                    if told.groups.iter().all(|told| told.id != group) {
+                    let reply = cluster.node(*id).groups().await?;
+                    if reply.groups.iter().all(|reply| reply.id != group) {
                         return Ok(());
                     }
                 }

@@ -1,4 +1,4 @@
-//! An HTTP/1.1 client that shows what is on the wire, chunk by chunk.
+//! An HTTP/1.1 client that exposes each chunk of a response.
 
 use std::{collections::BTreeMap, io, net::SocketAddr};
 
@@ -69,7 +69,7 @@ impl Http {
         String::from_utf8(bytes).unwrap()
     }
 
-    /// The next chunk of a chunked response; `None` at its end.
+    /// Returns the next chunk of a chunked response, or `None` at its end.
     pub async fn chunk(&mut self) -> Option<String> {
         let length = usize::from_str_radix(&self.line().await, 16).unwrap();
         let chunk = self.bytes(length).await;
@@ -97,7 +97,7 @@ impl Http {
         (status, serde_json::from_str(&self.body().await).unwrap())
     }
 
-    /// The response of a request that must succeed.
+    /// Posts JSON, asserts status 200, and returns the response.
     pub async fn ok(&mut self, path: &str, body: Value) -> Value {
         let (status, response) = self.post(path, &body.to_string()).await;
         assert_eq!(status, 200, "{path}: {response}");

@@ -1,4 +1,4 @@
-//! Many leases through the loss of the leader, of a zone, and a stalled disk.
+//! Many leases survive the loss of the leader, the loss of a zone, and a stalled disk.
 //!
 //! `HOLDFAST_TEST_LEASES=100000` runs it at full size. Use a release build for that.
 
@@ -20,12 +20,12 @@ use super::{DEFAULT, Through};
 use crate::harness::{Cluster, PATIENCE, run_alone};
 
 const STALL: Duration = Duration::from_secs(5);
-/// What the test allows for the revocations after the deadline, on a busy machine.
+/// Extra time for revocations after a lease's deadline, on a busy machine.
 const SLACK: Duration = Duration::from_secs(4);
-/// The holder goes to the next node after this time without an answer.
+/// The lease holder switches to the next node after this time without an answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
-/// A preloaded library. Syncs wait while the file `STALL_WHILE` exists.
+/// C source of a library for `LD_PRELOAD`. It blocks syncs while the file named by `STALL_WHILE` exists.
 const STALLING_SYNCS: &str = r#"
 #include <stdlib.h>
 #include <sys/syscall.h>
@@ -52,7 +52,7 @@ fn key(id: usize) -> String {
     format!("key-{id:09}")
 }
 
-/// By lease id, while a lease is held: when the last answered grant or keep-alive was sent.
+/// For each held lease, indexed by id: the send time of its last answered grant or keep-alive.
 type Held = Arc<Mutex<Vec<Option<Instant>>>>;
 
 /// Renews the held leases in rounds, and goes to the next node when one does not answer.
@@ -86,7 +86,7 @@ async fn hold(held: Held, nodes: Vec<Through>, ttl: Duration) {
     }
 }
 
-/// May be repeated after an error.
+/// Grants a lease and puts its key. The call may be repeated after an error.
 async fn grant_with_key(through: &Through, id: usize, ttl: Duration) -> Result<i64, Status> {
     match through.grant(id as i64, ttl.as_secs() as i64).await {
         Err(error) if error.code() != Code::FailedPrecondition => Err(error),
@@ -115,7 +115,7 @@ async fn grant_all(through: &Through, held: &Held, count: usize, ttl: Duration) 
 /// Leases that are no longer renewed.
 struct Abandoned {
     ids: Range<usize>,
-    /// None of them may end before this.
+    /// None of the leases may expire before this time.
     earliest: Instant,
 }
 
@@ -126,7 +126,7 @@ impl Abandoned {
         Abandoned { ids, earliest }
     }
 
-    /// Waits until their keys are gone: none early, and all within `bound` after the last change of the leader.
+    /// Waits until the keys of the leases are gone: none early, and all within `bound` after the last leader change.
     async fn end_within(&self, through: &Through, bound: Duration) {
         let (mut term, mut latest) = (0, Instant::now());
         let (start, end) = (key(self.ids.start), key(self.ids.end));
@@ -190,7 +190,7 @@ fn no_lease_ends_early_and_abandoned_ones_end_in_time_through_three_faults() {
                     abandoned.end_within(survivor, bound).await;
                     start(&mut cluster, leader);
                 }
-                // Each node is a zone. A lost zone is silent: it closes no connection.
+                // Each node has its own zone. A lost zone closes no connection, so a pause simulates it.
                 "zone" => {
                     cluster.node(leader).pause();
                     abandoned.end_within(survivor, bound).await;

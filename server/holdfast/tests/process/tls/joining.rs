@@ -1,4 +1,4 @@
-//! Clients and nodes with certificates of one CA that lack an extended key usage, as cert-manager's do by default.
+//! Clients and nodes have certificates from one CA without an extended key usage, which is cert-manager's default.
 
 use holdfast_proto::{
     peer::{RosterNews, rosters_client::RostersClient},
@@ -11,8 +11,9 @@ use super::{
     ports::{channel, founding_id},
     *,
 };
+use crate::crashes::steps::ensure;
 
-/// Up to three nodes with such certificates. The test connects as `root`.
+/// Starts up to three nodes whose certificates have no extended key usage. The test connects as `root`.
 async fn start(rng: &mut StdRng, nodes: usize, change: impl Fn(&mut TlsConfig)) -> (Cluster, Ca) {
     let mut cluster = Cluster::down(rng, |config| config.auth.bcrypt_cost = 4);
     cluster.nodes.truncate(nodes);
@@ -44,8 +45,8 @@ fn applicant<'a>(cluster: &'a mut Cluster, rng: &mut StdRng, name: &str) -> &'a 
     node
 }
 
-/// Sends news to the peer port of node 1 with ann's certificate.
-async fn tell_as_ann(cluster: &Cluster, news: RosterNews) -> Result<RosterNews, Status> {
+/// Sends a roster exchange to the peer port of node 1, with the certificate of the client `ann`.
+async fn exchange_as_ann(cluster: &Cluster, news: RosterNews) -> Result<RosterNews, Status> {
     let (node, ann) = (cluster.node(1), authority::files(&certs(cluster), "ann"));
     let mut rosters = RostersClient::new(channel(node.peer_url(), Some(ann)));
     let news = RosterNews {
@@ -60,7 +61,7 @@ async fn until_member(cluster: &Cluster, name: &str) {
         let listed = cluster.node(1).members().await?;
         let mut members = listed.members.iter().flat_map(|status| &status.member);
         let has_joined = members.any(|it| it.name == name && it.has_started());
-        has_joined.then_some(()).ok_or(format!("{listed:?}"))
+        ensure(has_joined, &listed)
     })
     .await;
 }
@@ -129,11 +130,11 @@ fn with_users_a_client_brings_no_roster() {
             ..RosterNews::default()
         };
         for id in [0, 1, 99] {
-            let refusal = tell_as_ann(&cluster, news(id)).await.unwrap_err();
+            let refusal = exchange_as_ann(&cluster, news(id)).await.unwrap_err();
             assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}");
         }
-        // A removed node with such a certificate must still learn that it was removed.
-        let answer = tell_as_ann(&cluster, news(removed)).await.unwrap();
+        // A removed node whose certificate has no extended key usage must still learn that it was removed.
+        let answer = exchange_as_ann(&cluster, news(removed)).await.unwrap();
         assert_eq!(answer.roster.unwrap().members.len(), 1);
         root.put("a", "b").await.unwrap();
         let groups = cluster.node(1).groups().await.unwrap();
@@ -147,7 +148,7 @@ fn a_list_of_allowed_peers_counts_on_both_sides_of_a_connection() {
         let allowed = ["node-1", "node-2", "node-3"].map(str::to_owned);
         let (mut cluster, ca) =
             start(rng, 3, |tls| tls.peer_cert_allowed_cn = allowed.to_vec()).await;
-        let refusal = tell_as_ann(&cluster, RosterNews::default()).await;
+        let refusal = exchange_as_ann(&cluster, RosterNews::default()).await;
         refusal.unwrap_err();
         let refused = [
             "a connection was refused",
@@ -155,7 +156,7 @@ fn a_list_of_allowed_peers_counts_on_both_sides_of_a_connection() {
         ];
         cluster.until_logged(1, 0, &refused).await;
 
-        // It belongs to node 2 by its DNS name, and only the list refuses it.
+        // The certificate's DNS name matches node 2, so only the list of allowed common names refuses it.
         ca.issue("node-2", "other", Usage::Both, &["node-2", "127.0.0.1"]);
         cluster.node_mut(2).kill9();
         cluster.node_mut(2).start();

@@ -1,8 +1,8 @@
-//! What each port answers to whom: the table in `docs/security.md`.
+//! Tests the table in `docs/security.md` that says which callers each port accepts.
 
 use holdfast_client::{Client, Effect};
 use holdfast_proto::{
-    etcdserverpb::{RangeRequest, kv_client::KvClient},
+    etcdserverpb::kv_client::KvClient,
     metadata,
     peer::{RosterNews, rosters_client::RostersClient},
 };
@@ -17,6 +17,7 @@ use tonic::{
 };
 
 use super::*;
+use crate::protocol::requests::{get_request, succeeds};
 
 fn dialer(files: Option<Files>) -> Dialer {
     let credentials = files.map(|files| Credentials::load(files).unwrap());
@@ -27,7 +28,7 @@ pub(super) fn channel(url: String, files: Option<Files>) -> Channel {
     dialer(files).channel(&Endpoint::from_shared(url).unwrap())
 }
 
-/// Sends bytes, and returns what comes back until the connection ends.
+/// Sends bytes, and returns all that the node sends until it closes the connection.
 pub(super) async fn exchange(url: &str, files: Option<Files>, request: &[u8]) -> String {
     let socket = TcpStream::connect(url.trim_start_matches("http://")).await;
     let stream = dialer(files).secure("127.0.0.1", socket.unwrap()).await;
@@ -38,17 +39,12 @@ pub(super) async fn exchange(url: &str, files: Option<Files>, request: &[u8]) ->
 }
 
 pub fn founding_id(node: &Node) -> u64 {
-    let identity = fs::read(node.data_dir().join("identity.json")).unwrap();
-    let identity: serde_json::Value = serde_json::from_slice(&identity).unwrap();
-    identity["cluster_id"].as_u64().unwrap()
+    node.identity("cluster_id")
 }
 
-/// Reads a key at the peer port of node 1, in the name of node 2.
+/// Reads a key at the peer port of node 1, with metadata that names node 2 as the sender.
 async fn read_as_node_2(cluster: &Cluster, files: Option<Files>) -> Result<(), Status> {
-    let mut request = Request::new(RangeRequest {
-        key: "a".into(),
-        ..RangeRequest::default()
-    });
+    let mut request = Request::new(get_request("a"));
     let signature = request.metadata_mut();
     signature.insert(metadata::CLUSTER_ID, founding_id(cluster.node(1)).into());
     signature.insert(metadata::NODE_ID, 2_u64.into());
@@ -58,7 +54,7 @@ async fn read_as_node_2(cluster: &Cluster, files: Option<Files>) -> Result<(), S
 }
 
 #[test]
-fn both_ports_refuse_whoever_has_no_valid_certificate() {
+fn both_ports_refuse_callers_without_a_valid_certificate() {
     run(async |rng| {
         let cluster = secure_cluster(rng).await;
         let (dir, node) = (certs(&cluster), cluster.node(1));
@@ -70,7 +66,7 @@ fn both_ports_refuse_whoever_has_no_valid_certificate() {
             ca: ca.clone(),
             ..Files::default()
         };
-        for (files, logged, told) in [
+        for (files, logged, message) in [
             (None, "it speaks plain text to a TLS port", ""),
             (
                 Some(anonymous),
@@ -93,7 +89,7 @@ fn both_ports_refuse_whoever_has_no_valid_certificate() {
                 .tls(files.clone())
                 .connect_timeout(Duration::from_secs(1));
             let error = client.connect().await.map(drop).unwrap_err();
-            assert!(error.to_string().contains(told), "{error}");
+            assert!(error.to_string().contains(message), "{error}");
             assert_eq!(error.effect(), Effect::None);
             let request = b"GET /health HTTP/1.0\r\n\r\n";
             assert_eq!(
@@ -127,7 +123,7 @@ fn the_peer_port_answers_a_node_only_in_its_own_name() {
         let refusal = rosters.exchange(news).await.unwrap_err();
         assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}");
 
-        // The name is right, but it is the certificate of a client.
+        // This certificate has the right name, but it is a client certificate.
         let posing = issue(&dir, "node-2", Holder::Client);
         read_as_node_2(&cluster, Some(posing)).await.unwrap_err();
         cluster
@@ -151,18 +147,13 @@ fn a_node_with_the_certificate_of_another_gets_no_connection() {
         cluster
             .until_logged(1, from, &[r#"is not that of node-2"#])
             .await;
-        // Both failure detectors have had their turn when the others have served a load.
+        // The puts give the failure detectors of both nodes time to attempt a connection.
         let client = cluster.client(1).await;
         for count in 0..100 {
             client.put("a", count.to_string()).await.unwrap();
         }
-        let seen = cluster
-            .node(1)
-            .admin()
-            .peers(PeersRequest {})
-            .await
-            .unwrap();
-        let second = seen.get_ref().peers.iter().find(|peer| peer.node_id == 2);
+        let seen = succeeds(cluster.node(1).admin().peers(PeersRequest {})).await;
+        let second = seen.peers.iter().find(|peer| peer.node_id == 2);
         assert_ne!(second.unwrap().state(), PeerState::Alive);
     });
 }

@@ -20,10 +20,7 @@ fn each_request_has_one_line_with_its_user_and_keys_and_no_value() {
         .await;
         let [_, without_replica] = create_orders(&root).await;
         grant(&root.keyspace("orders").unwrap(), "a/").await;
-        let ann = through(&cluster, without_replica, "ann")
-            .await
-            .keyspace("orders")
-            .unwrap();
+        let ann = ann_in_orders(&cluster, without_replica).await;
         ann.put("a/tmp", "hidden-value").await.unwrap();
         ann.put("a/\"\n", "hidden-value").await.unwrap();
         assert_denied(ann.get("b").prefix().await);
@@ -89,10 +86,8 @@ fn refusals_ends_of_streams_and_the_keys_of_a_revoked_lease_have_their_lines() {
         root.put("b/1", "v").lease(foreign).await.unwrap();
         let ann = through(&cluster, 1, "ann").await;
         let token = root.authenticate("ann", PASSWORD).await.unwrap();
-        let (wire, beside) = (
-            Wire::connect(cluster.node(1)).await,
-            [(TOKEN, &*token), (KEYSPACE, "other")],
-        );
+        let wire = Wire::connect(cluster.node(1)).await;
+        let beside = [(TOKEN, &*token), (KEYSPACE, "other")];
         for path in [RANGE, "/etcdserverpb.KV/Txn"] {
             wire.ask(path, &(), &beside).await.unwrap_err();
         }
@@ -108,7 +103,7 @@ fn refusals_ends_of_streams_and_the_keys_of_a_revoked_lease_have_their_lines() {
         root.user_revoke_role("ann", "ann").await.unwrap();
 
         let key = |access: &str, key: &str| json!([{"access": access, "key": key}]);
-        let denied = "PermissionDenied";
+        let (denied, revoke) = ("PermissionDenied", "Lease/LeaseRevoke");
         let mut expected = vec![
             json!(["root", "KV/Put", "write", key("write", "a/1"), "OK"]),
             json!(["root", "KV/Put", "write", key("write", "b/1"), "OK"]),
@@ -116,27 +111,9 @@ fn refusals_ends_of_streams_and_the_keys_of_a_revoked_lease_have_their_lines() {
             json!(["ann", "KV/Txn", "write", null, denied]),
             json!(["ann", "Lease/LeaseKeepAlive", "write", null, denied]),
             json!(["ann", "Lease/LeaseKeepAlive", "write", null, denied]),
-            json!([
-                "ann",
-                "Lease/LeaseRevoke",
-                "write",
-                key("write", "b/1"),
-                denied
-            ]),
-            json!([
-                "ann",
-                "Lease/LeaseRevoke",
-                "write",
-                key("write", "a/1"),
-                "OK"
-            ]),
-            json!([
-                "root",
-                "Lease/LeaseRevoke",
-                "write",
-                key("write", "b/1"),
-                "OK"
-            ]),
+            json!(["ann", revoke, "write", key("write", "b/1"), denied]),
+            json!(["ann", revoke, "write", key("write", "a/1"), "OK"]),
+            json!(["root", revoke, "write", key("write", "b/1"), "OK"]),
             json!(["ann", "Watch/Watch", "read", key("read", "a/"), "OK"]),
             json!(["ann", "Watch/Watch", "read", key("read", "a/"), denied]),
         ];
@@ -146,15 +123,8 @@ fn refusals_ends_of_streams_and_the_keys_of_a_revoked_lease_have_their_lines() {
             let lines = text
                 .lines()
                 .filter_map(|line| serde_json::from_str::<Value>(line).ok());
-            let summary = |it: Value| {
-                json!([
-                    it["user"],
-                    it["method"],
-                    it["kind"],
-                    it["keys"],
-                    it["result"]
-                ])
-            };
+            let fields = ["user", "method", "kind", "keys", "result"];
+            let summary = |it: Value| Value::from_iter(fields.map(|field| it[field].clone()));
             let mut lines: Vec<_> = lines
                 .filter(|it| it["user"].is_string())
                 .map(summary)

@@ -1,4 +1,4 @@
-//! Many large requests without a user cost a node little memory, cause no election, and lock no user out.
+//! Many large unauthenticated requests cost a node little memory, cause no election, and lock no user out.
 
 use std::{any::Any, net::SocketAddr};
 
@@ -17,7 +17,7 @@ use crate::harness::{Node, run_alone};
 const GROWTH_MIB_MAX: u64 = 128;
 /// The largest JSON request, and the largest message of most gRPC services.
 const LARGEST_BYTES: usize = 4 << 20;
-/// Less than a caller without a user may send, so the node waits for the rest.
+/// This size is below the limit for unauthenticated requests, so the node waits for the rest of the body.
 const STALLED_BYTES: usize = 8_000;
 
 /// The route of the gateway, and the gRPC path.
@@ -62,7 +62,7 @@ impl Flood {
             };
             body.push(0);
             body.extend(u32::try_from(length).unwrap().to_be_bytes());
-            // Field 1, empty, again and again.
+            // The body repeats an empty protobuf field 1.
             body.extend(b"\x0a\0".repeat(length / 2));
         } else {
             body.extend(br#"{"compare":["#);
@@ -78,7 +78,8 @@ impl Flood {
         body.into()
     }
 
-    /// Sends the requests of one connection. Returns what keeps them open. The node may hang up at any time.
+    /// Sends the requests of one connection, and returns a guard that keeps them open. The node may close it at any
+    /// time.
     async fn send(self, address: SocketAddr, body: Bytes) -> Box<dyn Any + Send> {
         // The senders share the kernel with the nodes. Their default buffers would use up its memory for TCP.
         let socket = TcpSocket::new_v4().unwrap();
@@ -116,8 +117,8 @@ impl Flood {
         Box::new((requests, answers, streams))
     }
 
-    /// Floods the leader of a new cluster, and checks the cluster while the connections are still open. Returns
-    /// whether the memory and the leaders stayed as they must.
+    /// Floods the leader of a new cluster, and checks the cluster while the connections are still open. Returns whether
+    /// memory stayed within its bound and no election happened.
     async fn is_harmless(self, rng: &mut StdRng) -> bool {
         let (cluster, root) = start(rng, 3, |_| {}).await;
         let token = root.authenticate("root", PASSWORD).await.unwrap();
@@ -150,10 +151,9 @@ impl Flood {
     }
 }
 
-/// The leader and the term of each group.
+/// Returns the leader and the term of each group.
 async fn leaders(node: &Node, token: &str) -> Vec<(u64, u64)> {
-    let mut request = Request::new(GroupsRequest {});
-    request.metadata_mut().insert(TOKEN, token.parse().unwrap());
+    let request = with_metadata(GroupsRequest {}, &[(TOKEN, token)]);
     let groups = node.admin().groups(request).await.unwrap().into_inner();
     let groups = groups.groups.into_iter();
     groups.map(|group| (group.leader, group.term)).collect()
@@ -208,25 +208,12 @@ mod slow {
 
     const REQUESTS: usize = 1_000;
 
-    /// The usual soft limit of open files is too low for the connections.
-    fn allow_open_files() {
-        let mut limit = libc::rlimit {
-            rlim_cur: 0,
-            rlim_max: 0,
-        };
-        // SAFETY: both calls only use the struct, which outlives them.
-        unsafe {
-            assert_eq!(libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit), 0);
-            limit.rlim_cur = limit.rlim_max;
-            assert_eq!(libc::setrlimit(libc::RLIMIT_NOFILE, &raw const limit), 0);
-        }
-    }
-
     /// `HOLDFAST_TEST_FULL_SIZE` tries every combination instead of a random one for each protocol.
     #[test]
     #[ignore = "slow"]
     fn a_thousand_requests_without_a_user_take_bounded_memory_and_cause_no_election() {
-        allow_open_files();
+        // The usual soft limit of open files is too low for the connections.
+        holdfast_server::raise_open_files();
         run_alone(async |rng| {
             let mut are_harmless = true;
             for protocol in PROTOCOLS {

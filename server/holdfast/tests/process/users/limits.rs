@@ -30,11 +30,9 @@ fn a_user_at_its_limits_is_refused_and_others_are_served() {
         })
         .await;
 
-        let (wire, token) = (
-            Wire::connect(cluster.node(1)).await,
-            root.authenticate("ann", PASSWORD).await.unwrap(),
-        );
-        let (read, beside) = (get("a/1"), [(TOKEN, &*token)]);
+        let wire = Wire::connect(cluster.node(1)).await;
+        let token = root.authenticate("ann", PASSWORD).await.unwrap();
+        let (read, beside) = (get_request("a/1"), [(TOKEN, &*token)]);
         let flood = join_all((0..500).map(|_| wire.ask(RANGE, &read, &beside)));
         let other = async { root.get("a/1").await };
         let (answers, other) = tokio::join!(flood, other);
@@ -46,7 +44,7 @@ fn a_user_at_its_limits_is_refused_and_others_are_served() {
         assert_eq!(refusal.code(), Code::ResourceExhausted);
         assert!(refusal.metadata().contains_key("grpc-retry-pushback-ms"));
         assert!(answers.iter().any(Result::is_ok));
-        // The library waits for its turn.
+        // The client library waits and retries.
         ann.get("a/1").await.unwrap();
     });
 }
@@ -59,23 +57,16 @@ fn connections_count_for_their_user_and_their_address() {
             config.clients.address_connections_max = 20;
         })
         .await;
-        let (node, token) = (
-            cluster.node(1),
-            root.authenticate("ann", PASSWORD).await.unwrap(),
-        );
+        let node = cluster.node(1);
+        let token = root.authenticate("ann", PASSWORD).await.unwrap();
         let ask = async |wire: &Wire| {
-            wire.ask(RANGE, &get("a/1"), &[(TOKEN, &token)])
+            wire.ask(RANGE, &get_request("a/1"), &[(TOKEN, &token)])
                 .await
                 .map_err(|it| it.to_string())
         };
         let (first, second) = (Wire::connect(node).await, Wire::connect(node).await);
         ask(&first).await.unwrap();
-        assert!(
-            ask(&second)
-                .await
-                .unwrap_err()
-                .contains("too many connections")
-        );
+        assert_error(ask(&second).await, "too many connections");
         drop(first);
         until("the connection is free", PATIENCE, async || {
             ask(&second).await
@@ -84,11 +75,8 @@ fn connections_count_for_their_user_and_their_address() {
 
         let mut open = Vec::new();
         for _ in 0..21 {
-            open.push(
-                TcpStream::connect(node.config.node.client_addr)
-                    .await
-                    .unwrap(),
-            );
+            let connection = TcpStream::connect(node.config.node.client_addr).await;
+            open.push(connection.unwrap());
         }
         assert_eq!(open[20].read(&mut [0]).await.unwrap(), 0);
         cluster
@@ -109,10 +97,10 @@ fn waiting_for_an_own_limit_spends_no_error_budget() {
             .await
             .unwrap();
         let wire = Wire::connect(cluster.node(1)).await;
-        // `ann` has a role in the keyspace, and `eve` has none. Both give up while they wait for their turn.
+        // `ann` has a role in the keyspace, and `eve` has none. Both time out while the rate limit delays them.
         for user in ["ann", "eve"] {
             let token = root.authenticate(user, PASSWORD).await.unwrap();
-            let (read, beside) = (get("a/1"), [(TOKEN, &*token)]);
+            let (read, beside) = (get_request("a/1"), [(TOKEN, &*token)]);
             let patience = Duration::from_millis(500);
             let ask = |_| tokio::time::timeout(patience, wire.ask(RANGE, &read, &beside));
             let answers = join_all((0..REQUESTS).map(ask)).await;

@@ -1,6 +1,6 @@
-//! Every method of every service, as a caller without a user and as a user without the role `root`.
+//! Calls every method of every service, once unauthenticated and once as a user without the role `root`.
 //!
-//! The expectations come from the table in `docs/security.md`. A method that it does not name must need `root`.
+//! The expectations come from the table in `docs/security.md`. A method that the table omits must require `root`.
 
 use holdfast_proto::FILE_DESCRIPTOR_SET;
 use prost::Message;
@@ -10,7 +10,7 @@ use super::*;
 
 const DOCUMENT: &str = include_str!("../../../../../docs/security.md");
 
-/// Whether the row that begins with these words names the method or its whole service.
+/// Returns whether the table row that begins with `row` names the method or its whole service.
 fn row_has(row: &str, service: &str, method: &str) -> bool {
     let row = DOCUMENT
         .lines()
@@ -20,7 +20,7 @@ fn row_has(row: &str, service: &str, method: &str) -> bool {
 }
 
 #[test]
-fn every_method_answers_only_those_whom_the_manual_names() {
+fn every_method_admits_only_the_callers_that_the_manual_names() {
     run(async |rng| {
         let (cluster, root) = start(rng, 1, |_| {}).await;
         let token = root.authenticate("ann", PASSWORD).await.unwrap();
@@ -65,7 +65,7 @@ fn every_method_answers_only_those_whom_the_manual_names() {
                     !is_open,
                     "{path}: {anonymous:?}"
                 );
-                // These depend on what is asked for, which is nothing here.
+                // Permission for these methods depends on the request's content, and the request here is empty.
                 if !matches!(method, "UserGet" | "RoleGet" | "Sizes")
                     && !["Lock", "Election"].contains(&service)
                 {

@@ -1,4 +1,4 @@
-//! Tokens end: at their time, also on open streams, and when the secret is rotated.
+//! Tokens become invalid when they expire, also on open streams, and when the secret is rotated.
 
 use super::*;
 
@@ -36,17 +36,15 @@ impl Stream {
     }
 }
 
-/// Watches the key `a/`.
+/// A request that watches the key `a/`.
 pub(super) const CREATE: &str = r#"{"create_request":{"key":"YS8="}}"#;
 
 async fn until_ended(wire: &Wire, token: &str) {
-    until("the token has ended", PATIENCE, async || {
-        match wire.ask(RANGE, &get("a/1"), &[(TOKEN, token)]).await {
-            Err(status) if status.code() == Code::Unauthenticated => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
-    })
-    .await;
+    let read = async || {
+        wire.ask(RANGE, &get_request("a/1"), &[(TOKEN, token)])
+            .await
+    };
+    until_code(Code::Unauthenticated, read).await;
 }
 
 #[test]
@@ -87,7 +85,7 @@ fn a_rotation_ends_all_tokens_on_every_node_and_clients_go_on() {
         let old = root.authenticate("ann", PASSWORD).await.unwrap();
         let wires = futures_util::future::join_all(cluster.nodes.iter().map(Wire::connect)).await;
         for wire in &wires {
-            wire.ask(RANGE, &get("a/1"), &[(TOKEN, &old)])
+            wire.ask(RANGE, &get_request("a/1"), &[(TOKEN, &old)])
                 .await
                 .unwrap();
         }
@@ -96,11 +94,11 @@ fn a_rotation_ends_all_tokens_on_every_node_and_clients_go_on() {
         let new = root.authenticate("ann", PASSWORD).await.unwrap();
         for wire in &wires {
             until_ended(wire, &old).await;
-            wire.ask(RANGE, &get("a/1"), &[(TOKEN, &new)])
+            wire.ask(RANGE, &get_request("a/1"), &[(TOKEN, &new)])
                 .await
                 .unwrap();
         }
-        // The library signs in and registers again.
+        // The client library authenticates and registers again.
         ann.put("a/1", "v").await.unwrap();
         assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
     });

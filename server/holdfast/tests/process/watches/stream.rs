@@ -1,4 +1,4 @@
-//! A watch stream as a stock client has it: one node, no retries.
+//! A watch stream like that of a stock etcd client: one node, no retries.
 
 use bytes::Bytes;
 use holdfast_proto::{
@@ -10,16 +10,19 @@ use holdfast_proto::{
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use tonic::{Request, Status, Streaming};
+use tonic::{Status, Streaming};
 
-use crate::harness::{Node, PATIENCE, channel};
+use crate::{
+    harness::{Node, PATIENCE, channel},
+    protocol::requests::with_metadata,
+};
 
 pub struct Stream {
     requests: mpsc::UnboundedSender<WatchRequest>,
     responses: Streaming<WatchResponse>,
 }
 
-/// A watch of all keys that begin with `prefix`.
+/// Returns a request that watches all keys with this prefix.
 pub fn prefix(prefix: &str, start_revision: i64) -> WatchCreateRequest {
     WatchCreateRequest {
         key: Bytes::copy_from_slice(prefix.as_bytes()),
@@ -33,7 +36,7 @@ pub fn revision(event: &Event) -> i64 {
     event.kv.as_ref().unwrap().mod_revision
 }
 
-/// Events in short: `KEY=VALUE@REVISION` or `-KEY@REVISION`, then `<VALUE` for the previous version.
+/// Formats each event as `KEY=VALUE@REVISION`, or `-KEY@REVISION` for a delete. `<VALUE` adds the previous value.
 pub fn show(events: &[Event]) -> String {
     let shown = events.iter().map(|event| {
         let kv = event.kv.as_ref().unwrap();
@@ -52,10 +55,7 @@ pub fn show(events: &[Event]) -> String {
 impl Stream {
     pub async fn open(node: &Node, metadata: &[(&'static str, &str)]) -> Stream {
         let (requests, unsent) = mpsc::unbounded_channel();
-        let mut request = Request::new(UnboundedReceiverStream::new(unsent));
-        for (name, value) in metadata {
-            request.metadata_mut().insert(*name, value.parse().unwrap());
-        }
+        let request = with_metadata(UnboundedReceiverStream::new(unsent), metadata);
         let mut client = WatchClient::new(channel(&node.client_url()));
         client = client.max_decoding_message_size(usize::MAX);
         let responses = client.watch(request).await.unwrap().into_inner();
@@ -94,7 +94,7 @@ impl Stream {
         self.try_next().await.unwrap()
     }
 
-    /// The responses that come before a progress answer for `revision` or a later one.
+    /// Requests progress until the stream reaches `revision`, and returns the other responses received until then.
     pub async fn until(&mut self, revision: i64) -> Vec<WatchResponse> {
         let mut responses = Vec::new();
         self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
@@ -110,7 +110,7 @@ impl Stream {
         }
     }
 
-    /// The events of the stream's only watch up to a revision.
+    /// Returns the events of the stream's only watch up to `revision`.
     pub async fn events_until(&mut self, revision: i64) -> Vec<Event> {
         let responses = self.until(revision).await;
         assert!(responses.iter().all(|r| !r.canceled), "{responses:?}");
