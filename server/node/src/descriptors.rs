@@ -1,26 +1,26 @@
 //! Divides the process's limit of open files between storage, the client port and the peer port.
 //!
-//! The node stops if it cannot open a file, such as a new log segment or a new generation of the state. Connections
-//! come from outside, in any number. So each port has its own bound, which leaves enough descriptors for files.
+//! The node stops if it cannot open a file, such as a new log segment or a new generation of the state. Any number of
+//! connections can arrive from outside. So each port has its own bound, which leaves enough descriptors for files.
 //! Connections to one port never reduce the share of the other.
 
 use holdfast_config::Config;
 
 use crate::limits;
 
-/// Most connections of each port.
+/// The connection limits of the client port and the peer port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Shares {
-    /// Of clients.
+    /// The most connections on the client port.
     pub clients_max: usize,
-    /// Of peers, and of other programs that connect to the peer port by mistake.
+    /// The most connections on the peer port, including those of other programs that connect by mistake.
     pub peers_max: usize,
-    /// Descriptors that the node wants and does not have, before it is content.
+    /// The number of file descriptors by which the limit is below the recommended value.
     pub lacking: u64,
 }
 
-/// Raises the number of files that this process may open as far as it may, and divides them for a
-/// node with so many groups. Says so if they are few.
+/// Raises the limit of open files to the hard limit, and divides the descriptors for the given numbers of nodes and
+/// groups. Logs a warning if the limit is low.
 pub fn take(config: &Config, nodes: usize, groups: usize) -> Shares {
     let open_max = raise();
     let shares = shares(config, nodes, groups, open_max);
@@ -29,47 +29,45 @@ pub fn take(config: &Config, nodes: usize, groups: usize) -> Shares {
             open_max,
             wanted = open_max + shares.lacking,
             clients_max = shares.clients_max,
-            "the limit of open files is low: connections of clients are bounded by it; raise it to what \
-             is wanted (ulimit -n, LimitNOFILE=)"
+            "the limit of open files is low and restricts client connections; raise it to the value of \
+             `wanted` (ulimit -n, LimitNOFILE=)"
         );
     }
     shares
 }
 
-/// Raises the number of files that this process may open to what the system allows it, and tells it.
+/// Raises the process's soft limit of open files to the hard limit. Returns the limit that is then in effect.
 pub fn raise() -> u64 {
     let mut limit = libc::rlimit {
         rlim_cur: 0,
         rlim_max: 0,
     };
-    // SAFETY: the argument is a valid place for the answer.
+    // SAFETY: `limit` is valid for writes.
     let known = unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) } == 0;
     assert!(known, "the limit of a resource that exists can be read");
     let before = limit.rlim_cur;
     limit.rlim_cur = limit.rlim_max;
     // SAFETY: the argument is valid, and the call keeps no reference to it.
     if before < limit.rlim_max && unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limit) } != 0 {
-        // What there was before is still there.
+        // The previous limit stays in effect.
         return before;
     }
     limit.rlim_cur
 }
 
-/// Divides `open_max` descriptors of a node with so many groups.
+/// Divides `open_max` file descriptors between files, peers and clients, in this order of priority.
 ///
-/// - Files come first, then peers, then clients.
-/// - Each port has a few connections at least: the node must stay within reach of its operator even
-///   where the limit is absurd.
+/// Each port gets at least a few connections, so that an operator can reach the node even with a very low limit.
 fn shares(config: &Config, nodes: usize, groups: usize, open_max: u64) -> Shares {
     let others = nodes.saturating_sub(1) as u64;
     let groups = (groups as u64).min(limits::DESCRIPTORS_GROUPS_MAX);
-    // The groups share one log and its budget, however many they are.
+    // All groups share one log and its size budget.
     let log_bytes = (2 * config.raft.log_bytes_max).max(config.storage.log_bytes_max);
     let segments =
         log_bytes / config.storage.log_segment_bytes + limits::LOG_FREE_SEGMENTS_MAX as u64;
-    let peers = limits::PEER_PORT_STRANGERS_MAX + others * limits::CONNECTIONS_PER_PEER_MAX;
+    let peers = limits::PEER_PORT_UNVERIFIED_MAX + others * limits::CONNECTIONS_PER_PEER_MAX;
     let outgoing = others * limits::CONNECTIONS_PER_PEER_MAX;
-    // To each peer one connection, and one that may be better.
+    // The detector has one outgoing connection to each peer, and may open a second one to replace it.
     let detector =
         limits::DETECTOR_DESCRIPTORS + others * (limits::DETECTOR_INCOMING_PER_PEER_MAX as u64 + 2);
     // The log may grow past its bound while a checkpoint is late.
@@ -132,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_can_be_had_and_is_never_lowered() {
+    fn the_limit_can_be_read_and_is_never_lowered() {
         let first = raise();
         assert!(first > 0);
         assert_eq!(raise(), first);

@@ -1,4 +1,4 @@
-//! Exposes the stores to tests that prepare a data directory without a node. This is not a stable interface.
+//! Exposes the storage engines to tests that prepare a data directory without a node. This is not a stable interface.
 
 pub use holdfast_store::{
     engine::OpenEngine,

@@ -1,7 +1,7 @@
 //! The Holdfast node as a library. The program `holdfast` and its tests are built on it.
 //!
-//! This crate has the client API, and the node that puts all parts together. Only the
-//! configuration, the node, its exit codes and its bounds are public.
+//! This crate creates and connects all parts of a node. Only the configuration, the node, its exit codes and its bounds
+//! are public.
 
 #[cfg(feature = "internals")]
 pub mod internals;

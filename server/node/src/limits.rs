@@ -4,7 +4,7 @@
 //! `relations` checks all of them against each other at compile time. A name ends with its unit and `_MAX` or `_MIN`.
 //! Its documentation says what happens at the bound:
 //!
-//! - **wait**: the producer is blocked until there is room.
+//! - **wait**: the producer is blocked until there is capacity.
 //! - **refuse**: the request fails at once with `ResourceExhausted`, or with etcd's status if etcd has one. It has no
 //!   partial effect.
 //! - **cut**: the work is split and continues in the next batch.
@@ -23,38 +23,37 @@ const MIB: u64 = 1024 * KIB;
 
 // ---- connections and open files -----------------------------------------------------------------
 
-/// Connections of clients to one node, however many files it may open. At the bound: one that has not
-/// finished its handshake is closed, or else the new one.
+/// Client connections to one node, regardless of its limit of open files. At the bound: a connection that has not
+/// finished its handshake is closed. If there is none, the new connection is closed.
 pub const CLIENT_CONNECTIONS_MAX: u64 = 16 * 1024;
-/// Connections of clients below which a node warns that the limit of its files is low.
+/// A node logs a warning if its limit of open files allows fewer client connections than this.
 pub const CLIENT_CONNECTIONS_FEW: u64 = 512;
-/// Connections of clients that a node takes even where files could run out: it must stay within reach.
+/// Client connections that a node accepts even if file descriptors could run out, so that it stays reachable.
 pub const CLIENT_CONNECTIONS_MIN: u64 = 16;
-/// Connections with each other member, in each direction: five at work, and those that broke and whose
-/// end has not noticed yet.
+/// Connections to and from each other member, per direction: five in use, plus broken ones that are not yet detected.
 pub const CONNECTIONS_PER_PEER_MAX: u64 = 12;
-/// Connections to the port of peers that belong to no member, if all members have all of theirs. At
-/// the bound: as with clients, where a call that a member has signed counts as the handshake.
-pub const PEER_PORT_STRANGERS_MAX: u64 = 16;
-/// How long founders listen for a cluster that they belonged to, before they found one.
+/// Connections to the peer port from non-members, in addition to those reserved for members. At the bound: an
+/// unverified connection is closed, or else the new one. A call signed by a member verifies a connection.
+pub const PEER_PORT_UNVERIFIED_MAX: u64 = 16;
+/// How long new nodes wait to be contacted by a cluster that they belonged to, before they found a new cluster.
 pub const FOUNDERS_WAIT: Duration = Duration::from_secs(1);
 /// Time between two checks for a conflict with another cluster.
 pub const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause before a node asks for a member id again.
 pub const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
-/// The same after a refusal that only an operator can end.
+/// Pause before a node asks for a member id again after a refusal that only an operator can resolve.
 pub const JOIN_REFUSED_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a node with damaged files asks for a new member id. At the bound: it exits.
 pub const REJOIN_AFTER_DAMAGE_MAX: Duration = Duration::from_secs(10);
-/// Files that a node keeps open for itself: standard streams, sockets it listens on, events of the
-/// runtime, the lock of its directory, and connections that were told to go.
+/// File descriptors reserved for the process itself: standard streams, listening sockets, the runtime's event queues,
+/// the lock of the data directory, and connections that are being closed.
 pub const DESCRIPTORS_RESERVED: u64 = 32;
-/// Files of the database of a node: those that it keeps open, and those that a compaction reads and writes.
+/// File descriptors reserved for the state store: its open tables, and the files that a merge reads and writes.
 pub const DESCRIPTORS_OF_STATE: u64 = LSM_OPEN_TABLES_MAX as u64 + 16;
-/// Files of one group beside its log and its state: a snapshot that comes and one that goes to each of
-/// some followers.
+/// File descriptors reserved for the snapshots of one group: one incoming, and one outgoing to each of several
+/// followers.
 pub const DESCRIPTORS_PER_GROUP: u64 = 8;
-/// Groups that have such files at the same time, and find some set aside. Others take from those of clients.
+/// The most groups for which snapshot file descriptors are reserved. Further groups use the clients' share.
 pub const DESCRIPTORS_GROUPS_MAX: u64 = 64;
 
 // ---- groups and the data directory --------------------------------------------------------------
@@ -63,54 +62,60 @@ pub const DESCRIPTORS_GROUPS_MAX: u64 = 64;
 pub const GROUPS_STARTING_MAX: usize = 16;
 /// Groups of a node that fetch a lost state from a peer at the same time. At the bound: wait.
 pub const GROUPS_RESTORING_MAX: usize = 4;
-/// A stop of a group is waited for so long, and a lost state by a start. Beyond: told; a stop goes on by itself.
+/// How long a caller waits for a group to stop, or for a starting group to fetch its lost state. At the bound: the call
+/// fails, but a stop continues in the background.
 pub const GROUP_CHANGE_MAX: Duration = Duration::from_secs(30);
-/// The state machine of a group that stops goes on so long with what it was given. Beyond: given up.
+/// How long a stopping group waits for its state machine to apply the committed entries. At the bound: the stop
+/// continues without them.
 pub const MACHINE_END_MAX: Duration = Duration::from_secs(5);
-/// Entries in the log of the system keyspace. They stay in memory, and its snapshot is small.
+/// Entries kept in the log of the system keyspace. The bound is low because they stay in memory and a snapshot of it is
+/// small.
 pub const SYSTEM_LOG_ENTRIES_MAX: u64 = 5_000;
-/// Longest time in which a peer confirms none of the entries that it was sent, before its stream is given
-/// up. While a stream is open the log is not purged past what its peer has confirmed, so the log of a
-/// leader may grow past its bounds by what is written in this time.
+/// How long a peer may acknowledge no entries before the leader closes its append stream. An open stream prevents
+/// purging entries that its peer has not acknowledged. So a leader's log may exceed its bounds by the writes of this
+/// period.
 pub const APPEND_SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Longest silence of the receiver of a snapshot. At the bound the transfer is resumed. A receiver that
-/// gets on with installing is not silent, however long it takes.
+/// How long the receiver of a snapshot may be silent. At the bound: the transfer is interrupted and resumed. A receiver
+/// that makes progress with the installation does not count as silent.
 pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
-/// Interval at which what peers have promised is written down. A crash of all nodes forgets as much.
-pub const PROMISES_SAVED_EVERY: Duration = Duration::from_secs(2);
+/// The interval at which a node saves the log positions that its peers have acknowledged. A crash of all nodes loses
+/// the records of one interval.
+pub const ACKED_SAVED_EVERY: Duration = Duration::from_secs(2);
 /// Time between two checks that the files of the data directory are still in place.
 pub const FILES_CHECKED_EVERY: Duration = Duration::from_secs(1);
-/// Time between two looks at the free space of the disk.
-pub const ROOM_LOOK_EVERY: Duration = Duration::from_millis(250);
+/// Time between two checks of the free disk space.
+pub const DISK_SPACE_CHECKED_EVERY: Duration = Duration::from_millis(250);
 
 // ---- log output ---------------------------------------------------------------------------------
 
-/// Bytes of lines that wait to be written to standard error. At the bound: lost, and counted.
+/// Bytes of log lines that wait to be written to standard error. At the bound: lines are dropped and counted.
 pub const LOG_QUEUE_OUTPUT_BYTES_MAX: usize = MIB as usize;
-/// Bytes of one line. At the bound: cut, and marked.
+/// Bytes of one log line. At the bound: the line is truncated and marked.
 pub const LOG_LINE_BYTES_MAX: usize = 16 * KIB as usize;
-/// Shortest time between two lines that tell how many others were lost.
+/// Shortest time between two notices of how many log lines were dropped.
 pub const LOG_LOST_NOTICE_INTERVAL: Duration = Duration::from_secs(10);
-/// Longest time that a process which ends waits for standard error. At the bound: lost.
+/// How long an exiting process waits to write its queued log lines. At the bound: they are lost.
 pub const LOG_FLUSH_MAX: Duration = Duration::from_secs(1);
-/// Time in which lines that are the same are counted together.
+/// The period in which identical log lines are counted as repeats.
 pub const LOG_REPEAT_WINDOW: Duration = Duration::from_secs(60);
-/// Lines that are the same and logged one by one when a condition begins. At the bound: counted, and
-/// summed up at the end of the window.
+/// Identical log lines that are written individually. At the bound: further repeats are counted, and summarized at the
+/// end of the window.
 pub const LOG_REPEATS_MAX: u32 = 3;
-/// Different lines that are told apart in a window. What comes beyond is counted together.
+/// Distinct log lines whose repeats are counted separately in one window. Further lines share one counter.
 pub const LOG_REPEATS_TRACKED_MAX: usize = 1024;
-/// Lines in a window that are not told apart and still logged. At the bound: counted, and summed up.
+/// Log lines per window that are written although their repeats are not tracked. At the bound: they are counted and
+/// summarized.
 pub const LOG_UNTRACKED_LINES_MAX: u32 = 60;
-/// Bytes of the line that a summary quotes. At the bound: cut.
+/// Bytes of a repeated log line that its summary quotes. At the bound: the quote is truncated.
 pub const LOG_SUMMARY_BYTES_MAX: usize = 512;
 
 // ---- shutdown -----------------------------------------------------------------------------------
 
-/// Longest time that a server which takes no more requests waits for those under way.
+/// How long the client server waits at shutdown for requests in flight.
 pub const DRAIN_MAX: Duration = Duration::from_secs(2);
-/// The same for peers: their streams have no end of their own, and the groups behind have stopped.
+/// How long the peer server waits at shutdown. It is short because peer streams never end by themselves, and the groups
+/// have already stopped.
 pub const PEER_DRAIN_MAX: Duration = Duration::from_millis(100);
-/// Longest time that a node takes to stop from the first signal on, in milliseconds. At the bound its
-/// process ends by force, with exit code 5: the log has what the checkpoint lacks.
+/// Longest duration of a shutdown, from the first signal. At the bound: the process exits with code 5. No data is lost,
+/// because the log has the writes after the last checkpoint.
 pub const STOP_MS_MAX: u64 = 10_000;

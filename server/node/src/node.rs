@@ -86,47 +86,47 @@ pub struct Node {
     context: Arc<ServiceContext>,
     clients: Serving,
     peers: Serving,
-    /// Asks peers what they lead, and tells the log which of them can be reached.
+    /// Polls peers for the groups that they lead, and logs changes of their reachability.
     watching: JoinHandle<()>,
-    /// Tells the stall_monitor that the event loop runs.
+    /// Reports to the stall monitor that the event loop is running.
     beating: JoinHandle<()>,
-    /// Stopped once the groups are: then it says goodbye, and peers know that this node leads nothing.
+    /// Stopped after the groups, because its goodbye message tells peers that this node leads no group.
     detector: Detector,
-    /// Sees to it that groups are led.
+    /// Starts elections in groups whose leader has failed.
     failing_over: JoinHandle<()>,
-    /// Takes the node into its cluster, and keeps it there while the members change.
+    /// Joins the cluster, and then follows changes of its members.
     joining: JoinHandle<()>,
     inner: Arc<Inner>,
 }
 
-/// What the task that joins the cluster shares with the node.
+/// The state that the node shares with its background tasks.
 struct Inner {
     context: Arc<ServiceContext>,
     transport: Arc<GrpcTransport>,
     versions: Arc<MemberVersions>,
-    views: watch::Receiver<Arc<Suspicions>>,
+    suspicions: watch::Receiver<Arc<Suspicions>>,
     failover: Arc<Failover>,
     /// Open while the node may vote and acknowledge.
     gate: Arc<Gate>,
-    /// Kept to be closed last: everything above writes to it.
+    /// Closed last at shutdown, because the groups write to it.
     log: Mutex<Option<Log>>,
     database: Mutex<Option<Database>>,
-    /// The states of groups that run, wait, or are about to.
+    /// The state stores of the groups that are running, starting or stopped.
     states: Mutex<BTreeMap<GroupId, OpenState>>,
-    /// Which groups there are, for whoever changes that; taken before `states`.
+    /// The lock for creating, stopping and dropping groups. Take it before `states`.
     owned: lifecycle::Changing,
     starts: Starts,
-    room: Arc<DiskSpace>,
-    newest: Arc<VersionCache>,
+    disk_space: Arc<DiskSpace>,
+    version_cache: Arc<VersionCache>,
     failed: watch::Sender<Option<NodeFailure>>,
-    /// Why the node needs a new member id, once it does.
+    /// The reason why the node needs a new member id, or `None` while it does not.
     loss: watch::Sender<Option<String>>,
-    /// What the parts of this node are doing.
+    /// Detects a stalled log, state machine or event loop on this node.
     stall_monitor: Arc<StallMonitor>,
 }
 
 impl Node {
-    /// Starts a node. It answers at once and takes part in its cluster as soon as it may.
+    /// Starts a node. The node answers requests at once, and votes as soon as its peers have accepted its data.
     // An `async fn` is compiled in the crate that polls it. The box keeps the program from compiling
     // most of this crate a second time.
     #[inline(never)]
@@ -134,7 +134,7 @@ impl Node {
         Box::pin(Self::assemble(config))
     }
 
-    /// Reads the certificates and keys that a configuration names. It changes nothing.
+    /// Checks that the certificates and keys in a configuration can be loaded. Changes nothing.
     pub fn check(config: &Config) -> Result<(), StartError> {
         NodeTls::load(config)?.check()?;
         Tokens::load(&config.auth).map_err(AccessError::from)?;
@@ -147,7 +147,7 @@ impl Node {
         let data = Arc::new(admission::open_data_dir(&config, &tls).await?);
         let members = Arc::new(Members::new(founding::roster_at_start(&config, &data)?));
         let identity = data.identity();
-        // The cluster may have given the node another id than it was founded with.
+        // The cluster may have assigned an id that differs from the configured one.
         config.node.id = identity.node_id;
         let roster = members.now();
         let gate = Arc::new(Gate::default());
@@ -230,7 +230,7 @@ impl Node {
             registry: registry.clone(),
             membership: gossip.membership.clone(),
             reporter: detector.reporter(),
-            suspicions: detector.views(),
+            suspicions: detector.suspicions(),
             integrity: integrity.clone(),
             backups: backups.clone(),
         };
@@ -261,18 +261,18 @@ impl Node {
             gate: gate.clone(),
             stays_out,
         };
-        // The group `system`, and at the first start `default`.
+        // Count `system`, and `default`, which is not yet assigned at the first start.
         let groups = 1 + Assigned::read(data.path())?.groups().count().max(1);
         let shares = descriptors::take(&context.config, roster.nodes().count(), groups);
         let versions = MemberVersions::new(identity.node_id);
         versions.allow(features::state_version(&roster));
         let heard = Arc::new(Heard::default());
-        let views = detector.views();
+        let suspicions = detector.suspicions();
         let reporter = detector.reporter();
         let failover = Failover::new(
             identity.node_id,
             transport.clone(),
-            views.clone(),
+            suspicions.clone(),
             Box::new(move || reporter.round_trips()),
         );
         let peer_server = PeerServer::new(
@@ -290,7 +290,7 @@ impl Node {
                 peer_addr,
                 shares.peers_max,
                 tls.peers.clone(),
-                detector.doorway(),
+                detector.connection_sender(),
             )
             .await?;
         let clients = serve_clients(context.clone(), shares.clients_max).await?;
@@ -301,12 +301,12 @@ impl Node {
             let leaders = leader_poll::follow(identity.node_id, transport.clone(), keyspaces);
             async move { tokio::join!(leaders, watch(transport, heard)).0 }
         });
-        let failing_over = tokio::spawn(failover.clone().run());
+        let failing_over = holdfast_host::task::spawn(failover.clone().run());
         let inner = Arc::new(Inner {
             context: context.clone(),
             transport,
             versions,
-            views,
+            suspicions,
             failover,
             gate,
             log: Mutex::new(None),
@@ -314,8 +314,8 @@ impl Node {
             states: Mutex::default(),
             owned: lifecycle::Changing::default(),
             starts: Starts::default(),
-            room: Arc::new(DiskSpace::new(context.config.storage.reserve_bytes)),
-            newest: Arc::default(),
+            disk_space: Arc::new(DiskSpace::new(context.config.storage.reserve_bytes)),
+            version_cache: Arc::default(),
             failed: watch::channel(None).0,
             loss: watch::channel(None).0,
             stall_monitor,
@@ -347,7 +347,7 @@ impl Node {
         })
     }
 
-    /// Waits until the node meets an error that it cannot go on with, and tells it.
+    /// Waits until the node has a fatal error, and returns that error.
     pub async fn failed(&self) -> NodeFailure {
         let mut failed = self.inner.failed.subscribe();
         match failed.wait_for(Option::is_some).await {
@@ -356,8 +356,8 @@ impl Node {
         }
     }
 
-    /// Stops the node in good order: leaderships go to others first, requests under way are
-    /// answered, the state is made durable. Tells `step` what it is about to wait for.
+    /// Shuts the node down gracefully: hands over leaderships, answers requests in flight, and flushes the state.
+    /// Reports each step to `step` before it begins.
     pub fn shutdown(self, step: &watch::Sender<Step>) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             step.send_replace(Step::HandOver);
@@ -372,14 +372,14 @@ impl Node {
             self.context.stopping.send_replace(true);
             self.clients.stop(limits::DRAIN_MAX).await;
             step.send_replace(Step::StopGroups);
-            // A change under way ends first; there is none afterwards.
+            // Wait for a running change of the groups, and prevent further changes.
             *self.inner.owned.lock().await = None;
             self.inner.starts.until_all_ended().await;
             for group in self.context.keyspaces.take_all() {
                 group.raft().shutdown().await;
             }
             self.beating.abort();
-            self.inner.stall_monitor.beats_no_more();
+            self.inner.stall_monitor.stop_heartbeat();
             tokio::task::block_in_place(|| self.detector.stop());
             step.send_replace(Step::DrainPeers);
             self.peers.stop(limits::PEER_DRAIN_MAX).await;
@@ -388,22 +388,22 @@ impl Node {
             if let Some(audit) = &self.context.access.audit {
                 tokio::task::block_in_place(|| audit.flush());
             }
-            if let Err(e) = tokio::task::block_in_place(|| self.context.data.save_promises()) {
-                tracing::warn!(error = %e, "what peers have promised was not written down");
+            if let Err(e) = tokio::task::block_in_place(|| self.context.data.save_acked()) {
+                tracing::warn!(error = %e, "the acknowledged log positions of peers were not saved");
             }
             let states = std::mem::take(&mut *self.inner.states.lock());
-            // Together, so that they share the batch.
+            // Flush concurrently, so that the groups share one batch.
             let open = states.values().filter(|open| !open.store.is_closed());
-            let flushed = open.map(|open| open.store.flush_at_rest());
+            let flushed = open.map(|open| open.store.flush_idle());
             for flushed in futures_util::future::join_all(flushed).await {
                 if let Err(e) = flushed {
-                    tracing::warn!(error = %e, "the last checkpoint was not made; the log has what it lacks");
+                    tracing::warn!(error = %e, "the final checkpoint failed; the log still has all writes");
                 }
             }
             step.send_replace(Step::CloseLog);
             let log = self.inner.log.lock().take();
             if let Some(log) = log {
-                // It waits for the disk; nothing else runs any more.
+                // Blocking on the disk is harmless, because nothing else runs any more.
                 tokio::task::block_in_place(|| log.close());
             }
             step.send_replace(Step::Done);
@@ -412,7 +412,7 @@ impl Node {
     }
 }
 
-/// Tells that the event loop runs, as long as it does.
+/// Reports periodically to the stall monitor that the event loop is running.
 async fn beat(stall_monitor: Arc<StallMonitor>) {
     let mut ticks = tokio::time::interval(limits::BEAT_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -426,8 +426,8 @@ async fn leave(group: &Group, deadline: Instant) {
     match group.hand_over(None, deadline).await {
         Ok(leader) => tracing::info!(group = group.id(), leader, "leadership handed over"),
         Err(HandOverError::NotLeader(_)) => {}
-        // An only voter has nobody to hand over to.
-        Err(HandOverError::NobodyReady(_)) if group.status().voters.len() == 1 => {}
+        // The only voter of a group cannot hand over.
+        Err(HandOverError::NoVoterReady(_)) if group.status().voters.len() == 1 => {}
         Err(e) => tracing::warn!(group = group.id(), error = %e, "leadership not handed over"),
     }
 }
@@ -437,7 +437,7 @@ impl Inner {
         self.end(e.cause(), e.to_string());
     }
 
-    /// The node cannot go on; the first reason is the one that is told.
+    /// Records a fatal error of the node. Only the first one is reported.
     fn end(&self, cause: Cause, why: String) {
         self.end_with(NodeFailure {
             cause,
@@ -455,7 +455,7 @@ impl Inner {
     }
 }
 
-/// Who this node is and where it listens: what an operator compares with the other nodes.
+/// Logs the node's identity and addresses, so that an operator can compare them with those of other nodes.
 fn announce(context: &ServiceContext) {
     let config = &context.config;
     let identity = context.data.identity();

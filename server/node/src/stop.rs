@@ -1,33 +1,33 @@
 //! The steps of a node's shutdown. A caller that waits for the shutdown can report the current step.
 
-/// What a node that stops is doing. Every step but the first may hang with what it waits for.
+/// A step of a node's shutdown. Every step after the first can block on the event that it waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It has not begun to stop: it still starts, or no thread is free to stop it.
+    /// The shutdown has not begun: the node is still starting, or no thread is free to stop it.
     NotBegun,
-    /// Other voters take over what this node leads.
+    /// The node hands its leaderships over to other voters.
     HandOver,
-    /// Requests of clients under way are answered.
+    /// The node answers the client requests in flight.
     DrainClients,
-    /// The groups stop.
+    /// The node shuts down its Raft groups.
     StopGroups,
-    /// Streams of other nodes end.
+    /// The node waits for the streams of its peers to end.
     DrainPeers,
-    /// What is applied goes down to the disk.
+    /// The node flushes the applied state to disk.
     FlushState,
-    /// What is queued for the log is written and synced.
+    /// The node writes and syncs the queued log entries.
     CloseLog,
     /// Everything is stopped and durable.
     Done,
 }
 
 impl Step {
-    /// What a stop in this step waits for.
+    /// Describes what the shutdown waits for in this step, for use in a message.
     pub fn waits_for(self) -> &'static str {
         match self {
             Self::NotBegun => "the node to begin to stop (it still starts, or its threads hang)",
             Self::HandOver => "other nodes to take over its leaderships",
-            Self::DrainClients => "requests of clients under way",
+            Self::DrainClients => "client requests in flight",
             Self::StopGroups => "its groups to stop",
             Self::DrainPeers => "streams of other nodes to end",
             Self::FlushState => "the state to be written to the disk",

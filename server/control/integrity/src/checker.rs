@@ -1,4 +1,5 @@
-//! The rolling check: one task per node walks over all groups that the node leads, one range at a time.
+//! The rolling consistency check. One task per node compares the replicas of all groups that the node leads, one range
+//! at a time.
 //!
 //! The groups take turns, so a large keyspace does not delay a small one.
 
@@ -27,22 +28,22 @@ use crate::{
     verdict::Mismatch,
 };
 
-/// The time between two searches for work while no group is due.
+/// How long the checker sleeps while no group is due for a check.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Checks the groups that this node leads.
+/// Compares the replicas of the groups that this node leads.
 pub struct Checker {
     integrity: Arc<Integrity>,
     registry: Arc<Registry>,
     peers: Arc<dyn IntegrityPeers>,
     suspicions: watch::Receiver<Arc<Suspicions>>,
     schedules: BTreeMap<GroupId, Schedule>,
-    /// The peers that were reachable at the last look, each with the number of its process.
+    /// The peers that were reachable at the last poll, each with its session number, which changes at a restart.
     reachable: BTreeSet<(NodeId, Option<u64>)>,
 }
 
 impl Checker {
-    /// A checker that skips the peers which the failure detector suspects.
+    /// Creates a checker that skips the peers which the failure detector suspects.
     pub fn new(
         integrity: Arc<Integrity>,
         registry: Arc<Registry>,
@@ -59,7 +60,7 @@ impl Checker {
         }
     }
 
-    /// Compares replicas and clocks until it is dropped.
+    /// Compares replicas and clocks until the future is dropped.
     pub fn run(self) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (integrity, peers) = (self.integrity.clone(), self.peers.clone());
@@ -110,7 +111,8 @@ impl Checker {
         self.reachable = reachable;
     }
 
-    /// Also forgets what is known of groups that this node no longer leads or runs.
+    /// Returns the groups that are due for a check. Drops the check state of groups that this node no longer leads or
+    /// runs.
     fn due_groups(&mut self) -> Vec<GroupId> {
         let (integrity, now) = (&self.integrity, Instant::now());
         let mut before = std::mem::take(&mut self.schedules);
@@ -133,7 +135,7 @@ impl Checker {
         due
     }
 
-    /// The other replicas that can answer without a long wait.
+    /// Returns the other replicas that are reachable and do not lag far behind `index`.
     fn ready_peers(&self, status: &Status, index: u64) -> Vec<NodeId> {
         let ready = status.matched.iter().filter(|(node, matched)| {
             let is_near = matched.is_some_and(|matched| matched + limits::LAG_ENTRIES_MAX >= index);
@@ -142,12 +144,12 @@ impl Checker {
         ready.map(|(node, _)| *node).collect()
     }
 
-    /// Returns how long to rest; `None` if nothing was read.
+    /// Compares the next range of a group. Returns how long to pause afterwards, or `None` if nothing was read.
     async fn check_next_range(&mut self, id: GroupId) -> Option<Duration> {
         let integrity = self.integrity.clone();
         let group = integrity.running(id).ok()?;
         let (status, published) = (group.status(), group.read().0);
-        // While the voters change, there are two majorities.
+        // During a change of voters there are two majorities, so the check is skipped.
         if status.leadership.leader != Some(integrity.node) || status.changing {
             return None;
         }
@@ -209,7 +211,7 @@ impl Checker {
         Some(rest)
     }
 
-    /// Raises the alarm, and quarantines the replicas that differ from a majority.
+    /// Raises the corruption alarm, and quarantines the replicas that differ from a majority of the voters.
     async fn act(&self, group: &Group, mismatch: Mismatch, difference: Difference) {
         let Mismatch {
             majority, others, ..
@@ -222,37 +224,37 @@ impl Checker {
             .insert(group.id(), others.clone());
         if majority.is_empty() {
             if known.as_ref() != Some(&others) {
-                let news = format!(
+                let message = format!(
                     "the replicas on the nodes {others:?} differ, and no majority of the voters agrees, so none is \
                      quarantined: {text}"
                 );
-                tracing::error!(keyspace, "{news}. See docs/integrity.md");
+                tracing::error!(keyspace, "{message}. See docs/integrity.md");
                 self.registry
                     .events
-                    .record(Kind::Quarantine, keyspace, news);
+                    .record(Kind::Quarantine, keyspace, message);
             }
             return;
         }
-        let news = format!(
+        let message = format!(
             "the replicas on the nodes {others:?} differ from those on {majority:?}, and are quarantined: {text}"
         );
-        tracing::warn!(keyspace, "{news}");
+        tracing::warn!(keyspace, "{message}");
         self.registry
             .events
-            .record(Kind::Quarantine, keyspace, news);
+            .record(Kind::Quarantine, keyspace, message);
         let order = QuarantineRequest {
             group_id: group.id(),
             reason: format!("it differs from the replicas on the nodes {majority:?}; {text}"),
             start: difference.range.start,
         };
-        // An order that is lost is given again after the next pass.
+        // A lost quarantine request is sent again in the next pass.
         let peers = others.iter().filter(|node| **node != integrity.node);
-        let told = join_all(peers.map(|node| self.peers.quarantine(*node, order.clone()))).await;
-        for error in told.into_iter().filter_map(Result::err) {
+        let results = join_all(peers.map(|node| self.peers.quarantine(*node, order.clone()))).await;
+        for error in results.into_iter().filter_map(Result::err) {
             tracing::warn!(keyspace, %error, "a replica that differs was not quarantined");
         }
         if others.contains(&integrity.node) {
-            // It fails only if the group has just stopped.
+            // This fails only if the group has just stopped.
             let _ = tokio::task::block_in_place(|| integrity.quarantine(order));
         }
     }

@@ -1,7 +1,7 @@
 //! Compares the wall clock of this node with those of its peers, and warns if it is far off.
 //!
-//! Elections, leases and reads do not use the wall clock, so the node goes on. Only the times in logs and histories
-//! are wrong.
+//! Elections, leases and reads do not use the wall clock, so the node keeps running. Only the timestamps in logs and
+//! histories are wrong.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use holdfast_consensus::raft::NodeId;
 
 use crate::{Integrity, IntegrityPeers, limits};
 
-/// The wall clock, in microseconds since 1970.
+/// Returns the wall clock time in microseconds since the Unix epoch.
 pub fn unix_micros() -> i64 {
     let micros = |time: Duration| i64::try_from(time.as_micros()).unwrap_or(i64::MAX);
     match SystemTime::now().duration_since(UNIX_EPOCH) {
@@ -22,26 +22,27 @@ pub fn unix_micros() -> i64 {
     }
 }
 
-/// The seconds by which a peer's clock is ahead, at least. It was read at some time during the round trip, so a
-/// slow answer shows no offset.
+/// Returns a lower bound, in seconds, for how far a peer's clock is ahead (negative if behind). The round trip is
+/// subtracted, so a slow answer does not appear as an offset.
 fn offset(asked_micros: i64, round_trip: Duration, peer_micros: i64) -> f64 {
     let ahead = peer_micros.saturating_sub(asked_micros) as f64 / 1e6;
     ahead - ahead.clamp(0.0, round_trip.as_secs_f64())
 }
 
-/// Whether most peers disagree with this node. One wrong clock of three or more makes only its own node warn.
+/// Returns whether this node's clock differs too much from most peers. With three or more nodes, one wrong clock causes
+/// a warning only on its own node.
 fn is_far_off(offsets: &BTreeMap<NodeId, f64>) -> bool {
     let is_far = |offset: &&f64| offset.abs() > limits::CLOCK_OFFSET_MAX.as_secs_f64();
     2 * offsets.values().filter(is_far).count() > offsets.len()
 }
 
 impl Integrity {
-    /// Measures the offsets to these peers. A peer that does not answer has none.
+    /// Measures the clock offsets of `nodes`. Skips the peers that do not answer.
     pub(crate) async fn compare_clocks(&self, peers: &dyn IntegrityPeers, nodes: &[NodeId]) {
         let asked = nodes.iter().map(|node| async move {
             let (began, asked) = (Instant::now(), unix_micros());
-            let told = peers.clock(*node).await.ok()?;
-            Some((*node, offset(asked, began.elapsed(), told)))
+            let peer_micros = peers.clock(*node).await.ok()?;
+            Some((*node, offset(asked, began.elapsed(), peer_micros)))
         });
         let offsets: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
         let before = std::mem::replace(&mut *self.clock_offsets.lock(), offsets.clone());

@@ -1,6 +1,7 @@
 //! Writes the state of a quarantined replica as text, one record per line, before the state is replaced.
 //!
-//! The copy begins at the range that differs and wraps around. So a copy that is cut at its limit still has that range.
+//! The copy begins at the range that differs and wraps around. So a copy that is truncated at its size limit still
+//! contains that range.
 
 use std::{
     fs::{self, File},
@@ -19,7 +20,7 @@ use holdfast_store::state::StateStore;
 
 use crate::limits;
 
-/// Writes the copy to `path`, and removes the oldest copies beside it.
+/// Writes the replica's state to `path`, and removes the oldest copies in the same directory.
 pub(crate) fn write_copy(
     path: &Path,
     keyspace: &str,

@@ -10,8 +10,8 @@
 //! ```
 //!
 //! - A difference counts only if the replicas differed at one applied index. `verdict.rs` has the proof.
-//! - Only a majority of the voters can quarantine a replica. So a quarantine never costs a quorum that agrees.
-//! - The work of a node for all groups stays within a share of one core.
+//! - Only a majority of the voters can quarantine a replica. So a quarantine never breaks a quorum of equal replicas.
+//! - The checks of all groups together use only a small, fixed share of one core on each node.
 //!
 //! [`offline`] checks the files of a stopped node, and [`clocks`] compares wall clocks. The network is behind
 //! [`IntegrityPeers`].
@@ -55,31 +55,31 @@ use self::{metrics::Metrics, pace::Pace};
 
 /// How the leader of a group reaches the other replicas.
 pub trait IntegrityPeers: Send + Sync {
-    /// Has a node hash a range of its replica.
+    /// Asks a node to hash a range of its replica.
     fn digest(
         &self,
         node: NodeId,
         request: DigestRequest,
     ) -> BoxFuture<Result<DigestResponse, TransportError>>;
 
-    /// Has a node quarantine its replica.
+    /// Asks a node to quarantine its replica.
     fn quarantine(
         &self,
         node: NodeId,
         request: QuarantineRequest,
     ) -> BoxFuture<Result<(), TransportError>>;
 
-    /// Reads the wall clock of a node, as [`clocks::unix_micros`] gives it.
+    /// Reads the wall clock of a node, in the unit of [`clocks::unix_micros`].
     fn clock(&self, node: NodeId) -> BoxFuture<Result<i64, TransportError>>;
 }
 
-/// Why a replica gave no answer. The leader asks again in a later pass.
+/// Why a replica did not answer a digest request. The leader asks again in a later pass.
 #[derive(Debug, thiserror::Error)]
 pub enum Unanswered {
     /// The group is stopped, starting or quarantined.
     #[error("the group does not run on this node")]
     NotRunning,
-    /// The replica is behind.
+    /// The replica did not apply the requested log index in time.
     #[error("the replica has not applied the index in time")]
     Behind,
     /// The store failed, or a record does not decode.
@@ -87,24 +87,25 @@ pub enum Unanswered {
     Read(String),
 }
 
-/// The part of a node that answers for its replicas.
+/// Answers digest and quarantine requests for the replicas on this node.
 pub struct Integrity {
     node: NodeId,
     keyspaces: Arc<Keyspaces>,
-    /// The replicas of this node that differ.
+    /// The replicas on this node that were found to differ from a majority.
     pub quarantined: Quarantine,
     pace: Pace,
     metrics: Metrics,
-    /// Where the pass over each group stands. Followers keep it too, so that a new leader does not start again.
+    /// The next key to check in each group. Followers track it too, so that a new leader continues the pass.
     positions: Mutex<BTreeMap<GroupId, Bytes>>,
-    /// In groups that this node leads: the nodes that differed, until a pass finds all replicas equal.
+    /// The nodes whose replicas differed, for each group that this node leads. An entry stays until a pass finds all
+    /// replicas equal.
     mismatches: Mutex<BTreeMap<GroupId, BTreeSet<NodeId>>>,
     /// The seconds by which the clock of each peer is ahead.
     clock_offsets: Mutex<BTreeMap<NodeId, f64>>,
 }
 
 impl Integrity {
-    /// Reads the quarantines of `node` from its data directory. Blocks on I/O.
+    /// Loads the quarantine records of `node` from its data directory. Blocks on I/O.
     pub fn open(node: NodeId, keyspaces: Arc<Keyspaces>, data_dir: &Path) -> io::Result<Self> {
         Ok(Self {
             node,
@@ -177,7 +178,7 @@ impl Integrity {
         Ok((response, hashed))
     }
 
-    /// Quarantines the replica on this node. Clients no longer reach it when this returns. Blocks on I/O.
+    /// Quarantines the replica on this node. After the call, clients can no longer reach the replica. Blocks on I/O.
     pub fn quarantine(&self, order: QuarantineRequest) -> Result<(), Unanswered> {
         holdfast_planted::planted!(QuarantineIgnored => return Ok(()));
         let group = self.running(order.group_id)?;
@@ -193,14 +194,14 @@ impl Integrity {
         Ok(())
     }
 
-    /// The nodes for which etcd's alarm CORRUPT is raised, as far as this node knows.
+    /// Returns the nodes for which etcd's alarm CORRUPT is raised, as far as this node knows.
     pub fn corrupt_nodes(&self) -> BTreeSet<NodeId> {
         let mut nodes: BTreeSet<_> = self.mismatches.lock().values().flatten().copied().collect();
         nodes.extend(self.quarantined.groups().first().map(|_| self.node));
         nodes
     }
 
-    /// The metrics of the checks.
+    /// Returns the Prometheus metrics of the replica checks and the clock offsets.
     pub fn metrics(&self) -> Vec<MetricFamily> {
         let mismatched = self.mismatches.lock().len();
         let mut families = self

@@ -1,4 +1,4 @@
-//! Works on the state of a stopped node: verifies it without a change, or alters a key for a test.
+//! Offline operations on the state of a stopped node: read-only verification, and corruption of a key for tests.
 //!
 //! The caller holds the lock of the data directory.
 
@@ -21,10 +21,10 @@ use holdfast_store::{
 
 use crate::quarantine::Quarantine;
 
-/// Why a stopped node is not in order, or could not be checked.
+/// Why the state of a stopped node is damaged or could not be checked.
 #[derive(Debug, thiserror::Error)]
 pub enum OfflineError {
-    /// A file of the state store.
+    /// A file of the state store is damaged or unreadable.
     #[error("the state: {0}")]
     State(#[from] StateError),
     /// A record of a group cannot be read.
@@ -32,21 +32,21 @@ pub enum OfflineError {
     Record {
         /// The directory of the state store.
         dir: PathBuf,
-        /// The group.
+        /// The Raft group that owns the record.
         group: GroupId,
-        /// What is wrong.
+        /// The text of the decoding or read error.
         why: String,
     },
-    /// Another file or directory.
+    /// An I/O error outside the state store.
     #[error("{0}: {1}")]
     Io(PathBuf, io::Error),
-    /// The key to alter is not there.
+    /// The key to alter does not exist in the stored state.
     #[error("the stored state has no such key; recent writes reach it when the node stops cleanly")]
     NoKey,
 }
 
 impl OfflineError {
-    /// What kind of trouble it is.
+    /// Returns the class of the failure, which determines the exit code.
     pub fn cause(&self) -> Cause {
         match self {
             Self::State(error) => error.into(),
@@ -57,14 +57,14 @@ impl OfflineError {
     }
 }
 
-/// The stored state of one group.
+/// A summary of one group's state on disk.
 #[derive(Debug)]
 pub struct StoredReplica {
-    /// The group.
+    /// The id of the replica's Raft group.
     pub group: GroupId,
-    /// The last entry whose effect is in the state store.
+    /// The index of the last log entry that is applied to the state store.
     pub applied_index: u64,
-    /// The revisions at that entry.
+    /// The current and the compact revision at `applied_index`.
     pub revisions: Revisions,
     /// Equal replicas have the same hash at the same applied index.
     pub hash: u32,
@@ -72,7 +72,8 @@ pub struct StoredReplica {
     pub quarantined: Option<String>,
 }
 
-/// Verifies all files of the state store, then reads every record. `files` is told of bytes, `groups` of groups.
+/// Verifies all files of the state store, then reads every record. Reports progress to `files` in bytes and to `groups`
+/// in groups.
 pub fn verify_state(
     data_dir: &Path,
     files: Progress<'_>,
@@ -119,7 +120,8 @@ fn damaged(dir: &Path, group: GroupId, why: impl ToString) -> OfflineError {
     }
 }
 
-/// Gives a key another value in this replica alone. All checksums stay valid, so only a comparison finds it.
+/// Changes the value of a key in this replica only. All checksums stay valid, so only a comparison of replicas detects
+/// the change.
 pub async fn alter_key(
     data_dir: &Path,
     group: GroupId,

@@ -1,7 +1,7 @@
-//! Keeps the checks within their share of CPU.
+//! Limits the CPU share of the replica checks.
 //!
-//! Every piece of work adds to the time for which the node must rest. A leader starts its next check only after every
-//! node that took part in the last one has rested. So the share also holds for a node that many leaders ask.
+//! Each piece of work extends the time for which the node must pause. A leader starts its next check only after the
+//! pause of every node in the previous check has ended. So the limit also holds for a node that many leaders query.
 
 use std::time::{Duration, Instant};
 
@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 
 use crate::limits;
 
-/// The time until which this node rests.
+/// The end of this node's current pause between checks.
 #[derive(Default)]
 pub(crate) struct Pace(Mutex<Option<Instant>>);
 
 impl Pace {
-    /// Counts CPU time that was used. Returns how long the node must rest.
+    /// Accounts for used CPU time. Returns how long the node must pause before the next check.
     pub(crate) fn charge(&self, cpu: Duration) -> Duration {
         self.charge_at(cpu, Instant::now())
     }

@@ -1,11 +1,11 @@
-//! Records which replicas of this node are quarantined, so that a restart does not bring one back.
+//! Records on disk which replicas of this node are quarantined, so that a quarantine survives a restart.
 //!
 //! ```text
 //!   <data_dir>/quarantine/group-7.order   exists from the quarantine until the replica is rebuilt
 //!   <data_dir>/quarantine/group-7.txt     the copy for inspection; see `inspection.rs`
 //! ```
 //!
-//! The existence of the first file is what counts. If its content is damaged, only the reason is lost.
+//! The existence of the `.order` file marks the quarantine. If its content is damaged, only the reason is lost.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +29,7 @@ pub struct Quarantine {
 }
 
 impl Quarantine {
-    /// Reads the records in a data directory. Changes nothing.
+    /// Loads the quarantine records from a data directory, without writing to it.
     pub(crate) fn open(data_dir: &Path) -> io::Result<Self> {
         let dir = data_dir.join("quarantine");
         let mut orders = BTreeMap::new();
@@ -46,27 +46,28 @@ impl Quarantine {
         Ok(Self { dir, orders })
     }
 
-    /// Whether the replica of a group is quarantined.
+    /// Returns whether this node's replica of `group` is quarantined.
     pub fn contains(&self, group: GroupId) -> bool {
         self.orders.borrow().contains_key(&group)
     }
 
-    /// Why the replica of a group is quarantined, if it is.
+    /// Returns why the replica of `group` is quarantined, or `None` if it is not.
     pub fn reason(&self, group: GroupId) -> Option<String> {
         Some(self.orders.borrow().get(&group)?.reason.clone())
     }
 
-    /// The groups whose replicas are quarantined.
+    /// Returns the groups whose replicas on this node are quarantined.
     pub fn groups(&self) -> Vec<GroupId> {
         self.orders.borrow().keys().copied().collect()
     }
 
-    /// Is notified of every change.
+    /// Returns a receiver that is notified when a quarantine begins or ends.
     pub fn changes(&self) -> watch::Receiver<BTreeMap<GroupId, QuarantineRequest>> {
         self.orders.subscribe()
     }
 
-    /// Blocks on I/O. If the disk refuses the record, the quarantine still holds until the node restarts.
+    /// Starts a quarantine. Blocks on I/O. If the record cannot be written, the quarantine lasts only until the node
+    /// restarts.
     pub(crate) fn add(&self, order: QuarantineRequest) {
         let group = order.group_id;
         let write = || {
@@ -89,7 +90,7 @@ impl Quarantine {
         if !self.contains(group) {
             return;
         }
-        // A record that stays, or that a crash brings back, costs only another rebuild.
+        // If the record is not removed, or reappears after a crash, the only cost is another rebuild.
         if let Err(error) = fs::remove_file(self.path(group, "order")) {
             tracing::warn!(group, %error, "the record of a quarantine was not removed");
         }
@@ -97,7 +98,8 @@ impl Quarantine {
             .send_modify(|orders| drop(orders.remove(&group)));
     }
 
-    /// Copies the state of a quarantined replica, whose group does not run, for inspection. Blocks on I/O.
+    /// Dumps the state of a quarantined replica to a text file for inspection. The group must be stopped. Blocks on
+    /// I/O.
     pub fn keep_copy(&self, group: GroupId, keyspace: &str, store: &StateStore) {
         let Some(order) = self.orders.borrow().get(&group).cloned() else {
             return;

@@ -1,4 +1,4 @@
-//! Compares one range on all replicas of a group. If they differ, it confirms that and narrows the range.
+//! Compares one range on all replicas of a group. A difference is confirmed in a second round and then narrowed down.
 
 use std::time::Duration;
 
@@ -12,40 +12,37 @@ use crate::{
     verdict::{self, Answers, Mismatch, Subject},
 };
 
-/// The check of one range.
+/// The comparison of one key range on all replicas of a group.
 pub(crate) struct Comparison<'a> {
     pub(crate) integrity: &'a Integrity,
     pub(crate) peers: &'a dyn IntegrityPeers,
-    /// The other replicas that are asked.
+    /// The other replicas that take part in the comparison.
     pub(crate) asked: Vec<NodeId>,
     pub(crate) voters: &'a [NodeId],
-    /// The longest rest that a node needs after the rounds so far.
+    /// The longest pause that any node has requested in this comparison, to limit its CPU use.
     pub(crate) rest: Duration,
 }
 
-/// What a check has found.
 pub(crate) struct Outcome {
-    /// The range that was compared.
     pub(crate) range: KeyRange,
     /// How many replicas were found equal, the leader included. 0 if the answers did not all agree.
     pub(crate) equal: usize,
-    /// The replicas that differ, and how.
     pub(crate) mismatch: Option<(Mismatch, Difference)>,
 }
 
-/// Where replicas differ.
+/// The place where replicas differ.
 pub(crate) struct Difference {
     /// The first range that differs.
     pub(crate) range: KeyRange,
-    /// The same for people.
+    /// A description for logs and events.
     pub(crate) text: String,
 }
 
-/// One question and its answers.
+/// One digest request and the answers of all replicas.
 struct Round {
-    /// The question, with the end that the leader has chosen.
+    /// The digest request, with the range end that the leader has chosen.
     request: DigestRequest,
-    /// Records that the leader has read.
+    /// The number of records that the leader has hashed.
     records: usize,
     answers: Answers,
 }
@@ -82,14 +79,14 @@ impl Comparison<'_> {
         Ok(outcome)
     }
 
-    /// Hashes as much of the range as the budget allows, and has the peers hash the same.
+    /// Hashes as much of the range as the budget allows, and asks the peers to hash the same range.
     async fn ask(
         &mut self,
         mut request: DigestRequest,
         budget: Budget,
     ) -> Result<Round, Unanswered> {
         let (own, hashed) = self.integrity.digest_within(&request, budget).await?;
-        // Without a hash, a compaction has just passed the point.
+        // The hash is missing if a compaction has just removed the requested history.
         let hashed = hashed.ok_or(Unanswered::Behind)?;
         request.end = hashed.end;
         let questions = self.asked.iter();
@@ -110,7 +107,7 @@ impl Comparison<'_> {
         })
     }
 
-    /// Halves a range that differs, down to one record of the leader. It stops early if a replica no longer answers.
+    /// Bisects a differing range down to one record of the leader. Stops early if a replica no longer answers.
     async fn narrow(&mut self, round: Round) -> Difference {
         let hashes =
             |answers: &Answers| -> Vec<u32> { answers.values().flat_map(|a| a.hash).collect() };

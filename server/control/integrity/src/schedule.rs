@@ -1,28 +1,28 @@
-//! Decides when the next pass over a group begins. It is pure.
+//! Decides when the next pass (a check of the whole state) over a group begins. The module does no I/O.
 //!
-//! A pass follows soon after a change or a restart of a peer. Without these, the pause is long. After a pass that did
-//! not find every replica equal, the pause doubles, so a dead or old peer keeps no idle group busy.
+//! A pass starts soon after a write or a restart of a peer. Otherwise the pause is long. The pause doubles after each
+//! pass that did not find every replica equal. So a dead or outdated peer does not cause constant checks of an idle
+//! group.
 
 use std::time::{Duration, Instant};
 
 use crate::limits;
 
-/// The passes over one group that this node leads.
+/// The timing of the replica checks of one group that this node leads.
 #[derive(Debug)]
 pub(crate) struct Schedule {
-    /// The pass that is under way.
     pub(crate) pass: Option<Pass>,
     /// When the last pass ended, and the applied index at which it began.
     last: Option<(Instant, u64)>,
     pause: Duration,
 }
 
-/// One walk over the whole state of a group.
+/// One check of the whole state of a group, range by range.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pass {
-    /// The applied index at its beginning.
+    /// The applied index when the pass began.
     pub(crate) index: u64,
-    /// The revision at its beginning.
+    /// The revision when the pass began.
     pub(crate) revision: i64,
     /// Every replica was found equal in every range so far.
     pub(crate) is_proof: bool,
@@ -39,7 +39,6 @@ impl Default for Schedule {
 }
 
 impl Schedule {
-    /// Whether a range of the group should be checked now.
     pub(crate) fn is_due(&self, applied_index: u64, now: Instant) -> bool {
         let Some((ended, index)) = self.last.filter(|_| self.pass.is_none()) else {
             return true;
@@ -52,7 +51,7 @@ impl Schedule {
         now >= ended + pause
     }
 
-    /// A peer has restarted or returned. Its files may have changed meanwhile.
+    /// Shortens the pause because a peer has restarted or reconnected. The peer's files may have changed meanwhile.
     pub(crate) fn peer_returned(&mut self) {
         self.pause = limits::PASS_PAUSE_MIN;
         if let Some(pass) = &mut self.pass {
@@ -82,7 +81,7 @@ impl Schedule {
 mod tests {
     use super::*;
 
-    /// The seconds at which passes begin during an hour in which nothing is written.
+    /// Returns the times, in seconds, at which passes begin during an hour without writes.
     fn passes(schedule: &mut Schedule, start: Instant, is_proof: bool) -> Vec<u64> {
         let seconds = (0..3600).filter(|second| {
             let now = start + Duration::from_secs(*second);

@@ -1,7 +1,7 @@
-//! Decides from the answers of replicas whether some of them differ. It is pure.
+//! Decides from the digests of replicas whether some replicas differ. The module does no I/O.
 //!
-//! Replicas apply entries in batches, so they cannot be stopped at one index. Two rounds of the same question take the
-//! place of that:
+//! Replicas apply entries in batches, so they cannot be stopped at one index. Instead, the leader sends the same
+//! request in two rounds:
 //!
 //! ```text
 //!   replica A   ──round 1─────────┊──round 2──▶    m: the highest index that any replica may have seen in round 1
@@ -17,13 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_consensus::raft::NodeId;
 use holdfast_proto::peer::DigestResponse;
 
-/// The answers of one round.
+/// The digest responses of one round, by node.
 pub(crate) type Answers = BTreeMap<NodeId, DigestResponse>;
 
-/// What differs.
+/// The part of the state in which replicas differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Subject {
-    /// The records of the range.
     Records,
     /// The revision or the compact revision.
     Revisions,
@@ -43,7 +42,7 @@ fn revisions(answer: &DigestResponse) -> (i64, i64) {
     (answer.revision, answer.compact_revision)
 }
 
-/// Whether a first round shows a possible difference, so that a second round is needed.
+/// Returns whether the first round shows a possible difference, so that a second round is needed.
 pub(crate) fn is_suspicious(answers: &Answers) -> bool {
     answers.values().any(|one| {
         answers.values().any(|other| {
@@ -54,25 +53,27 @@ pub(crate) fn is_suspicious(answers: &Answers) -> bool {
     })
 }
 
-/// The index that replicas must apply before they answer the second round.
+/// Returns the log index that replicas must apply before they answer the second round.
 pub(crate) fn common_index(first: &Answers) -> u64 {
     let seen = first.values().map(|answer| answer.index_after);
     seen.max().unwrap_or(0)
 }
 
-/// Compares the answers that are the same in both rounds.
+/// Finds replicas that differ. Considers only replicas that gave the same answer in both rounds.
 pub(crate) fn judge(first: &Answers, second: &Answers, voters: &[NodeId]) -> Option<Mismatch> {
-    let by_hash = camps(first, second, |answer| answer.hash);
-    let by_revisions = camps(first, second, |answer| Some(revisions(answer)));
+    let by_hash = classes(first, second, |answer| answer.hash);
+    let by_revisions = classes(first, second, |answer| Some(revisions(answer)));
     let subjects = [
         (Subject::Records, by_hash),
         (Subject::Revisions, by_revisions),
     ];
-    let (subject, camps) = subjects.into_iter().find(|(_, camps)| camps.len() > 1)?;
-    let is_majority = |camp: &BTreeSet<NodeId>| {
-        2 * voters.iter().filter(|voter| camp.contains(voter)).count() > voters.len()
+    let (subject, classes) = subjects
+        .into_iter()
+        .find(|(_, classes)| classes.len() > 1)?;
+    let is_majority = |class: &BTreeSet<NodeId>| {
+        2 * voters.iter().filter(|voter| class.contains(voter)).count() > voters.len()
     };
-    let (majority, others): (Vec<_>, Vec<_>) = camps.into_iter().partition(is_majority);
+    let (majority, others): (Vec<_>, Vec<_>) = classes.into_iter().partition(is_majority);
     Some(Mismatch {
         subject,
         majority: majority.into_iter().flatten().collect(),
@@ -80,27 +81,27 @@ pub(crate) fn judge(first: &Answers, second: &Answers, voters: &[NodeId]) -> Opt
     })
 }
 
-/// The replicas whose `value` did not change between the rounds, grouped by that value.
-fn camps<T: Ord>(
+/// Groups the replicas by `value`. Omits replicas whose value changed between the rounds.
+fn classes<T: Ord>(
     first: &Answers,
     second: &Answers,
     value: impl Fn(&DigestResponse) -> Option<T>,
 ) -> Vec<BTreeSet<NodeId>> {
-    let mut camps: BTreeMap<T, BTreeSet<NodeId>> = BTreeMap::new();
+    let mut classes: BTreeMap<T, BTreeSet<NodeId>> = BTreeMap::new();
     for (node, answer) in first {
         let later = second.get(node).and_then(&value);
         if let Some(stable) = value(answer).filter(|earlier| later.as_ref() == Some(earlier)) {
-            camps.entry(stable).or_default().insert(*node);
+            classes.entry(stable).or_default().insert(*node);
         }
     }
-    camps.into_values().collect()
+    classes.into_values().collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Answers of the nodes 1, 2, …: index, revision and hash.
+    /// Builds the answers of nodes 1, 2, … from tuples of index, revision and hash.
     fn round(answers: &[(u64, i64, Option<u32>)]) -> Answers {
         let answers = answers
             .iter()

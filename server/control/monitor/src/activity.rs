@@ -1,4 +1,4 @@
-//! The load of the last seconds: each node reports its own, and the node that was asked adds them up.
+//! The request load of the last few seconds. Each node reports its own load, and the queried node sums the reports.
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
@@ -19,11 +19,11 @@ use crate::{
     traffic::{Counts, Sample},
 };
 
-/// The latest samples of one node.
+/// The request counts that this node sampled in the last few seconds.
 #[derive(Default)]
 pub(crate) struct Recent {
     ticks: Mutex<VecDeque<Tick>>,
-    /// Held while the sizes are read, so that many consoles share one reading.
+    /// The cached sizes of the groups. The lock is held during a refresh, so that concurrent requests share one read.
     sizes: tokio::sync::Mutex<Option<(Instant, HashMap<GroupId, u64>)>>,
 }
 
@@ -34,7 +34,7 @@ struct Tick {
     syncs: (u64, f64),
 }
 
-/// What the ticks of the window add up to.
+/// The sum of the samples in the load window.
 #[derive(Default)]
 struct Window {
     seconds: f64,
@@ -125,7 +125,7 @@ fn backup_state(archived: &Archived) -> BackupState {
 }
 
 impl Monitor {
-    /// The load of this node, with its connections or with its keyspaces.
+    /// Returns the load of this node, broken down by connection if `of_clients` is set, and otherwise by keyspace.
     pub async fn own_activity(&self, of_clients: bool) -> NodeActivity {
         let window = self.recent.window();
         let mut all = Counts::default();
@@ -157,9 +157,9 @@ impl Monitor {
             watch_streams: watch_streams.get(&meter.group).copied().unwrap_or(0),
             state: states.remove(&meter.group),
         });
-        let has_news =
+        let is_active =
             |it: &KeyspaceActivity| it.load.is_some() || it.state.is_some() || it.watch_streams > 0;
-        all.filter(has_news).collect()
+        all.filter(is_active).collect()
     }
 
     async fn led_keyspaces(&self) -> HashMap<GroupId, KeyspaceState> {
@@ -180,7 +180,7 @@ impl Monitor {
         states.collect()
     }
 
-    /// Adds up the reports of all nodes.
+    /// Sums the load reports of all nodes by keyspace.
     pub fn cluster_activity(&self, mut nodes: Vec<NodeActivity>) -> ActivityResponse {
         let contents = self.sources.registry.known().unwrap_or_default();
         let serving = contents.keyspaces.iter().filter(|(_, it)| !it.is_staged);

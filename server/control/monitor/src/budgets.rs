@@ -26,19 +26,19 @@ use crate::{
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 
-/// A group, and the limit by which its requests counted as slow. A new limit begins a new latency budget.
+/// A group and its latency threshold in milliseconds. A new threshold starts a new latency budget.
 type Account = (GroupId, u64);
 type Tallies = BTreeMap<Account, Tally>;
 
-/// The counts of one node.
+/// This node's request counts for error budgets.
 #[derive(Default)]
 pub(crate) struct Ledger(Mutex<Counted>);
 
 #[derive(Default)]
 struct Counted {
-    /// Not yet in a record.
+    /// The counts that are not yet in the day's record.
     pending: Tallies,
-    /// The last hour, by minute since 1970.
+    /// The counts of the last hour, by minute since the Unix epoch.
     minutes: BTreeMap<u64, Tallies>,
 }
 
@@ -52,13 +52,14 @@ impl Ledger {
                 add(tallies.entry(account).or_default(), &counts.tally);
             }
         }
-        // `post` does this too, but may wait long for a quorum.
+        // `post` also drops old minutes, but it may not run for a long time while there is no quorum.
         if minutes.len() > 60 {
             minutes.pop_first();
         }
     }
 
-    /// Moves the pending counts of the wanted groups into a record, and brings its recent counts up to date.
+    /// Moves the pending counts of the wanted groups into `record`, and updates its counts for the last hour and five
+    /// minutes.
     fn post(&self, record: &mut DayOfRequests, now_ms: u64, is_wanted: impl Fn(GroupId) -> bool) {
         let minute = now_ms / MINUTE_MS;
         let Counted { pending, minutes } = &mut *self.0.lock();
@@ -99,7 +100,7 @@ fn has_objective(keyspace: &Keyspace) -> bool {
     settings.is_some_and(|it| it.availability_ppm > 0 || it.latency.is_some())
 }
 
-/// This node's record of one day, and the entries that are known to be written.
+/// This node's request counts of one day, and the version of them that was last written.
 struct Today {
     day: u64,
     record: DayOfRequests,
@@ -153,7 +154,7 @@ impl Monitor {
         Ok(())
     }
 
-    /// The budgets of all keyspaces, from the local replica.
+    /// Computes the error budgets of all keyspaces from the local replica of `system`.
     pub fn budgets(&self) -> Result<BudgetsResponse, MonitorError> {
         let registry = &self.sources.registry;
         let contents = registry.known().ok_or(ChangeError::NotRunning)?;
@@ -174,7 +175,7 @@ impl Monitor {
 /// For each account, the counts of all days, of the last hour, and of the last five minutes.
 type Sums = BTreeMap<Account, [Tally; 3]>;
 
-/// `records` are in the order of their days.
+/// Sums the request counts of all nodes. `records` must be sorted by day.
 fn sum(records: &[DayOfRequests], now_ms: u64) -> Sums {
     let latest = records.iter().map(|it| (it.node_id, it.written_at_ms));
     let latest: HashMap<_, _> = latest.collect();
@@ -270,7 +271,7 @@ mod tests {
         }
     }
 
-    /// The budgets of 99% availability, and of 90% within 50 ms.
+    /// Computes the budgets for two objectives: 99% availability, and 90% of requests within 50 ms.
     fn budgets_of(records: &[DayOfRequests]) -> Vec<Budget> {
         let keyspace = Keyspace {
             group_id: 7,

@@ -1,4 +1,4 @@
-//! The open connections of clients, and what each does.
+//! Tracks the open client connections and their activity.
 
 use std::{
     cmp::Reverse,
@@ -20,14 +20,14 @@ use crate::{limits, traffic::Meter};
 
 type Table = Arc<Mutex<HashMap<u64, Arc<Connection>>>>;
 
-/// The connections of one node.
+/// The table of this node's open client connections.
 #[derive(Default)]
 pub struct Clients {
     open: Table,
     opened: AtomicU64,
 }
 
-/// One connection.
+/// The identity and the counters of one client connection.
 pub struct Connection {
     address: SocketAddr,
     opened: Instant,
@@ -39,27 +39,27 @@ pub struct Connection {
     streams: Mutex<Vec<(Stream, GroupId)>>,
 }
 
-/// A kind of call that stays open.
+/// The kind of a long-lived gRPC stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stream {
-    /// It carries watches.
+    /// A stream of etcd's `Watch` call.
     Watch,
-    /// It renews leases.
+    /// A stream of etcd's `LeaseKeepAlive` call.
     KeepAlive,
 }
 
-/// Keeps a connection on the list until it is dropped.
+/// A guard that keeps a connection in the table of open connections.
 pub struct Listed {
     connection: Arc<Connection>,
     id: u64,
     table: Table,
 }
 
-/// Counts a stream until it is dropped.
+/// A guard that counts a stream as open until the guard is dropped.
 pub struct OpenStream(Arc<Connection>, (Stream, GroupId));
 
 impl Clients {
-    /// Puts a new connection on the list.
+    /// Adds a connection to the table. It stays there until the returned guard is dropped.
     pub fn open(&self, address: SocketAddr) -> Listed {
         let id = self.opened.fetch_add(1, Relaxed);
         let connection = Arc::new(Connection {
@@ -107,7 +107,7 @@ impl Clients {
 }
 
 impl Connection {
-    /// Counts a request. `agent` is called until it gives a user agent.
+    /// Counts a request. Calls `agent` only while the connection's user agent is unknown.
     pub fn note_request<'a>(&self, meter: Option<&Meter>, agent: impl FnOnce() -> Option<&'a str>) {
         self.requests.fetch_add(1, Relaxed);
         if let Some(meter) = meter {
@@ -116,7 +116,7 @@ impl Connection {
         self.note_agent(agent);
     }
 
-    /// Notes the user agent, unless one is known.
+    /// Records the connection's user agent, unless it is already known.
     pub fn note_agent<'a>(&self, agent: impl FnOnce() -> Option<&'a str>) {
         if self.agent.get().is_none()
             && let Some(agent) = agent()
@@ -126,7 +126,7 @@ impl Connection {
         }
     }
 
-    /// Notes who has sent a request.
+    /// Records the user of the connection's latest request.
     pub fn note_user(&self, user: &str) {
         user.clone_into(&mut self.user.lock());
     }
@@ -149,7 +149,7 @@ impl Connection {
 }
 
 impl Listed {
-    /// Counts a stream of this connection.
+    /// Counts a stream of this connection as open until the returned guard is dropped.
     pub fn open_stream(&self, stream: Stream, meter: &Meter) -> OpenStream {
         let entry = (stream, meter.group);
         self.streams.lock().push(entry);

@@ -35,7 +35,7 @@ fn check(drill: &Drill) -> Result<(), String> {
 }
 
 impl Monitor {
-    /// Replaces the results of a scenario for the keyspaces of this drill. Those of dropped keyspaces go.
+    /// Replaces the results of a scenario for the keyspaces of this drill. Removes the results of dropped keyspaces.
     pub async fn record_drill(&self, drill: Drill, deadline: Instant) -> Result<(), MonitorError> {
         check(&drill).map_err(MonitorError::Invalid)?;
         let registry = &self.sources.registry;
@@ -51,7 +51,7 @@ impl Monitor {
         Ok((DRILLS.put(registry, &merged.scenario, &merged, deadline)).await?)
     }
 
-    /// The scoreboard, from the local replica.
+    /// Returns the latest drill results from the local replica of `system`.
     pub fn drills(&self) -> Result<Vec<Drill>, MonitorError> {
         Ok(DRILLS.list(&self.sources.registry, "")?)
     }

@@ -1,9 +1,9 @@
-//! Why the monitor has no answer.
+//! The error type of the monitor.
 
 use holdfast_controller::membership::MembershipError;
 use holdfast_keyspace::ChangeError;
 
-/// Why the monitor has no answer.
+/// Why a request for budgets, incidents or drills failed.
 #[derive(Debug, thiserror::Error)]
 pub enum MonitorError {
     /// The system keyspace cannot be read or written now.
@@ -15,7 +15,7 @@ pub enum MonitorError {
     /// No incident has this id.
     #[error("there is no incident {0}; `holdfastctl incident list` shows the ids")]
     UnknownIncident(String),
-    /// The request is wrong.
+    /// The request has an invalid argument.
     #[error("{0}")]
     Invalid(String),
 }

@@ -1,4 +1,4 @@
-//! Incidents: what failed, what clients felt, and what healed it.
+//! Incidents: what failed, how clients were affected, and how the cluster recovered.
 //!
 //! ```text
 //!   each node   detector ─▶ observer ─▶ Observation ─▶ system keyspace
@@ -6,7 +6,8 @@
 //!   a reader    observations of all nodes ─▶ grouping ─▶ story ─▶ Incident
 //! ```
 //!
-//! An incident is never stored. It is computed from observations, so a node that returns late adds what it saw.
+//! An incident is never stored. It is computed from the observations of all nodes, so a node that returns late still
+//! contributes.
 
 mod episode;
 mod grouping;
@@ -28,19 +29,19 @@ use holdfast_proto::{
 };
 use parking_lot::Mutex;
 
-use self::{episode::Episode, grouping::Witnessed};
+use self::{episode::Episode, grouping::Merged};
 use crate::{
     Monitor, MonitorError, limits,
     records::{NOTES, OBSERVATIONS},
     traffic::Sample,
 };
 
-/// The observations of this node that may be newer than their records.
+/// This node's fault observations that may not yet be written to `system`.
 #[derive(Default)]
 pub(crate) struct Incidents {
-    /// Locked before `unwritten`.
+    /// The observation in progress. Lock it before `unwritten`.
     open: Mutex<Option<Episode>>,
-    /// By the time at which they began.
+    /// The observations that wait to be written, by start time.
     unwritten: Mutex<BTreeMap<u64, Observation>>,
 }
 
@@ -112,9 +113,9 @@ impl Monitor {
         own
     }
 
-    /// What the nodes have seen of each incident, oldest first.
-    fn witnessed(&self) -> Result<Vec<Witnessed>, ChangeError> {
-        // First, so that an observation that is written meanwhile is not missed.
+    /// Returns the observations of all nodes, grouped into incidents, oldest first.
+    fn merged(&self) -> Result<Vec<Merged>, ChangeError> {
+        // Read the unwritten observations first, so that one that is written meanwhile is not missed.
         let own = self.own_observations();
         let mut all = OBSERVATIONS.list(&self.sources.registry, "")?;
         all.retain(|it| it.node_id != self.sources.node || !own.contains_key(&it.began_at_ms));
@@ -123,16 +124,16 @@ impl Monitor {
         Ok(grouping::group(all, &roster, wall_clock_ms()))
     }
 
-    fn describe(&self, witnessed: &Witnessed) -> Incident {
+    fn describe(&self, merged: &Merged) -> Incident {
         let registry = &self.sources.registry;
         let contents = registry.known().unwrap_or_default();
-        story::describe(witnessed, &registry.members.now(), &contents)
+        story::describe(merged, &registry.members.now(), &contents)
     }
 
-    /// All incidents, newest first. It may block on the disk.
+    /// Returns all incidents, newest first. May block on the disk.
     pub fn list_incidents(&self) -> Result<ListIncidentsResponse, MonitorError> {
-        let witnessed = self.witnessed()?;
-        let incidents = witnessed.iter().rev().map(|it| Incident {
+        let merged = self.merged()?;
+        let incidents = merged.iter().rev().map(|it| Incident {
             keyspaces: Vec::new(),
             ..self.describe(it)
         });
@@ -143,9 +144,10 @@ impl Monitor {
         })
     }
 
-    fn find(&self, id: &str) -> Result<Witnessed, MonitorError> {
-        let mut all = self.witnessed()?;
-        // A late observation can move the beginning, and so the id. The former id still lies within the incident.
+    fn find(&self, id: &str) -> Result<Merged, MonitorError> {
+        let mut all = self.merged()?;
+        // A late observation can change the start time, and so the id. The time of the old id still lies within the
+        // incident.
         let at_ms = story::time_of(id);
         all.retain(|it| id == "latest" || at_ms.is_some_and(|at_ms| it.covers(at_ms)));
         all.sort_by_key(|it| story::id_of(it.began_at_ms) == id);
@@ -153,19 +155,19 @@ impl Monitor {
             .ok_or_else(|| MonitorError::UnknownIncident(beginning(id)))
     }
 
-    /// One incident in full. It may block on the disk.
+    /// Returns one incident with its timeline and notes. May block on the disk.
     pub fn incident(&self, id: &str) -> Result<Incident, MonitorError> {
-        let witnessed = self.find(id)?;
-        let events = self.sources.membership.events(witnessed.began_at_ms)?;
+        let merged = self.find(id)?;
+        let events = self.sources.membership.events(merged.began_at_ms)?;
         let notes = NOTES.list(&self.sources.registry, "")?.into_iter();
-        let notes = notes.filter(|it| witnessed.covers(it.incident_at_ms));
-        let mut incident = self.describe(&witnessed);
-        story::add_timeline(&mut incident, &witnessed, events);
+        let notes = notes.filter(|it| merged.covers(it.incident_at_ms));
+        let mut incident = self.describe(&merged);
+        story::add_timeline(&mut incident, &merged, events);
         incident.notes = notes.filter_map(|it| it.note).collect();
         Ok(incident)
     }
 
-    /// Adds a note to an incident, and returns the id of that.
+    /// Adds a note to an incident, and returns the incident's id.
     pub async fn add_note(
         &self,
         id: &str,

@@ -1,4 +1,4 @@
-//! What operators see of a cluster. The console, `holdfastctl` and `/metrics` all show what this crate collects.
+//! Collects load, error budgets, incidents and drill results for the console, `holdfastctl` and `/metrics`.
 //!
 //! ```text
 //!   requests ─▶ traffic ─ samples ─┬─▶ activity    the last seconds, in memory
@@ -7,9 +7,10 @@
 //!   holdfast-jepsen ─────────────────▶ drills      the scoreboard ───┘
 //! ```
 //!
-//! - Each node writes only what it has seen itself. A reader combines the records of all nodes, so no node is in charge.
+//! - Each node writes only its own observations. A reader combines the records of all nodes, so no coordinator is
+//!   needed.
 //! - Reads use the local replica of `system`, so they work without a quorum.
-//! - A request costs one look-up and a few atomic additions. Nothing here decides anything about data.
+//! - Counting a request costs one look-up and a few atomic additions. The monitor never affects user data.
 
 mod activity;
 mod budgets;
@@ -42,31 +43,31 @@ use self::{
 
 /// The parts of a node that the monitor reads.
 pub struct Sources {
-    /// This node.
+    /// The member id of this node.
     pub node: NodeId,
-    /// Its groups.
+    /// The groups that run on this node.
     pub keyspaces: Arc<Keyspaces>,
-    /// All keyspaces and members.
+    /// The cluster's list of keyspaces and members.
     pub registry: Arc<Registry>,
-    /// The history of events.
+    /// The source of cluster events for incident timelines.
     pub membership: Arc<Membership>,
-    /// Its failure detector.
+    /// Reports the state of each peer, as the failure detector sees it.
     pub reporter: Reporter,
-    /// Wakes the monitor when the detector changes its mind.
+    /// Wakes the monitor when the failure detector's suspicions change.
     pub suspicions: watch::Receiver<Arc<Suspicions>>,
-    /// Its comparison of replicas.
+    /// The source of reports about replicas that differ.
     pub integrity: Arc<Integrity>,
-    /// Its backups.
+    /// The source of the backup state of each keyspace.
     pub backups: Arc<Backups>,
 }
 
-/// The monitor of one node.
+/// Collects the request counts, connections, traces and fault observations of one node.
 pub struct Monitor {
     /// Counts the requests of each keyspace.
     pub traffic: Traffic,
-    /// The open connections.
+    /// The open client connections.
     pub clients: Clients,
-    /// Starts the spans of requests.
+    /// Starts OpenTelemetry spans for requests.
     pub traces: Traces,
     sources: Sources,
     recent: Recent,
@@ -75,7 +76,7 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Requests are counted from now on. Everything else needs [`Self::run`].
+    /// Creates a monitor that counts requests at once. All other work needs [`Self::run`].
     pub fn new(sources: Sources, traces: Traces) -> Self {
         Self {
             traffic: Traffic::new(sources.registry.clone()),
@@ -88,7 +89,7 @@ impl Monitor {
         }
     }
 
-    /// Samples, observes and writes, until it is dropped.
+    /// Samples request counts, observes faults and writes both to `system`, until the future is dropped.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let sample = async {

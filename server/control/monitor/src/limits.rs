@@ -4,80 +4,85 @@ use std::time::Duration;
 
 // ---- requests -----------------------------------------------------------------------------------
 
-/// Interval in which the counters of requests are read.
+/// The interval at which the request counters are sampled.
 pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The period over which load is averaged.
 pub const LOAD_WINDOW: Duration = Duration::from_secs(5);
-/// Shortest wait that clients notice. A client that gives up sooner has not met a failure.
+/// The shortest wait that counts as noticeable for clients. A request that its client cancels sooner is not a failure.
 pub const NOTICED_WAIT_MIN: Duration = Duration::from_millis(100);
-/// Longest wait for the activity of another node. At the bound: it is shown as not answering.
+/// Longest wait for the load report of another node. At the bound: that node is shown as not answering.
 pub const ACTIVITY_WAIT_MAX: Duration = Duration::from_millis(700);
-/// Oldest size of a keyspace that is shown. At the bound: the next question reads the sizes again.
+/// How long the sizes of keyspaces are cached. At the bound: the next request reads the sizes again.
 pub const SIZE_AGE_MAX: Duration = Duration::from_secs(10);
-/// Work of one call that counts sizes by prefix, in bytes. At the bound: the client continues with another call.
+/// The bytes that one call may read to count sizes by key prefix. At the bound: the client continues with another call.
 pub const SIZES_COST_BYTES_MAX: usize = 128 << 20;
-/// The space from which the sizes below a prefix are estimated, if the caller allows it. Less is counted quickly.
+/// The size from which a key prefix is estimated instead of counted, if the caller allows estimates. Smaller prefixes
+/// are quick to count.
 pub const SIZES_ESTIMATED_FROM_BYTES: u64 = 4 << 20;
-/// Time between two looks at the failure detector, for a client that watches the peers.
+/// The interval at which the failure detector is polled for a client that streams the peers' states.
 pub const PEERS_POLL_INTERVAL: Duration = Duration::from_millis(40);
-/// Longest time between two messages to that client.
+/// Longest time between two messages to a client that streams the peers' states.
 pub const PEERS_HEARTBEAT: Duration = Duration::from_millis(400);
-/// Length of its stream. At the bound: the stream ends, so the client's permission is checked again.
+/// Longest duration of a stream of the peers' states. At the bound: the stream ends, so the client's permission is
+/// checked again.
 pub const PEERS_STREAM_MAX: Duration = Duration::from_secs(60);
-/// Connections that a node lists. At the bound: those with the fewest requests are left out.
+/// Client connections in a node's activity report. At the bound: those with the fewest requests are omitted.
 pub const CONNECTIONS_LISTED_MAX: usize = 500;
-/// Characters of a user agent. At the bound: it is cut.
+/// Characters kept of a client's user agent. At the bound: the text is truncated.
 pub const AGENT_CHARACTERS_MAX: usize = 100;
 
 // ---- budgets ------------------------------------------------------------------------------------
 
 /// Days that an error budget covers, including today.
 pub const BUDGET_DAYS: u32 = 30;
-/// Interval in which a node writes its counts, if they have changed. A crash loses the counts of one interval.
+/// The interval at which a node writes its request counts, if they have changed. A crash loses the counts of one
+/// interval.
 pub const TALLY_INTERVAL: Duration = Duration::from_secs(5);
-/// Records of counts: one per day and member, for the largest cluster. At the bound: the oldest are removed.
+/// Stored records of request counts: enough for one per day and member in the largest cluster. At the bound: the oldest
+/// are removed.
 pub const TALLY_RECORDS_MAX: usize = 1_000;
 
 // ---- incidents ----------------------------------------------------------------------------------
 
 /// Shortest stall that counts as a fault.
 pub const STALL_MIN: Duration = Duration::from_millis(500);
-/// Time after the start of a node in which it takes no stall for a fault. Starting keeps nodes busy.
+/// The time after a node's start in which it does not record stalls as faults, because starting nodes are busy.
 pub const START_GRACE: Duration = Duration::from_secs(3);
-/// Shortest silence that counts as a fault of a node that was never heard. Nodes do not all start at once.
+/// How long a peer that has never sent a heartbeat may be silent before that counts as a fault. Nodes do not all start
+/// at once.
 pub const UNMET_SILENCE_MIN: Duration = Duration::from_secs(30);
-/// Time for which an observation stays open after its last fault, to count the requests that end late.
+/// How long an observation stays open after its last fault, to count the requests that end late.
 pub const OBSERVATION_LINGER: Duration = Duration::from_secs(1);
 /// Faults that are at most this far apart belong to one incident.
 pub const INCIDENT_GAP_MS_MAX: u64 = 10_000;
-/// Interval in which a node writes its changed observations.
+/// The interval at which a node writes its changed fault observations to `system`.
 pub const OBSERVATION_INTERVAL: Duration = Duration::from_millis(500);
-/// The same if only its counts of requests have changed.
+/// The interval at which a node rewrites a fault observation in which only the request counts have changed.
 pub const OBSERVED_REQUESTS_INTERVAL: Duration = Duration::from_secs(10);
-/// Observations of all nodes. At the bound: the oldest are removed.
+/// Stored fault observations of all nodes. At the bound: the oldest are removed.
 pub const OBSERVATIONS_MAX: usize = 1_000;
 /// Observations of a node that wait to be written. At the bound: the oldest are lost.
 pub const OBSERVATIONS_QUEUED_MAX: usize = 20;
-/// Faults in one observation. At the bound: the oldest that is over is removed, except the first.
+/// Faults in one observation. At the bound: the oldest finished fault is removed, but never the first fault.
 pub const FAULTS_MAX: usize = 100;
 /// Keyspaces in one observation or drill. At the bound: an observation ignores further ones, and a drill is refused.
 pub const RECORD_KEYSPACES_MAX: usize = 2_000;
-/// Shortest and longest pause between two probes of a keyspace that has stopped.
+/// Shortest and longest pause between two probe reads of an unavailable keyspace.
 pub const PROBE_PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 /// Entries in the timeline of an incident. At the bound: the middle is left out.
 pub const TIMELINE_ENTRIES_MAX: usize = 200;
-/// Notes of all incidents. At the bound: the oldest are removed.
+/// Stored notes of all incidents together. At the bound: the oldest are removed.
 pub const NOTES_MAX: usize = 1_000;
-/// Characters in a note. Beyond: refused.
+/// Characters in a note on an incident. A longer note is refused.
 pub const NOTE_CHARACTERS_MAX: usize = 4_000;
-/// Longest wait for a write in the background. At the bound: it is tried again.
+/// Longest wait for a background write of the monitor. At the bound: the write is retried.
 pub const WRITE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 // ---- drills and traces --------------------------------------------------------------------------
 
-/// Scenarios on the scoreboard. At the bound: the one that was drilled longest ago is removed.
+/// Scenarios with stored drill results. At the bound: the scenario with the oldest drill is removed.
 pub const SCENARIOS_MAX: usize = 50;
-/// Characters in the name of a scenario, and in the summary of a result. Beyond: refused.
+/// Characters in the name of a drill scenario, and in the summary of a result. Longer texts are refused.
 pub const DRILL_CHARACTERS_MAX: usize = 300;
-/// Longest wait of a stopping node for its last spans. At the bound: they are lost.
+/// How long a stopping node waits to export its last trace spans. At the bound: the spans are lost.
 pub const TRACES_FLUSH_MAX: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! The metrics of members, keyspaces and objectives, on which the alerts in `deploy/monitoring` rest.
+//! The metrics of members, keyspaces and objectives. The alerts in `deploy/monitoring` use them.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ fn collect<const N: usize>(gauges: [GaugeVec; N]) -> Vec<MetricFamily> {
 }
 
 impl Monitor {
-    /// Reads the metrics. It may block on the disk.
+    /// Returns the Prometheus metrics of members, keyspaces, requests and objectives. May block on the disk.
     pub fn metrics(&self) -> Vec<MetricFamily> {
         let reports = self.sources.reporter.report().into_iter();
         let up = reports.filter(|it| matches!(it.state, State::Alive | State::Sick(_)));
@@ -32,7 +32,7 @@ impl Monitor {
     }
 
     fn member_metrics(&self, up: &BTreeSet<u64>) -> Vec<MetricFamily> {
-        let help = "1 for each member that this node hears.";
+        let help = "1 for each member from which this node receives heartbeats.";
         let members = gauges("member_up", help, &["member", "member_zone"]);
         let roster = self.sources.registry.members.now();
         for member in roster.nodes() {
@@ -46,7 +46,7 @@ impl Monitor {
         let help = "Always 1. The labels describe the keyspace.";
         let info = gauges("keyspace_info", help, &["keyspace", "owner"]);
         let voters = gauges("keyspace_voters", "Voters.", &["keyspace"]);
-        let help = "Voters that this node hears.";
+        let help = "Voters from which this node receives heartbeats.";
         let voters_up = gauges("keyspace_voters_up", help, &["keyspace"]);
         let contents = self.sources.registry.known().unwrap_or_default();
         for (name, keyspace) in &contents.keyspaces {

@@ -1,4 +1,4 @@
-//! Bounded tables of messages in the system keyspace.
+//! Bounded tables of monitoring records in the system keyspace.
 //!
 //! ```text
 //!   monitor/observations/TIME-NODE   Observation     TIME in milliseconds since 1970, 16 digits
@@ -7,7 +7,7 @@
 //!   monitor/drills/SCENARIO          Drill
 //! ```
 //!
-//! Older programs ignore these keys.
+//! Older versions of Holdfast ignore these keys.
 
 use std::{marker::PhantomData, time::Instant};
 
@@ -32,7 +32,7 @@ pub(crate) const NOTES: Table<NoteRecord> = Table::new("notes", limits::NOTES_MA
 pub(crate) const REQUESTS: Table<DayOfRequests> = Table::new("requests", limits::TALLY_RECORDS_MAX);
 pub(crate) const DRILLS: Table<Drill> = Table::new("drills", limits::SCENARIOS_MAX);
 
-/// The records of one kind.
+/// The monitoring records of one type, stored under one key prefix.
 pub(crate) struct Table<T> {
     name: &'static str,
     records_max: usize,
@@ -60,14 +60,14 @@ impl<T: Message + Default> Table<T> {
         }
     }
 
-    /// The records from the name `first` on, as the local replica has them. Unreadable ones are left out.
+    /// Reads the records whose names are `first` or later from the local replica. Skips records that do not decode.
     pub fn list(&self, registry: &Registry, first: &str) -> Result<Vec<T>, ChangeError> {
         let system = registry.system().ok_or(ChangeError::NotRunning)?;
         let found = read(&system, &self.from(first))?.into_iter();
         Ok(found.filter_map(|kv| T::decode(kv.value).ok()).collect())
     }
 
-    /// The current record with this name, or an empty one. It needs a quorum.
+    /// Reads a record linearizably, so it needs a quorum. Returns an empty record if there is none.
     pub async fn get(
         &self,
         registry: &Registry,
@@ -84,7 +84,7 @@ impl<T: Message + Default> Table<T> {
         Ok((found.and_then(|kv| T::decode(kv.value).ok())).unwrap_or_default())
     }
 
-    /// Writes a record. Beyond the bound, it removes those that were written longest ago. Safe to repeat.
+    /// Writes a record, and removes the least recently written records if the table is full. Safe to repeat.
     pub async fn put(
         &self,
         registry: &Registry,

@@ -5,8 +5,9 @@
 //!                                            └─ traceparent ──▶ …KV/Put      on a node with a replica
 //! ```
 //!
-//! Only the node that a client asks samples. Other nodes continue a trace that they are given. Spans hold no keys or
-//! values. They leave through a bounded queue on its own thread, which drops them when the collector is slow.
+//! The node that receives a client's request decides whether to sample it. Other nodes only continue a trace. Spans
+//! contain no keys or values. A separate thread exports them through a bounded queue, and drops them when the collector
+//! is slow.
 
 use std::collections::HashMap;
 
@@ -28,7 +29,7 @@ use opentelemetry_sdk::{
 
 use crate::limits;
 
-/// Starts spans. It does nothing unless `traces.to` is set.
+/// Starts OpenTelemetry spans for requests. Does nothing unless `traces.to` is set.
 #[derive(Clone, Default)]
 pub struct Traces(Option<(SdkTracerProvider, SdkTracer)>);
 
@@ -36,7 +37,7 @@ pub struct Traces(Option<(SdkTracerProvider, SdkTracer)>);
 pub struct Span(Context);
 
 impl Traces {
-    /// It does not contact the collector. It must be called within the runtime.
+    /// Sets up the span exporter without contacting the collector. Must be called inside the Tokio runtime.
     pub fn new(config: &Config) -> Result<Self, ExporterBuildError> {
         if config.traces.to.is_empty() {
             return Ok(Self::default());
@@ -59,12 +60,13 @@ impl Traces {
         Ok(Self(Some((provider, tracer))))
     }
 
-    /// Whether spans are recorded at all.
+    /// Returns whether tracing is enabled.
     pub fn are_on(&self) -> bool {
         self.0.is_some()
     }
 
-    /// Starts the span of work that has arrived, if it is sampled. Without a `traceparent` it begins a trace.
+    /// Starts the span of an incoming request, if the request is sampled. Begins a new trace if there is no
+    /// `traceparent`.
     pub fn start(&self, name: &str, traceparent: Option<&[u8]>) -> Option<Span> {
         let (_, tracer) = self.0.as_ref()?;
         let parent = traceparent.map_or_else(Context::new, |header| {
@@ -75,7 +77,7 @@ impl Traces {
         Span::start(tracer, name, SpanKind::Server, &parent)
     }
 
-    /// Sends the remaining spans. It blocks.
+    /// Exports the remaining spans and shuts the exporter down. Blocks.
     pub fn stop(&self) {
         if let Some((provider, _)) = &self.0
             && let Err(error) = provider.shutdown_with_timeout(limits::TRACES_FLUSH_MAX)
@@ -89,11 +91,11 @@ impl Span {
     fn start(tracer: &SdkTracer, name: &str, kind: SpanKind, parent: &Context) -> Option<Self> {
         let span = tracer.span_builder(name.to_owned()).with_kind(kind);
         let context = Context::new().with_span(span.start_with_context(tracer, parent));
-        // The context carries the tracer, so that a child needs no global one.
+        // The context carries the tracer, so that child spans need no global tracer.
         (context.span().is_recording()).then(|| Self(context.with_value(tracer.clone())))
     }
 
-    /// Starts the span of a call to another node, if the running work is traced.
+    /// Starts the span of a call to another node, if the current request is traced.
     pub fn of_call_to(node: u64) -> Option<Self> {
         let parent = Context::map_current(|it| it.get::<SdkTracer>().map(|_| it.clone()))?;
         let span = Self::start(parent.get()?, "forward", SpanKind::Client, &parent)?;
@@ -101,7 +103,7 @@ impl Span {
         Some(span)
     }
 
-    /// Adds an attribute.
+    /// Sets an attribute of the span.
     pub fn set(&self, name: &'static str, value: String) {
         self.0.span().set_attribute(KeyValue::new(name, value));
     }
@@ -111,14 +113,14 @@ impl Span {
         self.0.span().set_status(Status::error(why));
     }
 
-    /// What another node needs to continue the trace.
+    /// Returns the W3C `traceparent` header with which another node continues the trace.
     pub fn traceparent(&self) -> String {
         let mut carrier = HashMap::new();
         TraceContextPropagator::new().inject_context(&self.0, &mut carrier);
         carrier.remove(TRACEPARENT).unwrap_or_default()
     }
 
-    /// Makes this span the parent of those that `work` starts.
+    /// Makes this span the parent of the spans that `work` starts.
     pub fn around<F: Future>(&self, work: F) -> impl Future<Output = F::Output> + use<F> {
         work.with_context(self.0.clone())
     }

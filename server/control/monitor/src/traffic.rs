@@ -1,6 +1,6 @@
-//! Counts the KV requests of each keyspace, on the node that the client has asked.
+//! Counts the KV requests of each keyspace, on the node that received them from the client.
 //!
-//! Only keyspaces of the registry have a meter, so a client cannot create one.
+//! Only keyspaces in the registry have a meter, so requests for unknown names cannot create meters.
 
 use std::{
     collections::HashMap,
@@ -18,20 +18,20 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::limits;
 
-/// How a request has ended.
+/// The result of a KV request, as error budgets count it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The store has answered it.
+    /// The request succeeded.
     Answered,
-    /// The store could not serve it.
+    /// The cluster could not serve the request.
     Failed,
-    /// Its client stopped waiting.
+    /// The client stopped waiting for the answer.
     Abandoned,
-    /// It was wrong, not permitted, or beyond a limit. It counts for no objective.
+    /// The request was invalid, not permitted, or beyond a limit. It counts for no objective.
     Refused,
 }
 
-/// The requests of one keyspace in some period.
+/// The request counts of one keyspace in one period.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Counts {
     pub tally: Tally,
@@ -61,19 +61,19 @@ pub(crate) fn add(sum: &mut Tally, other: &Tally) {
     sum.failed += other.failed;
 }
 
-/// The requests of one keyspace since the previous sample.
+/// The request counts of one keyspace since the previous sample.
 pub(crate) struct Sample {
     pub meter: Arc<Meter>,
     pub counts: Counts,
 }
 
-/// The counters of one keyspace. A sample resets them.
+/// The request counters of one keyspace. Each sample resets them.
 #[derive(Default)]
 pub struct Meter {
     /// The name of the keyspace.
     pub keyspace: String,
     pub(crate) group: GroupId,
-    /// The limit of its latency objective; 0 if it has none.
+    /// The threshold of the keyspace's latency objective, or 0 if it has none.
     pub(crate) within_ms: AtomicU64,
     good: AtomicU64,
     slow: AtomicU64,
@@ -82,7 +82,7 @@ pub struct Meter {
     writes: AtomicU64,
     total_us: AtomicU64,
     longest_us: AtomicU64,
-    /// The sum of all samples.
+    /// The request counts of all samples so far.
     pub(crate) total: Mutex<Counts>,
 }
 
@@ -139,11 +139,11 @@ impl Meter {
     }
 }
 
-/// The meters of one node.
+/// The request meters of all keyspaces on one node.
 pub struct Traffic {
     registry: Arc<Registry>,
     meters: RwLock<HashMap<String, Arc<Meter>>>,
-    /// The revision of the registry that `meters` follows.
+    /// The registry revision to which `meters` was last updated.
     followed: AtomicI64,
 }
 
@@ -156,7 +156,7 @@ impl Traffic {
         }
     }
 
-    /// The meter of a keyspace, if it exists.
+    /// Returns the request meter of a keyspace, or `None` if the keyspace does not exist.
     pub fn meter(&self, keyspace: &str) -> Option<Arc<Meter>> {
         let find = || self.meters.read().get(keyspace).cloned();
         find().or_else(|| {
@@ -187,7 +187,7 @@ impl Traffic {
         self.meters.read().values().cloned().collect()
     }
 
-    /// The keyspaces that had requests since the previous call.
+    /// Takes and resets the request counts of each keyspace that had requests since the previous call.
     pub(crate) fn sample(&self) -> Vec<Sample> {
         if let Some(contents) = self.registry.known() {
             self.follow(&contents);

@@ -1,4 +1,4 @@
-//! Why a recovery cannot run.
+//! The error type of disaster recovery.
 
 use std::path::PathBuf;
 
@@ -8,16 +8,16 @@ pub enum RecoveryError {
     /// A directory is in use, damaged, or not writable.
     #[error("{0}: {1}")]
     Directory(PathBuf, String),
-    /// The directories do not belong together.
+    /// Two data directories belong to different clusters.
     #[error("{0} and {1} belong to different clusters")]
     OtherCluster(PathBuf, PathBuf),
     /// Two directories are copies of one node.
     #[error("{0} and {1} belong to the same member; give only the newer one")]
     SameMember(PathBuf, PathBuf),
-    /// A directory's id is not in use any more.
+    /// The member id of a data directory is no longer part of the cluster.
     #[error("{0} belongs to a member that was removed or replaced; leave it out")]
     NoMember(PathBuf),
-    /// No survivor knows the keyspaces.
+    /// No survivor has a usable replica of `system`, which lists the keyspaces.
     #[error(
         "no survivor has a usable replica of `system`; restore a backup into a new cluster instead"
     )]

@@ -6,10 +6,10 @@
 //!              new cluster id ─▶ the best replica becomes the only voter ─▶ the others will copy its state
 //! ```
 //!
-//! - A keyspace whose survivors are a quorum loses nothing, and its logs stay as they are.
-//! - Any other keyspace keeps the longest log. It continues far above the revisions that may be lost, so no revision
-//!   is used twice, and watchers get a compaction error.
-//! - The group `system` always gets one voter, because the new records must be in its log.
+//! - A keyspace whose survivors are a quorum loses nothing, and its logs are not changed.
+//! - Any other keyspace keeps the longest log. Its revision jumps far above the revisions that may be lost, so no
+//!   revision is used twice, and watchers get a compaction error.
+//! - The group `system` is always reduced to one voter, because the recovery's records must be appended to its log.
 //! - Planning changes no file. An interrupted recovery is safe to repeat.
 
 mod error;
@@ -40,13 +40,14 @@ pub use self::{
 };
 use self::{replay::Replay, survivor::Survivor};
 
-/// Revisions that a keyspace skips if the revision clock is no bound for it. At 100,000 writes per second, they last
-/// for hours.
+/// The revisions that a recovered keyspace skips if the revision clock gives no upper bound for its lost revisions.
+/// This covers hours of lost writes at 100,000 writes per second.
 const SKIPPED_REVISIONS: i64 = 1_000_000_000;
-/// Terms that it skips. Clients discard an answer whose term is lower than one that they have seen.
+/// The Raft terms that a recovered group skips. Clients discard an answer whose term is lower than one that they have
+/// seen.
 const SKIPPED_TERMS: u64 = 1_000;
 
-/// A recovery that is ready to run. The directories stay locked while it lives.
+/// A recovery that is ready to run. The data directories stay locked until the plan is dropped.
 pub struct Plan {
     survivors: Vec<Survivor>,
     takeovers: Vec<Takeover>,
@@ -55,11 +56,11 @@ pub struct Plan {
     pub former_cluster_id: u64,
     /// The names of the members that are not among the survivors.
     pub lost_members: Vec<String>,
-    /// What becomes of each keyspace, by name.
+    /// The possible data loss of each keyspace.
     pub outcomes: Vec<Outcome>,
 }
 
-/// A group that gets one voter.
+/// A group that the recovery reduces to a single voter.
 struct Takeover {
     group: GroupId,
     voter: NodeId,
@@ -113,7 +114,7 @@ fn command(op: Op) -> Command {
     }
 }
 
-/// The commands that make a keyspace continue at `revision`.
+/// Returns the commands that make a keyspace continue at `revision`.
 fn skip_to(revision: i64) -> Vec<Command> {
     let settings = Settings {
         version: holdfast_mvcc::RESTORE,
@@ -130,7 +131,7 @@ fn skip_to(revision: i64) -> Vec<Command> {
 }
 
 impl Plan {
-    /// Reads the directories of all survivors. `progress` gets the name of each before it is read.
+    /// Plans a recovery from the data directories of all survivors. Calls `progress` before it reads each directory.
     pub async fn make(
         dirs: &[PathBuf],
         mut progress: impl FnMut(&PathBuf),
@@ -212,7 +213,7 @@ impl Plan {
         })
     }
 
-    /// Changes the directories. Returns the new cluster id.
+    /// Applies the recovery to the data directories. Returns the new cluster id.
     pub async fn run(mut self) -> Result<u64, RecoveryError> {
         let former: BTreeSet<u64> = self
             .survivors
@@ -220,7 +221,8 @@ impl Plan {
             .flat_map(|survivor| survivor.node.founding_ids.clone())
             .collect();
         let former = Vec::from_iter(former);
-        // The ids come first. After that, no changed log can ever meet a node of the former cluster.
+        // Write the new ids first, so that a changed log can never be replicated to or from a node of the former
+        // cluster.
         let founding_id = self.roster.cluster_id;
         for survivor in &mut self.survivors {
             survivor

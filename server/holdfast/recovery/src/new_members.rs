@@ -8,10 +8,11 @@ use holdfast_proto::v1::{Member, MemberState, Roster};
 
 use crate::{error::RecoveryError, survivor::Survivor};
 
-/// Ids that are skipped, because the lost nodes may have given out some that no survivor knows.
+/// The member ids that a recovery skips, because the lost nodes may have assigned ids that no survivor knows.
 const SKIPPED_IDS: u64 = 100;
 
-/// The newest roster that any survivor knows. A cluster without one has the `nodes` of its system group.
+/// Returns the newest roster that any survivor knows. If there is none, builds one from the `nodes` of the system
+/// group.
 pub(crate) fn former(
     survivors: &[Survivor],
     recorded: Option<&Roster>,
@@ -46,18 +47,19 @@ pub(crate) fn former(
         })
 }
 
-/// The roster of the recovered cluster, and the names of the lost members.
+/// Returns the roster of the recovered cluster, and the names of the lost members.
 ///
-/// A lost member's id is never used again. A new id is reserved for its address, so the machine heals if it returns.
+/// A lost member's id is never used again. A new id is reserved for its address, so the machine can rejoin if it
+/// returns.
 pub(crate) fn recovered(
     former: &Roster,
     survivors: &[Survivor],
 ) -> Result<(Roster, Vec<String>), RecoveryError> {
-    if let Some(stranger) = survivors
+    if let Some(non_member) = survivors
         .iter()
         .find(|survivor| former.node(survivor.node.node_id).is_none())
     {
-        return Err(RecoveryError::NoMember(stranger.dir.clone()));
+        return Err(RecoveryError::NoMember(non_member.dir.clone()));
     }
     let mut roster = Roster {
         cluster_id: rand::random_range(1..=u64::MAX),

@@ -1,4 +1,4 @@
-//! Brings the registry in line with the replicas that have survived, and says what each keyspace may lose.
+//! Updates the registry to match the surviving replicas, and describes what each keyspace may lose.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -16,24 +16,25 @@ use prost::Message;
 
 use crate::{error::RecoveryError, replay::Replay, survivor::Survivor};
 
-/// Keyspaces with a loss that get an event of their own. The history is bounded.
+/// The most keyspaces whose data loss is recorded as a separate event, because the event history is bounded.
 const EVENTS_MAX: usize = 100;
 
-/// What a keyspace may lose.
+/// The data that a keyspace may lose in a recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// The survivors are a quorum.
+    /// No data is lost, because the survivors are a quorum.
     Nothing,
-    /// Acknowledged writes after a revision.
+    /// Acknowledged writes after the revision `safe` may be lost.
     After {
         /// Every write up to this revision is kept.
         safe: i64,
-        /// The survivor's log ends at this revision. Above `safe`, it may differ from what clients were told.
+        /// The last revision in the survivor's log. Writes above `safe` may differ from those that were acknowledged to
+        /// clients.
         kept: i64,
         /// The revision after the recovery.
         continues_at: i64,
     },
-    /// No survivor has a replica.
+    /// All data is lost, because no survivor has a replica.
     Everything,
     /// The system keyspace may lack its latest records.
     LatestSettings,
@@ -62,12 +63,12 @@ impl fmt::Display for Loss {
     }
 }
 
-/// What becomes of one keyspace.
+/// The effect of a recovery on one keyspace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Its name.
+    /// The name of the keyspace.
     pub keyspace: String,
-    /// What it may lose.
+    /// The data that the keyspace may lose.
     pub loss: Loss,
 }
 
@@ -106,7 +107,8 @@ impl<'a> Records<'a> {
         Ok(())
     }
 
-    /// The keyspaces to recover. A survivor may run one that is newer than the surviving registry.
+    /// Returns the keyspaces to recover. Also registers those that a survivor runs but the surviving registry does not
+    /// list yet.
     pub fn keyspaces(
         &mut self,
         founders: &[NodeId],
@@ -138,7 +140,7 @@ impl<'a> Records<'a> {
             if let Some(replaced) = contents.keyspaces.get(&keyspace.name) {
                 self.add(Op::Txn(self.read(founders)?.abandon_keyspace(replaced)))?;
             }
-            // The first voters matter only to a node that would found the group. It exists already.
+            // The founders matter only when a group is first created, and this group exists already.
             let keyspace = Keyspace {
                 founders: keyspace.voters.clone(),
                 ..keyspace.clone()
@@ -148,7 +150,7 @@ impl<'a> Records<'a> {
         Ok(self.read(founders)?.keyspaces.into_values().collect())
     }
 
-    /// Records the voters that a keyspace has from now on, or drops it.
+    /// Records the new voters of a keyspace, or drops the keyspace if no replica has survived.
     pub fn settle(
         &mut self,
         keyspace: &Keyspace,

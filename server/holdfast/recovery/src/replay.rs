@@ -10,7 +10,7 @@ use holdfast_store::{engine::EngineError, state::StoredState};
 
 use crate::{error::RecoveryError, survivor::Survivor};
 
-/// A stored state, and the writes after it. `None` is a deletion.
+/// A stored state plus the in-memory writes after it. A write of `None` is a deletion.
 pub(crate) struct Overlay<'a> {
     stored: Option<&'a StoredState>,
     writes: BTreeMap<Bytes, Option<Bytes>>,
@@ -60,7 +60,7 @@ impl Reader for Overlay<'_> {
     }
 }
 
-/// The state of a replica after its whole log.
+/// The in-memory state of a stopped replica after its whole log is applied.
 pub(crate) struct Replay<'a> {
     pub state: Overlay<'a>,
     machine: StateMachine,
@@ -68,7 +68,7 @@ pub(crate) struct Replay<'a> {
 }
 
 impl<'a> Replay<'a> {
-    /// Applies all entries. Also returns the revision after those that are known to be committed.
+    /// Applies all log entries. Also returns the revision of the last entry that is known to be committed.
     pub fn run(
         survivor: &'a Survivor,
         group: GroupId,

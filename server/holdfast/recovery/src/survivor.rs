@@ -1,4 +1,4 @@
-//! The data directory of one stopped node. Until the recovery runs, it works on a copy of the log.
+//! The data directory of one stopped node. Planning uses a copy of the log, so that it changes no file.
 
 use std::{
     collections::BTreeMap,
@@ -21,7 +21,7 @@ pub(crate) struct Survivor {
     pub node: StoppedNode,
     pub log: Log,
     pub states: BTreeMap<GroupId, StoredState>,
-    /// Dropped after the log and the states, which may use it.
+    /// Declared last, so that it is dropped after the log and the states, which may use files in it.
     _scratch: TempDir,
 }
 
@@ -48,13 +48,13 @@ fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
 }
 
 impl Survivor {
-    /// Locks and verifies a directory.
+    /// Locks and verifies a data directory, and opens a copy of its log.
     pub fn open(dir: &Path) -> Result<Self, RecoveryError> {
         let node = StoppedNode::open(dir).map_err(failed(dir))?;
         node.verify_log(dir).map_err(failed(dir))?;
         let scratch = tempfile::tempdir().map_err(failed(&std::env::temp_dir()))?;
         let (log, state) = (scratch.path().join("log"), scratch.path().join("state"));
-        // Opening a log repairs its end, and a dry run must change nothing.
+        // Opening a log repairs its tail, and a dry run must change nothing.
         copy_files(&dir.join("log"), &log)
             .and_then(|()| fs::create_dir(&state))
             .map_err(failed(scratch.path()))?;
@@ -73,12 +73,12 @@ impl Survivor {
         Ok(())
     }
 
-    /// Names this directory in an error.
+    /// Returns a function that adds this directory's path to an error.
     pub fn failed<E: Display>(&self) -> impl Fn(E) -> RecoveryError + use<E> {
         failed(&self.dir)
     }
 
-    /// Whether the node starts this group.
+    /// Returns whether the node runs this group and has not dropped it.
     pub fn holds(&self, group: GroupId) -> bool {
         self.node.keyspaces.contains_key(&group) && !self.log.dropped().contains(group)
     }
@@ -87,7 +87,7 @@ impl Survivor {
         self.log.group(group).map_err(self.failed())
     }
 
-    /// The replica of a group, unless it is empty, incomplete, or known to differ from the others.
+    /// Reads the replica of a group. Returns `None` if the replica is empty, incomplete, or quarantined.
     pub async fn replica(&self, group: GroupId) -> Result<Option<Replica>, RecoveryError> {
         if self
             .dir
@@ -106,7 +106,7 @@ impl Survivor {
     }
 }
 
-/// Refuses directories of different clusters, and two of one member.
+/// Fails if the directories belong to different clusters, or if two belong to the same member.
 pub(crate) fn check_one_cluster(survivors: &[Survivor]) -> Result<(), RecoveryError> {
     for (at, one) in survivors.iter().enumerate() {
         for other in &survivors[..at] {

@@ -1,9 +1,10 @@
-//! Asks the cluster for a member id: for a new node, and for one whose data directory is of no use.
+//! Asks the cluster for a member id, for a new node or for a node whose data directory is unusable.
 //!
-//! The node asks every address that it knows at once, so a node that hangs delays nothing. All attempts name the same
-//! new incarnation, so the cluster gives one id however often it is asked.
+//! The node asks all known addresses concurrently, so a hanging node causes no delay. All attempts carry the same new
+//! incarnation, so the cluster assigns only one id.
 //!
-//! A new id sets the node's data aside. So the request says whose data that is, and only that cluster may admit the node.
+//! A node that gets a new id sets its old data aside. So the request names the cluster that owns the data, and only
+//! that cluster may admit the node.
 
 use std::time::Instant;
 
@@ -21,7 +22,7 @@ use crate::limits;
 const UNKNOWN_DATA: &str = "the data directory holds data, and no intact file says of which cluster. Put the right data \
      directory back; if it is lost, start with an empty one";
 
-/// Opens the data directory. A node that joins, or whose identity is lost, first gets one from the cluster.
+/// Opens the data directory. A joining node, or one whose identity is lost, first gets an identity from the cluster.
 pub(super) async fn open_data_dir(config: &Config, tls: &NodeTls) -> Result<DataDir, StartError> {
     let path = &config.node.data_dir;
     let open = || {
@@ -44,7 +45,7 @@ pub(super) async fn open_data_dir(config: &Config, tls: &NodeTls) -> Result<Data
     }
     let opened = open().and_then(|data| super::Assigned::read(path).map(|_| data));
     let loss = match opened {
-        // It may be the only copy of another node's data.
+        // The directory may hold the only copy of another node's data.
         Err(error) if error.is_misplaced() && !is_empty => return Err(error.into()),
         Err(error) if error.is_loss() && config.node.rejoin == Rejoin::Auto => error,
         opened => return Ok(opened?),
@@ -79,15 +80,15 @@ async fn replace_lost_identity(
     }
 }
 
-/// The result of asking all contacts once.
+/// The result of one round of requests for a member id.
 pub(super) enum Answer {
-    /// The node has this identity from now on.
+    /// The cluster has assigned this new identity to the node.
     Admitted(Box<Identity>),
-    /// The cluster knows the node with its present data. These are the rosters of the nodes that say so.
+    /// The cluster accepts the node with its current data. Contains the rosters of the nodes that answered so.
     NotNeeded(Vec<Roster>),
-    /// It may work later.
+    /// The request failed for a temporary reason.
     NotYet(String),
-    /// It does not work until an operator changes something.
+    /// The request fails until an operator changes something.
     Refused(String),
 }
 
@@ -100,7 +101,7 @@ pub(super) struct Applicant<'a> {
 }
 
 impl<'a> Applicant<'a> {
-    /// It starts with the contacts that its configuration names.
+    /// Creates an applicant whose contacts are the join URLs and peer URLs of the configuration.
     pub(super) fn new(config: &'a Config, tls: &'a NodeTls) -> Self {
         let urls = config.cluster.join.iter().cloned().map(Contact::Client);
         Self {
@@ -113,7 +114,7 @@ impl<'a> Applicant<'a> {
         }
     }
 
-    /// Asks until the node has an id. Fails with the reason after a refusal, or at the deadline.
+    /// Asks for a member id until the cluster assigns one. Fails with the reason after a refusal, or at the deadline.
     async fn until_admitted(
         &self,
         former: Option<FormerMember>,
@@ -138,7 +139,7 @@ impl<'a> Applicant<'a> {
         }
     }
 
-    /// The peer URLs that the contacts know for the other members. It never gets the node a new id.
+    /// Asks the contacts for the peer URLs of the other members. Never causes a new member id.
     pub(super) async fn find_peers(&self, identity: &Identity) -> Vec<String> {
         let former = FormerMember {
             id: identity.node_id,
@@ -154,7 +155,7 @@ impl<'a> Applicant<'a> {
         peers.map(|member| member.peer_url.clone()).collect()
     }
 
-    /// Asks all contacts once.
+    /// Asks all contacts once for a member id.
     pub(super) async fn ask(&self, mut former: Option<FormerMember>) -> Answer {
         let node = &self.config.node;
         match (&mut former, Contents::read(&node.data_dir)) {
@@ -198,7 +199,7 @@ impl<'a> Applicant<'a> {
                 }
             };
             let roster = answer.roster.unwrap_or_default();
-            // An older program admits a node without looking at its data.
+            // Older versions admit a node without checking which cluster its data belongs to.
             if cluster_of_data != 0 && !roster.continues(cluster_of_data) {
                 let (found, own) = (cluster_of_data, roster.cluster_id);
                 let why = RuleError::OtherCluster { found, own }.to_string();
@@ -229,7 +230,7 @@ impl<'a> Applicant<'a> {
     }
 }
 
-/// Where the configuration says that the other founders are.
+/// Returns the configured peer URLs of the other founders.
 pub(super) fn configured_peer_urls(config: &Config) -> impl Iterator<Item = String> {
     let members = config.cluster.members.iter();
     let others = members.filter(|member| member.peer_url != config.node.advertise_peer_url);

@@ -36,12 +36,12 @@ const FORMAT: u32 = 1;
 struct Stored {
     format: u32,
     groups: Vec<Assignment>,
-    /// Groups that the node has left, of which the log keeps the vote.
+    /// The groups that the node has left. The log still keeps the node's vote for them.
     #[serde(default)]
     left: BTreeSet<GroupId>,
 }
 
-/// The groups in the file; what this holds is on disk.
+/// The contents of `groups.json`. Every change is written to disk before it takes effect here.
 #[derive(Debug)]
 pub(super) struct Assigned {
     dir: PathBuf,
@@ -50,7 +50,7 @@ pub(super) struct Assigned {
 }
 
 impl Assigned {
-    /// Reads the file of a data directory; no file is no group.
+    /// Reads `groups.json` from a data directory. A missing file means no groups.
     pub(super) fn read(dir: &Path) -> Result<Self, IdentityError> {
         let stored = match read_json::<Stored>(&dir.join(FILE), FORMAT)? {
             Some(stored) => stored,
@@ -80,7 +80,7 @@ impl Assigned {
         self.groups().any(|group| group.keyspace == name)
     }
 
-    /// Adds groups: on disk when this returns. Blocks.
+    /// Adds groups to `groups.json`. Blocks until the change is durable.
     pub(super) fn add(&mut self, groups: &[Assignment]) -> Result<(), IdentityError> {
         self.change(|known, left| {
             for group in groups {
@@ -90,7 +90,7 @@ impl Assigned {
         })
     }
 
-    /// Strikes groups of which nothing is left. Blocks.
+    /// Removes groups whose data is completely deleted from `groups.json`. Blocks on I/O.
     pub(super) fn remove(&mut self, groups: &[GroupId]) -> Result<(), IdentityError> {
         self.change(|known, left| {
             for group in groups {
@@ -100,15 +100,14 @@ impl Assigned {
         })
     }
 
-    /// Strikes groups that go on without this node. Blocks.
+    /// Marks groups as left: they continue on other nodes only. Blocks on I/O.
     pub(super) fn leave(&mut self, groups: &[GroupId]) -> Result<(), IdentityError> {
         self.change(|known, left| {
-            let struck = groups.iter().filter_map(|id| known.remove(id));
-            left.extend(struck.map(|group| group.id));
+            let removed = groups.iter().filter_map(|id| known.remove(id));
+            left.extend(removed.map(|group| group.id));
         })
     }
 
-    /// Groups that the node has left.
     pub(super) fn left(&self) -> impl Iterator<Item = GroupId> {
         self.left.iter().copied()
     }
@@ -167,7 +166,10 @@ mod tests {
         assigned.leave(&[5, 9]).unwrap();
         let again = Assigned::read(dir.path()).unwrap();
         assert!(again.groups().eq(&[group(3)]));
-        assert!(again.left().eq([5]), "what was never here was not left");
+        assert!(
+            again.left().eq([5]),
+            "a group that was never assigned cannot be left"
+        );
         assigned.add(&[group(5)]).unwrap();
         assert_eq!(Assigned::read(dir.path()).unwrap().left().count(), 0);
         assigned.leave(&[5]).unwrap();

@@ -1,7 +1,9 @@
-//! Keeps a node out while it is a clone, or while another cluster uses the addresses of its own.
+//! Keeps a node out of the cluster while it is a clone of a running member, or while another cluster uses its cluster's
+//! addresses.
 //!
-//! Neither case is a loss of data. So the node asks for no new id and changes no file, and its message gives the steps.
-//! A clone stays out until it restarts. A conflict with another cluster ends as soon as that cluster has no quorum.
+//! Neither case is a loss of data. So the node asks for no new id and changes no file, and its message tells the
+//! operator what to do. A clone stays out until it restarts. A conflict with another cluster ends as soon as that
+//! cluster has no quorum.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -19,7 +21,7 @@ use holdfast_transport::{Gate, Sender, recognition::Recognition};
 use super::{Inner, follow_roster::watched_peers};
 use crate::limits;
 
-/// The recognition of a node that has met no peer yet.
+/// Creates the peer recognition state of a node that has not met any peer yet.
 pub(super) fn recognition(
     config: &Config,
     sender: Sender,
@@ -50,7 +52,8 @@ pub(super) fn recognition(
 }
 
 impl Inner {
-    /// Lets peers compare their history with that of the opened groups. The node listens for rivals from `since` on.
+    /// Lets peers compare their committed log positions with this node's. The wait for conflicting clusters counts from
+    /// `since`.
     pub(super) fn share_history(self: &Arc<Self>, since: Instant) {
         let inner = Arc::downgrade(self);
         let read = move || inner.upgrade().map(|it| it.committed()).unwrap_or_default();
@@ -58,7 +61,8 @@ impl Inner {
         committed.get_or_init(|| (since, Box::new(read)));
     }
 
-    /// A group whose position cannot be read is left out. It fails by itself.
+    /// Returns the committed log position of each group. Omits a group whose position cannot be read, because that
+    /// group fails anyway.
     fn committed(&self) -> Vec<CommittedLog> {
         let Some(log) = self.log.lock().clone() else {
             return Vec::new();
@@ -84,7 +88,8 @@ impl Inner {
 
     /// Reports conflicts, and keeps the failure detector's peers up to date.
     ///
-    /// A node in a conflict watches no peer, so no stranger takes it for a working member.
+    /// During a conflict, the node exchanges no heartbeats, so that no node of the other cluster counts it as a working
+    /// member.
     pub(super) async fn watch_for_conflicts(&self, detector: PeerList) {
         let (context, recognition) = (&self.context, &self.context.gossip.recognition);
         let mut rosters = context.registry.members.subscribe();
@@ -92,8 +97,8 @@ impl Inner {
         loop {
             let roster = rosters.borrow_and_update().clone();
             let is_held = self.show_conflict(recognition.conflict());
-            let is_stranger = is_held || recognition.duplicate_of.borrow().is_some();
-            let peers = if is_stranger {
+            let is_excluded = is_held || recognition.duplicate_of.borrow().is_some();
+            let peers = if is_excluded {
                 Vec::new()
             } else {
                 watched_peers(&context.config, &roster)
@@ -106,7 +111,8 @@ impl Inner {
         }
     }
 
-    /// Returns whether the conflict is the reason that the node now shows. A final reason has priority.
+    /// Sets or clears a conflict as the reason why the node stays out, unless there is a permanent reason. Returns
+    /// whether a conflict is now the reason.
     fn show_conflict(&self, conflict: Option<String>) -> bool {
         let mut shown = self.context.stays_out.write();
         if self.gate.is_closed() {

@@ -11,46 +11,49 @@ use std::{
 };
 
 use holdfast_config::quantity::format_bytes;
-use holdfast_host::disk_space::{Space, Turn};
+use holdfast_host::disk_space::{Space, SpaceChange};
 use holdfast_store::state::Database;
 
 use super::Inner;
 use crate::limits;
 
-/// Watches for as long as the node lives.
+/// Starts a thread that checks the free disk space until the node is dropped.
 pub(super) fn watch(inner: &Arc<Inner>) {
     let data = inner.context.data.path();
     let dirs = [data.join("log"), data.join("state")];
     let weak = Arc::downgrade(inner);
     let spawned = thread::Builder::new()
-        .name("disk-room".into())
+        .name("disk-space".into())
         .spawn(move || run(&weak, &dirs));
     if let Err(error) = spawned {
-        tracing::error!(%error, "the room on the disk is not watched; see that it does not become full");
+        tracing::error!(%error, "free disk space is not monitored; make sure that the disk does not become full");
     }
 }
 
 fn run(inner: &Weak<Inner>, dirs: &[PathBuf; 2]) {
     while let Some(inner) = inner.upgrade() {
-        look(&inner, dirs);
+        check(&inner, dirs);
         drop(inner);
-        thread::sleep(limits::ROOM_LOOK_EVERY);
+        thread::sleep(limits::DISK_SPACE_CHECKED_EVERY);
     }
 }
 
-fn look(inner: &Inner, dirs: &[PathBuf; 2]) {
-    // A directory that is not there yet, or whose file system does not say, is left out.
+fn check(inner: &Inner, dirs: &[PathBuf; 2]) {
+    // Skip a directory that does not exist yet, or whose file system reports no free space figure.
     let spaces: Vec<Space> = dirs.iter().filter_map(|dir| Space::of(dir).ok()).collect();
     let database = inner.database.lock().clone();
     let table_bytes = database.as_ref().map_or(0, Database::table_bytes);
-    let turn = inner.room.look(&spaces, table_bytes);
-    if inner.room.is_tight(table_bytes) {
+    let change = inner.disk_space.record_measurement(&spaces, table_bytes);
+    if inner.disk_space.is_tight(table_bytes) {
         database.iter().for_each(Database::flush_soon);
     }
     let free = spaces.iter().map(|s| s.free).min().unwrap_or(0);
-    let reserve = spaces.iter().map(|s| inner.room.reserve(s.total)).max();
-    match turn {
-        Some(Turn::Short) => {
+    let reserve = spaces
+        .iter()
+        .map(|s| inner.disk_space.reserve(s.total))
+        .max();
+    match change {
+        Some(SpaceChange::Short) => {
             if let Some(log) = &*inner.log.lock() {
                 log.keep_free_segments(0);
             }
@@ -58,16 +61,19 @@ fn look(inner: &Inner, dirs: &[PathBuf; 2]) {
                 dir = %inner.context.data.path().display(),
                 free = format_bytes(free),
                 reserve = format_bytes(reserve.unwrap_or(0)),
-                "the disk is nearly full: unless enough other nodes have room, writes that grow the data are \
-                 refused (etcdserver: mvcc: database space exceeded). Make room on the disk, or delete keys and \
-                 compact; the node goes on by itself"
+                "the disk is nearly full: unless enough other nodes have space, writes that grow the data are \
+                 refused (etcdserver: mvcc: database space exceeded). Free some disk space, or delete keys and \
+                 compact; the node recovers by itself"
             );
         }
-        Some(Turn::Ample) => {
+        Some(SpaceChange::Enough) => {
             if let Some(log) = &*inner.log.lock() {
                 log.keep_free_segments(limits::LOG_FREE_SEGMENTS_MAX);
             }
-            tracing::info!(free = format_bytes(free), "there is room on the disk again");
+            tracing::info!(
+                free = format_bytes(free),
+                "the disk has enough free space again"
+            );
         }
         None => {}
     }

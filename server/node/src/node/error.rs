@@ -17,10 +17,10 @@ pub enum StartError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// An address cannot be had.
+    /// A listening address cannot be bound.
     #[error(transparent)]
     Serve(#[from] ServeError),
-    /// The log cannot be looked into.
+    /// The log cannot be opened.
     #[error("the log: {0}")]
     Log(#[from] holdfast_wal::OpenError),
     /// A vote in the log does not decode.
@@ -29,10 +29,10 @@ pub enum StartError {
     /// The records of quarantined replicas cannot be read.
     #[error("the directory quarantine/ in the data directory: {0}")]
     Quarantine(std::io::Error),
-    /// Its failure detector does not run.
+    /// The failure detector cannot start.
     #[error(transparent)]
     Detector(#[from] DetectorError),
-    /// A peer's address makes no sense.
+    /// A peer's address is invalid.
     #[error("cluster.members: {0}")]
     Peers(#[from] AddressError),
     /// The cluster refuses to admit the node.
@@ -44,16 +44,16 @@ pub enum StartError {
     /// A key for tokens or the audit file cannot be used.
     #[error(transparent)]
     Access(#[from] holdfast_api::AccessError),
-    /// The place for backups is wrong, or its credentials are missing.
+    /// The backup destination is invalid, or its credentials are missing.
     #[error("backup.to: {0}")]
     Backup(#[from] holdfast_archiver::BackupError),
-    /// The URL of the collector is wrong.
+    /// The URL of the trace collector is invalid.
     #[error("traces.to: {0}")]
     Traces(#[from] holdfast_monitor::traces::ExporterBuildError),
 }
 
 impl StartError {
-    /// What kind of trouble it is.
+    /// Returns the class of the failure, which determines the exit code.
     pub fn cause(&self) -> Cause {
         match self {
             Self::Identity(error) => error.cause(),
@@ -72,19 +72,19 @@ impl StartError {
     }
 }
 
-/// What ended a node that had started.
+/// The fatal error of a running node.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{why}")]
 pub struct NodeFailure {
-    /// What kind of trouble it is.
+    /// The class of the failure, which determines the exit code.
     pub cause: Cause,
-    /// What happened, and what to do.
+    /// A message for the operator, with the cause and the remedy.
     pub why: String,
     /// The node has a new member id, and a new process with the same configuration will use it.
     pub needs_restart: bool,
 }
 
-/// Why a node that had started gave up.
+/// Why a started node cannot run its groups.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RunError {
     #[error(transparent)]
@@ -109,7 +109,7 @@ pub(super) enum RunError {
     NotRestored { group: u64, purged: u64 },
     #[error("removing the data of group {group}, which this node has left: {error}")]
     Leave { group: u64, error: std::io::Error },
-    #[error("how far the memory of group {group} goes: {error}")]
+    #[error("reading the vote and last log position of group {group}: {error}")]
     Vote { group: u64, error: std::io::Error },
     #[error(
         "there is data of group {group}, but groups.json does not name it; put the file back as it was"
@@ -117,7 +117,7 @@ pub(super) enum RunError {
     NotAssigned { group: u64 },
     #[error("starting a group panicked: {0}")]
     Panicked(String),
-    /// Nothing is broken, but the node may not take part.
+    /// The node must not vote or serve, although no operation has failed.
     #[error("{0}")]
     StaysOut(String),
     #[error("{path}: {source}")]
@@ -128,7 +128,7 @@ pub(super) enum RunError {
 }
 
 impl RunError {
-    /// Whether files of the node are damaged or missing, so that it would fail again with them.
+    /// Returns whether files of the node are damaged or missing, so that a restart would fail again.
     pub(super) fn is_damage(&self) -> bool {
         match self {
             Self::Identity(error) => error.is_loss(),
@@ -160,7 +160,7 @@ impl RunError {
     }
 }
 
-/// Turns the error of a running node into the error of a change to its groups.
+/// Converts a node error into the error of a request to create, stop or drop groups.
 pub(super) fn failed(e: impl Into<RunError>) -> LifecycleError {
     LifecycleError::Failed(e.into().to_string())
 }

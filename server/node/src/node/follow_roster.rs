@@ -1,6 +1,6 @@
-//! Makes the node follow the roster: its connections, its failure detector, and the copy in its data directory.
+//! Applies roster changes to the node's connections, its failure detector, and the roster copy in its data directory.
 //!
-//! It also puts the node's own name, zone and addresses on record, because they may change with a restart.
+//! It also records the node's own name, zone and addresses in the roster, because they may change with a restart.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Instant};
 
@@ -19,7 +19,8 @@ use super::{
 };
 use crate::limits;
 
-/// Where this node reaches a member. A route to the first id of a node also leads to its later ids.
+/// Returns the address at which this node reaches a member. A configured route to a node's first id also applies to its
+/// later ids.
 fn address(config: &Config, member: &Member) -> PeerAddress {
     let url = config.node.route(
         member.id,
@@ -33,13 +34,14 @@ fn address(config: &Config, member: &Member) -> PeerAddress {
     PeerAddress { id: member.id, url }
 }
 
-/// The peers that this node sends messages to.
+/// Returns the addresses of all current members except this node.
 pub(super) fn connected_peers(config: &Config, roster: &Roster) -> Vec<PeerAddress> {
     let peers = roster.nodes().filter(|member| member.id != config.node.id);
     peers.map(|member| address(config, member)).collect()
 }
 
-/// The peers of the failure detector. Replaced ids are among them: a voter that is not watched would count as well.
+/// Returns the peers that the failure detector watches. Includes replaced member ids, because an unwatched voter would
+/// count as healthy.
 pub(super) fn watched_peers(config: &Config, roster: &Roster) -> Vec<(NodeId, String)> {
     let members = roster.members.iter();
     let peers = members.filter(|member| member.has_started() && member.id != config.node.id);
@@ -49,7 +51,7 @@ pub(super) fn watched_peers(config: &Config, roster: &Roster) -> Vec<(NodeId, St
 }
 
 impl Inner {
-    /// Works until it is dropped.
+    /// Runs all tasks that follow the roster, until the future is dropped.
     pub(super) async fn follow_members(&self, detector: PeerList) {
         tokio::join!(
             self.connect_to_members(),
@@ -80,7 +82,8 @@ impl Inner {
         }
     }
 
-    /// Separate from the connections, which must not wait for a stalled disk.
+    /// Saves each new roster in the data directory. This is a separate task, so that updates of connections never wait
+    /// for a stalled disk.
     async fn store_rosters(&self) {
         let mut rosters = self.context.registry.members.subscribe();
         loop {
@@ -100,10 +103,10 @@ impl Inner {
         }
     }
 
-    /// Looks for members that are not at their known addresses.
+    /// Searches for members that no longer answer at their recorded addresses.
     ///
-    /// If several nodes have new addresses, only their configurations know them. If all members have changed, only the
-    /// messages of the new ones tell.
+    /// If several nodes have moved, the new addresses are only in the configurations. If all members were replaced, the
+    /// new addresses are only in the messages of the new members.
     async fn find_moved_peers(&self) {
         let (gossip, members) = (&self.context.gossip, &self.context.registry.members);
         let recognition = &gossip.recognition;
@@ -151,7 +154,7 @@ impl Inner {
         let node = &self.context.config.node;
         let mut rosters = self.context.registry.members.subscribe();
         let _ = rosters.wait_for(|roster| roster.version > 0).await;
-        // An old copy of a directory must not speak for its member.
+        // Wait until peers accept this data directory, so that an old copy cannot overwrite the member's addresses.
         self.gate.opened().await;
         let own_values = |member: &mut Member| {
             if !node.name.is_empty() {
@@ -172,7 +175,7 @@ impl Inner {
                 Ok(()) => break,
                 Err(MembershipError::Rule(error)) => {
                     tracing::warn!(%error, "the name and addresses of this node were not recorded");
-                    // The node keeps telling its peers where it is.
+                    // The node keeps announcing its address directly to its peers.
                     return;
                 }
                 Err(_) => tokio::time::sleep(limits::JOIN_RETRY_INTERVAL).await,

@@ -1,13 +1,13 @@
 //! The founding of a cluster: how its first nodes recognize each other, and how they agree on its id.
 //!
-//! The *founding id* follows from the configuration, so founders know it before they meet. The *cluster id* is random,
-//! so that clients can tell two clusters with the same configuration apart. It needs no extra message: it comes from
-//! the random incarnation of the first founder, which all learn when they introduce themselves.
+//! The *founding id* is derived from the configuration, so founders know it before they meet. The *cluster id* is
+//! random, so that clients can distinguish two clusters with the same configuration. It needs no extra message: it is
+//! derived from the random incarnation of the first founder, which all founders learn from the introductions.
 
 use std::sync::Arc;
 
 use holdfast_config::Config;
-use holdfast_consensus::raft::{NodeId, has_promised_nothing};
+use holdfast_consensus::raft::{NodeId, has_acked_nothing};
 use holdfast_keyspace::roster::{features, initial_roster};
 use holdfast_proto::{peer::HelloResponse, v1::Roster};
 use holdfast_wal::{Log, files::DiskFiles};
@@ -15,15 +15,15 @@ use holdfast_wal::{Log, files::DiskFiles};
 use super::{StartError, opening::log_options};
 use holdfast_identity::{DataDir, Identity};
 
-/// The roster that a node starts with. Its cluster id is 0 for a founder that has not met the others yet.
+/// Returns the roster that a node starts with. Its cluster id is 0 for a founder that has not met the other founders
+/// yet.
 pub(super) fn roster_at_start(config: &Config, data: &DataDir) -> Result<Roster, StartError> {
     let identity = data.identity();
     let is_founder = identity.first_id == 0 && config.cluster.join.is_empty();
-    if is_founder && identity.founding_id != founding_id(config) && promised_nothing(config, data)?
-    {
+    if is_founder && identity.founding_id != founding_id(config) && acked_nothing(config, data)? {
         tracing::info!(
-            "the members are other ones than at the first start, and this node has promised \
-             nothing to any of them: its cluster is founded anew"
+            "the configured members differ from those at the first start, and this node has \
+             acknowledged nothing to any of them, so it founds its cluster again"
         );
         data.found_again(founding_id(config))?;
     }
@@ -63,7 +63,8 @@ fn warn_of_differences(config: &Config, roster: &Roster) {
     }
 }
 
-/// The first roster, from the answers of all other founders. With an older program among them, it has no features.
+/// Builds the first roster from the answers of all other founders. The roster enables no features if a founder runs an
+/// older version.
 pub(super) fn first_roster(config: &Config, me: &Identity, answers: &[HelloResponse]) -> Roster {
     let incarnation = |id: NodeId| {
         let answer = answers.iter().find(|answer| answer.node_id == id);
@@ -87,30 +88,30 @@ pub(super) fn first_roster(config: &Config, me: &Identity, answers: &[HelloRespo
     roster
 }
 
-/// Whether the log of this node holds no promise to any other: then its founding was never more
-/// than its own.
-fn promised_nothing(config: &Config, data: &DataDir) -> Result<bool, StartError> {
+/// Returns whether this node has never voted for or acknowledged another node. Only then may it found its cluster again
+/// with other members.
+fn acked_nothing(config: &Config, data: &DataDir) -> Result<bool, StartError> {
     let files = DiskFiles;
     let stored = Log::stored_id(&data.log_dir(), &files)?;
     let known = data.identity().log_id;
-    // A log that is not the one in which it would have promised shows nothing.
+    // A missing or replaced log proves nothing about earlier votes.
     if stored.is_none() || stored != known {
         return Ok(false);
     }
     let options = log_options(config);
     let (log, _) =
         tokio::task::block_in_place(|| Log::open(&data.log_dir(), options, Arc::new(files)))?;
-    // Nobody knows what was promised in a group that is no more.
+    // The votes and acknowledgements in a dropped group are unknown.
     let mut nothing = log.dropped().is_empty();
     for group in log.groups().into_iter().flat_map(|id| log.group(id)) {
-        nothing &= has_promised_nothing(&group, config.node.id)?;
+        nothing &= has_acked_nothing(&group, config.node.id)?;
     }
     tokio::task::block_in_place(|| log.close());
     Ok(nothing)
 }
 
-/// The founding id follows from the name of the cluster and its first members: nodes that are
-/// configured for different clusters never take each other for peers. 64-bit FNV-1a.
+/// Computes the founding id: the 64-bit FNV-1a hash of the cluster's name and its first members. So nodes that are
+/// configured for different clusters never accept each other as peers.
 pub(super) fn founding_id(config: &Config) -> u64 {
     let mut members: Vec<String> = config
         .cluster

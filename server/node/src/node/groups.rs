@@ -37,7 +37,7 @@ use crate::limits;
 /// Time between two rounds of asking peers for a state that was lost.
 const RESTORE_EVERY: Duration = Duration::from_millis(500);
 
-/// What the node found on its disk, and the groups that it is to run.
+/// The opened log and database of a node, and the groups that it must run.
 pub(super) struct Opened {
     pub(super) log: Log,
     pub(super) database: Database,
@@ -45,15 +45,15 @@ pub(super) struct Opened {
     pub(super) assigned: Assigned,
 }
 
-/// The state of a group that is open.
+/// The open state store of a group.
 pub(super) struct OpenState {
     pub(super) store: Arc<StateStore>,
-    /// Looks whether it fails.
+    /// The task that waits for a failure of the store.
     pub(super) watching: AbortHandle,
 }
 
 impl Inner {
-    /// Runs all groups, and returns when each runs.
+    /// Starts all groups, and returns when all of them run.
     pub(super) async fn run_groups(self: &Arc<Self>, opened: Opened) -> Result<(), RunError> {
         let Opened {
             log,
@@ -83,7 +83,7 @@ impl Inner {
         self.finish_leaving(&left, &log, &surroundings.database)
             .await?;
         let mut starting = {
-            // Whoever changes them from here on finds them starting.
+            // Begin the starts under the lock, so that any later change sees these groups as starting.
             let mut owned = self.owned.lock().await;
             *owned = Some(super::lifecycle::Owned {
                 assigned,
@@ -98,8 +98,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Starts groups side by side. They stop starting when the set is dropped. One whose state is lost is
-    /// given up at `until` when no peer has sent it.
+    /// Starts groups concurrently. Dropping the returned set aborts the starts. A group whose state is lost fails at
+    /// `until` if no peer has sent the state by then.
     pub(super) fn start_all(
         self: &Arc<Self>,
         surroundings: &Arc<Surroundings>,
@@ -118,20 +118,27 @@ impl Inner {
         starting
     }
 
-    /// Keeps the log within its budget, with those groups that run.
+    /// Returns the task that keeps the shared log within its size budget.
     pub(super) fn keep_log_within(&self, log: Log) -> impl Future<Output = ()> + use<> {
         let storage = &self.context.config.storage;
         let (budget_bytes, segment_bytes) = (storage.log_bytes_max, storage.log_segment_bytes);
         let keyspaces = self.context.keyspaces.clone();
         let running = move || keyspaces.all();
-        keep_log_within(budget_bytes, segment_bytes, log, self.room.clone(), running)
+        keep_log_within(
+            budget_bytes,
+            segment_bytes,
+            log,
+            self.disk_space.clone(),
+            running,
+        )
     }
 
     pub(super) fn incoming_dir(&self) -> PathBuf {
         self.context.data.path().join("incoming")
     }
 
-    /// The first voters of a group. All founders must name the same ones, also those that have left the cluster.
+    /// Returns the initial voters of a group. All founders must use the same set, so it includes members that have
+    /// since left the cluster.
     fn voters(&self, ids: &[NodeId]) -> BTreeMap<NodeId, Voter> {
         let roster = self.context.registry.members.now();
         let voters = ids.iter().map(|&id| {
@@ -183,7 +190,7 @@ impl Inner {
             self.finish_rebuild(id, &keyspace);
         }
         let permit = surroundings.starting.acquire().await;
-        let _permit = permit.expect("nobody closes it");
+        let _permit = permit.expect("the semaphore is never closed");
         let transport: Arc<dyn PeerTransport> = self.transport.clone();
         let raft = RaftGroup::start(Parts {
             group_id: id,
@@ -201,10 +208,10 @@ impl Inner {
                 snapshot_stall_max: limits::SNAPSHOT_STALL_MAX,
                 snapshot_rate: surroundings.snapshot_rate.clone(),
             },
-            room: self.room.clone(),
+            disk_space: self.disk_space.clone(),
             incoming_dir: surroundings.incoming_dir.clone(),
-            promises: self.context.data.promises().clone(),
-            newest: self.newest.clone(),
+            acked_states: self.context.data.acked().clone(),
+            version_cache: self.version_cache.clone(),
             stall_monitor: self.stall_monitor.clone(),
         })
         .await?;
@@ -214,13 +221,14 @@ impl Inner {
             raft.clone(),
             log,
             transport,
-            self.views.clone(),
+            self.suspicions.clone(),
             &GroupLimits {
                 proposals_in_flight_max: config.limits.proposals_in_flight_max,
                 proposals_in_flight_bytes_max: config.limits.proposals_in_flight_bytes_max,
                 reads_waiting_max: config.limits.reads_waiting_max,
                 leader_silence_max: limits::LEADER_SILENCE_MAX,
-                // Without the registry no keyspace could be dropped to make room.
+                // `system` may use the disk reserve, because dropping a keyspace to free space needs a write to the
+                // registry.
                 uses_reserve: id == SYSTEM_GROUP,
                 proof_age_max: 2 * (config.raft.heartbeat_interval() + limits::LEADERS_ASKED_EVERY),
             },
@@ -246,41 +254,41 @@ impl Inner {
         group.raft().shared().expect_restore(restored_revision);
         self.context.registry.brief_new(&group);
         if let Err(e) = self.take_part(&group, &voters).await {
-            // It is not to run where nobody knows of it.
+            // The group is not registered yet, so nothing else would stop it.
             raft.shutdown().await;
             raft.leave_log();
             return Err(e);
         }
         self.watch_for_failure(&group);
         self.failover.watch(&group);
-        // Its log names the members, as far as it has them; before that, the founders are those who vote.
+        // Use the voters from the group's log. If the log has none yet, use the founders.
         let known = group.status().voters;
         let voters = if known.is_empty() { voters } else { known };
         let serves = id == SYSTEM_GROUP || voters.contains(&config.node.id);
         self.context.keyspaces.add(group, serves);
-        // The answer of a peer may have come while the group started.
+        // A peer may have rejected this node while the group was starting.
         if self.gate.is_closed() {
             self.stop_groups().await;
         }
         Ok(())
     }
 
-    /// From the first vote on, this memory counts.
+    /// Records that the node has taken part in its cluster, so that a later loss of data is detected. Then initializes
+    /// the group if this node is a founder.
     async fn take_part(&self, group: &Group, voters: &[NodeId]) -> Result<(), RunError> {
         let data = &self.context.data;
         if !data.identity().took_part {
             data.set_took_part()?;
         }
-        // Who joins later takes the members from those who are there.
+        // A node that joins later learns the voters from the existing members.
         if !voters.contains(&self.context.config.node.id) {
             return Ok(());
         }
         Ok(group.raft().initialize(self.voters(voters)).await?)
     }
 
-    /// A group whose state is behind the beginning of its log cannot be brought up from it: the
-    /// state is fetched from a peer, before the group votes. The log and the votes in it are kept. Gives up
-    /// when the group is not wanted any more.
+    /// Fetches a group's state from a peer if the local state is quarantined, or older than the start of the log. This
+    /// happens before the group votes. The log and its votes are kept. Returns early if the start is cancelled.
     async fn restore(
         &self,
         group: GroupId,
@@ -290,7 +298,7 @@ impl Inner {
         start: &Start,
         until: Option<Instant>,
     ) -> Result<(), RunError> {
-        // The new state must cover every entry that went into a quarantined one.
+        // The new state must cover every entry that was applied to the quarantined state.
         let differs = self.context.integrity.quarantined.contains(group);
         let purged = log.state().purged.map(|pos| pos.index);
         let Some(purged) = purged.max(differs.then(|| store.applied_index())) else {
@@ -315,7 +323,7 @@ impl Inner {
             for peer in &self.transport.peer_ids() {
                 let sent = async {
                     let permit = surroundings.restoring.acquire().await;
-                    let permit = permit.expect("nobody closes it");
+                    let permit = permit.expect("the semaphore is never closed");
                     (self.transport.fetch_snapshot(*peer, group).await, permit)
                 };
                 let (sent, _permit) = tokio::select! {
@@ -326,8 +334,15 @@ impl Inner {
                 let restored = match sent {
                     Ok(chunks) => {
                         let (store, spool) = (store.clone(), spool.clone());
-                        restore_state(store, spool, chunks, purged, &self.room, start.given_up())
-                            .await
+                        restore_state(
+                            store,
+                            spool,
+                            chunks,
+                            purged,
+                            &self.disk_space,
+                            start.given_up(),
+                        )
+                        .await
                     }
                     Err(e) => {
                         tracing::info!(group, peer, error = %e, "no snapshot from this peer yet");
@@ -350,7 +365,7 @@ impl Inner {
         }
     }
 
-    /// A group that stops is told in the log; the node keeps serving its other groups.
+    /// Logs an error if the group stops unexpectedly. The node keeps serving its other groups.
     fn watch_for_failure(&self, group: &Arc<Group>) {
         let mut leadership = group.leadership();
         let id = group.id();
@@ -361,7 +376,7 @@ impl Inner {
             let Some(why) = stopped.ok().and_then(|now| now.stopped.clone()) else {
                 return;
             };
-            // One that was taken away was stopped on purpose.
+            // A group that is no longer registered was stopped on purpose.
             let here = keyspaces.by_id(id);
             if here.is_some_and(|here| std::ptr::eq(Arc::as_ptr(&here), group.as_ptr())) {
                 tracing::error!(group = id, why, "a group has stopped on this node");
@@ -369,7 +384,7 @@ impl Inner {
         });
     }
 
-    /// A log that cannot write is the end of the node: nothing may be acknowledged any more.
+    /// Stops the node if the log fails, because it can no longer acknowledge any write.
     fn watch_log(self: &Arc<Self>, log: Log) {
         let inner = self.clone();
         holdfast_host::task::spawn(async move {
@@ -378,8 +393,8 @@ impl Inner {
         });
     }
 
-    /// So is a database that has failed for all groups, and a state that cannot be written or read for want of room or
-    /// because of the disk: the others are on it too.
+    /// Stops the node if a group's store fails in a way that affects all groups: a failed database, a full disk or a
+    /// disk error.
     pub(super) fn watch_store(
         self: &Arc<Self>,
         group: GroupId,
@@ -393,10 +408,10 @@ impl Inner {
             };
             let why = format!("the state of group {group}: {}", failure.reason);
             if failure.damaged {
-                inner.start_over_next_time(&why);
+                inner.mark_damaged(&why);
             }
             match failure.cause {
-                Cause::Other if !failure.of_all => {}
+                Cause::Other if !failure.affects_all_groups => {}
                 cause => inner.end(cause, why),
             }
         });
@@ -405,22 +420,24 @@ impl Inner {
 }
 
 impl Inner {
-    /// Damage is there at the next start too. The state is rebuilt then, if there is anybody to rebuild
-    /// it from.
-    fn start_over_next_time(&self, why: &str) {
+    /// Marks the database as damaged, so that the next start rebuilds the state. Does nothing if there is no peer to
+    /// rebuild from.
+    fn mark_damaged(&self, why: &str) {
         if self.transport.peer_ids().is_empty() {
             return;
         }
         let Some(database) = self.database.lock().clone() else {
             return;
         };
-        match tokio::task::block_in_place(|| database.start_over_next_time(why)) {
+        match tokio::task::block_in_place(|| database.mark_damaged(why)) {
             Ok(()) => tracing::error!(
                 why,
                 "the database of this node is damaged: at the next start it is moved aside, and the state \
                  rebuilt from the log or a peer"
             ),
-            Err(error) => tracing::error!(why, %error, "the damage could not be written down"),
+            Err(error) => {
+                tracing::error!(why, %error, "the database could not be marked as damaged")
+            }
         }
     }
 }

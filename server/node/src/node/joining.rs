@@ -8,9 +8,9 @@ use std::{collections::BTreeSet, sync::Arc, time::Instant};
 use futures_util::FutureExt;
 use holdfast_consensus::raft::{GroupId, NodeId, Reach, reach_of};
 use holdfast_controller::placement::Controller;
-use holdfast_identity::Memory;
+use holdfast_identity::DataSummary;
 use holdfast_keyspace::{AutoCompactor, EventRecorder, Reconciler, roster::features};
-use holdfast_transport::{Introduction, LostMemory};
+use holdfast_transport::{DataLoss, Introduction};
 use holdfast_wal::Log;
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 
@@ -21,33 +21,33 @@ const CLAIMED: &str = "its data directory is empty, but a running cluster knows 
      a new cluster instead, stop that one and start this node again, or choose another cluster.name";
 
 impl Inner {
-    /// Takes the node into its cluster.
+    /// Joins the cluster and runs the node's groups. On an error, the node stays out or stops.
     pub(super) async fn join(self: Arc<Self>) {
         if let Err(error) = self.clone().try_join().await {
             self.give_up(error).await;
         }
     }
 
-    /// A new founder introduces itself before it makes anything. Any other one opens what it has, tells
-    /// it to its peers, and runs its groups meanwhile; they vote once the gate is open.
+    /// Opens the storage, introduces the node to its peers, and runs the groups, which vote only once the gate is open.
+    /// A new founder meets the other founders before it creates any data.
     async fn try_join(self: Arc<Self>) -> Result<(), RunError> {
         let is_founder = self.context.registry.members.cluster_id() == 0;
         if is_founder {
             self.found().await?;
         }
         let opened = self.open()?;
-        // A founder has already listened for other clusters.
+        // A founder has already waited for conflicting clusters since its start.
         let started = self.context.started;
         self.share_history(if is_founder { started } else { Instant::now() });
-        let memory = self.memory(&opened)?;
-        // Aborted with this task. None waits for the groups: one of those may wait for its state as long
-        // as no peer has it.
-        let mut beside = JoinSet::new();
+        let summary = self.summary(&opened)?;
+        // These tasks are aborted with this task. None of them waits for the groups, because a group may wait
+        // indefinitely for a peer to send its state.
+        let mut tasks = JoinSet::new();
         let (inner, log) = (self.clone(), opened.log.clone());
         let introducing = async move {
-            let memory_now = || inner.memory_now(&log, &memory);
+            let summary_now = || inner.summary_now(&log, &summary);
             let error = match inner
-                .introduce(&inner.introduction(&memory, &memory_now))
+                .introduce(&inner.introduction(&summary, &summary_now))
                 .await
             {
                 Ok(lost) => inner.objection(&lost),
@@ -55,17 +55,17 @@ impl Inner {
             };
             inner.give_up(error).await;
         };
-        beside.spawn(introducing.boxed());
-        beside.spawn(self.keep_log_within(opened.log.clone()).boxed());
-        beside.spawn(self.clone().keep_promises().boxed());
-        beside.spawn(self.clone().keep_replicas_equal().boxed());
+        tasks.spawn(introducing.boxed());
+        tasks.spawn(self.keep_log_within(opened.log.clone()).boxed());
+        tasks.spawn(self.clone().save_acked_periodically().boxed());
+        tasks.spawn(self.clone().keep_replicas_equal().boxed());
         let reconciler = Reconciler::new(
             self.context.config.node.id,
             self.context.registry.clone(),
             Arc::new(Handle(Arc::downgrade(&self))),
             self.transport.clone(),
         );
-        beside.spawn(reconciler.run());
+        tasks.spawn(reconciler.run());
         let compactor = AutoCompactor {
             node: self.context.config.node.id,
             keyspaces: self.context.keyspaces.clone(),
@@ -73,18 +73,18 @@ impl Inner {
             // A configuration with a bad policy is refused at the start.
             default: self.context.config.compaction.policy().unwrap_or_default(),
         };
-        beside.spawn(compactor.run());
+        tasks.spawn(compactor.run());
         let recorder = EventRecorder {
             node: self.context.config.node.id,
             keyspaces: self.context.keyspaces.clone(),
             registry: self.context.registry.clone(),
             reporter: self.context.reporter.clone(),
         };
-        beside.spawn(recorder.run());
-        beside.spawn(self.context.monitor.clone().run());
+        tasks.spawn(recorder.run());
+        tasks.spawn(self.context.monitor.clone().run());
         let backups = self.context.backups.clone();
-        beside.spawn(backups.run(self.context.config.node.id));
-        beside.spawn(Arc::new(self.controller()).run());
+        tasks.spawn(backups.run(self.context.config.node.id));
+        tasks.spawn(Arc::new(self.controller()).run());
         self.run_groups(opened).await?;
         std::future::pending().await
     }
@@ -101,41 +101,42 @@ impl Inner {
         }
     }
 
-    /// Keeps the evidence against old copies: what peers have promised, and where terms have begun.
-    async fn keep_promises(self: Arc<Self>) {
-        let mut save = tokio::time::interval(limits::PROMISES_SAVED_EVERY);
+    /// Periodically saves the evidence that exposes an outdated copy of a data directory: the log positions that peers
+    /// have acknowledged, and the first index of each term.
+    async fn save_acked_periodically(self: Arc<Self>) {
+        let mut save = tokio::time::interval(limits::ACKED_SAVED_EVERY);
         save.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             save.tick().await;
             let recognition = self.context.gossip.recognition.clone();
             let saved = tokio::task::spawn_blocking(move || {
                 recognition.remember_terms();
-                recognition.data.save_promises()
+                recognition.data.save_acked()
             });
             let saved = saved.await;
             if let Ok(Err(e)) = saved {
-                // They are a second line of defence: a node that cannot keep them goes on.
-                tracing::warn!(error = %e, "what peers have promised was not written down");
+                // These records are only an additional safeguard, so the node continues without them.
+                tracing::warn!(error = %e, "the acknowledged log positions of peers were not saved");
             }
         }
     }
 
     fn introduction<'a>(
         &'a self,
-        memory: &'a Memory,
-        memory_now: &'a (dyn Fn() -> Memory + Sync),
+        summary: &'a DataSummary,
+        summary_now: &'a (dyn Fn() -> DataSummary + Sync),
     ) -> Introduction<'a> {
         Introduction {
             transport: &self.transport,
             recognition: &self.context.gossip.recognition,
             zone: &self.context.config.node.zone,
-            memory,
-            memory_now,
+            summary,
+            summary_now,
             versions: &self.versions,
         }
     }
 
-    fn objection(&self, lost: &LostMemory) -> RunError {
+    fn objection(&self, lost: &DataLoss) -> RunError {
         let me = self.context.config.node.id;
         RunError::StaysOut(format!(
             "node {} knows node {me} with {}",
@@ -143,23 +144,24 @@ impl Inner {
         ))
     }
 
-    /// Meets all other founders, and agrees with them on the first roster. A living cluster that claims one of them
-    /// prevents that.
+    /// Meets all other founders, and agrees with them on the first roster. Fails if a running cluster claims this node
+    /// as its member.
     async fn found(&self) -> Result<(), RunError> {
         let context = &self.context;
         let identity = context.data.identity();
-        let nothing = Memory {
+        let nothing = DataSummary {
             incarnation: identity.incarnation,
             sessions: identity.sessions.clone(),
-            ..Memory::default()
+            ..DataSummary::default()
         };
-        let memory_now = || nothing.clone();
-        let introduction = self.introduction(&nothing, &memory_now);
+        let summary_now = || nothing.clone();
+        let introduction = self.introduction(&nothing, &summary_now);
         let meet = || async {
             let answers = introduction.before_anything().await?;
             answers.map_err(|lost| self.objection(&lost))
         };
-        // The wait begins when the founders can be reached. One that is claimed meanwhile does not answer again.
+        // The wait begins once all founders are reachable. A founder that a running cluster claims meanwhile does not
+        // answer the second time.
         let meet_twice = async {
             meet().await?;
             tokio::time::sleep(limits::FOUNDERS_WAIT).await;
@@ -185,12 +187,13 @@ impl Inner {
         Ok(())
     }
 
-    /// Introduces a node that has a log, and keeps the record of refusals up to date. Returns a member's objection.
-    async fn introduce(&self, introduction: &Introduction<'_>) -> Result<LostMemory, RunError> {
+    /// Introduces a node that has a log to its peers, and updates the record of refusals. Returns only when a member
+    /// objects.
+    async fn introduce(&self, introduction: &Introduction<'_>) -> Result<DataLoss, RunError> {
         let dir = self.context.data.path();
         let refused_by = refusals::find(dir, self.transport.peer_ids().into_iter());
-        let is_enough = |vouching: &BTreeSet<NodeId>| self.is_enough(vouching, &refused_by);
-        let mut objection = std::pin::pin!(introduction.with_memory(&self.gate, &is_enough));
+        let is_enough = |confirmed_by: &BTreeSet<NodeId>| self.is_enough(confirmed_by, &refused_by);
+        let mut objection = std::pin::pin!(introduction.with_data(&self.gate, &is_enough));
         let lost = tokio::select! {
             lost = &mut objection => lost?,
             () = self.gate.opened() => {
@@ -205,11 +208,11 @@ impl Inner {
         Ok(lost)
     }
 
-    /// Whether the node may take part if these peers have confirmed its data.
-    fn is_enough(&self, vouching: &BTreeSet<NodeId>, refused_by: &[NodeId]) -> bool {
+    /// Returns whether the node may take part once the given peers have confirmed its data.
+    fn is_enough(&self, confirmed_by: &BTreeSet<NodeId>, refused_by: &[NodeId]) -> bool {
         let (me, registry) = (self.context.config.node.id, &self.context.registry);
         let roster = registry.members.now();
-        let confirms = |id: NodeId| id == me || vouching.contains(&id);
+        let confirms = |id: NodeId| id == me || confirmed_by.contains(&id);
         if refused_by
             .iter()
             .any(|id| !confirms(*id) && roster.node(*id).is_some())
@@ -218,14 +221,14 @@ impl Inner {
         }
         let confirming = roster.nodes().filter(|member| confirms(member.id)).count();
         let system = registry.system();
-        // A new id has promised nothing, and learns the voters only once it takes part.
+        // A new member id has acknowledged nothing, and learns the voters only after it takes part.
         let is_new = !roster.founders.contains(&me)
             && system.is_some_and(|system| system.status().voters.is_empty());
-        self.context.gossip.recognition.is_quorum(vouching) || (is_new && confirming > 1)
+        self.context.gossip.recognition.is_quorum(confirmed_by) || (is_new && confirming > 1)
     }
 
-    /// How far the memory goes that was found.
-    fn memory(&self, opened: &Opened) -> Result<Memory, RunError> {
+    /// Summarizes the data found at startup: the vote and the last log position of each group.
+    fn summary(&self, opened: &Opened) -> Result<DataSummary, RunError> {
         let identity = self.context.data.identity();
         let mut reaches = Vec::new();
         for (&group, open) in self.states.lock().iter() {
@@ -238,7 +241,7 @@ impl Inner {
                 .map_err(|error| RunError::Vote { group, error })?;
             reaches.push((group, reach));
         }
-        Ok(Memory {
+        Ok(DataSummary {
             incarnation: identity.incarnation,
             sessions: identity.sessions,
             reaches,
@@ -246,12 +249,13 @@ impl Inner {
         })
     }
 
-    /// How far the memory of a node that runs goes; where that cannot be read, how far it went.
-    fn memory_now(&self, log: &Log, found: &Memory) -> Memory {
-        // What is dropped meanwhile is neither here nor there: so the dropped ones come last.
+    /// Summarizes the current data of the running node. Uses the startup value from `found` for a group that cannot be
+    /// read.
+    fn summary_now(&self, log: &Log, found: &DataSummary) -> DataSummary {
+        // Read the dropped groups last, so that a group that is dropped meanwhile is not missing from both lists.
         let then = |id| found.reaches.iter().find(|(group, _)| *group == id);
         let states = self.states.lock();
-        // Those that the node has left are in its log only.
+        // Groups that the node has left have a log but no state.
         let groups: BTreeSet<GroupId> = states.keys().copied().chain(log.groups()).collect();
         let reaches = groups.into_iter().map(|id| {
             let now = log.group(id).map_err(std::io::Error::from);
@@ -260,7 +264,7 @@ impl Inner {
             let then = then(id).map_or_else(Reach::default, |(_, reach)| *reach);
             (id, now.unwrap_or(then))
         });
-        Memory {
+        DataSummary {
             reaches: reaches.collect(),
             dropped: log.dropped(),
             ..found.clone()

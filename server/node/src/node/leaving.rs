@@ -21,7 +21,7 @@ use super::{
 use crate::limits;
 
 impl Inner {
-    /// Leaves groups that were stopped.
+    /// Removes this node's replicas of groups, which must already be stopped.
     pub(super) async fn leave_groups(
         self: &Arc<Self>,
         groups: Vec<GroupId>,
@@ -49,7 +49,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Removes the data of groups that were left.
+    /// Deletes the state and the applied log entries of groups that this node has left.
     pub(super) async fn finish_leaving(
         &self,
         groups: &[GroupId],
@@ -68,7 +68,7 @@ impl Inner {
                 }
                 None => continue,
             };
-            // The log first: where it begins says which state is needed to go on with it.
+            // Purge the log first. Its start then shows that the group needs a state from a peer if it returns.
             let purged = purge_applied(&log.group(id)?, &store).await;
             purged.map_err(|error| RunError::Leave { group: id, error })?;
             tokio::task::block_in_place(|| database.drop_group(store)).map_err(RunError::State)?;

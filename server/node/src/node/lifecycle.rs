@@ -28,7 +28,7 @@ use super::{
 };
 use crate::limits;
 
-/// What is needed to change which groups there are. Held while they are changed.
+/// The data needed to create, stop and drop groups. It is locked during each such change.
 pub(super) struct Owned {
     pub(super) assigned: Assigned,
     pub(super) surroundings: Arc<Surroundings>,
@@ -36,7 +36,7 @@ pub(super) struct Owned {
 }
 
 impl Owned {
-    /// Whether all of these may be dropped, stopped and started.
+    /// Fails if one of the groups is not assigned to this node.
     pub(super) fn check_known(&self, groups: &[GroupId]) -> Result<(), LifecycleError> {
         match groups.iter().find(|id| self.assigned.get(**id).is_none()) {
             Some(unknown) => Err(LifecycleError::Unknown(*unknown)),
@@ -45,14 +45,14 @@ impl Owned {
     }
 }
 
-/// The groups that a change works on; gone before the node runs them, and once it stops.
+/// The lock for changes of the node's groups. It holds `None` before the groups start and once the node stops.
 pub(super) type Changing = Mutex<Option<Owned>>;
 
-/// The hand that services have on the node's groups.
+/// The handle through which services create, stop and drop the node's groups.
 pub(super) struct Handle(pub(super) Weak<Inner>);
 
 impl Handle {
-    /// Runs a change to its end, whether or not the caller waits for it.
+    /// Runs a change in its own task, so that it completes even if the caller stops waiting.
     fn run<T, F>(
         &self,
         change: impl FnOnce(Arc<Inner>) -> F,
@@ -121,20 +121,21 @@ impl Inner {
         LifecycleError::NotRunning(why)
     }
 
-    /// What a change works on, which is the only one while this is held.
+    /// Takes the lock that allows only one change of the groups at a time.
     pub(super) async fn change(&self) -> Result<MappedMutexGuard<'_, Owned>, LifecycleError> {
         let owned = self.owned.lock().await;
         MutexGuard::try_map(owned, Option::as_mut).map_err(|_| self.not_running())
     }
 
-    /// The same for a change that starts groups, which a node that stays out does not.
+    /// Like [`Self::change`], for a change that starts groups. Fails if the node stays out of the cluster.
     pub(super) async fn change_and_start(
         &self,
     ) -> Result<MappedMutexGuard<'_, Owned>, LifecycleError> {
         let owned = self.change().await?;
-        match self.context.stays_out.read().is_some() {
-            true => Err(self.not_running()),
-            false => Ok(owned),
+        if self.context.stays_out.read().is_some() {
+            Err(self.not_running())
+        } else {
+            Ok(owned)
         }
     }
 
@@ -205,8 +206,8 @@ impl Inner {
             self.until_stopped(&mut owned.stops, id, deadline).await?;
             self.until_started(id, deadline).await?;
         }
-        // They stop and leave their records side by side, which share their syncs. Of one whose drop has failed
-        // later than that, the record is there.
+        // Stop the groups and log their drop records concurrently, so that they share syncs. The record already exists
+        // if an earlier drop failed at a later step.
         let recorded = owned.surroundings.log.dropped();
         let mut stopping = JoinSet::new();
         for &id in &groups {
@@ -217,9 +218,10 @@ impl Inner {
                     group.raft().shutdown().await;
                     group.raft().leave_log();
                 }
-                match is_recorded {
-                    true => Ok(()),
-                    false => surroundings.log.drop_group(id).await,
+                if is_recorded {
+                    Ok(())
+                } else {
+                    surroundings.log.drop_group(id).await
                 }
             });
         }
@@ -228,11 +230,11 @@ impl Inner {
             let stopped = stopped.map_err(|e| failed(RunError::Panicked(e.to_string())));
             let stopped =
                 stopped.and_then(|done| done.map_err(|e| LifecycleError::Failed(e.to_string())));
-            // One that fails breaks off no other.
+            // A failure for one group does not abort the others.
             recorded = recorded.and(stopped);
         }
         recorded?;
-        // From here on they are dropped, whatever happens.
+        // The drops are durable from here on, even if a later step fails.
         for assignment in groups.iter().filter_map(|id| owned.assigned.get(*id)) {
             self.context.keyspaces.forget(&assignment.keyspace);
         }
@@ -256,7 +258,8 @@ impl Inner {
         surroundings.database.drop_group((*open.store).clone())
     }
 
-    /// Removes what is left of groups that the log and the database have dropped, and strikes them.
+    /// Deletes the remaining files of groups that the log and the database have dropped, and removes the groups from
+    /// `groups.json`.
     pub(super) fn forget_dropped(
         &self,
         groups: &[GroupId],
@@ -267,7 +270,7 @@ impl Inner {
         Ok(assigned.remove(groups)?)
     }
 
-    /// Removes what was received of the states of groups, and ends their quarantine.
+    /// Deletes the received snapshot files of groups, and ends their quarantine.
     pub(super) fn forget_received(&self, groups: &[GroupId]) -> Result<(), RunError> {
         for group in groups {
             self.context.integrity.quarantined.release(*group);
@@ -277,7 +280,7 @@ impl Inner {
             path: dir.clone(),
             source,
         };
-        // Not there before the first group has run.
+        // The directory does not exist until the first group has run.
         if dir.exists() {
             for file in std::fs::read_dir(&dir).map_err(io)? {
                 let file = file.map_err(io)?;

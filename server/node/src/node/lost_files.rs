@@ -1,7 +1,7 @@
-//! Stops the node when its files are deleted or replaced under it.
+//! Stops the node when its files are deleted or replaced while it runs.
 //!
-//! Writes to a deleted file still succeed. Without this check the node would keep acknowledging writes that
-//! a restart cannot find. It has its own thread, because a file system may block it.
+//! Writes to a deleted file still succeed. Without this check the node would keep acknowledging writes that are lost at
+//! a restart. The check has its own thread, because a file system may block it.
 
 use std::{io, path::PathBuf, sync::Arc, thread};
 
@@ -10,7 +10,7 @@ use holdfast_host::Cause;
 use super::{Inner, assigned};
 use crate::limits;
 
-/// Checks the files for as long as the node lives.
+/// Starts a thread that checks the node's files until the node is dropped.
 pub(super) fn watch(inner: &Arc<Inner>) -> io::Result<()> {
     let inner = Arc::downgrade(inner);
     let run = move || {

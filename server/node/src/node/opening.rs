@@ -26,7 +26,7 @@ use super::{
 use crate::limits;
 
 impl Inner {
-    /// A group that the first members of the cluster found together.
+    /// Returns the assignment of a group whose initial voters are the cluster's founders.
     fn of_founders(&self, id: GroupId, keyspace: &str) -> Assignment {
         let voters = self.context.registry.members.now().founders.clone();
         Assignment {
@@ -37,7 +37,7 @@ impl Inner {
         }
     }
 
-    /// Opens the log, if it is the one of this node, and the states; begins a session.
+    /// Opens the log and the state of each group, and begins a new session. Refuses a log that belongs to another node.
     pub(super) fn open(self: &Arc<Self>) -> Result<Opened, RunError> {
         let config = &self.context.config;
         let data = &self.context.data;
@@ -46,7 +46,7 @@ impl Inner {
         let files = Arc::new(DiskFiles);
         let stored = Log::stored_id(&log_dir, &*files)?;
         if let Some(why) = data.log_mismatch(stored)?
-            && !holdfast_planted::trusts_any_memory()
+            && !holdfast_planted::skips_data_loss_checks()
         {
             return Err(RunError::StaysOut(why));
         }
@@ -83,7 +83,7 @@ impl Inner {
                 )));
             }
         }
-        // Writes the file if it is missing, so that it can be watched.
+        // Create `groups.json` if it is missing, so that its deletion can be detected.
         tokio::task::block_in_place(|| assigned.add(&[]))?;
         lost_files::watch(self).map_err(|source| RunError::Directory {
             path: data.path().to_path_buf(),
@@ -98,8 +98,8 @@ impl Inner {
         })
     }
 
-    /// A new cluster has the keyspace `default`. From then on it is one like the others, which may be dropped, or go
-    /// on without this node.
+    /// Assigns the keyspace `default` to a founder at its first start. Afterwards `default` is an ordinary keyspace,
+    /// which may be dropped or moved to other nodes.
     fn assign_default(&self, log: &Log, assigned: &mut Assigned) -> Result<(), RunError> {
         let is_known = assigned.get(DEFAULT_GROUP).is_some()
             || assigned.left().any(|left| left == DEFAULT_GROUP)
@@ -111,7 +111,7 @@ impl Inner {
         Ok(tokio::task::block_in_place(|| assigned.add(&[default]))?)
     }
 
-    /// Removes what a crash left of groups that were dropped: the record in the log is what counts.
+    /// Finishes the drops of groups that a crash has interrupted. The drop records in the log are authoritative.
     fn finish_drops(
         &self,
         log: &Log,
@@ -128,7 +128,7 @@ impl Inner {
         if left.is_empty() {
             return Ok(());
         }
-        tracing::info!(groups = ?left, "removing what is left of groups that were dropped");
+        tracing::info!(groups = ?left, "removing the remaining data of dropped groups");
         for &id in database.groups().iter().filter(|id| left.contains(id)) {
             let dropped = || database.drop_group(database.group(id)?);
             tokio::task::block_in_place(dropped).map_err(RunError::State)?;
@@ -170,7 +170,7 @@ impl Inner {
         Ok(database)
     }
 
-    /// Opens the state of a group and watches it.
+    /// Opens the state store of a group, and watches it for failures.
     pub(super) fn open_store(
         self: &Arc<Self>,
         database: &Database,

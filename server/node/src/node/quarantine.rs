@@ -1,4 +1,4 @@
-//! Stops a replica that differs, and has it rebuilt from a peer.
+//! Stops a replica that differs from the majority, and rebuilds it from a peer.
 //!
 //! The group is stopped and started again. Every start of a quarantined group, also after a restart of the node, copies
 //! the state for inspection and then replaces it. The log and the vote stay. Until then the group does not run, so it
@@ -19,11 +19,11 @@ use holdfast_store::state::StateStore;
 
 use super::{Inner, starting::Start};
 
-/// The time between two looks at whether automatic actions are paused.
+/// The time between two checks of whether the autopilot is paused.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Inner {
-    /// Checks the groups that this node leads, and restarts those that are quarantined here.
+    /// Compares the replicas of the groups that this node leads, and restarts this node's quarantined replicas.
     pub(super) async fn keep_replicas_equal(self: Arc<Self>) {
         let integrity = self.context.integrity.clone();
         let registry = self.context.registry.clone();
@@ -31,7 +31,7 @@ impl Inner {
             integrity,
             registry,
             self.transport.clone(),
-            self.views.clone(),
+            self.suspicions.clone(),
         );
         tokio::join!(checker.run(), self.restart_quarantined());
     }
@@ -43,7 +43,7 @@ impl Inner {
         loop {
             let groups = quarantined.groups().into_iter();
             for group in groups.filter(|id| keyspaces.by_id(*id).is_some()) {
-                // A task of its own, because a stop or a start must not be aborted.
+                // Use a separate task, because a stop or a start must not be aborted.
                 let inner = self.clone();
                 holdfast_host::task::spawn(async move {
                     if let Err(error) = inner.restart_if_quarantined(group).await {
@@ -59,8 +59,8 @@ impl Inner {
         }
     }
 
-    /// Returns whether the state of a starting group is quarantined, and so must be replaced. Waits while automatic
-    /// actions are paused.
+    /// Returns whether the state of a starting group is quarantined and must be replaced. If so, dumps the state for
+    /// inspection, and waits while the autopilot is paused.
     pub(super) async fn prepare_rebuild(
         &self,
         group: GroupId,
@@ -72,12 +72,12 @@ impl Inner {
         if !quarantined.contains(group) {
             return false;
         }
-        if self.room.fits(COPY_BYTES_MAX as u64) {
+        if self.disk_space.fits(COPY_BYTES_MAX as u64) {
             tokio::task::block_in_place(|| quarantined.keep_copy(group, keyspace, store));
         } else {
             tracing::warn!(
                 keyspace,
-                "the disk has no room for a copy of the quarantined replica"
+                "the disk has no space for a copy of the quarantined replica"
             );
         }
         // The pause is a record of the system keyspace, so it is not known while that replica is quarantined.

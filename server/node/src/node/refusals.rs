@@ -19,13 +19,13 @@ fn path(data_dir: &Path, member: NodeId) -> PathBuf {
     data_dir.join(format!("{PREFIX}{member}"))
 }
 
-/// Whether any member refuses the directory.
+/// Returns whether the data directory has a record that a member has refused it.
 pub(super) fn exist(data_dir: &Path) -> bool {
     let mut entries = fs::read_dir(data_dir).into_iter().flatten().flatten();
     entries.any(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
 }
 
-/// Records a refusal durably. Blocks.
+/// Durably records that `member` has refused this data directory. Blocks on I/O.
 pub(super) fn record(data_dir: &Path, member: NodeId) -> io::Result<()> {
     File::options()
         .create(true)
@@ -35,7 +35,7 @@ pub(super) fn record(data_dir: &Path, member: NodeId) -> io::Result<()> {
     File::open(data_dir)?.sync_all()
 }
 
-/// The `peers` that must accept the directory first. Logs each of them.
+/// Returns the `peers` that have refused this data directory and must accept it first. Logs each of them.
 pub(super) fn find(data_dir: &Path, peers: impl Iterator<Item = NodeId>) -> Vec<NodeId> {
     let found: Vec<NodeId> = peers.filter(|id| path(data_dir, *id).exists()).collect();
     for &member in &found {
@@ -43,7 +43,7 @@ pub(super) fn find(data_dir: &Path, peers: impl Iterator<Item = NodeId>) -> Vec<
             member,
             file = %path(data_dir, member).display(),
             "this member refused the data directory before; the node waits until it accepts it. \
-             Remove the file only if the member is gone for good and the directory is complete again"
+             Remove the file only if the member is permanently gone and the directory is complete again"
         );
     }
     found

@@ -1,20 +1,20 @@
-//! What a node does when it cannot prove what it has acknowledged: it stays out, and joins again with a new id.
+//! Handles a node that may have lost acknowledged data: it stays out of the cluster, and rejoins with a new member id.
 //!
 //! ```text
 //!   a peer objects, the log is gone or damaged ─▶ stay out ─▶ ask for an id ─▶ new identity ─▶ restart
 //!   no peer admits the node ─────────────────────────────────▶ ┘
 //! ```
 //!
-//! The old id never votes again. The new id has promised nothing, and placement replaces the old id with it. A node
-//! that no peer admits may have an empty directory, or may only be early. The cluster can tell which. A node with data
-//! asks only after it has found that a serving cluster has the same history.
+//! The old id never votes again. The new id has acknowledged nothing, and placement replaces the old id with it. A node
+//! that no peer admits may have lost its directory, or may only have started early. The cluster can tell these cases
+//! apart. A node with data asks for a new id only after it has found that a serving cluster has the same history.
 
 use holdfast_config::Rejoin;
 use holdfast_host::Cause;
 use holdfast_identity::Contents;
 use holdfast_keyspace::roster::features;
 use holdfast_proto::v1::FormerMember;
-use holdfast_transport::{applying::Contact, roster_exchange::PERSON_MUST_DECIDE};
+use holdfast_transport::{applying::Contact, roster_exchange::NO_QUORUM_ADVICE};
 
 use super::{
     Inner, NodeFailure,
@@ -65,7 +65,8 @@ impl Inner {
         self.stay_out(&why, why.clone()).await;
     }
 
-    /// Nodes that were given up for dead may be a quorum of the former cluster. They must not serve its clients.
+    /// Takes this node out of service once its cluster was recovered without it. The nodes that a recovery left out may
+    /// be a quorum of the former cluster, and must not serve clients.
     pub(super) async fn stay_out_if_superseded(&self) {
         let mut is_superseded = self.context.gossip.is_superseded.subscribe();
         // The sender lives in `self`.
@@ -74,7 +75,7 @@ impl Inner {
         self.stay_out(why, why.to_owned()).await;
     }
 
-    /// From now on the node neither votes nor acknowledges anything. The first reason is the one that it reports.
+    /// Stops the node from voting and acknowledging entries. Only the first reason is reported.
     pub(super) async fn stay_out(&self, loss: &str, why: String) {
         self.gate.close();
         self.stall_monitor.stay_out();
@@ -86,7 +87,7 @@ impl Inner {
         self.stop_groups().await;
     }
 
-    /// Asks for a new member id whenever the node takes no part. Once it has one, the node must restart.
+    /// Asks for a new member id while the node is excluded from its cluster. With the new id, the node must restart.
     pub(super) async fn rejoin_if_needed(&self) {
         let context = &self.context;
         if context.config.node.rejoin == Rejoin::Never {
@@ -149,21 +150,21 @@ impl Inner {
         }
     }
 
-    /// Why it is not proven that the cluster holds everything in this node's directory.
+    /// Returns why the node must keep its data, or `None` if the data may be set aside for a new member id.
     fn why_data_must_stay(&self) -> Option<String> {
         let gossip = &self.context.gossip;
         let is_empty = Contents::read(self.context.data.path()) == Contents::Nothing;
-        // An operator has accepted the loss of what a recovered cluster lacks.
+        // After a recovery, an operator has accepted the loss of any data that the recovered cluster lacks.
         if is_empty || *gossip.is_superseded.borrow() {
             return None;
         }
         gossip.recognition.rival().or_else(|| {
             let is_serving = gossip.recognition.cluster_serves();
-            (!is_serving).then(|| format!("no member of its cluster serves. {PERSON_MUST_DECIDE}"))
+            (!is_serving).then(|| format!("no member of its cluster serves. {NO_QUORUM_ADVICE}"))
         })
     }
 
-    /// Adds to the reason for staying out why there is no new id yet.
+    /// Logs why the node has no new member id yet, and appends that to its reported reason for staying out.
     fn report_waiting(&self, why: &str) {
         const WAITS: &str = ". It has no new member id yet: ";
         tracing::warn!(why, "this node waits for a new member id");

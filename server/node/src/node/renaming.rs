@@ -1,11 +1,11 @@
-//! Gives a group that a restore has staged the name of the keyspace that it replaces.
+//! Renames a group that a restore has loaded under a temporary name, to the name of the keyspace that it replaces.
 
 use holdfast_keyspace::{Assignment, LifecycleError};
 
 use super::{Inner, error::failed};
 
 impl Inner {
-    /// Records the new name first, so that a crash in between starts the group under it.
+    /// Renames a restored group. Saves the new name first, so that the group starts under that name after a crash.
     pub(super) async fn rename_group(&self, group: Assignment) -> Result<(), LifecycleError> {
         let mut owned = self.change().await?;
         let before = owned.assigned.get(group.id).cloned();

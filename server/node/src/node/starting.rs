@@ -1,7 +1,7 @@
 //! Tracks the groups that are starting, for changes that stop, leave or drop one of them.
 //!
-//! A start is never aborted, because a half-started group can neither run nor stop. The change tells the start to stop
-//! waiting for a state from a peer, and then waits for it to end.
+//! A start is never aborted, because a half-started group can neither run nor stop. Instead, the change tells the start
+//! to stop waiting for a state from a peer, and then waits for the start to end.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,11 +16,11 @@ pub(super) struct Starts(Mutex<BTreeMap<GroupId, Arc<watch::Sender<Wanted>>>>);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wanted {
     Yes,
-    /// It will be stopped as soon as it runs.
+    /// The group will be stopped as soon as it runs.
     No,
 }
 
-/// One start. It has ended when this is dropped.
+/// A guard that marks one group as starting until it is dropped.
 pub(super) struct Start(watch::Receiver<Wanted>);
 
 impl Starts {
@@ -37,7 +37,7 @@ impl Starts {
         starting.get(&id).is_some_and(|start| !start.is_closed())
     }
 
-    /// Waits until a group is not starting any more. What it waits for itself is given up.
+    /// Waits until the start of a group has ended. Tells the start to stop waiting for a state from a peer.
     pub(super) async fn until_ended(&self, id: GroupId) {
         let start = self.0.lock().get(&id).cloned();
         if let Some(start) = start {
@@ -46,7 +46,7 @@ impl Starts {
         }
     }
 
-    /// The same for all of them.
+    /// Calls [`Self::until_ended`] for every starting group.
     pub(super) async fn until_all_ended(&self) {
         let ids: Vec<GroupId> = self.0.lock().keys().copied().collect();
         for id in ids {
@@ -60,7 +60,7 @@ impl Start {
         *self.0.borrow() == Wanted::Yes
     }
 
-    /// Resolves when the group is not wanted any more.
+    /// Waits until a stop or drop of the group cancels this start.
     pub(super) async fn given_up(&self) {
         let mut wanted = self.0.clone();
         if wanted
@@ -68,7 +68,7 @@ impl Start {
             .await
             .is_err()
         {
-            // Whoever could want it stopped is gone.
+            // The sender is gone, so the start can never be cancelled.
             std::future::pending().await
         }
     }

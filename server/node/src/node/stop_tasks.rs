@@ -1,6 +1,6 @@
 //! Tracks the tasks that stop groups, and the step that each task has reached.
 //!
-//! A task goes on when its caller stops waiting. A later change of the same group waits for it again.
+//! A task continues when its caller stops waiting. A later change of the same group waits for the task again.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -8,22 +8,22 @@ use holdfast_consensus::raft::GroupId;
 use holdfast_keyspace::LifecycleError;
 use tokio::{sync::watch, task::JoinHandle};
 
-/// What a stop waits for.
+/// The event that the stop of a group is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It has started, if it was about to.
+    /// The end of the group's start, if one is in progress.
     Start,
-    /// Another voter leads.
+    /// The transfer of leadership to another voter.
     HandOver,
-    /// Its consensus has ended.
+    /// The shutdown of the group's Raft instance.
     Consensus,
-    /// The state machine has done what it was given.
+    /// The state machine's completion of the committed entries.
     Machine,
-    /// The state is at rest.
+    /// The flush and close of the group's state store.
     State,
-    /// A snapshot that was being received is not any more.
+    /// The end of an incoming snapshot transfer.
     Receiving,
-    /// What the log accepted is on disk.
+    /// The sync of all entries that the log has accepted.
     Log,
 }
 
@@ -34,7 +34,7 @@ impl std::fmt::Display for Step {
             Self::HandOver => "another voter to lead",
             Self::Consensus => "its consensus, which may wait for the log on the disk",
             Self::Machine => "its state machine, which may wait for the state on the disk",
-            Self::State => "its memory table to go down to the disk",
+            Self::State => "its memory table to be flushed to the disk",
             Self::Receiving => "a snapshot that is being received",
             Self::Log => "the log on the disk",
         })
@@ -47,12 +47,12 @@ pub(super) struct Stops(pub(super) BTreeMap<GroupId, Stop>);
 
 pub(super) struct Stop {
     pub(super) step: watch::Receiver<Step>,
-    /// `None` if it ended in a panic: the group cannot be started any more.
+    /// `None` if the task panicked. The group then cannot start until the node restarts.
     pub(super) task: Option<JoinHandle<Result<(), String>>>,
 }
 
 impl Stops {
-    /// Waits until a group is not being stopped any more.
+    /// Waits until the stop of a group has finished, or fails at the deadline.
     pub(super) async fn until_done(
         &mut self,
         id: GroupId,
@@ -62,7 +62,9 @@ impl Stops {
             return Ok(());
         };
         let Some(task) = &mut stop.task else {
-            let why = format!("stopping group {id} panicked; it starts with the node again");
+            let why = format!(
+                "stopping group {id} panicked; the group starts again when the node restarts"
+            );
             return Err(LifecycleError::Failed(why));
         };
         match tokio::time::timeout_at(deadline.into(), &mut *task).await {

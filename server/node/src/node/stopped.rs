@@ -10,17 +10,17 @@ use holdfast_wal::{Log, Recovery};
 use super::{StartError, assigned::Assigned, refusals};
 use holdfast_identity::stopped;
 
-/// A data directory. No node can start in it while this lives.
+/// The locked data directory of a stopped node. No node can start in it until this value is dropped.
 pub struct StoppedNode {
-    /// The member id of its owner.
+    /// The member id of the node that owns the directory.
     pub node_id: u64,
     /// The name of the keyspace of each group.
     pub keyspaces: BTreeMap<GroupId, String>,
     /// The random id of the directory.
     pub incarnation: u64,
-    /// The founding id of its cluster, and those from before each recovery.
+    /// The cluster's current founding id, followed by those from before each recovery.
     pub founding_ids: Vec<u64>,
-    /// The members, unless they come from the configuration.
+    /// The stored list of members, or `None` if the members come from the configuration.
     pub roster: Option<Roster>,
     /// A peer has found that the directory lacks data that the node had acknowledged.
     pub was_refused: bool,

@@ -1,6 +1,6 @@
-//! Stops a group while the node runs, and starts it again.
+//! Stops and restarts a group while the node keeps running.
 //!
-//! The process continues, so nothing of the first start may remain when the second begins.
+//! The process continues, so nothing of the group's first instance may remain when the second starts.
 //!
 //! ```text
 //!   started ─▶ hand over ─▶ no requests ─▶ consensus ─▶ state machine ─▶ state ─▶ log
@@ -11,8 +11,8 @@
 //! No step is aborted, because a half-stopped group can neither run nor start. A stop that takes longer than
 //! [`limits::GROUP_CHANGE_MAX`] continues in the background, and the caller is told what it waits for.
 //!
-//! A stop lasts only as long as this process: the group starts again with the node. Peers are still told how much data
-//! the node has of a stopped group.
+//! A stop lasts only as long as this process: the group starts again with the node. The node still reports the vote and
+//! log position of a stopped group to its peers.
 
 use std::{
     sync::Arc,
@@ -34,11 +34,11 @@ use super::{
 use crate::limits;
 
 fn stopping() -> LifecycleError {
-    LifecycleError::NotRunning("it stops".into())
+    LifecycleError::NotRunning("it is shutting down".into())
 }
 
 impl Inner {
-    /// Stops groups side by side.
+    /// Stops groups concurrently, and returns the first error.
     pub(super) async fn stop_assigned(
         self: &Arc<Self>,
         groups: Vec<GroupId>,
@@ -96,7 +96,7 @@ impl Inner {
         self.until_running(starting).await
     }
 
-    /// Starts groups that were stopped, side by side.
+    /// Starts stopped groups concurrently, and waits until they run.
     pub(super) async fn start_assigned(
         self: &Arc<Self>,
         groups: Vec<GroupId>,
@@ -118,7 +118,7 @@ impl Inner {
         self.until_running(starting).await
     }
 
-    /// Starts groups that do not run. Whoever changes the groups next finds them starting.
+    /// Begins to start groups while the node runs. The next change of the groups sees them as starting.
     pub(super) fn start_at_run_time(
         self: &Arc<Self>,
         surroundings: &Arc<Surroundings>,
@@ -128,14 +128,13 @@ impl Inner {
         self.start_all(surroundings, groups, Some(until))
     }
 
-    /// Returns when each group runs or cannot.
+    /// Waits until each group has started or failed. Returns the first error.
     pub(super) async fn until_running(
         &self,
         mut starting: JoinSet<Result<(), RunError>>,
     ) -> Result<(), LifecycleError> {
         let mut first = Ok(());
-        // All of them to their end: a start that is broken off leaves something running. That is no matter
-        // when the node stops.
+        // Wait for all starts, because an aborted start leaves tasks running. That is harmless only at shutdown.
         let all = async {
             while let Some(started) = starting.join_next().await {
                 let started = started.map_err(|e| RunError::Panicked(e.to_string()));
@@ -149,14 +148,15 @@ impl Inner {
         }
     }
 
-    /// Resolves when the node stops: it waits for a change under way, which therefore waits for nothing else.
+    /// Waits until the node begins to shut down. The shutdown waits for a running change of the groups, so every wait
+    /// in a change must end then.
     async fn node_stops(&self) {
         let mut stopping = self.context.stopping.subscribe();
         // The sender lives in `self`.
         let _ = stopping.wait_for(|stopping| *stopping).await;
     }
 
-    /// [`Stops::until_done`], or until the node stops.
+    /// Like [`Stops::until_done`], but fails when the node shuts down.
     pub(super) async fn until_stopped(
         &self,
         stops: &mut Stops,
@@ -170,7 +170,7 @@ impl Inner {
         }
     }
 
-    /// Waits until a group is not starting any more, or until the node stops.
+    /// Waits until the start of a group has ended. Fails at the deadline or when the node shuts down.
     pub(super) async fn until_started(
         &self,
         id: GroupId,
@@ -187,7 +187,7 @@ impl Inner {
         }
     }
 
-    /// Whether a group runs or is about to, or its state is open.
+    /// Returns whether a group is running or starting, or its state store is open.
     pub(super) fn is_in_use(&self, id: GroupId) -> bool {
         let states = self.states.lock();
         let open = states.get(&id).is_some_and(|open| !open.store.is_closed());
@@ -211,20 +211,20 @@ impl Inner {
             steps.send_replace(Step::Consensus);
             group.raft().shutdown().await;
             steps.send_replace(Step::Machine);
-            // What was committed is applied, and whoever proposed it is answered, unless that takes long.
+            // Apply the committed entries and answer their proposers, unless that takes too long.
             let ended = group.raft().machine_ended();
             let _ = tokio::time::timeout(limits::MACHINE_END_MAX, ended).await;
             group.raft().leave_log();
         }
         steps.send_replace(Step::State);
-        // It stays among the states: it knows how far the memory of the group goes.
+        // The closed store stays in `states`, because peers are still told the group's log position.
         let store = {
             let states = self.states.lock();
             let open = states.get(&id);
             open.inspect(|open| open.watching.abort())
                 .map(|open| open.store.clone())
         };
-        // Whatever became of it, the rest has to end before the group may start again.
+        // Even if the close fails, the remaining steps must finish before the group may start again.
         let closed = match store {
             Some(store) => store.close().await.map_err(|e| e.to_string()),
             None => Ok(()),
@@ -233,7 +233,7 @@ impl Inner {
             steps.send_replace(Step::Machine);
             group.raft().machine_ended().await;
             steps.send_replace(Step::Receiving);
-            group.raft().receives_nothing().await;
+            group.raft().until_no_snapshot_is_received().await;
         }
         steps.send_replace(Step::Log);
         let log = surroundings.log.group(id).map_err(|e| e.to_string())?;

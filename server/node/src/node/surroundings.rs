@@ -7,14 +7,14 @@ use holdfast_store::state::Database;
 use holdfast_wal::Log;
 use tokio::sync::Semaphore;
 
-/// What all groups of the node are made with.
+/// The resources needed to start any group of the node.
 pub(super) struct Surroundings {
     pub(super) log: Log,
     pub(super) database: Database,
     pub(super) incoming_dir: PathBuf,
     pub(super) snapshot_rate: Arc<SnapshotRate>,
-    /// Groups that start now; it is work for the processor and the disk.
+    /// Limits the groups that start concurrently, because a start uses CPU and disk.
     pub(super) starting: Semaphore,
-    /// Groups that fetch a state now.
+    /// Limits the groups that fetch a state from a peer concurrently.
     pub(super) restoring: Semaphore,
 }

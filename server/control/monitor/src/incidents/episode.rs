@@ -1,4 +1,4 @@
-//! The observation that a node is making now.
+//! The observation of faults and outages that this node is currently recording.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -11,8 +11,10 @@ use holdfast_proto::{
 
 use crate::{limits, traffic::Sample};
 
-/// - A node has at most one fault that is not over.
-/// - `outages` has the longest outage of each keyspace that is over, and `stopped` those that are not.
+/// The faults, outages and request counts that one node records during an incident.
+///
+/// - Each node has at most one ongoing fault.
+/// - `outages` has the longest finished outage of each keyspace. `stopped` has the ongoing outages.
 pub(super) struct Episode {
     node: NodeId,
     began_at_ms: u64,
@@ -50,7 +52,7 @@ impl Episode {
         (self.faults.iter_mut()).find(|it| it.node_id == node && it.ended_at_ms == 0)
     }
 
-    /// Notes a fault. Returns whether it is new, or worse than the known one of its node.
+    /// Records a fault. Returns whether it is new, or more severe than the ongoing fault of the same node.
     pub fn begin_fault(&mut self, fault: Fault) -> bool {
         match self.lasting(fault.node_id) {
             Some(known) if known.cause >= fault.cause => return false,
@@ -66,7 +68,7 @@ impl Episode {
         true
     }
 
-    /// Ends each lasting fault for which `ending` says how.
+    /// Ends each ongoing fault for which `ending` returns a value.
     pub fn end_faults(&mut self, ending: impl Fn(&Fault) -> Option<Ending>) {
         let mut has_changed = false;
         for fault in self.faults.iter_mut().filter(|it| it.ended_at_ms == 0) {
@@ -81,18 +83,18 @@ impl Episode {
         }
     }
 
-    /// Notes that a keyspace has stopped. Returns whether that is new.
+    /// Records that a keyspace is unavailable. Returns whether this starts a new outage.
     pub fn begin_outage(&mut self, outage: Outage) -> bool {
         self.change();
         if let Some(known) = self.stopped.get_mut(&outage.keyspace) {
             known.lacked_quorum |= outage.lacked_quorum;
             return false;
         }
-        let has_room = self.stopped.len() < limits::RECORD_KEYSPACES_MAX;
-        has_room && (self.stopped.insert(outage.keyspace.clone(), outage)).is_none()
+        let has_capacity = self.stopped.len() < limits::RECORD_KEYSPACES_MAX;
+        has_capacity && (self.stopped.insert(outage.keyspace.clone(), outage)).is_none()
     }
 
-    /// Notes the duration of an outage and the leader after it. Without them, the outage is forgotten.
+    /// Ends an outage with its duration and the new leader. Discards the outage if `measured` is `None`.
     pub fn end_outage(&mut self, keyspace: &str, measured: Option<(u64, NodeId)>) {
         self.change();
         let (Some(mut outage), Some((ms, leader))) = (self.stopped.remove(keyspace), measured)
@@ -119,7 +121,7 @@ impl Episode {
             sum.requests += counts.requests();
             sum.failed_requests += counts.tally.failed;
             let wait_ms = counts.longest_us / 1000;
-            // Good requests alone cause no write, because a node may be down for weeks.
+            // Successful requests alone cause no write, because a fault may last for weeks.
             self.has_new_requests |= counts.tally.failed > 0 || wait_ms > sum.longest_wait_ms;
             sum.longest_wait_ms = sum.longest_wait_ms.max(wait_ms);
         }
@@ -131,7 +133,7 @@ impl Episode {
             && self.changed.0.elapsed() >= limits::OBSERVATION_LINGER
     }
 
-    /// The observation, if it should be written again.
+    /// Returns the observation if it has changed and should be written again.
     pub fn take_if_changed(&mut self) -> Option<Observation> {
         let is_due = |taken: Instant| taken.elapsed() >= limits::OBSERVED_REQUESTS_INTERVAL;
         let has_changed = (self.taken).is_none_or(|it| self.has_new_requests && is_due(it));

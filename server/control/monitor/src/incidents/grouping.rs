@@ -1,7 +1,7 @@
-//! Groups observations by time, and settles where they contradict each other.
+//! Groups the nodes' observations into incidents by time, and resolves contradictions between them.
 //!
-//! A node that is cut off sees all others fail, and all its keyspaces stop. The others see it fail. The side that more
-//! nodes accuse is taken as the faulty one.
+//! A partitioned node sees all other nodes fail and all its keyspaces stop, while the other nodes see only that node
+//! fail. The side that more nodes report as failed counts as the faulty one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,31 +13,31 @@ use holdfast_proto::{
 
 use crate::limits::INCIDENT_GAP_MS_MAX as GAP_MS;
 
-/// Nodes notice the two sides of one cut within this time.
+/// The nodes on both sides of a network partition notice it within this time of each other.
 const NOTICE_SPREAD_MS: u64 = 1_000;
 
-/// What the nodes have seen of one incident, without contradictions.
+/// The merged observations of one incident, with contradictions resolved.
 #[derive(Debug, Default)]
-pub(super) struct Witnessed {
+pub(super) struct Merged {
     pub began_at_ms: u64,
-    /// 0 while it is open.
+    /// 0 while the incident is ongoing.
     pub ended_at_ms: u64,
-    /// In the order of their beginning, each with whether its node was running and cut off.
+    /// The faults by start time. The flag is true if the faulty node was running but partitioned from the others.
     pub faults: Vec<(Fault, bool)>,
-    /// The longest of each keyspace. One that lasts has its duration so far, and the leader 0.
+    /// The longest outage of each keyspace. An ongoing outage has its duration so far, and leader 0.
     pub outages: BTreeMap<String, Outage>,
     pub requests: BTreeMap<String, Impact>,
 }
 
-impl Witnessed {
-    /// Whether a time belongs to this incident. Two incidents never cover the same time.
+impl Merged {
+    /// Returns whether a time belongs to this incident. Two incidents never cover the same time.
     pub fn covers(&self, at_ms: u64) -> bool {
         at_ms + GAP_MS / 2 > self.began_at_ms
             && at_ms <= end(self.ended_at_ms).saturating_add(GAP_MS / 2)
     }
 }
 
-/// An end that is 0 has not come.
+/// Maps the end time 0, which means "ongoing", to the largest possible time.
 fn end(ended_at_ms: u64) -> u64 {
     if ended_at_ms == 0 {
         u64::MAX
@@ -50,7 +50,7 @@ pub(super) fn overlaps(fault: &Fault, began_at_ms: u64, ended_at_ms: u64) -> boo
     fault.began_at_ms < end(ended_at_ms) && began_at_ms < end(fault.ended_at_ms)
 }
 
-/// Ends an observation whose node will not continue it.
+/// Closes an open observation whose node has restarted or was removed, at the time of its last write.
 pub(super) fn abandon(observation: &mut Observation) {
     observation.ended_at_ms = observation.written_at_ms;
     for fault in observation
@@ -63,8 +63,8 @@ pub(super) fn abandon(observation: &mut Observation) {
     observation.outages.retain(|it| it.duration_ms.is_some());
 }
 
-/// The incidents, oldest first.
-pub(super) fn group(mut all: Vec<Observation>, roster: &Roster, now_ms: u64) -> Vec<Witnessed> {
+/// Groups observations into incidents, oldest first.
+pub(super) fn group(mut all: Vec<Observation>, roster: &Roster, now_ms: u64) -> Vec<Merged> {
     all.sort_by_key(|it| it.began_at_ms);
     let mut groups: Vec<(u64, Vec<Observation>)> = Vec::new();
     for mut observation in all {
@@ -83,11 +83,11 @@ pub(super) fn group(mut all: Vec<Observation>, roster: &Roster, now_ms: u64) -> 
     groups.iter().map(|(_, it)| settle(it, now_ms)).collect()
 }
 
-/// The faults that were reported of each node, with their observers.
-struct Accusations<'a>(BTreeMap<NodeId, Vec<(NodeId, &'a Fault)>>);
+/// The fault reports about each node, each with the node that made the report.
+struct FaultReports<'a>(BTreeMap<NodeId, Vec<(NodeId, &'a Fault)>>);
 
-impl<'a> Accusations<'a> {
-    /// All reports but those that are outvoted.
+impl<'a> FaultReports<'a> {
+    /// Collects all fault reports, except those whose observer was itself reported as failed by more nodes.
     fn upheld(observations: &'a [Observation]) -> Self {
         let mut all = Self(BTreeMap::new());
         for observation in observations {
@@ -103,30 +103,30 @@ impl<'a> Accusations<'a> {
         Self(upheld)
     }
 
-    /// The number of nodes that saw a fault of `node`, at least as severe as `cause`, in a period.
+    /// Counts the nodes that saw a fault of `node` in the given period, at least as severe as `cause`.
     fn count(&self, node: NodeId, cause: Cause, from_ms: u64, to_ms: u64) -> usize {
         let all = self.0.get(&node).into_iter().flatten();
         let matching = all.filter(|(_, it)| it.cause() >= cause && overlaps(it, from_ms, to_ms));
         matching.map(|it| it.0).collect::<BTreeSet<_>>().len()
     }
 
-    /// Whether an observer only saw this fault because it was cut off or paused itself.
+    /// Returns whether the observer saw this fault only because the observer itself was partitioned or paused.
     fn is_outvoted(&self, observer: NodeId, fault: &Fault) -> bool {
         let count = |node| self.count(node, Cause::Silent, fault.began_at_ms, fault.ended_at_ms);
         fault.cause() >= Cause::Silent && count(observer) > count(fault.node_id)
     }
 }
 
-fn settle(observations: &[Observation], now_ms: u64) -> Witnessed {
-    let accusations = Accusations::upheld(observations);
+fn settle(observations: &[Observation], now_ms: u64) -> Merged {
+    let fault_reports = FaultReports::upheld(observations);
     let ended_at_ms = observations
         .iter()
         .map(|it| it.ended_at_ms)
         .max_by_key(|it| end(*it));
-    let mut witnessed = Witnessed {
+    let mut merged = Merged {
         began_at_ms: observations[0].began_at_ms,
         ended_at_ms: ended_at_ms.unwrap_or(0),
-        faults: faults(observations, &accusations),
+        faults: faults(observations, &fault_reports),
         ..Default::default()
     };
     for observation in observations {
@@ -134,15 +134,16 @@ fn settle(observations: &[Observation], now_ms: u64) -> Witnessed {
         for outage in &observation.outages {
             let began_at_ms = outage.began_at_ms;
             let ms = (outage.duration_ms).unwrap_or(now_ms.saturating_sub(began_at_ms));
-            // The keyspace may have worked without a faulty observer, unless that leads it afterwards.
+            // An outage seen by a faulty node is ignored, because the keyspace may have worked on the other nodes. It
+            // counts if that node leads the keyspace afterwards.
             let cause = if outage.lacked_quorum {
                 Cause::Silent
             } else {
                 Cause::Stalled
             };
             let by_ms = began_at_ms + ms.min(NOTICE_SPREAD_MS);
-            let was_faulty = accusations.count(me, cause, began_at_ms, by_ms) > 0;
-            let longest = witnessed.outages.get(&outage.keyspace);
+            let was_faulty = fault_reports.count(me, cause, began_at_ms, by_ms) > 0;
+            let longest = merged.outages.get(&outage.keyspace);
             let rank = |leader, ms| (leader == 0, ms);
             let is_worse = longest
                 .is_none_or(|it| rank(it.leader, it.duration_ms) < rank(outage.leader, Some(ms)));
@@ -151,23 +152,23 @@ fn settle(observations: &[Observation], now_ms: u64) -> Witnessed {
                     duration_ms: Some(ms),
                     ..outage.clone()
                 };
-                witnessed.outages.insert(outage.keyspace.clone(), outage);
+                merged.outages.insert(outage.keyspace.clone(), outage);
             }
         }
         for part in &observation.requests {
-            let sum = witnessed.requests.entry(part.keyspace.clone()).or_default();
+            let sum = merged.requests.entry(part.keyspace.clone()).or_default();
             sum.requests += part.requests;
             sum.failed_requests += part.failed_requests;
             sum.longest_wait_ms = sum.longest_wait_ms.max(part.longest_wait_ms);
         }
     }
-    witnessed
+    merged
 }
 
-/// One fault for all reports of the same node that overlap.
-fn faults(observations: &[Observation], accusations: &Accusations<'_>) -> Vec<(Fault, bool)> {
+/// Merges the overlapping reports about each node into one fault.
+fn faults(observations: &[Observation], fault_reports: &FaultReports<'_>) -> Vec<(Fault, bool)> {
     let mut faults: Vec<Fault> = Vec::new();
-    for reports in accusations.0.values() {
+    for reports in fault_reports.0.values() {
         let mut reports: Vec<&Fault> = reports.iter().map(|(_, fault)| *fault).collect();
         reports.sort_by_key(|it| it.began_at_ms);
         for report in reports {
@@ -179,7 +180,7 @@ fn faults(observations: &[Observation], accusations: &Accusations<'_>) -> Vec<(F
             };
             same.cause = same.cause.max(report.cause);
             same.noticed_at_ms = same.noticed_at_ms.min(report.noticed_at_ms);
-            // A node that saw the end knows better than one that has stopped looking.
+            // Prefer a report that saw the fault end to one whose observer stopped observing.
             let rank = |it: &Fault| (it.ending > 0, end(it.ended_at_ms));
             if rank(report) > rank(same) {
                 (same.ended_at_ms, same.ending) = (report.ended_at_ms, report.ending);

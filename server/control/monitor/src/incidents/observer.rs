@@ -1,7 +1,8 @@
-//! Turns the reports of the failure detector into faults, and measures how long keyspaces stop.
+//! Turns the reports of the failure detector into faults, and measures the outages of keyspaces.
 //!
 //! An outage begins when the leader, or the quorum, was last known to work. It ends when a linearizable read succeeds
-//! again, because that needs a leader that has committed an entry. So it is measured also if no client is writing.
+//! again, because such a read needs a leader that has committed an entry. So outages are measured even if no client
+//! writes.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -27,19 +28,19 @@ use holdfast_proto::{
 use super::episode::Episode;
 use crate::{Monitor, limits};
 
-/// What is wrong with each node now, and for how long.
-type Troubles = BTreeMap<NodeId, (Cause, Duration)>;
+/// The cause and the age of the current fault of each faulty node.
+type ActiveFaults = BTreeMap<NodeId, (Cause, Duration)>;
 /// The leader of each local group.
 type Leaders = HashMap<GroupId, NodeId>;
 
-/// A keyspace that has stopped.
+/// A keyspace that is currently unavailable.
 struct Stopped {
     group: GroupId,
     keyspace: String,
     since: Instant,
 }
 
-fn trouble(report: &Report) -> Option<(Cause, Duration)> {
+fn fault_of(report: &Report) -> Option<(Cause, Duration)> {
     let since = report.since?;
     let cause = match report.state {
         State::Suspected(Evidence::Gone) => Cause::Gone,
@@ -53,7 +54,7 @@ fn trouble(report: &Report) -> Option<(Cause, Duration)> {
             (since >= limits::STALL_MIN).then_some((cause, since))
         }
         (_, None) => (since >= limits::UNMET_SILENCE_MIN).then_some((cause, since)),
-        // It fell silent at some time between its last heartbeat and the next.
+        // The node failed between its last heartbeat and the next one, so assume the midpoint.
         (Cause::Silent, Some(heard)) => Some((cause, heard.saturating_sub(BEAT_INTERVAL / 2))),
         _ => Some((cause, since)),
     }
@@ -92,7 +93,7 @@ impl Monitor {
                 }
             };
             probes.extend(
-                self.look(&leaders, started)
+                self.update_observation(&leaders, started)
                     .into_iter()
                     .map(|it| self.probe(it)),
             );
@@ -106,38 +107,39 @@ impl Monitor {
         }
     }
 
-    fn troubles(&self, roster: &Roster) -> Troubles {
-        let mut troubles = Troubles::new();
+    fn active_faults(&self, roster: &Roster) -> ActiveFaults {
+        let mut active_faults = ActiveFaults::new();
         let corrupt = self.sources.integrity.corrupt_nodes().into_iter();
-        troubles.extend(corrupt.map(|node| (node, (Cause::ReplicaDiffers, Duration::ZERO))));
+        active_faults.extend(corrupt.map(|node| (node, (Cause::ReplicaDiffers, Duration::ZERO))));
         let system = self.sources.keyspaces.by_id(SYSTEM_GROUP);
-        if system.is_some_and(|group| group.raft().room().is_short()) {
-            troubles.insert(self.sources.node, (Cause::DiskFull, Duration::ZERO));
+        if system.is_some_and(|group| group.raft().disk_space().is_short()) {
+            active_faults.insert(self.sources.node, (Cause::DiskFull, Duration::ZERO));
         }
         let reports = self.sources.reporter.report();
-        troubles.extend((reports.iter()).filter_map(|it| Some((it.node, trouble(it)?))));
-        troubles.retain(|node, _| roster.node(*node).is_some());
-        troubles
+        active_faults.extend((reports.iter()).filter_map(|it| Some((it.node, fault_of(it)?))));
+        active_faults.retain(|node, _| roster.node(*node).is_some());
+        active_faults
     }
 
-    /// Brings the open observation up to date. Returns the keyspaces that have just stopped.
+    /// Updates the open observation with the current faults. Returns the keyspaces that have just become unavailable.
     ///
-    /// `leaders` is from the last tick, because an election can be over before this looks.
-    fn look(&self, leaders: &Leaders, started: Instant) -> Vec<Stopped> {
+    /// `leaders` is from the previous tick, because an election can finish before this function runs.
+    fn update_observation(&self, leaders: &Leaders, started: Instant) -> Vec<Stopped> {
         let roster = self.sources.registry.members.now();
-        let mut troubles = self.troubles(&roster);
+        let mut active_faults = self.active_faults(&roster);
         if started.elapsed() < limits::START_GRACE {
-            troubles.retain(|_, (cause, _)| !matches!(cause, Cause::Stalled | Cause::DiskStalled));
+            active_faults
+                .retain(|_, (cause, _)| !matches!(cause, Cause::Stalled | Cause::DiskStalled));
         }
         let (now, now_ms, me) = (Instant::now(), wall_clock_ms(), self.sources.node);
         let mut open = self.incidents.open.lock();
         let mut stopped = Vec::new();
         for member in roster.nodes() {
-            let Some(&(cause, age)) = troubles.get(&member.id) else {
+            let Some(&(cause, age)) = active_faults.get(&member.id) else {
                 continue;
             };
             let began_at_ms = now_ms.saturating_sub(age.as_millis() as u64);
-            // A node that is being removed stops on purpose.
+            // The shutdown of a node that is being removed is not an incident.
             if member.is_departing() && open.is_none() {
                 continue;
             }
@@ -154,7 +156,7 @@ impl Monitor {
             if !is_new || cause < Cause::Stalled || member.id == me {
                 continue;
             }
-            for (group, outage) in self.hit_by(member.id, &troubles, leaders) {
+            for (group, outage) in self.hit_by(member.id, &active_faults, leaders) {
                 let keyspace = outage.keyspace.clone();
                 if episode.begin_outage(Outage {
                     began_at_ms,
@@ -171,7 +173,7 @@ impl Monitor {
         }
         if let Some(episode) = &mut *open {
             episode.end_faults(|it| {
-                (!troubles.contains_key(&it.node_id)).then(|| ending(it, &roster))
+                (!active_faults.contains_key(&it.node_id)).then(|| ending(it, &roster))
             });
         }
         if let Some(episode) = open.take_if(|it| it.is_over()) {
@@ -180,15 +182,15 @@ impl Monitor {
         stopped
     }
 
-    /// The local keyspaces that have lost their leader or their quorum with this node.
+    /// Returns the local keyspaces that have lost their leader or their quorum through the fault of `node`.
     fn hit_by(
         &self,
         node: NodeId,
-        troubles: &Troubles,
+        active_faults: &ActiveFaults,
         leaders: &Leaders,
     ) -> Vec<(GroupId, Outage)> {
         let contents = self.sources.registry.known().unwrap_or_default();
-        let works = |id| troubles.get(&id).is_none_or(|it| it.0 < Cause::Silent);
+        let works = |id| active_faults.get(&id).is_none_or(|it| it.0 < Cause::Silent);
         let groups = self.sources.keyspaces.served();
         let hit = groups.iter().filter_map(|group| {
             let keyspace = contents.keyspaces.get(group.keyspace())?;
@@ -205,7 +207,8 @@ impl Monitor {
         hit.collect()
     }
 
-    /// Waits until a keyspace works again. Returns the duration and the leader, unless the replica has left this node.
+    /// Waits until a keyspace is available again. Returns the duration of the outage and the new leader, or `None` if
+    /// this node no longer has a replica.
     async fn probe(&self, stopped: Stopped) -> (Stopped, Option<(u64, NodeId)>) {
         let (shortest, longest) = limits::PROBE_PAUSE;
         while let Some(group) = self.sources.keyspaces.by_id(stopped.group) {

@@ -1,4 +1,4 @@
-//! Puts an incident into words: its causes, its effect on each keyspace, what healed it, and its timeline.
+//! Builds the report of an incident: its causes, its effect on each keyspace, the recovery, and the timeline.
 
 use std::{
     cmp::Reverse,
@@ -15,12 +15,12 @@ use holdfast_proto::{
     v1::{ClusterEvent, Impact, Incident, Roster},
 };
 
-use super::grouping::{Witnessed, overlaps};
+use super::grouping::{Merged, overlaps};
 use crate::limits;
 
-/// The end of the year 9999. A later time has no form in RFC 3339.
+/// The end of the year 9999. RFC 3339 cannot represent a later time.
 const LATEST_MS: u64 = 253_402_300_799_999;
-/// Keyspaces that one sentence names.
+/// The most keyspaces that a sentence lists by name. For more, it gives only their number.
 const NAMED_KEYSPACES: usize = 3;
 
 pub(super) fn id_of(began_at_ms: u64) -> String {
@@ -29,7 +29,7 @@ pub(super) fn id_of(began_at_ms: u64) -> String {
     time.replace(['-', ':', 'Z'], "").replace('T', "-")
 }
 
-/// The time that an id names, in milliseconds since 1970.
+/// Parses an incident id into its start time, in milliseconds since the Unix epoch.
 pub(super) fn time_of(id: &str) -> Option<u64> {
     let parts = [0..4, 4..6, 6..8, 9..11, 11..13, 13..id.len()].map(|at| id.get(at).unwrap_or(""));
     let [year, month, day, hour, minute, second] = parts;
@@ -62,7 +62,8 @@ fn ending_in_words(fault: &Fault) -> Option<&'static str> {
     })
 }
 
-/// A zone is named instead of its nodes if all of them had the same fault at one time.
+/// Describes the causes of an incident. Names a zone instead of its nodes if all of them had the same fault at the same
+/// time.
 fn causes(faults: &[(Fault, bool)], roster: &Roster) -> Vec<String> {
     let mut causes = Vec::new();
     for one in faults {
@@ -89,15 +90,15 @@ fn causes(faults: &[(Fault, bool)], roster: &Roster) -> Vec<String> {
     causes
 }
 
-fn impacts(witnessed: &Witnessed, contents: &Contents) -> Vec<Impact> {
-    let mut impacts = witnessed.requests.clone();
+fn impacts(merged: &Merged, contents: &Contents) -> Vec<Impact> {
+    let mut impacts = merged.requests.clone();
     let noticed_ms = limits::NOTICED_WAIT_MIN.as_millis() as u64;
     impacts.retain(|name, it| {
         it.failed_requests > 0
             || it.longest_wait_ms >= noticed_ms
-            || witnessed.outages.contains_key(name)
+            || merged.outages.contains_key(name)
     });
-    for (name, outage) in &witnessed.outages {
+    for (name, outage) in &merged.outages {
         let impact = impacts.entry(name.clone()).or_default();
         impact.rto_ms = outage.duration_ms;
         impact.is_stopped = outage.leader == 0;
@@ -130,23 +131,23 @@ fn names<'a>(keyspaces: impl ExactSizeIterator<Item = &'a str>) -> String {
     }
 }
 
-/// The outages that are over, by whether they lacked a quorum.
-fn ended_outages(witnessed: &Witnessed) -> BTreeMap<bool, Vec<&Outage>> {
+/// Returns the finished outages, grouped by whether the keyspace had lost its quorum.
+fn ended_outages(merged: &Merged) -> BTreeMap<bool, Vec<&Outage>> {
     let mut ended = BTreeMap::<bool, Vec<_>>::new();
-    for outage in witnessed.outages.values().filter(|it| it.leader != 0) {
+    for outage in merged.outages.values().filter(|it| it.leader != 0) {
         ended.entry(outage.lacked_quorum).or_default().push(outage);
     }
     ended
 }
 
-fn healed_by(witnessed: &Witnessed) -> Vec<String> {
+fn healed_by(merged: &Merged) -> Vec<String> {
     let mut sentences = Vec::new();
-    for (lacked_quorum, outages) in ended_outages(witnessed) {
+    for (lacked_quorum, outages) in ended_outages(merged) {
         let names = names(outages.iter().map(|it| it.keyspace.as_str()));
         let is_led_by_faulty = |outage: &&Outage| {
             let began_at_ms = outage.began_at_ms;
             let ended_at_ms = began_at_ms + outage.duration_ms.unwrap_or(0);
-            let mut faults = witnessed.faults.iter();
+            let mut faults = merged.faults.iter();
             faults.any(|(it, _)| {
                 it.node_id == outage.leader && overlaps(it, began_at_ms, ended_at_ms)
             })
@@ -159,23 +160,23 @@ fn healed_by(witnessed: &Witnessed) -> Vec<String> {
             format!("Writes to {names} resumed after an election.")
         });
     }
-    for (fault, _) in &witnessed.faults {
+    for (fault, _) in &merged.faults {
         let sentence = ending_in_words(fault).map(|words| format!("{} {words}.", fault.name));
         sentences.extend(sentence.filter(|it| !sentences.contains(it)));
     }
     sentences
 }
 
-/// The incident without its timeline and notes.
-pub(super) fn describe(witnessed: &Witnessed, roster: &Roster, contents: &Contents) -> Incident {
-    let keyspaces = impacts(witnessed, contents);
+/// Builds the report of an incident, without its timeline and notes.
+pub(super) fn describe(merged: &Merged, roster: &Roster, contents: &Contents) -> Incident {
+    let keyspaces = impacts(merged, contents);
     let owners = keyspaces.iter().map(|it| it.owner.clone());
     let owners: BTreeSet<_> = owners.filter(|it| !it.is_empty()).collect();
     Incident {
-        id: id_of(witnessed.began_at_ms),
-        began_at_ms: witnessed.began_at_ms,
-        ended_at_ms: witnessed.ended_at_ms,
-        causes: causes(&witnessed.faults, roster),
+        id: id_of(merged.began_at_ms),
+        began_at_ms: merged.began_at_ms,
+        ended_at_ms: merged.ended_at_ms,
+        causes: causes(&merged.faults, roster),
         rto_ms: keyspaces
             .iter()
             .filter_map(|it| it.rto_ms)
@@ -184,25 +185,25 @@ pub(super) fn describe(witnessed: &Witnessed, roster: &Roster, contents: &Conten
         objectives_missed: keyspaces.iter().filter(|it| has_missed(it)).count() as u32,
         failed_requests: keyspaces.iter().map(|it| it.failed_requests).sum(),
         owners: owners.into_iter().collect(),
-        healed_by: healed_by(witnessed),
+        healed_by: healed_by(merged),
         keyspaces,
         ..Default::default()
     }
 }
 
-/// Adds the faults, the ends of outages, and the events of the cluster in that time.
+/// Builds an incident's timeline from its faults, the ends of its outages, and the cluster events in that period.
 pub(super) fn add_timeline(
     incident: &mut Incident,
-    witnessed: &Witnessed,
+    merged: &Merged,
     mut events: Vec<ClusterEvent>,
 ) {
-    // The faults and outages say the same as suspicions and elections, and have exact times.
-    let is_told = |it: &ClusterEvent| {
+    // Suspicion and election events are omitted. Faults and outages give the same facts with exact times.
+    let is_redundant = |it: &ClusterEvent| {
         [Kind::Suspicion, Kind::Election]
             .iter()
             .any(|kind| kind.name() == it.kind)
     };
-    events.retain(|it| witnessed.covers(it.at_ms) && !is_told(it));
+    events.retain(|it| merged.covers(it.at_ms) && !is_redundant(it));
     if events.iter().any(|it| it.kind == Kind::Placement.name()) {
         let sentence = "Placement took the steps that the timeline lists.";
         incident.healed_by.push(sentence.to_owned());
@@ -216,7 +217,7 @@ pub(super) fn add_timeline(
             text,
         });
     };
-    for one in &witnessed.faults {
+    for one in &merged.faults {
         let fault = &one.0;
         let noticed_ms = fault.noticed_at_ms.saturating_sub(fault.began_at_ms);
         let text = format!(
@@ -230,7 +231,7 @@ pub(super) fn add_timeline(
         }
     }
     let mut by_leader = BTreeMap::<_, Vec<&Outage>>::new();
-    for outage in ended_outages(witnessed).into_values().flatten() {
+    for outage in ended_outages(merged).into_values().flatten() {
         let second = outage.began_at_ms / 1000;
         by_leader
             .entry((second, outage.leader))

@@ -30,7 +30,8 @@ fn roster() -> Roster {
     }
 }
 
-/// `observer` sees these nodes fail for 5 s, and `orders` stop for so long until this node leads it.
+/// Builds an observation in which `observer` sees `nodes` fail for 5 s. `outage` gives the downtime of the keyspace
+/// `orders` in milliseconds, and its leader afterwards.
 fn seen(
     observer: u64,
     at_ms: u64,
@@ -68,9 +69,9 @@ fn seen(
 }
 
 fn incidents(observations: &[Observation]) -> Vec<Incident> {
-    let witnessed = grouping::group(observations.to_vec(), &roster(), T + 100_000);
+    let merged = grouping::group(observations.to_vec(), &roster(), T + 100_000);
     let describe = |it| story::describe(it, &roster(), &Contents::default());
-    witnessed.iter().map(describe).collect()
+    merged.iter().map(describe).collect()
 }
 
 fn the_incident(observations: &[Observation]) -> Incident {

@@ -1,4 +1,4 @@
-//! Groups of a whole node, alone in its cluster, that are stopped and started under writes.
+//! Tests that stop and restart the groups of a single-node cluster during writes.
 
 use std::{
     collections::BTreeSet,
@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::node::Node;
 
-/// Of the groups that are written to.
+/// The group that the tests stop. `UNDISTURBED` keeps running.
 const STOPPED: GroupId = 3;
 const UNDISTURBED: GroupId = 4;
 
@@ -33,10 +33,10 @@ async fn start(dir: &TempDir) -> Node {
     config.raft.election_timeout_min_ms = 150;
     config.raft.election_timeout_max_ms = 300;
     let mut config = config.resolve().unwrap();
-    // Nobody connects.
+    // No client or peer connects, so any port will do.
     config.node.client_addr.set_port(0);
     config.node.peer_addr.set_port(0);
-    // Tables go down again and again.
+    // Small memory tables cause frequent flushes.
     config.storage.table_bytes_max = 200 << 10;
     let node = Node::start(config).await.unwrap();
     let keyspaces = keyspaces(&node);
@@ -75,7 +75,7 @@ async fn put(group: &Group, key: String) -> Result<(), GroupError> {
     Ok(())
 }
 
-/// The keys of a group, read as a client would.
+/// Returns the keys of a group from a linearizable read.
 async fn keys(group: &Group) -> BTreeSet<String> {
     let deadline = Instant::now() + Duration::from_secs(60);
     group.linearizable(deadline).await.unwrap();
@@ -92,8 +92,8 @@ async fn keys(group: &Group) -> BTreeSet<String> {
         .collect()
 }
 
-/// Writes one key after the other to whichever start of a group runs, until it is told to end. Gives the
-/// keys that were acknowledged, and why others were not; nothing where the group did not run.
+/// Writes keys to the running instance of a group until `ends` is set. Returns the acknowledged keys and the errors. An
+/// error is `None` if the group was not running.
 async fn write(
     keyspaces: Arc<Keyspaces>,
     id: GroupId,
@@ -122,7 +122,7 @@ async fn write(
     (acknowledged, refused)
 }
 
-/// Ends a node with all that it has left running, as the end of its process does.
+/// Runs a node in its own runtime. Dropping the runtime ends all remaining tasks, as a process exit does.
 fn run<T>(node: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = { runtime }.worker_threads(2).enable_all().build().unwrap();
@@ -138,7 +138,7 @@ async fn shut_down(node: Node) {
 fn a_group_stopped_and_started_under_writes_serves_all_that_was_acknowledged() {
     let dir = tempfile::tempdir().unwrap();
     let acknowledged = run(stopped_and_started_under_writes(&dir, 7));
-    // Stopped in the end, it starts with the node again.
+    // The group was stopped last, and must start again with the node.
     run(async {
         let node = start(&dir).await;
         let keyspaces = keyspaces(&node);
@@ -172,17 +172,17 @@ async fn stopped_and_started_under_writes(dir: &TempDir, seed: u64) -> BTreeSet<
         assert!(keyspaces.by_id(STOPPED).is_none() && keyspaces.is_stopped("extra-3"));
         let store = inner.states.lock()[&STOPPED].store.clone();
         assert!(store.is_closed());
-        // What it had promised is what peers would be told.
+        // The position reported to peers must cover all entries that the group acknowledged.
         let log = inner.log.lock().clone().unwrap().group(STOPPED).unwrap();
         let last = log.state().last.unwrap();
         let reach = holdfast_consensus::raft::reach_of(&log, Some(&store)).unwrap();
-        // It may have been stopped while it stood for election: its vote is of a later term than its entries.
+        // The group may have been stopped as a candidate, so its vote can have a later term than its entries.
         assert!(
             reach.index == last.index && reach.term >= last.term,
             "{reach} beside {last:?}"
         );
         assert_eq!(store.applied_index(), *store.durable_applied().borrow());
-        // Whoever still holds the first start gets nothing from it.
+        // The stopped instance must refuse reads and writes.
         let refused = put(&old, "late".into()).await;
         assert!(
             matches!(refused, Err(GroupError::Stopped(_))),
@@ -198,7 +198,7 @@ async fn stopped_and_started_under_writes(dir: &TempDir, seed: u64) -> BTreeSet<
         inner.start_assigned(vec![STOPPED]).await.unwrap();
         assert!(!keyspaces.is_stopped("extra-3"));
     }
-    // However little the writer got done between the stops.
+    // Wait for some writes, because the writer may have made few between the stops.
     let restarted = keyspaces.by_id(STOPPED).unwrap();
     let before = restarted.read().0.index;
     until("the group that was stopped takes writes again", || {
@@ -253,7 +253,7 @@ async fn stopping_and_starting_can_be_asked_for_again_and_a_stopped_group_can_be
             .await
             .unwrap();
     }
-    // Created again, it stays as it is.
+    // Creating a stopped group again does not start it.
     inner.create_groups(groups).await.unwrap();
     assert!(keyspaces.by_id(STOPPED).is_none());
     inner.drop_groups(vec![STOPPED]).await.unwrap();
@@ -270,7 +270,7 @@ async fn stopping_and_starting_can_be_asked_for_again_and_a_stopped_group_can_be
     shut_down(node).await;
 }
 
-/// A node that has just been started hears that one of its groups is to go.
+/// Covers a node that learns, just after its start, that one of its groups must be stopped or dropped.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_group_that_is_starting_runs_before_it_is_stopped_or_dropped() {
     let dir = tempfile::tempdir().unwrap();
@@ -286,7 +286,7 @@ async fn a_group_that_is_starting_runs_before_it_is_stopped_or_dropped() {
     let surroundings = inner.change().await.unwrap().surroundings.clone();
     for drops in [false, true] {
         inner.stop_assigned(vec![STOPPED]).await.unwrap();
-        // It gets as far as this.
+        // Hold all permits, so that the start blocks after it has opened the state.
         let all = u32::try_from(limits::GROUPS_STARTING_MAX).unwrap();
         let held = surroundings.starting.acquire_many(all).await.unwrap();
         let starting = inner.clone();
@@ -295,16 +295,17 @@ async fn a_group_that_is_starting_runs_before_it_is_stopped_or_dropped() {
             !inner.states.lock()[&STOPPED].store.is_closed()
         })
         .await;
-        // Whoever asks meanwhile does not wait for it.
+        // A second start request returns without waiting for the first.
         inner.start_assigned(vec![STOPPED]).await.unwrap();
         let changing = inner.clone();
         let change = tokio::spawn(async move {
-            match drops {
-                false => changing.stop_assigned(vec![STOPPED]).await,
-                true => changing.drop_groups(vec![STOPPED]).await,
+            if drops {
+                changing.drop_groups(vec![STOPPED]).await
+            } else {
+                changing.stop_assigned(vec![STOPPED]).await
             }
         });
-        // The change has begun, and waits.
+        // The change holds the lock and waits for the start.
         until("the start is given up", || inner.owned.try_lock().is_err()).await;
         drop(held);
         started.await.unwrap().unwrap();
@@ -321,10 +322,10 @@ async fn a_group_that_is_starting_runs_before_it_is_stopped_or_dropped() {
 }
 
 #[test]
-fn a_group_that_was_left_keeps_what_it_promised_and_no_data_until_it_is_dropped() {
+fn a_left_group_keeps_its_vote_and_log_position_until_it_is_dropped() {
     let dir = tempfile::tempdir().unwrap();
     let log = |inner: &Inner| inner.log.lock().clone().unwrap().group(STOPPED).unwrap();
-    let promised = run(async {
+    let acked = run(async {
         let node = start(&dir).await;
         let inner = node.inner.clone();
         let groups = vec![assignment(STOPPED)];
@@ -336,20 +337,23 @@ fn a_group_that_was_left_keeps_what_it_promised_and_no_data_until_it_is_dropped(
         assert!(refused.to_string().contains("to be stopped"), "{refused}");
         inner.stop_assigned(vec![STOPPED]).await.unwrap();
         let store = inner.states.lock()[&STOPPED].store.clone();
-        let promised = holdfast_consensus::raft::reach_of(&log(&inner), Some(&store)).unwrap();
+        let acked = holdfast_consensus::raft::reach_of(&log(&inner), Some(&store)).unwrap();
         inner.leave_groups(vec![STOPPED]).await.unwrap();
         let purged = log(&inner).state().purged;
         assert_eq!(purged.map(|at| at.index), Some(store.applied_index()));
         drop((store, inner));
         shut_down(node).await;
-        promised
+        acked
     });
     run(async {
         let node = start(&dir).await;
         let inner = node.inner.clone();
         let remembered = holdfast_consensus::raft::reach_of(&log(&inner), None).unwrap();
-        assert_eq!(remembered, promised);
-        assert!(!inner.states.lock().contains_key(&STOPPED), "its data went");
+        assert_eq!(remembered, acked);
+        assert!(
+            !inner.states.lock().contains_key(&STOPPED),
+            "the state was deleted"
+        );
         assert!(keyspaces(&node).by_id(STOPPED).is_none());
         inner.drop_groups(vec![STOPPED]).await.unwrap();
         let dropped = inner.log.lock().clone().unwrap().dropped();
@@ -360,7 +364,7 @@ fn a_group_that_was_left_keeps_what_it_promised_and_no_data_until_it_is_dropped(
 }
 
 #[tokio::test]
-async fn a_stop_that_takes_long_goes_on_and_whoever_asked_is_told_what_it_waits_for() {
+async fn a_slow_stop_continues_and_reports_its_step_to_the_caller() {
     let (steps, step) = watch::channel(Step::HandOver);
     let (end, ended) = tokio::sync::oneshot::channel();
     let task = tokio::spawn(async move { ended.await.unwrap() });
@@ -370,14 +374,14 @@ async fn a_stop_that_takes_long_goes_on_and_whoever_asked_is_told_what_it_waits_
         task: Some(task),
     };
     stops.0.insert(STOPPED, stop);
-    for (step, told) in [
+    for (step, expected) in [
         (Step::Consensus, "its consensus"),
         (Step::State, "its memory table"),
     ] {
         steps.send_replace(step);
         let late = stops.until_done(STOPPED, Instant::now()).await.unwrap_err();
         assert!(matches!(late, LifecycleError::Stopping { .. }), "{late}");
-        assert!(late.to_string().contains(told), "{late}");
+        assert!(late.to_string().contains(expected), "{late}");
     }
     end.send(Err("the disk".into())).unwrap();
     let late = Instant::now() + Duration::from_secs(60);
@@ -385,7 +389,7 @@ async fn a_stop_that_takes_long_goes_on_and_whoever_asked_is_told_what_it_waits_
     assert!(matches!(failed, LifecycleError::Failed(_)), "{failed}");
     stops.until_done(STOPPED, late).await.unwrap();
 
-    // Nobody knows what is left of one that panicked.
+    // A stop that panicked keeps failing, because the state of its group is unknown.
     let task = tokio::spawn(async { panic!("a bug") });
     let stop = Stop {
         step: steps.subscribe(),
@@ -405,7 +409,7 @@ async fn a_drop_that_fails_after_its_record_is_in_the_log_is_finished_when_it_is
     let inner = node.inner.clone();
     let groups = [STOPPED, UNDISTURBED].map(assignment).to_vec();
     inner.create_groups(groups).await.unwrap();
-    // It cannot be removed as a file is.
+    // A directory in place of the spool file makes the file's removal fail.
     let in_the_way = inner.incoming_dir().join("group-3.spool");
     std::fs::create_dir(&in_the_way).unwrap();
     for _ in 0..2 {
