@@ -104,9 +104,12 @@ impl Kind {
         // A compressed message is not decoded.
         let plain = frame.first() == Some(&0) && frame.len() >= PREFIX_BYTES;
         let message = plain.then(|| frame.slice(PREFIX_BYTES..));
-        let read = |shape: ReadShape| match shape.is_serializable() {
-            true => Kind::Near,
-            false => Kind::Read,
+        let read = |shape: ReadShape| {
+            if shape.is_serializable() {
+                Kind::Near
+            } else {
+                Kind::Read
+            }
         };
         match path {
             RANGE | RANGE_STREAM => {
@@ -161,7 +164,7 @@ fn is_for_others(answer: &Response<Body>) -> bool {
 }
 
 /// Returns whether the response to a retried write gives the outcome of all its attempts.
-fn settles_doubt(answer: &Response<Body>) -> bool {
+fn proves_outcome(answer: &Response<Body>) -> bool {
     refusal(answer).is_none_or(|(_, said)| said.is_some_and(|said| said == outcome::REFUSED))
 }
 
@@ -235,7 +238,7 @@ impl ServiceContext {
         let patience = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
         let patience = deadline.map_or(patience, |deadline| deadline.min(patience));
         let unknown = || status::group(&GroupError::LeaderLost);
-        let mut in_doubt = false;
+        let mut outcome_unknown = false;
         loop {
             for node in self.candidates(elsewhere.keyspace(), kind) {
                 let call = call(path, &headers, &frame, deadline);
@@ -250,7 +253,9 @@ impl ServiceContext {
                 };
                 match answered {
                     Ok(answer) if is_for_others(&answer) => {}
-                    Ok(answer) if in_doubt && !settles_doubt(&answer) => return Err(unknown()),
+                    Ok(answer) if outcome_unknown && !proves_outcome(&answer) => {
+                        return Err(unknown());
+                    }
                     Ok(mut answer) => {
                         answer.extensions_mut().insert(AnsweredByPeer);
                         let body = |body| {
@@ -263,17 +268,20 @@ impl ServiceContext {
                     }
                     Err(TransportError::Lost { .. }) if !may_repeat => return Err(unknown()),
                     Err(TransportError::Lost { .. }) if kind == Kind::Write => {
-                        in_doubt = true;
+                        outcome_unknown = true;
                         headers.insert(RETRY, HeaderValue::from_static("1"));
                     }
-                    Err(error) => tracing::debug!(%error, "forwarding failed; trying the next node"),
+                    Err(error) => {
+                        tracing::debug!(%error, "forwarding failed; trying the next node")
+                    }
                 }
             }
             let again = Instant::now() + limits::PASSED_AGAIN_AFTER;
             if again >= patience || wants_leader(&headers) {
-                return Err(match in_doubt {
-                    true => unknown(),
-                    false => status::no_leader(),
+                return Err(if outcome_unknown {
+                    unknown()
+                } else {
+                    status::no_leader()
                 });
             }
             tokio::time::sleep_until(again.into()).await;
@@ -282,9 +290,10 @@ impl ServiceContext {
             if let Ok(contents) = self.registry.read(known_by).await
                 && !contents.keyspaces.contains_key(elsewhere.keyspace())
             {
-                return Err(match in_doubt {
-                    true => unknown(),
-                    false => status::unknown_keyspace(elsewhere.keyspace()),
+                return Err(if outcome_unknown {
+                    unknown()
+                } else {
+                    status::unknown_keyspace(elsewhere.keyspace())
                 });
             }
         }
@@ -386,9 +395,9 @@ impl ServiceContext {
     pub(super) async fn header_if_known(&self, keyspace: &str) -> ResponseHeader {
         let deadline = Instant::now() + limits::REMOTE_HEADER_WAIT_MAX;
         let asked = self.header_elsewhere(keyspace, deadline);
-        let told = tokio::time::timeout_at(deadline.into(), asked).await;
-        let told = told.ok().and_then(Result::ok).unwrap_or_default();
-        self.header(told.revision, told.raft_term)
+        let reported = tokio::time::timeout_at(deadline.into(), asked).await;
+        let reported = reported.ok().and_then(Result::ok).unwrap_or_default();
+        self.header(reported.revision, reported.raft_term)
     }
 }
 

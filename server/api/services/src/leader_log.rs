@@ -23,7 +23,7 @@ struct Seen {
 
 /// A change in a group's leadership that should be logged.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum News {
+pub(super) enum Change {
     /// The group has a new leader, or has a leader again. `without` is the time that it had none.
     Leader {
         leader: u64,
@@ -39,7 +39,7 @@ pub(super) enum News {
 
 impl Leaders {
     /// Records the result of one poll: the group's quorum-confirmed leader, or none. Returns the change to log, if any.
-    pub(super) fn seen(&mut self, group: u64, leader: Option<u64>, now: Instant) -> Option<News> {
+    pub(super) fn seen(&mut self, group: u64, leader: Option<u64>, now: Instant) -> Option<Change> {
         let seen = self.groups.entry(group).or_insert(Seen {
             leader: None,
             proven: now,
@@ -51,17 +51,17 @@ impl Leaders {
             seen.proven = now;
             seen.leader = Some(leader);
             let had_none = std::mem::take(&mut seen.lack_told);
-            return (had_none || before != Some(leader)).then_some(News::Leader {
+            return (had_none || before != Some(leader)).then_some(Change::Leader {
                 leader,
                 before,
                 without,
             });
         }
-        if seen.lack_told || without < limits::LEADERLESS_TOLD_AFTER {
+        if seen.lack_told || without < limits::LEADERLESS_LOGGED_AFTER {
             return None;
         }
         seen.lack_told = true;
-        Some(News::Lack { before, without })
+        Some(Change::Lack { before, without })
     }
 
     /// Forgets all groups that are not in `groups`.
@@ -82,10 +82,10 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     #[test]
-    fn each_change_is_told_once_with_the_time_without_a_leader() {
+    fn each_change_is_logged_once_with_the_time_without_a_leader() {
         let start = Instant::now();
         let mut leaders = Leaders::default();
-        let mut told = Vec::new();
+        let mut logged = Vec::new();
         for second in 0..60 {
             let leader = match second {
                 0..2 => None,
@@ -96,15 +96,15 @@ mod tests {
                 _ => Some(2),
             };
             let now = start + SECOND * second;
-            told.extend(leaders.seen(7, leader, now).map(|news| (second, news)));
+            logged.extend(leaders.seen(7, leader, now).map(|change| (second, change)));
         }
-        let lack = limits::LEADERLESS_TOLD_AFTER;
+        let lack = limits::LEADERLESS_LOGGED_AFTER;
         assert_eq!(
-            told,
+            logged,
             [
                 (
                     2,
-                    News::Leader {
+                    Change::Leader {
                         leader: 1,
                         before: None,
                         without: 2 * SECOND
@@ -112,7 +112,7 @@ mod tests {
                 ),
                 (
                     11,
-                    News::Leader {
+                    Change::Leader {
                         leader: 2,
                         before: Some(1),
                         without: 2 * SECOND
@@ -120,14 +120,14 @@ mod tests {
                 ),
                 (
                     19 + lack.as_secs() as u32,
-                    News::Lack {
+                    Change::Lack {
                         before: Some(2),
                         without: lack
                     }
                 ),
                 (
                     40,
-                    News::Leader {
+                    Change::Leader {
                         leader: 2,
                         before: Some(2),
                         without: 21 * SECOND
@@ -143,11 +143,11 @@ mod tests {
         let mut leaders = Leaders::default();
         assert_eq!(leaders.seen(1, None, start), None);
         assert!(leaders.seen(2, Some(3), start).is_some());
-        let late = start + limits::LEADERLESS_TOLD_AFTER;
+        let late = start + limits::LEADERLESS_LOGGED_AFTER;
         assert_eq!(leaders.seen(2, Some(3), late), None);
-        let lack = Some(News::Lack {
+        let lack = Some(Change::Lack {
             before: None,
-            without: limits::LEADERLESS_TOLD_AFTER,
+            without: limits::LEADERLESS_LOGGED_AFTER,
         });
         assert_eq!(leaders.seen(1, None, late), lack);
         assert_eq!(leaders.seen(1, None, late + SECOND), None);

@@ -129,7 +129,7 @@ pub const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// Maximum age of a read index that still proves to a `hasleader` request that a leader exists.
 pub const LEADER_PROOF_AGE_MAX: Duration = Duration::from_millis(160);
 /// How long a group must have no leader before a warning is logged.
-pub const LEADERLESS_TOLD_AFTER: Duration = Duration::from_secs(5);
+pub const LEADERLESS_LOGGED_AFTER: Duration = Duration::from_secs(5);
 
 // ---- connections and open files -----------------------------------------------------------------
 

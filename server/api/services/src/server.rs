@@ -11,7 +11,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_access::Identity;
 use holdfast_net::{
     ServeError, Serving, bind,
-    listener::{self, Opened, Settles},
+    listener::{self, Opened, VerifiedBy},
     run,
 };
 use holdfast_proto::{
@@ -214,7 +214,7 @@ pub async fn serve_clients(
         sockets,
         "clients",
         connections_max,
-        Settles::ByHandshake,
+        VerifiedBy::ByHandshake,
         context.tls.clients.clone(),
         None,
     );

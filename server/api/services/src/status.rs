@@ -46,14 +46,14 @@ pub(super) const CODES: [&str; 17] = [
     "Unauthenticated",
 ];
 
-fn vouched(mut status: Status, outcome: &'static str) -> Status {
+fn with_outcome(mut status: Status, outcome: &'static str) -> Status {
     let value = MetadataValue::from_static(outcome);
     status.metadata_mut().insert(OUTCOME, value);
     status
 }
 
 fn not_appended(status: Status) -> Status {
-    vouched(status, outcome::NOT_APPENDED)
+    with_outcome(status, outcome::NOT_APPENDED)
 }
 
 pub(super) fn no_leader() -> Status {
@@ -152,7 +152,7 @@ pub(super) fn answered(error: &Error) -> Status {
                 "holdfast: {}; register with holdfast.v1.Sessions/Register for a new one",
                 error.message
             ));
-            return vouched(status, outcome::CLIENT_UNKNOWN);
+            return with_outcome(status, outcome::CLIENT_UNKNOWN);
         }
         // It is no longer known whether an earlier attempt took effect, so the status has no outcome metadata.
         Kind::RetryForgotten => return Status::aborted(format!("holdfast: {}", error.message)),
@@ -160,7 +160,7 @@ pub(super) fn answered(error: &Error) -> Status {
             Status::internal(format!("holdfast: {}", error.message))
         }
     };
-    vouched(status, outcome::REFUSED)
+    with_outcome(status, outcome::REFUSED)
 }
 
 /// Converts the error of a local read to a gRPC status.
@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_vouches_for_an_effect_is_marked_and_nothing_else_is() {
+    fn only_refusals_with_a_certain_outcome_are_marked() {
         let marked = |status: &Status| {
             let value = status.metadata().get(OUTCOME);
             value.map(|value| value.to_str().unwrap().to_owned())

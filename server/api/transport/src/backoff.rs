@@ -18,12 +18,13 @@ impl Unreached {
     /// Fails at once if another attempt to reach the peer has just failed.
     pub(super) fn check(&self, to: NodeId) -> Result<(), TransportError> {
         let tried = *self.0.lock();
-        match tried.is_some_and(|at| at.elapsed() < limits::PEER_ATTEMPT_SHARED_FOR) {
-            true => Err(TransportError::Unreachable {
+        if tried.is_some_and(|at| at.elapsed() < limits::PEER_ATTEMPT_SHARED_FOR) {
+            Err(TransportError::Unreachable {
                 to,
                 why: "another group could not reach it a moment ago".into(),
-            }),
-            false => Ok(()),
+            })
+        } else {
+            Ok(())
         }
     }
 

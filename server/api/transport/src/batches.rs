@@ -70,9 +70,10 @@ pub(super) async fn answer_forward(
         return refused(Kind::Stopped, "the group does not run on this node");
     };
     let answer = group.handle_forward(request).await;
-    match forwarded_bytes(&answer) as u64 <= limits::FORWARDED_ANSWER_BYTES_MAX {
-        true => answer,
-        false => refused(Kind::UnknownOutcome, "the answer is too large to be sent"),
+    if forwarded_bytes(&answer) as u64 <= limits::FORWARDED_ANSWER_BYTES_MAX {
+        answer
+    } else {
+        refused(Kind::UnknownOutcome, "the answer is too large to be sent")
     }
 }
 
@@ -97,7 +98,7 @@ where
     Fut: Future<Output = Rep> + Send + 'static,
 {
     let (tx, rx) = mpsc::channel(4);
-    tokio::spawn(async move {
+    holdfast_host::task::spawn(async move {
         let mut requests = Box::pin(requests);
         let mut working = FuturesUnordered::new();
         let mut open = true;

@@ -310,18 +310,20 @@ impl PeerTransport for GrpcTransport {
         request: peer::SurveyMessage,
         timeout: Duration,
     ) -> BoxFuture<Result<peer::SurveyMessage, TransportError>> {
-        let vouches = self.member(to).map(drop);
+        let has_confirmed = self.member(to).map(drop);
         // A peer that stays out confirms no node's data. Its reply that it stays out must still be accepted.
-        let asked = match self.gate.is_open() {
-            true => self.peer(to),
-            false => self.member(to),
+        let asked = if self.gate.is_open() {
+            self.peer(to)
+        } else {
+            self.member(to)
         };
         let client = asked.map(|p| p.client.clone());
         Box::pin(async move {
             let answer = within(to, timeout, { client? }.survey(request)).await?;
-            match answer.stays_out {
-                true => Ok(answer),
-                false => vouches.map(|()| answer),
+            if answer.stays_out {
+                Ok(answer)
+            } else {
+                has_confirmed.map(|()| answer)
             }
         })
     }

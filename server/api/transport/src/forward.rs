@@ -50,9 +50,10 @@ impl GrpcTransport {
             Ok(answer) => Ok(answer.map(Body::new)),
             Err(error) => {
                 let why = innermost(&error).to_string();
-                Err(match was_never_sent(&error) {
-                    true => TransportError::Unreachable { to, why },
-                    false => TransportError::Lost { to, why },
+                Err(if was_never_sent(&error) {
+                    TransportError::Unreachable { to, why }
+                } else {
+                    TransportError::Lost { to, why }
                 })
             }
         }

@@ -13,7 +13,8 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 /// The error that a peer gets while this node is still verifying that it has lost no data.
-pub(super) const UNSURE: &str = "this node does not participate until peers have confirmed its data";
+pub(super) const UNSURE: &str =
+    "this node does not participate until peers have confirmed its data";
 
 /// Decides which peers may get votes and acknowledgements from this node. It is closed until the node has verified that
 /// it has lost no data.
@@ -22,7 +23,7 @@ pub struct Gate {
     open: watch::Sender<bool>,
     is_closed: AtomicBool,
     /// The members that have confirmed this node's data since the process started.
-    pub(super) vouching: RwLock<BTreeSet<NodeId>>,
+    pub(super) confirmed_by: RwLock<BTreeSet<NodeId>>,
 }
 
 impl Default for Gate {
@@ -30,7 +31,7 @@ impl Default for Gate {
         Self {
             open: watch::Sender::new(false),
             is_closed: AtomicBool::new(false),
-            vouching: RwLock::default(),
+            confirmed_by: RwLock::default(),
         }
     }
 }
@@ -42,7 +43,7 @@ impl Gate {
         Self {
             open: watch::Sender::new(true),
             is_closed: AtomicBool::new(false),
-            vouching: RwLock::new(peers.into_iter().collect()),
+            confirmed_by: RwLock::new(peers.into_iter().collect()),
         }
     }
 
@@ -76,6 +77,6 @@ impl Gate {
 
     /// Returns whether this node may give votes and acknowledgements to `peer`.
     pub fn lets(&self, peer: NodeId) -> bool {
-        self.is_open() && self.vouching.read().contains(&peer)
+        self.is_open() && self.confirmed_by.read().contains(&peer)
     }
 }

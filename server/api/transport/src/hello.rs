@@ -33,7 +33,7 @@ use holdfast_consensus::{
     group::MemberVersions,
     raft::{NodeId, Reach, TransportError},
 };
-use holdfast_identity::{Contradiction, IdentityError, Memory, Recorded, Session};
+use holdfast_identity::{Contradiction, DataSummary, IdentityError, Recorded, Session};
 use holdfast_proto::peer;
 use holdfast_wal::DroppedGroups;
 use parking_lot::Mutex;
@@ -57,7 +57,7 @@ const REMIND_EVERY: Duration = Duration::from_secs(30);
 
 /// A member's record shows that this node has lost data, so this node must not vote.
 #[derive(Debug, PartialEq, Eq)]
-pub struct LostMemory {
+pub struct DataLoss {
     /// The member that reported the data loss.
     pub by: NodeId,
     /// How this node's data differs from the member's record.
@@ -73,9 +73,9 @@ pub struct Introduction<'a> {
     /// The zone of this node.
     pub zone: &'a str,
     /// A summary of this node's data at startup.
-    pub memory: &'a Memory,
+    pub summary: &'a DataSummary,
     /// Returns a summary of this node's current data.
-    pub memory_now: &'a (dyn Fn() -> Memory + Sync),
+    pub summary_now: &'a (dyn Fn() -> DataSummary + Sync),
     /// Receives the version that each member reports.
     pub versions: &'a MemberVersions,
 }
@@ -88,7 +88,7 @@ impl Introduction<'_> {
     /// data directory must wait for the result before it does anything else.
     pub async fn before_anything(
         &self,
-    ) -> Result<Result<Vec<peer::HelloResponse>, LostMemory>, IdentityError> {
+    ) -> Result<Result<Vec<peer::HelloResponse>, DataLoss>, IdentityError> {
         let gate = Gate::default();
         let asking = self.asking(&gate);
         let founders = self.transport.peer_ids().into_iter();
@@ -111,11 +111,11 @@ impl Introduction<'_> {
 
     /// Introduces the node to every current and future member, and opens `gate` once enough members have confirmed its
     /// data. Returns only if a member reports a data loss.
-    pub async fn with_memory(
+    pub async fn with_data(
         &self,
         gate: &Gate,
         is_enough: IsEnough<'_>,
-    ) -> Result<LostMemory, IdentityError> {
+    ) -> Result<DataLoss, IdentityError> {
         let asking = self.asking(gate);
         let objection = self
             .transport
@@ -135,14 +135,14 @@ impl Introduction<'_> {
             request: peer::HelloRequest {
                 cluster_id: identity.founding_id,
                 node_id: identity.node_id,
-                incarnation: self.memory.incarnation,
+                incarnation: self.summary.incarnation,
                 zone: self.zone.to_string(),
                 fresh: !identity.took_part,
-                session: self.memory.sessions.number(),
-                session_nonces: self.memory.sessions.nonces().to_vec(),
-                reaches: reaches_to_wire(&self.memory.reaches),
+                session: self.summary.sessions.number(),
+                session_nonces: self.summary.sessions.nonces().to_vec(),
+                reaches: reaches_to_wire(&self.summary.reaches),
                 takes_part: false,
-                dropped: dropped_to_wire(&self.memory.dropped),
+                dropped: dropped_to_wire(&self.summary.dropped),
                 version: holdfast_mvcc::VERSION,
                 presence: None,
             },
@@ -155,7 +155,7 @@ impl Introduction<'_> {
 /// The members that have confirmed this node's data, and those that were asked at least once.
 #[derive(Debug, Default)]
 struct Progress {
-    vouching: BTreeSet<NodeId>,
+    confirmed_by: BTreeSet<NodeId>,
     tried: BTreeSet<NodeId>,
 }
 
@@ -174,7 +174,7 @@ impl Asking<'_> {
         let begun = tokio::time::Instant::now();
         let mut progress = self.progress.subscribe();
         // Poll, because the quorum also changes when the roster changes or the `system` group starts.
-        while !is_enough(&progress.borrow_and_update().vouching.clone()) {
+        while !is_enough(&progress.borrow_and_update().confirmed_by.clone()) {
             let _ = tokio::time::timeout(ATTEMPT_EVERY, progress.changed()).await;
         }
         let peers = self.introduction.transport.peer_ids();
@@ -192,12 +192,12 @@ impl Asking<'_> {
     async fn first_answer(
         &self,
         member: NodeId,
-    ) -> Result<Result<peer::HelloResponse, LostMemory>, IdentityError> {
+    ) -> Result<Result<peer::HelloResponse, DataLoss>, IdentityError> {
         let answer = self.until_vouched(member, false).await?;
         if answer.is_ok() {
-            self.gate.vouching.write().insert(member);
+            self.gate.confirmed_by.write().insert(member);
             self.progress.send_modify(|progress| {
-                progress.vouching.insert(member);
+                progress.confirmed_by.insert(member);
             });
         }
         Ok(answer)
@@ -205,7 +205,7 @@ impl Asking<'_> {
 
     /// Gets a member's confirmation, then notifies that member when this node participates. Returns the member's
     /// objection, if any.
-    async fn ask(&self, member: NodeId) -> Result<Option<LostMemory>, IdentityError> {
+    async fn ask(&self, member: NodeId) -> Result<Option<DataLoss>, IdentityError> {
         if let Err(lost) = self.first_answer(member).await? {
             return Ok(Some(lost));
         }
@@ -217,32 +217,35 @@ impl Asking<'_> {
         &self,
         member: NodeId,
         takes_part: bool,
-    ) -> Result<Result<peer::HelloResponse, LostMemory>, IdentityError> {
+    ) -> Result<Result<peer::HelloResponse, DataLoss>, IdentityError> {
         let Introduction {
             transport,
             recognition,
-            memory,
-            memory_now,
+            summary,
+            summary_now,
             versions,
             ..
         } = self.introduction;
         // Report the currently dropped groups, so that a group dropped since startup does not look like lost data.
-        let known = || match takes_part {
-            true => memory_now(),
-            false => Memory {
-                dropped: memory_now().dropped,
-                ..(*memory).clone()
-            },
+        let known = || {
+            if takes_part {
+                summary_now()
+            } else {
+                DataSummary {
+                    dropped: summary_now().dropped,
+                    ..(*summary).clone()
+                }
+            }
         };
         let begun = tokio::time::Instant::now();
         loop {
-            let told = known();
+            let reported = known();
             let hello = transport.hello(
                 member,
                 peer::HelloRequest {
                     takes_part,
-                    reaches: reaches_to_wire(&told.reaches),
-                    dropped: dropped_to_wire(&told.dropped),
+                    reaches: reaches_to_wire(&reported.reaches),
+                    dropped: dropped_to_wire(&reported.dropped),
                     presence: Some(recognition.presence(Some(recognition.history(None)))),
                     ..self.request.clone()
                 },
@@ -263,8 +266,8 @@ impl Asking<'_> {
                     // Read the local state after the answer, so that it covers every acknowledgement that the peer
                     // recorded.
                     match known().contradicts(&recorded(&answer)) {
-                        Some(why) if may_object && !holdfast_planted::trusts_any_memory() => {
-                            return Ok(Err(LostMemory { by: member, why }));
+                        Some(why) if may_object && !holdfast_planted::skips_data_loss_checks() => {
+                            return Ok(Err(DataLoss { by: member, why }));
                         }
                         _ => {}
                     }
@@ -319,7 +322,7 @@ impl Asking<'_> {
         loop {
             tokio::time::sleep(REMIND_EVERY).await;
             let mut missing = self.introduction.transport.peer_ids();
-            missing.retain(|id| !self.progress.borrow().vouching.contains(id));
+            missing.retain(|id| !self.progress.borrow().confirmed_by.contains(id));
             if missing.is_empty() {
                 continue;
             }

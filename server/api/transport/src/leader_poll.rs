@@ -68,7 +68,7 @@ async fn look_here(me: NodeId, keyspaces: &Keyspaces) {
     loop {
         ticks.tick().await;
         for group in keyspaces.all() {
-            group.looked_at();
+            group.leader_polled();
             group.learn_own_read_index();
             if let Some(age) = group.raft().quorum_age()
                 && let Some(acked) = Instant::now().checked_sub(age)

@@ -51,7 +51,7 @@ pub use self::{
     client::GrpcTransport,
     forward::Forwarded,
     gate::Gate,
-    hello::{Introduction, LostMemory},
+    hello::{DataLoss, Introduction},
     port::PeerPort,
     server::{Participation, PeerServer},
     signature::Sender,

@@ -65,7 +65,7 @@ impl<C: Carried> Link<C> {
         open_timeout: Duration,
     ) -> Self {
         let (queue, arrivals) = mpsc::channel(queue_max);
-        tokio::spawn(run(to, carried, arrivals, batch_bytes_max, open_timeout));
+        holdfast_host::task::spawn(run(to, carried, arrivals, batch_bytes_max, open_timeout));
         Self { to, queue }
     }
 
@@ -122,7 +122,7 @@ async fn run<C: Carried>(
             }
         };
         let pending: Arc<Mutex<Pending<C>>> = Arc::default();
-        let mut reader = tokio::spawn(read::<C>(to, replies, pending.clone()));
+        let mut reader = holdfast_host::task::spawn(read::<C>(to, replies, pending.clone()));
         let mut batch = vec![first];
         loop {
             let message = number::<C>(&mut next_id, &mut batch, &pending);

@@ -5,10 +5,10 @@
 use std::{convert::Infallible, net::SocketAddr, sync::Arc};
 
 use futures_util::future::BoxFuture;
-use holdfast_detector::Doorway;
+use holdfast_detector::ConnectionSender;
 use holdfast_net::{
     ServeError, Serving, bind,
-    listener::{self, Settles},
+    listener::{self, VerifiedBy},
     run,
     tls::PortTls,
 };
@@ -56,7 +56,7 @@ impl PeerPort {
     {
         let server = self.server.clone();
         let check = move |mut request: tonic::Request<()>| {
-            server.check_memory(&request)?;
+            server.check_incarnation(&request)?;
             request.extensions_mut().insert(Forwarded);
             Ok(request)
         };
@@ -72,7 +72,7 @@ impl PeerPort {
         address: SocketAddr,
         connections_max: usize,
         tls: PortTls,
-        detector: Doorway,
+        detector: ConnectionSender,
     ) -> BoxFuture<'static, Result<Serving, ServeError>> {
         Box::pin(async move {
             let socket = bind("node.peer_addr", address).await?;
@@ -80,7 +80,7 @@ impl PeerPort {
                 vec![socket],
                 "peers",
                 connections_max,
-                Settles::BySignature,
+                VerifiedBy::BySignature,
                 tls,
                 Some(detector),
             )
@@ -101,7 +101,7 @@ pub(super) fn peer_builder() -> Server {
         .http2_keepalive_timeout(Some(limits::CLIENT_KEEPALIVE_TIMEOUT))
         .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
         .http2_max_header_list_size(limits::METADATA_WIRE_BYTES_MAX)
-        .http2_max_pending_accept_reset_streams(Some(limits::STREAMS_GIVEN_UP_MAX))
+        .http2_max_pending_accept_reset_streams(Some(limits::STREAMS_CANCELLED_MAX))
         .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES)
 }

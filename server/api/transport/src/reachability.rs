@@ -47,7 +47,7 @@ enum Trouble {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum News {
+enum Change {
     /// The peer has answered for the first time.
     Reached,
     Lost(Trouble),
@@ -64,28 +64,28 @@ enum News {
 struct Reachability {
     reached: bool,
     failing_since: Option<Instant>,
-    told: Option<Trouble>,
+    logged: Option<Trouble>,
 }
 
 impl Reachability {
-    fn seen(&mut self, trouble: Option<Trouble>, now: Instant) -> Option<News> {
+    fn seen(&mut self, trouble: Option<Trouble>, now: Instant) -> Option<Change> {
         let Some(trouble) = trouble else {
             let first = !std::mem::replace(&mut self.reached, true);
             let since = self.failing_since.take();
-            return match (self.told.take(), since) {
-                (Some(_), Some(since)) => Some(News::Back {
+            return match (self.logged.take(), since) {
+                (Some(_), Some(since)) => Some(Change::Back {
                     after: now.duration_since(since),
                 }),
-                _ => first.then_some(News::Reached),
+                _ => first.then_some(Change::Reached),
             };
         };
         let since = *self.failing_since.get_or_insert(now);
         let patient = now.duration_since(since) < limits::PEER_LOST_AFTER;
-        if patient || self.told == Some(trouble) {
+        if patient || self.logged == Some(trouble) {
             return None;
         }
-        self.told = Some(trouble);
-        Some(News::Lost(trouble))
+        self.logged = Some(trouble);
+        Some(Change::Lost(trouble))
     }
 }
 
@@ -113,35 +113,35 @@ async fn watch_one(transport: &GrpcTransport, peer: PeerAddress, heard: &Heard) 
             }
             Err(_) => Some(Trouble::Silent),
         };
-        if let Some(news) = reachability.seen(trouble, Instant::now()) {
-            tell(&peer, news, answer.err());
+        if let Some(change) = reachability.seen(trouble, Instant::now()) {
+            log_change(&peer, change, answer.err());
         }
     }
 }
 
-fn tell(peer: &PeerAddress, news: News, error: Option<TransportError>) {
+fn log_change(peer: &PeerAddress, change: Change, error: Option<TransportError>) {
     let (id, url) = (peer.id, peer.url.as_str());
     let error = error.map_or_else(String::new, |error| error.to_string());
-    match news {
-        News::Reached => tracing::info!(peer = id, url, "a peer is reached"),
-        News::Back { after } => {
+    match change {
+        Change::Reached => tracing::info!(peer = id, url, "a peer is reached"),
+        Change::Back { after } => {
             tracing::info!(peer = id, url, ?after, "a peer can be reached again");
         }
-        News::Lost(Trouble::Silent) => tracing::warn!(
+        Change::Lost(Trouble::Silent) => tracing::warn!(
             peer = id,
             url,
             error,
             "a peer cannot be reached: check that its process runs, and that the network lets this \
              node through to that address"
         ),
-        News::Lost(Trouble::OneWay) => tracing::warn!(
+        Change::Lost(Trouble::OneWay) => tracing::warn!(
             peer = id,
             url,
             error,
             "a peer calls this node but cannot be reached at its address: it may listen on another \
              port than the list of members says, or the network works in only one direction"
         ),
-        News::Lost(Trouble::Refuses) => tracing::warn!(
+        Change::Lost(Trouble::Refuses) => tracing::warn!(
             peer = id,
             url,
             error,
@@ -161,19 +161,19 @@ mod tests {
     fn a_loss_and_a_recovery_are_logged_once_each() {
         let start = Instant::now();
         let mut reachability = Reachability::default();
-        assert_eq!(reachability.seen(None, start), Some(News::Reached));
-        let mut told = Vec::new();
+        assert_eq!(reachability.seen(None, start), Some(Change::Reached));
+        let mut logged = Vec::new();
         for second in 1..=100 {
             let trouble = (10..60).contains(&second).then_some(Trouble::Silent);
-            let news = reachability.seen(trouble, start + SECOND * second);
-            told.extend(news.map(|news| (second, news)));
+            let change = reachability.seen(trouble, start + SECOND * second);
+            logged.extend(change.map(|change| (second, change)));
         }
         let lost_at = 10 + limits::PEER_LOST_AFTER.as_secs() as u32;
         assert_eq!(
-            told,
+            logged,
             [
-                (lost_at, News::Lost(Trouble::Silent)),
-                (60, News::Back { after: 50 * SECOND })
+                (lost_at, Change::Lost(Trouble::Silent)),
+                (60, Change::Back { after: 50 * SECOND })
             ]
         );
     }
@@ -183,7 +183,10 @@ mod tests {
         let start = Instant::now();
         let mut reachability = Reachability::default();
         assert_eq!(reachability.seen(Some(Trouble::Silent), start), None);
-        assert_eq!(reachability.seen(None, start + SECOND), Some(News::Reached));
+        assert_eq!(
+            reachability.seen(None, start + SECOND),
+            Some(Change::Reached)
+        );
         assert_eq!(
             reachability.seen(Some(Trouble::Silent), start + 2 * SECOND),
             None
@@ -198,11 +201,11 @@ mod tests {
         let mut reachability = Reachability::default();
         assert_eq!(reachability.seen(Some(Trouble::Silent), start), None);
         for (trouble, at) in [(Trouble::Silent, late), (Trouble::OneWay, late + SECOND)] {
-            let news = reachability.seen(Some(trouble), at);
-            assert_eq!(news, Some(News::Lost(trouble)));
+            let change = reachability.seen(Some(trouble), at);
+            assert_eq!(change, Some(Change::Lost(trouble)));
             assert_eq!(reachability.seen(Some(trouble), at), None);
         }
         let back = reachability.seen(None, late + 2 * SECOND);
-        assert!(matches!(back, Some(News::Back { .. })), "{back:?}");
+        assert!(matches!(back, Some(Change::Back { .. })), "{back:?}");
     }
 }

@@ -163,11 +163,12 @@ impl Recognition {
         if presence.is_some_and(|presence| self.is_of_other_cluster(presence)) {
             return Relation::OtherCluster;
         }
-        if holdfast_planted::trusts_any_memory() {
+        if holdfast_planted::skips_data_loss_checks() {
             return Relation::Member;
         }
         let history = presence.and_then(|presence| presence.history.as_ref());
-        let sessions = history.and_then(|it| Sessions::told(it.session, it.session_nonces.clone()));
+        let sessions =
+            history.and_then(|it| Sessions::from_parts(it.session, it.session_nonces.clone()));
         let has_sessions = sessions.is_some();
         match self
             .data

@@ -1,7 +1,7 @@
 //! Spreads the roster between nodes, and finds out which processes run at the members' addresses.
 //!
-//! Every second, and after each change, a node exchanges [`RosterNews`] with each peer. So a node that was away learns of
-//! new members, and a removed node learns that it was removed. The sender need not be a known member, but a roster or an
+//! Every second, and after each change, a node exchanges [`RosterNews`] with each peer. So a returning node learns of
+//! new members, and a removed node learns that it was removed. The sender may be unknown, but a roster or an
 //! address is taken only from a node that [`Recognition`] has accepted.
 
 use std::{
@@ -254,7 +254,7 @@ impl Gossip {
             Relation::Unknown => {}
             // The address of a dead member may have gone to an unrelated cluster.
             Relation::OtherCluster if presence.cluster_name != recognition.own.cluster_name => {}
-            _ => self.note_stranger(presence),
+            _ => self.note_unverified(presence),
         }
     }
 
@@ -264,11 +264,11 @@ impl Gossip {
         }
     }
 
-    fn note_stranger(&self, presence: &Presence) {
+    fn note_unverified(&self, presence: &Presence) {
         let roster = self.members().now();
         // Nodes left behind by a recovery are no conflict, because this cluster orders them to stop participating.
         if !roster.former_cluster_ids.contains(&presence.cluster_id) {
-            self.recognition.contacts.note_stranger(presence);
+            self.recognition.contacts.note_unverified(presence);
         }
     }
 
@@ -290,7 +290,7 @@ impl Gossip {
         match (self.members().cluster_id(), &news.presence) {
             (0, _) => drop(self.claim.send_replace(Some(roster.clone()))),
             (own_id, Some(presence)) if own_id != roster.cluster_id => {
-                self.note_stranger(&without_history(presence));
+                self.note_unverified(&without_history(presence));
             }
             _ => {}
         }
@@ -315,7 +315,7 @@ impl Gossip {
         let own = self.members().now();
         match self.judge(news) {
             Relation::OtherCluster => {}
-            Relation::OldCopy | Relation::OtherHistory => self.note_stranger(&presence),
+            Relation::OldCopy | Relation::OtherHistory => self.note_unverified(&presence),
             Relation::Member | Relation::Unknown => {
                 let is_newer = presence.cluster_id == own.cluster_id && news.version > own.version;
                 if is_newer && presence.has_quorum {
@@ -385,13 +385,13 @@ impl Gossip {
 }
 
 /// The advice for operators in errors about a cluster without a quorum.
-pub const PERSON_MUST_DECIDE: &str = "If a majority of the nodes has lost its data, a person must decide: put their \
+pub const NO_QUORUM_ADVICE: &str = "If a majority of the nodes has lost its data, a person must decide: put their \
      data directories back, or accept a possible loss of writes with `holdfast recover`";
 
 fn refusal(error: MembershipError) -> Status {
     match error {
         MembershipError::Registry(_) | MembershipError::Leaderless(_) => {
-            Status::unavailable(format!("{error}. {PERSON_MUST_DECIDE}"))
+            Status::unavailable(format!("{error}. {NO_QUORUM_ADVICE}"))
         }
         MembershipError::Paused(_)
         | MembershipError::StillUp(_)
@@ -431,13 +431,13 @@ impl Rosters for Gossip {
             let presence = self.recognition.presence(None);
             return Ok(Response::new(self.news(u64::MAX, presence)));
         }
-        if trust.believes_news(&request, registry)? {
+        if trust.trusts_roster(&request, registry)? {
             self.hear(news);
         }
         if let Some(admission) = request.extensions().get::<Admission>()
             && self.members().now().node(news.node_id).is_some()
         {
-            admission.settle();
+            admission.mark_verified();
         }
         let presence = self.recognition.answer_to(news.presence.as_ref());
         Ok(Response::new(RosterNews {

@@ -123,14 +123,14 @@ impl PeerServer {
         }
         self.trust.check_sender(request, from)?;
         if let Some(admission) = request.extensions().get::<Admission>() {
-            admission.settle();
+            admission.mark_verified();
         }
         self.heard.from(from);
         Ok(from)
     }
 
     /// Runs [`Self::check`], and also refuses a sender whose data directory is not the recorded incarnation.
-    pub(super) fn check_memory<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
+    pub(super) fn check_incarnation<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let from = self.check(request)?;
         holdfast_planted::planted!(WipedVoterVotes => return Ok(from));
         let theirs = number(request, metadata::INCARNATION);
@@ -142,10 +142,10 @@ impl PeerServer {
         }
     }
 
-    /// Runs [`Self::check_memory`], and also refuses a duplicate process. Votes and appends need this, because a copy
+    /// Runs [`Self::check_incarnation`] and refuses a duplicate process. Votes and appends need this, because a copy
     /// that has run in another network sends them without an introduction.
     fn check_process<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
-        let from = self.check_memory(request)?;
+        let from = self.check_incarnation(request)?;
         let contacts = &self.gossip.recognition.contacts;
         match number(request, metadata::PROCESS_ID) {
             Some(process_id) if contacts.knows_other_process(from, process_id) => Err(
@@ -176,7 +176,7 @@ fn number<T>(request: &Request<T>, key: &'static str) -> Option<u64> {
 
 /// Records how far the leader says it has synced its log, so that a later data loss on the leader is detected.
 fn keep_flushed(
-    promises: &AckedStates,
+    acked_states: &AckedStates,
     from: NodeId,
     group: GroupId,
     request: &peer::AppendRequest,
@@ -191,7 +191,7 @@ fn keep_flushed(
             term: vote.term,
             index: request.leader_flushed,
         };
-        promises.keep(from, group, reach);
+        acked_states.keep(from, group, reach);
     }
 }
 
@@ -255,10 +255,10 @@ impl Peer for PeerServer {
         let group_id = first.group_id;
         let group = self.voting_group(from, group_id)?;
         let first = futures_util::stream::once(std::future::ready(first));
-        let promises = self.data.promises().clone();
+        let acked_states = self.data.acked().clone();
         let requests = first
             .chain(until_error(requests))
-            .inspect(move |request| keep_flushed(&promises, from, group_id, request));
+            .inspect(move |request| keep_flushed(&acked_states, from, group_id, request));
         let answers = group.raft().handle_append(requests);
         Ok(Response::new(Box::pin(answers.map(|a| a.map_err(status)))))
     }
@@ -269,7 +269,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<Streaming<peer::HeartbeatBatch>>,
     ) -> Result<Response<Self::HeartbeatStream>, Status> {
-        let from = self.check_memory(&request)?;
+        let from = self.check_incarnation(&request)?;
         // Accept the stream from any process: a node probes with an empty stream before it has introduced itself.
         let process_id = number(&request, metadata::PROCESS_ID);
         let contacts = self.gossip.recognition.contacts.clone();
@@ -279,7 +279,7 @@ impl Peer for PeerServer {
         };
         let keyspaces = self.keyspaces.clone();
         let gate = self.participation.gate.clone();
-        let promises = self.data.promises().clone();
+        let acked_states = self.data.acked().clone();
         let batches = until_error(request.into_inner()).take_while(is_known);
         let requests = batches.map(|batch| batch.heartbeats);
         let replies = serve_batches(
@@ -290,7 +290,7 @@ impl Peer for PeerServer {
                     && gate.lets(from)
                     && keyspaces.by_id(request.group_id).is_some()
                 {
-                    keep_flushed(&promises, from, request.group_id, request);
+                    keep_flushed(&acked_states, from, request.group_id, request);
                 }
                 answer_heartbeat(gate.lets(from), keyspaces.clone(), heartbeat)
             },
@@ -315,12 +315,12 @@ impl Peer for PeerServer {
             .ok_or_else(|| Status::invalid_argument("a snapshot begins with its header"))?;
         let group = self.voting_group(from, header.group_id)?;
         let (acks, stream) = mpsc::channel(limits::SNAPSHOT_WINDOW_CHUNKS_MAX);
-        tokio::spawn(async move {
-            let (progress, mut told) = mpsc::channel(limits::SNAPSHOT_WINDOW_CHUNKS_MAX);
+        holdfast_host::task::spawn(async move {
+            let (progress, mut progress_acks) = mpsc::channel(limits::SNAPSHOT_WINDOW_CHUNKS_MAX);
             let relay = {
                 let acks = acks.clone();
                 async move {
-                    while let Some(ack) = told.recv().await {
+                    while let Some(ack) = progress_acks.recv().await {
                         if acks.send(Ok(ack)).await.is_err() {
                             break;
                         }
@@ -347,7 +347,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
-        self.check_memory(&request)?;
+        self.check_incarnation(&request)?;
         let group = self.group(request.get_ref().group_id)?;
         let chunks = group.raft().stream_snapshot().await.map_err(status)?;
         let chunks = chunks.map(|chunk| chunk.map_err(|e| Status::internal(e.to_string())));
@@ -371,11 +371,12 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::LeadingRequest>,
     ) -> Result<Response<peer::LeadingResponse>, Status> {
-        let from = self.check_memory(&request)?;
+        let from = self.check_incarnation(&request)?;
         // Report no leaderships to a peer that the gate does not admit.
-        let answer = match self.participation.gate.lets(from) {
-            true => leader_poll::led_here(&self.keyspaces),
-            false => peer::LeadingResponse::default(),
+        let answer = if self.participation.gate.lets(from) {
+            leader_poll::led_here(&self.keyspaces)
+        } else {
+            peer::LeadingResponse::default()
         };
         Ok(Response::new(answer))
     }
@@ -384,10 +385,11 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::PlacedRequest>,
     ) -> Result<Response<peer::PlacedResponse>, Status> {
-        let from = self.check_memory(&request)?;
-        let answer = match self.participation.gate.lets(from) {
-            true => self.here.placed(),
-            false => peer::PlacedResponse::default(),
+        let from = self.check_incarnation(&request)?;
+        let answer = if self.participation.gate.lets(from) {
+            self.here.placed()
+        } else {
+            peer::PlacedResponse::default()
         };
         Ok(Response::new(answer))
     }
@@ -396,7 +398,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::ExplainRequest>,
     ) -> Result<Response<peer::ExplainResponse>, Status> {
-        self.check_memory(&request)?;
+        self.check_incarnation(&request)?;
         Ok(Response::new(self.here.explain(request.get_ref())))
     }
 
@@ -404,7 +406,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::HandOverRequest>,
     ) -> Result<Response<peer::HandOverResponse>, Status> {
-        self.check_memory(&request)?;
+        self.check_incarnation(&request)?;
         let answer = placement::hand_over_here(&self.keyspaces, request.into_inner()).await;
         Ok(Response::new(answer))
     }
@@ -413,7 +415,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::ChangeMembersRequest>,
     ) -> Result<Response<peer::ChangeMembersResponse>, Status> {
-        self.check_memory(&request)?;
+        self.check_incarnation(&request)?;
         let answer = placement::change_members_here(&self.keyspaces, request.into_inner()).await;
         Ok(Response::new(answer))
     }
@@ -422,7 +424,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::MembersRequest>,
     ) -> Result<Response<peer::MembersResponse>, Status> {
-        self.check_memory(&request)?;
+        self.check_incarnation(&request)?;
         let answer = placement::members_here(&self.keyspaces, request.into_inner()).await;
         Ok(Response::new(answer))
     }
@@ -431,7 +433,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::DroppedRequest>,
     ) -> Result<Response<peer::DroppedResponse>, Status> {
-        self.check_memory(&request)?;
+        self.check_incarnation(&request)?;
         let is_dropped = self.keyspaces.has_dropped(request.into_inner().group_id);
         Ok(Response::new(peer::DroppedResponse { is_dropped }))
     }
@@ -442,7 +444,7 @@ impl Peer for PeerServer {
         &self,
         request: Request<Streaming<peer::ForwardBatch>>,
     ) -> Result<Response<Self::ForwardStream>, Status> {
-        let from = self.check_memory(&request)?;
+        let from = self.check_incarnation(&request)?;
         let (gate, keyspaces) = (self.participation.gate.clone(), self.keyspaces.clone());
         let traces = self.traces.clone();
         let requests = until_error(request.into_inner()).map(|batch| batch.requests);

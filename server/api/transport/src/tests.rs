@@ -31,7 +31,7 @@ const STUCK: u64 = 1;
 const LIVELY: u64 = 2;
 
 /// A peer that answers everything but the appends of one group.
-struct HalfAsleep;
+struct PartlyStalled;
 
 type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -40,47 +40,47 @@ fn unused<T>() -> Result<Response<T>, Status> {
 }
 
 #[tonic::async_trait]
-impl Peer for HalfAsleep {
+impl Peer for PartlyStalled {
     async fn placed(
         &self,
         _: Request<peer::PlacedRequest>,
     ) -> Result<Response<peer::PlacedResponse>, Status> {
-        Err(Status::unimplemented("nobody asks for it here"))
+        Err(Status::unimplemented("not used in this test"))
     }
 
     async fn explain(
         &self,
         _: Request<peer::ExplainRequest>,
     ) -> Result<Response<peer::ExplainResponse>, Status> {
-        Err(Status::unimplemented("nobody asks for it here"))
+        Err(Status::unimplemented("not used in this test"))
     }
 
     async fn hand_over(
         &self,
         _: Request<peer::HandOverRequest>,
     ) -> Result<Response<peer::HandOverResponse>, Status> {
-        Err(Status::unimplemented("nobody asks for it here"))
+        Err(Status::unimplemented("not used in this test"))
     }
 
     async fn change_members(
         &self,
         _: Request<peer::ChangeMembersRequest>,
     ) -> Result<Response<peer::ChangeMembersResponse>, Status> {
-        Err(Status::unimplemented("nobody asks for it here"))
+        Err(Status::unimplemented("not used in this test"))
     }
 
     async fn members(
         &self,
         _: Request<peer::MembersRequest>,
     ) -> Result<Response<peer::MembersResponse>, Status> {
-        Err(Status::unimplemented("nobody asks for it here"))
+        Err(Status::unimplemented("not used in this test"))
     }
 
     async fn dropped(
         &self,
         _: Request<peer::DroppedRequest>,
     ) -> Result<Response<peer::DroppedResponse>, Status> {
-        Err(Status::unimplemented("nobody asks for it here"))
+        Err(Status::unimplemented("not used in this test"))
     }
 
     async fn leading(
@@ -190,7 +190,7 @@ async fn transport() -> GrpcTransport {
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let url = format!("http://{}", incoming.local_addr().unwrap());
     let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
-    let service = PeerGrpc::new(HalfAsleep).max_decoding_message_size(message_max);
+    let service = PeerGrpc::new(PartlyStalled).max_decoding_message_size(message_max);
     tokio::spawn(
         peer_builder()
             .add_service(service)

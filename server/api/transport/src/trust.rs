@@ -4,9 +4,9 @@
 //! the node, and the roster says which id that node has. A certificate belongs to a member if it has:
 //!
 //! - the member's name, as its common name or as a DNS name; or
-//! - the host of the member's peer URL, if that is not loopback and no other node has it. This fits etcd's certificates.
+//! - the host of the member's peer URL, if that is not loopback and no other node has it, as etcd's certificates do.
 //!
-//! Clients may have certificates of the same CA. [`newcomers`] keeps them from becoming members, and [`clients`] reports
+//! Clients may have certificates of the same CA. [`newcomers`] keeps them from joining, and [`clients`] reports
 //! those that the peer port does not refuse in its handshake.
 
 mod clients;

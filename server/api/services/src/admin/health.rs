@@ -27,7 +27,7 @@ use tonic_health::{ServingStatus, server::HealthReporter};
 
 use crate::context::ServiceContext;
 use crate::{
-    leader_log::{Leaders, News},
+    leader_log::{Change, Leaders},
     limits,
 };
 
@@ -42,7 +42,7 @@ const POLL_INTERVAL: Duration = limits::LEADERS_ASKED_EVERY;
 
 /// Keeps the statuses of the gRPC health service up to date, and logs leader changes. Runs until it is aborted.
 pub(crate) async fn report(mut reporter: HealthReporter, context: Arc<ServiceContext>) {
-    let mut told = BTreeMap::new();
+    let mut reported = BTreeMap::new();
     let mut leaders = Leaders::default();
     loop {
         let stays_out = context.stays_out.read().is_some();
@@ -58,14 +58,14 @@ pub(crate) async fn report(mut reporter: HealthReporter, context: Arc<ServiceCon
         for group in &groups {
             let leader = group.serving_leader().filter(|_| !stays_out);
             serving.insert(group.keyspace(), leader.is_some());
-            if !stays_out && let Some(news) = leaders.seen(group.id(), leader, Instant::now()) {
-                if let News::Leader { leader, before, .. } = news
+            if !stays_out && let Some(change) = leaders.seen(group.id(), leader, Instant::now()) {
+                if let Change::Leader { leader, before, .. } = change
                     && group.keyspace() == DEFAULT
                     && before != Some(leader)
                 {
                     metrics.leader_changes.inc();
                 }
-                tell(&context, group, news);
+                log_change(&context, group, change);
             }
         }
         for keyspace in known.iter().flat_map(|known| known.keyspaces.values()) {
@@ -78,7 +78,7 @@ pub(crate) async fn report(mut reporter: HealthReporter, context: Arc<ServiceCon
         }
         leaders.keep(&groups.iter().map(|group| group.id()).collect());
         let now = services(&serving);
-        let gone: BTreeSet<String> = told.keys().cloned().collect();
+        let gone: BTreeSet<String> = reported.keys().cloned().collect();
         let gone = gone.into_iter().filter(|name| !now.contains_key(name));
         let (dropped, gone): (Vec<_>, Vec<_>) = gone.partition(|service| {
             let name = service.strip_prefix(KEYSPACE_PREFIX);
@@ -87,11 +87,11 @@ pub(crate) async fn report(mut reporter: HealthReporter, context: Arc<ServiceCon
         for service in dropped {
             // A client that watches a dropped keyspace gets the same answer as for any unknown service.
             reporter.clear_service_status(&service).await;
-            told.remove(&service);
+            reported.remove(&service);
         }
         let gone = gone.into_iter().map(|name| (name, false));
         for (service, serves) in now.into_iter().chain(gone) {
-            if told.insert(service.clone(), serves) != Some(serves) {
+            if reported.insert(service.clone(), serves) != Some(serves) {
                 let health = if serves {
                     ServingStatus::Serving
                 } else {
@@ -104,11 +104,11 @@ pub(crate) async fn report(mut reporter: HealthReporter, context: Arc<ServiceCon
     }
 }
 
-fn tell(context: &ServiceContext, group: &Group, news: News) {
+fn log_change(context: &ServiceContext, group: &Group, change: Change) {
     let (id, keyspace) = (group.id(), group.keyspace());
     let term = group.leadership().borrow().term;
-    match news {
-        News::Leader {
+    match change {
+        Change::Leader {
             leader,
             before,
             without,
@@ -121,7 +121,7 @@ fn tell(context: &ServiceContext, group: &Group, news: News) {
             ?without,
             "the group has a leader"
         ),
-        News::Lack { before, without } => {
+        Change::Lack { before, without } => {
             tracing::warn!(
                 group = id,
                 keyspace,
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_keyspace_in_trouble_leaves_the_node_to_the_others() {
+    fn one_unhealthy_keyspace_does_not_make_the_node_unhealthy() {
         let health = |keyspaces: &[(&'static str, bool)], service: &str| {
             services(&keyspaces.iter().copied().collect())[service]
         };

@@ -204,11 +204,11 @@ impl Admin for AdminService {
         let (tx, rx) = mpsc::channel(4);
         let mut stopping = self.context.stopping.subscribe();
         holdfast_host::task::spawn(async move {
-            let mut told = None;
+            let mut last_sent = None;
             loop {
                 let now = shape(&context);
-                if told.as_ref() != Some(&now) {
-                    told = Some(now);
+                if last_sent.as_ref() != Some(&now) {
+                    last_sent = Some(now);
                     if tx.send(Ok(groups(&context))).await.is_err() {
                         return;
                     }
@@ -232,9 +232,10 @@ impl Admin for AdminService {
         let groups = groups.map(|group| Assignment {
             id: group.id,
             keyspace: group.keyspace,
-            voters: match group.voters.is_empty() {
-                true => roster.nodes().map(|member| member.id).collect(),
-                false => group.voters,
+            voters: if group.voters.is_empty() {
+                roster.nodes().map(|member| member.id).collect()
+            } else {
+                group.voters
             },
             restored_revision: 0,
         });

@@ -66,7 +66,7 @@ impl AuthService {
         Ok(self.header(request))
     }
 
-    async fn newest<T: Sync>(&self, request: &Request<T>) -> Result<Arc<Policy>, Status> {
+    async fn current_policy<T: Sync>(&self, request: &Request<T>) -> Result<Arc<Policy>, Status> {
         let policies = &self.0.access.policies;
         policies
             .catch_up(context::deadline(request.metadata()))
@@ -139,7 +139,7 @@ impl Auth for AuthService {
         request: Request<pb::AuthEnableRequest>,
     ) -> Answer<pb::AuthEnableResponse> {
         // Try the change on a copy first, so that a request that will fail does not enable the feature.
-        let mut trial = self.newest(&request).await?.record().clone();
+        let mut trial = self.current_policy(&request).await?.record().clone();
         Change::Enable.apply(&mut trial).map_err(status::refused)?;
         self.enable_feature(context::deadline(request.metadata()))
             .await?;
@@ -242,7 +242,10 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthUserGetRequest>,
     ) -> Answer<pb::AuthUserGetResponse> {
-        let (policy, name) = (self.newest(&request).await?, &request.get_ref().name);
+        let (policy, name) = (
+            self.current_policy(&request).await?,
+            &request.get_ref().name,
+        );
         let caller = Caller::of(request.extensions());
         caller.is_about(format_args!("user {name}"));
         check_reader(&policy, &caller.identity, |own| own == name)?;
@@ -261,7 +264,7 @@ impl Auth for AuthService {
         request: Request<pb::AuthUserListRequest>,
     ) -> Answer<pb::AuthUserListResponse> {
         let users = self
-            .newest(&request)
+            .current_policy(&request)
             .await?
             .record()
             .users
@@ -276,7 +279,10 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthRoleGetRequest>,
     ) -> Answer<pb::AuthRoleGetResponse> {
-        let (policy, name) = (self.newest(&request).await?, &request.get_ref().role);
+        let (policy, name) = (
+            self.current_policy(&request).await?,
+            &request.get_ref().role,
+        );
         let (record, caller) = (policy.record(), Caller::of(request.extensions()));
         caller.is_about(format_args!("role {name}"));
         let has_role = |own: &str| {
@@ -307,7 +313,7 @@ impl Auth for AuthService {
         request: Request<pb::AuthRoleListRequest>,
     ) -> Answer<pb::AuthRoleListResponse> {
         let roles = self
-            .newest(&request)
+            .current_policy(&request)
             .await?
             .record()
             .roles

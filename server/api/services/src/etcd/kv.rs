@@ -71,7 +71,7 @@ impl KvService {
             if group.is_degraded() {
                 return Err(degraded::refusal(&group, &request));
             }
-            group.took_write();
+            group.count_write();
         }
         self.propose(&group, retry_id, op(request.into_inner()), deadline)
             .await

@@ -1,4 +1,4 @@
-//! The Lock service.
+//! Serves etcd's Lock API.
 
 use std::sync::Arc;
 
@@ -11,7 +11,6 @@ use tonic::{Request, Response, Status};
 use super::contenders::{self, Holder, Queues};
 use crate::context::ServiceContext;
 
-/// Serves etcd's Lock API.
 pub(crate) struct LockService(pub Arc<ServiceContext>);
 
 #[tonic::async_trait]

@@ -95,13 +95,14 @@ fn versions() -> StatusResponse {
 
 /// Returns the NOSPACE and CORRUPT alarms that node `this` knows for the members of a group.
 pub(crate) fn known_alarms(this: NodeId, group: &Group) -> Vec<AlarmMember> {
-    let room = group.raft().room();
+    let disk_space = group.raft().disk_space();
     // A node knows the state of the followers only while it is their leader.
-    let (mut short, broken) = match group.leadership().borrow().leader == Some(this) {
-        true => (room.short_peers(), group.raft().broken_promises()),
-        false => Default::default(),
+    let (mut short, broken) = if group.leadership().borrow().leader == Some(this) {
+        (disk_space.short_peers(), group.raft().lost_acks())
+    } else {
+        Default::default()
     };
-    if room.is_short() {
+    if disk_space.is_short() {
         short.insert(this);
     }
     alarms(short, &broken)
@@ -139,7 +140,7 @@ pub(crate) async fn hand_over(
     group.hand_over(to, deadline).await.map_err(|e| match e {
         HandOverError::NotLeader(_) => status::not_leader(),
         HandOverError::NotAVoter(_) => status::bad_transferee(),
-        HandOverError::NobodyReady(_) | HandOverError::TimedOut => {
+        HandOverError::NoVoterReady(_) | HandOverError::TimedOut => {
             Status::unavailable(format!("holdfast: {e}"))
         }
     })
@@ -230,7 +231,7 @@ impl Maintenance for MaintenanceService {
             let (id, alarm) = (alarm.member_id, alarm.alarm().as_str_name());
             format!("memberID:{id} alarm:{alarm} ")
         }));
-        let broken = group.raft().broken_promises();
+        let broken = group.raft().lost_acks();
         errors.extend(broken.iter().map(|broken| format!("holdfast: {broken}")));
         let term = state.leadership.term;
         Ok(Response::new(StatusResponse {
@@ -337,11 +338,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_without_room_and_one_that_lost_entries_are_told_apart() {
+    fn a_full_disk_and_lost_entries_raise_different_alarms() {
         let lost = Broken {
             node: 3,
             group: 1,
-            promised: Reach { term: 2, index: 9 },
+            acked: Reach { term: 2, index: 9 },
             conflict: 5,
         };
         let alarm = |member_id, alarm: AlarmType| AlarmMember {

@@ -34,7 +34,7 @@ impl Forwarder {
     ) -> Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)> {
         let bytes = u32::try_from(bytes.min(limits::PASSED_BYTES_MAX)).ok()?;
         let place = self.requests.clone().try_acquire_owned().ok()?;
-        let room = self.bytes.clone().try_acquire_many_owned(bytes).ok()?;
-        Some((place, room))
+        let bytes_permit = self.bytes.clone().try_acquire_many_owned(bytes).ok()?;
+        Some((place, bytes_permit))
     }
 }

@@ -18,7 +18,7 @@ fn report(node: NodeId, state: State, round_trip_ms: u64) -> Report {
 }
 
 #[test]
-fn the_leader_is_asked_first_then_the_nearest_and_nobody_who_is_held_for_dead() {
+fn the_leader_is_asked_first_then_the_nearest_and_no_suspected_node() {
     let well = |node, ms| report(node, State::Alive, ms);
     let reports = [
         well(1, 0),
@@ -42,7 +42,7 @@ fn the_leader_is_asked_first_then_the_nearest_and_nobody_who_is_held_for_dead() 
 }
 
 #[test]
-fn a_request_is_known_for_what_may_be_done_with_it() {
+fn requests_are_classified_for_forwarding() {
     let range = |serializable| RangeRequest {
         key: "key".into(),
         serializable,
@@ -73,7 +73,7 @@ fn a_request_is_known_for_what_may_be_done_with_it() {
 }
 
 #[test]
-fn only_what_was_surely_not_done_is_for_others_and_only_the_state_machine_settles_doubt() {
+fn only_unapplied_requests_are_retried_and_only_the_state_machine_proves_an_outcome() {
     let answers: [(Response<Body>, bool, bool); 5] = [
         (Response::new(Body::empty()), false, true),
         (status::no_leader().into_http(), true, false),
@@ -98,13 +98,13 @@ fn only_what_was_surely_not_done_is_for_others_and_only_the_state_machine_settle
         ),
     ];
     for (answer, for_others, settles) in answers {
-        let told = (is_for_others(&answer), settles_doubt(&answer));
-        assert_eq!(told, (for_others, settles), "{:?}", answer.headers());
+        let actual = (is_for_others(&answer), proves_outcome(&answer));
+        assert_eq!(actual, (for_others, settles), "{:?}", answer.headers());
     }
 }
 
 #[test]
-fn what_stands_beside_a_request_goes_along_but_for_what_is_between_client_and_node() {
+fn metadata_is_forwarded_except_hop_by_hop_headers() {
     let mut headers = HeaderMap::new();
     for (name, value) in [
         ("host", "orders.localhost"),
@@ -123,7 +123,7 @@ fn what_stands_beside_a_request_goes_along_but_for_what_is_between_client_and_no
 }
 
 #[test]
-fn what_is_left_of_a_deadline_is_written_as_it_is_read() {
+fn the_remaining_time_of_a_deadline_round_trips() {
     for (left, text) in [
         (Duration::from_micros(1_500), "1500u"),
         (Duration::from_secs(200), "200000m"),

@@ -219,8 +219,8 @@ fn replacement(value: &[u8]) -> Option<Vec<u8>> {
         endpoint = endpoint.strip_suffix(b"]").unwrap_or(endpoint);
     }
     let filled = match value.len().checked_sub(endpoint.len() + 1) {
-        Some(room) if room > 0 && !endpoint.contains(&b'@') => {
-            [&vec![b'x'; room][..], b"@", endpoint].concat()
+        Some(padding) if padding > 0 && !endpoint.contains(&b'@') => {
+            [&vec![b'x'; padding][..], b"@", endpoint].concat()
         }
         _ => Vec::new(),
     };

@@ -27,7 +27,7 @@ struct Tasks;
 impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Tasks {
     fn execute(&self, request: F) {
         // Box the large future, so that it is copied only once. Spawning moves a task several times.
-        tokio::spawn(Box::pin(request));
+        holdfast_host::task::spawn(Box::pin(request));
     }
 }
 
@@ -56,7 +56,7 @@ pub(crate) async fn serve<I, S, F, B>(
         .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
         .initial_stream_window_size(limits::CLIENT_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
-        .max_pending_accept_reset_streams(Some(limits::STREAMS_GIVEN_UP_MAX))
+        .max_pending_accept_reset_streams(Some(limits::STREAMS_CANCELLED_MAX))
         // No gRPC client reads the `date` header.
         .auto_date_header(false);
     let connections = GracefulShutdown::new();

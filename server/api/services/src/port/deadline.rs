@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_gives_up_at_the_deadline_exceeded_it() {
+    async fn a_timeout_at_the_deadline_is_reported_as_deadline_exceeded() {
         let answers = |allowed: &'static str, says: fn() -> Response<Body>| async move {
             let work = async move {
                 let begun = Instant::now();

@@ -68,9 +68,10 @@ where
         let work = self.inner.call(request);
         Box::pin(async move {
             let answer = work.await?;
-            Ok(match names_nothing(answer.headers()) {
-                false => answer,
-                true => unimplemented(&path, served).into_http(),
+            Ok(if names_nothing(answer.headers()) {
+                unimplemented(&path, served).into_http()
+            } else {
+                answer
             })
         })
     }
@@ -112,9 +113,10 @@ fn unimplemented(path: &str, served: Served) -> Status {
         .strip_prefix('/')
         .and_then(|path| path.split_once('/'))
         .unwrap_or((path, ""));
-    Status::unimplemented(match served.contains(&service) {
-        true => format!("holdfast: unknown method {method} of service {service}"),
-        false => format!("holdfast: service {service} is not served"),
+    Status::unimplemented(if served.contains(&service) {
+        format!("holdfast: unknown method {method} of service {service}")
+    } else {
+        format!("holdfast: service {service} is not served")
     })
 }
 
@@ -156,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn large_metadata_is_refused_with_a_status_before_anybody_sees_it() {
+    async fn large_metadata_is_refused_before_a_service_sees_it() {
         let half = "x".repeat(limits::METADATA_BYTES_MAX / 2 - 64);
         let two = [("a", half.as_str()), ("b", half.as_str())];
         let (seen, status) = exchange("/a.Served/Do", &two, None).await;
@@ -186,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_served_is_named_and_what_a_service_says_stays() {
+    async fn unknown_methods_are_named_and_messages_of_services_are_kept() {
         let nothing = Some(Status::unimplemented(""));
         let (_, status) = exchange("/a.Served/Undo", &[], nothing.clone()).await;
         assert_eq!(

@@ -4,7 +4,7 @@
 //! checks which process runs at the member's recorded address.
 
 use holdfast_consensus::{group::MemberVersions, raft::NodeId};
-use holdfast_identity::{Memory, Sessions};
+use holdfast_identity::{DataSummary, Sessions};
 use holdfast_proto::peer::{HelloRequest, HelloResponse, Presence};
 use tonic::Status;
 
@@ -24,8 +24,10 @@ pub(crate) async fn answer(
             "the introduction names another node",
         ));
     }
-    let sessions = Sessions::told(request.session, request.session_nonces)
-        .ok_or_else(|| Status::invalid_argument("the session number and nonces are inconsistent"))?;
+    let sessions =
+        Sessions::from_parts(request.session, request.session_nonces).ok_or_else(|| {
+            Status::invalid_argument("the session number and nonces are inconsistent")
+        })?;
     let theirs = request.presence.unwrap_or_default();
     let own = recognition.answer_to(Some(&theirs));
     if recognition.is_of_other_cluster(&theirs) {
@@ -57,7 +59,7 @@ pub(crate) async fn answer(
         response.duplicate_of = original;
         return Ok(response);
     }
-    let memory = Memory {
+    let memory = DataSummary {
         incarnation: request.incarnation,
         sessions,
         reaches: reaches_from_wire(&request.reaches),
@@ -72,7 +74,7 @@ pub(crate) async fn answer(
     .map_err(|e| Status::internal(e.to_string()))?;
     let recorded = met.map_err(|e| Status::internal(e.to_string()))?;
     match memory.contradicts(&recorded) {
-        Some(why) if !holdfast_planted::trusts_any_memory() => tracing::warn!(
+        Some(why) if !holdfast_planted::skips_data_loss_checks() => tracing::warn!(
             node = from,
             "a node restarted without its data and must stay out: this node knows it \
              with {why}"

@@ -155,7 +155,7 @@ impl Contacts {
 
     /// Records an unverified node that uses this cluster's addresses. It counts as a conflicting cluster while it has a
     /// quorum.
-    pub(crate) fn note_stranger(&self, presence: &Presence) {
+    pub(crate) fn note_unverified(&self, presence: &Presence) {
         let mut tables = self.current();
         tables.rivals.remove(&presence.process_id);
         if presence.has_quorum && tables.rivals.len() < limits::STRANGERS_REMEMBERED_MAX {

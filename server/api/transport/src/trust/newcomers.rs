@@ -101,9 +101,11 @@ impl Trust {
         } = *application;
         let admitted = changes::admit(&mut roster.clone(), request, founding_id);
         let admitted = admitted.map_err(|error| error.to_string())?;
-        let doubt = match certificate {
-            Some(certificate) => match self.doubt(certificate, policy) {
-                Some(doubt) => format!("the certificate of {:?} {doubt}", certificate.common_name),
+        let reason = match certificate {
+            Some(certificate) => match self.why_may_be_client(certificate, policy) {
+                Some(reason) => {
+                    format!("the certificate of {:?} {reason}", certificate.common_name)
+                }
                 None => return Ok(()),
             },
             None => "this node shows no certificate".to_owned(),
@@ -124,7 +126,7 @@ impl Trust {
             return Ok(());
         }
         Err(format!(
-            "authentication is on, and {doubt}. Let root announce the node with `holdfastctl node add PEER_URL --name \
+            "authentication is on, and {reason}. Let root announce the node with `holdfastctl node add PEER_URL --name \
              NAME`, or give it a certificate that no client can have; see docs/security.md"
         ))
     }
@@ -133,7 +135,7 @@ impl Trust {
     ///
     /// A member that joined while this node was down is not in the local roster, and brings a newer one. A removed node
     /// is not trusted, but gets an answer, from which it learns that it was removed.
-    pub(crate) fn believes_news(
+    pub(crate) fn trusts_roster(
         &self,
         request: &Request<RosterNews>,
         registry: &Registry,
@@ -167,14 +169,14 @@ impl Trust {
             return Ok(());
         };
         let name = &certificate.common_name;
-        let doubt = self.doubt(certificate, local_policy(registry).as_ref());
-        doubt.map_or(Ok(()), |doubt| {
-            Err(format!("the certificate of {name:?} {doubt}"))
+        let reason = self.why_may_be_client(certificate, local_policy(registry).as_ref());
+        reason.map_or(Ok(()), |reason| {
+            Err(format!("the certificate of {name:?} {reason}"))
         })
     }
 
     /// Returns the reason why this certificate could belong to a client, or `None` if it cannot.
-    fn doubt(
+    fn why_may_be_client(
         &self,
         certificate: &Certificate,
         policy: Option<&PolicyRecord>,

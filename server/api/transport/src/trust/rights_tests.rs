@@ -1,4 +1,4 @@
-//! What a certificate may do in a cluster with users, whose clients and nodes share a CA unless a test says otherwise.
+//! Tests the rights of certificates in a cluster with users. Clients and nodes share a CA unless a test says otherwise.
 
 use holdfast_config::Config;
 use holdfast_proto::{
@@ -13,7 +13,7 @@ use super::{newcomers::Application, *};
 
 const FOUNDING_ID: u64 = 7;
 
-/// Node 1 of the members `db-1` at 10.0.0.1 and `db-2` at 10.0.0.2. `ann` is a user.
+/// The view of node 1 in a cluster of `db-1` (10.0.0.1) and `db-2` (10.0.0.2), with the user `ann`.
 struct Fixture {
     dir: TempDir,
     ca: Ca,
@@ -33,7 +33,7 @@ fn node(name: &str, number: u64) -> Member {
     }
 }
 
-/// A request with a new data directory from 10.0.0.`number`.
+/// Builds a join request with a new data directory, from 10.0.0.`number`.
 fn request(name: &str, number: u64) -> JoinRequest {
     JoinRequest {
         member: Some(Member {
@@ -139,7 +139,7 @@ fn a_ca_below_that_of_the_clients_is_not_the_peers_own() {
         ..peers.files().clone()
     };
     fixture.trust.tls.credentials = Some(Credentials::load(files).unwrap());
-    // Without its chain, the client port alone would not recognize it.
+    // The client port would not recognize this certificate without its chain.
     let ann = fixture.issue("ann", Usage::Unset, &[]);
     assert!(!fixture.admits(Some(&ann), &request("ann", 3)));
 }

@@ -51,7 +51,7 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(60);
 
     #[tokio::test]
-    async fn only_a_change_comes_before_the_heartbeat() {
+    async fn only_a_change_is_sent_before_the_next_heartbeat() {
         let reads = Cell::new(0);
         let read = || {
             let mut peer = Peer::default();

@@ -155,13 +155,14 @@ where
         // Every message that is larger than one frame takes this path, so its memory is charged here.
         let (request, _share) =
             bodies::metered(request.map(Body::new), &self.context.access.bodies);
-        let mut request = match self.runs_here(&request) {
-            true => request,
+        let mut request = if self.runs_here(&request) {
+            request
+        } else {
             // Boxed, so that this rare and large future does not enlarge the future of every request.
-            false => match Box::pin(self.elsewhere(request, deadline)).await {
+            match Box::pin(self.elsewhere(request, deadline)).await {
                 Ok(request) => request,
                 Err(answer) => return Ok(answer),
-            },
+            }
         };
         if let Some(elsewhere) = self.context.around_degraded(&request) {
             let diverted = self

@@ -233,7 +233,7 @@ impl Reading {
         Ok(())
     }
 
-    fn let_go(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         self.kept.set(self.kept.get().saturating_sub(cost(bytes)));
     }
 
@@ -304,8 +304,8 @@ impl Reader for Walked<'_> {
         self.reading.keep(bytes)
     }
 
-    fn let_go(&self, bytes: usize) {
-        self.reading.let_go(bytes);
+    fn release(&self, bytes: usize) {
+        self.reading.release(bytes);
     }
 }
 

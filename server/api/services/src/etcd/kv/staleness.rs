@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bound_that_is_none_is_refused_with_the_rule() {
+    fn an_invalid_bound_is_refused_with_the_expected_format() {
         let mut metadata = MetadataMap::new();
         assert_eq!(max(&metadata).unwrap(), None);
         metadata.insert(MAX_STALENESS, "250ms".parse().unwrap());
@@ -82,16 +82,16 @@ mod tests {
 
     #[test]
     fn an_age_is_rounded_up() {
-        let told = |staleness| {
+        let reported = |staleness| {
             let mut answer = Response::new(());
             tell(&mut answer, staleness);
             let value = answer.metadata().get(STALENESS_MS);
             value.map(|value| value.to_str().unwrap().to_owned())
         };
-        assert_eq!(told(None), None);
-        assert_eq!(told(Some(Duration::ZERO)).as_deref(), Some("0"));
+        assert_eq!(reported(None), None);
+        assert_eq!(reported(Some(Duration::ZERO)).as_deref(), Some("0"));
         assert_eq!(
-            told(Some(Duration::from_micros(1_001))).as_deref(),
+            reported(Some(Duration::from_micros(1_001))).as_deref(),
             Some("2")
         );
     }

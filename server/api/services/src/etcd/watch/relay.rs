@@ -157,8 +157,8 @@ impl Relay {
     /// Sends the waiting requests, or receives a response. Safe to cancel.
     pub async fn ready(&mut self) {
         tokio::select! {
-            Ok(room) = self.requests.reserve(), if !self.unsent.is_empty() => {
-                room.send(std::mem::take(&mut self.unsent));
+            Ok(permit) = self.requests.reserve(), if !self.unsent.is_empty() => {
+                permit.send(std::mem::take(&mut self.unsent));
             }
             received = self.responses.message() => self.received = Some(received),
         }

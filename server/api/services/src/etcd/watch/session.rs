@@ -149,11 +149,11 @@ impl Session {
         policies.mark_changed();
         let is_relay = matches!(source, Source::Relay(_));
         loop {
-            let room = tokio::select! {
+            let permit = tokio::select! {
                 biased;
                 () = &mut lost => return Interrupted::Lost,
-                room = output.reserve() => match room {
-                    Ok(room) => room,
+                permit = output.reserve() => match permit {
+                    Ok(permit) => permit,
                     Err(_) => return Interrupted::Fatal(Status::cancelled("the client has gone")),
                 },
             };
@@ -183,7 +183,7 @@ impl Session {
                 }
             };
             if !self.responses.is_empty() {
-                room.send(std::mem::take(&mut self.responses));
+                permit.send(std::mem::take(&mut self.responses));
             }
             if let Err(interrupted) = step {
                 return interrupted;

@@ -309,7 +309,7 @@ fn storage(families: &mut Families, group: &Group) {
     families.gauge(
         "holdfast_disk_space_low",
         "1 if free space is below the reserve.",
-        Some(group.raft().room().is_short().into()),
+        Some(group.raft().disk_space().is_short().into()),
     );
 }
 

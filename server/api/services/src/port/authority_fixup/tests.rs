@@ -107,7 +107,7 @@ fn what_etcds_clients_send_becomes_their_first_endpoint() {
 }
 
 #[test]
-fn a_connection_with_a_proper_authority_is_left_alone_for_good() {
+fn a_connection_with_a_valid_authority_is_never_rewritten() {
     let input = connection(&[
         headers(b"localhost:2379"),
         frame(0, 1, b"data"),
@@ -117,7 +117,7 @@ fn a_connection_with_a_proper_authority_is_left_alone_for_good() {
 }
 
 #[test]
-fn every_request_of_a_connection_is_mended_and_the_rest_kept() {
+fn every_authority_of_a_connection_is_rewritten_and_the_rest_kept() {
     let data = frame(0, 1, b"\x00\x00\x00\x00\x00");
     let sent = [
         headers(b"http://a:1"),
@@ -135,7 +135,7 @@ fn every_request_of_a_connection_is_mended_and_the_rest_kept() {
 }
 
 #[test]
-fn a_coded_authority_is_mended_with_its_frame_length() {
+fn a_coded_authority_is_rewritten_with_its_frame_length() {
     // "http://" takes 41 bits; "0" is five zero bits; two ones fill the last byte.
     let mut block = b"\x83\x86\x41\x86".to_vec();
     block.extend_from_slice(&CODED_HTTP_BITS);
@@ -170,7 +170,7 @@ fn a_priority_is_kept_and_paddings_and_continuations_are_not_touched() {
 }
 
 #[test]
-fn garbage_passes_as_it_came() {
+fn garbage_passes_unchanged() {
     let too_long = [
         &b"\x00\x50\x00\x01\x04\x00\x00\x00\x01"[..],
         &[0x41; 20_480],

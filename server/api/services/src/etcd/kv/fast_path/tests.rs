@@ -56,7 +56,7 @@ fn calls_are_known_by_their_whole_path() {
 }
 
 #[tokio::test]
-async fn a_message_that_is_all_there_is_taken_from_its_frame() {
+async fn a_complete_message_is_taken_directly_from_its_frame() {
     let whole = flagged(0, b"abc");
     let alone = message(&mut frames(&[&whole])).await;
     assert_eq!(alone.as_deref(), Some(&b"abc"[..]));
@@ -67,7 +67,7 @@ async fn a_message_that_is_all_there_is_taken_from_its_frame() {
 }
 
 #[tokio::test]
-async fn whatever_else_is_for_the_library() {
+async fn other_bodies_are_left_to_tonic() {
     let whole = flagged(0, b"abc");
     let twice = [&whole[..], &whole].concat();
     for (what, cut) in [
@@ -93,7 +93,7 @@ async fn whatever_else_is_for_the_library() {
 
 proptest! {
     #[test]
-    fn what_was_looked_at_is_not_lost(
+    fn inspected_frames_are_passed_on(
         cut in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..8), 0..5),
         whole in any::<bool>(),
     ) {
@@ -130,7 +130,7 @@ async fn an_answer_is_a_message_and_a_status() {
 
 /// Every request in flight allocates this future, so its size must stay small.
 #[test]
-fn what_a_call_takes_of_memory_is_bounded() {
+fn the_future_of_a_call_stays_small() {
     fn size<A, F>(_: impl Fn(A) -> F) -> usize {
         size_of::<F>()
     }

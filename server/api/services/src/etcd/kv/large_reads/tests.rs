@@ -37,7 +37,7 @@ async fn until(condition: impl Fn() -> bool) {
 }
 
 #[tokio::test]
-async fn a_read_that_nobody_waits_for_ends_and_leaves_its_place() {
+async fn a_cancelled_read_ends_and_releases_its_permit() {
     let reads = Arc::new(LargeReads::bounded(1, 100 * MIB));
     let ended = Arc::new(AtomicBool::new(false));
     let endless = tokio::spawn({
@@ -135,12 +135,12 @@ async fn a_read_that_waits_for_memory_ends_with_its_caller() {
 }
 
 #[tokio::test]
-async fn what_an_answer_lets_go_is_not_held_until_it_is_sent() {
+async fn memory_that_an_answer_releases_is_free_before_it_is_sent() {
     let reads = LargeReads::bounded(1, 100 * MIB);
     let work = |reading: &Reading| {
         fill(reading, 50 * MIB)?;
         for _ in 0..480 {
-            reading.let_go(MIB / 20);
+            reading.release(MIB / 20);
         }
         Ok::<_, WalkError>(())
     };
