@@ -186,8 +186,8 @@ impl Queues {
                 () = sender.closed() => Err(Status::cancelled("etcdserver: request canceled")),
             };
             let is_first = waited.is_ok();
-            let is_told = sender.send(waited.map(|()| holder)).is_ok();
-            if !(may_be_held || is_first && is_told) {
+            let is_notified = sender.send(waited.map(|()| holder)).is_ok();
+            if !(may_be_held || is_first && is_notified) {
                 // A retried call may have rewritten the key and may now hold the lock. Delete the key only if it is
                 // unchanged.
                 let unchanged = TargetUnion::ModRevision(written_at);
