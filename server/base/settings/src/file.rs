@@ -27,7 +27,7 @@ pub fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, FileError> {
     T::deserialize(document).map_err(|error| FileError::Toml(Box::new(error)))
 }
 
-/// The text of a file, with `\n` at the end of each line. The spans of parsed values refer to it.
+/// Decodes a file into text with `\n` at the end of each line. The spans of parsed values refer to this text.
 pub fn decode(bytes: &[u8]) -> Result<String, FileError> {
     // TOML starts with an ASCII character, so a zero byte reveals UTF-16 without a byte order mark.
     let text = match bytes {
@@ -38,7 +38,7 @@ pub fn decode(bytes: &[u8]) -> Result<String, FileError> {
     let is_utf8 = text.as_bytes() == bytes;
     let text = text.trim_start_matches('\u{feff}');
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    // The code page is unknown, and a wrong guess could name another directory. Comments do no harm.
+    // Other encodings are refused, because a wrong guess of the code page could change a path. Comments are exempt.
     let is_unreadable = |line: &str| {
         line.contains([char::REPLACEMENT_CHARACTER, '\0']) && !line.trim_start().starts_with('#')
     };

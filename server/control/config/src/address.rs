@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 const FORM: &str = "must be a host and a port, such as 127.0.0.1:2379, localhost:2379 or [::]:2379";
 
-/// Parses one address and resolves its host name. The error says what would be right.
+/// Parses one address and resolves its host name. The error describes the accepted form.
 pub(super) fn parse(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim().to_lowercase();
     if text.contains(',') {
@@ -38,6 +38,7 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAd
 }
 
 /// One or more different addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Addresses {
     pub(super) first: SocketAddr,
     pub(super) rest: Vec<SocketAddr>,

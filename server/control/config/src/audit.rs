@@ -1,60 +1,44 @@
-//! The section `[audit]`: where the audit log goes, and which requests it has.
+//! The section `[audit]`: the destination of the audit log, and the rules that select requests for it.
 
 use std::{
     path::{Path, PathBuf},
     str::FromStr,
 };
 
-use holdfast_settings::value;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use crate::quantity;
+use crate::setting::section;
 
-/// The audit log.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct AuditConfig {
-    /// A file, or `stdout`. Empty means no audit log.
-    pub to: PathBuf,
-    /// Whether lines show keys.
-    #[serde(deserialize_with = "value::switch")]
-    pub keys: bool,
-    /// Each is an [`AuditRule`]. The first that matches decides, and a request that none matches is logged.
-    #[serde(deserialize_with = "value::list")]
-    pub rules: Vec<String>,
-    /// The size at which the file is rotated.
-    #[serde(with = "quantity::bytes")]
-    pub file_bytes_max: u64,
-    /// Rotated files that are kept.
-    #[serde(deserialize_with = "value::number")]
-    pub files_kept: u32,
-}
-
-impl Default for AuditConfig {
-    fn default() -> Self {
-        Self {
-            to: PathBuf::new(),
-            keys: false,
-            rules: Vec::new(),
-            file_bytes_max: 100 << 20,
-            files_kept: 10,
-        }
+section! {
+    /// The audit log.
+    pub struct AuditConfig in "audit" {
+        /// File for the audit log, or stdout.
+        to: PathBuf = PathBuf::new(), File, "audit-to", "no audit log";
+        /// Show keys in the audit log. Values are never shown.
+        keys: bool = false, Switch, "audit-keys";
+        /// log or skip, with any of user=NAME keyspace=NAME prefix=TEXT kind=read|write|auth|admin|status. The first
+        /// rule that matches decides. May be repeated.
+        rules: Vec<String> = Vec::new(), Rules, "audit-rule", "log every request";
+        /// Size at which the audit file is rotated.
+        file_bytes_max: u64 = 100 << 20, Bytes, "audit-file-bytes-max";
+        /// Number of rotated audit files that are kept.
+        files_kept: u32 = 10, Integer, "audit-files-kept";
     }
 }
 
-/// What a request is, for the audit log.
+/// The category of a request, which audit rules match.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AuditKind {
-    /// It reads or watches keys, or reads leases.
+    /// The request reads or watches keys, or reads leases.
     Read,
-    /// It can change keys or leases.
+    /// The request can change keys or leases.
     Write,
-    /// It is about users, roles or tokens.
+    /// The request concerns users, roles or tokens.
     Auth,
-    /// It changes the cluster, or copies a keyspace.
+    /// The request changes the cluster, or copies a keyspace.
     Admin,
-    /// It asks how the cluster is.
+    /// The request reads the status of the cluster.
     Status,
 }
 
@@ -64,13 +48,13 @@ pub enum AuditKind {
 pub struct AuditRule {
     /// Whether a request that matches is logged.
     pub logs: bool,
-    /// The user.
+    /// Matches only requests of this user.
     pub user: Option<String>,
-    /// The keyspace.
+    /// Matches only requests to this keyspace.
     pub keyspace: Option<String>,
-    /// The prefix of keys.
+    /// Matches only requests for keys with this prefix.
     pub prefix: Option<String>,
-    /// Empty means all.
+    /// Matches only requests of these kinds. An empty list matches all kinds.
     pub kinds: Vec<AuditKind>,
 }
 
@@ -121,13 +105,13 @@ impl AuditConfig {
         self.to == Path::new("stdout")
     }
 
-    /// Reads the rules, or returns a wrong one with its remedy.
+    /// Parses the rules. The error holds the first invalid rule and its remedy.
     pub fn rules(&self) -> Result<Vec<AuditRule>, (String, &'static str)> {
         let parse = |rule: &String| rule.parse().map_err(|remedy| (rule.clone(), remedy));
         self.rules.iter().map(parse).collect()
     }
 
-    /// The field, value and remedy of each broken rule.
+    /// Returns the field, value and remedy of each invalid setting.
     pub(crate) fn problems(&self) -> Vec<(&'static str, String, &'static str)> {
         let mut problems = Vec::new();
         if let Err((rule, remedy)) = self.rules() {

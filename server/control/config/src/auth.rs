@@ -1,69 +1,54 @@
-//! The sections `[auth]` and `[clients]`: tokens, passwords, and what one client may use.
+//! The sections `[auth]` and `[clients]`: tokens, passwords, and limits per client.
 
 use std::{path::PathBuf, time::Duration};
 
-use holdfast_settings::value;
-use serde::{Deserialize, Serialize};
-
-use crate::quantity;
+use crate::setting::section;
 
 const SIGN_METHODS: &[&str] = &[
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA", "HS256",
     "HS384", "HS512",
 ];
 
-/// How this node authenticates. Whether it does is a setting of the cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct AuthConfig {
-    /// `simple`, or `jwt` with etcd's options.
-    pub token: String,
-    /// A simple token ends when it was not used for this long.
-    #[serde(deserialize_with = "value::number")]
-    pub token_ttl_seconds: u64,
-    /// The cost of new password hashes.
-    #[serde(deserialize_with = "value::number")]
-    pub bcrypt_cost: u32,
-    /// How old this node's copy of the permissions may be, in milliseconds.
-    #[serde(with = "quantity::ms")]
-    pub staleness_max_ms: u64,
-}
-
-impl Default for AuthConfig {
-    fn default() -> Self {
-        Self {
-            token: "simple".to_owned(),
-            token_ttl_seconds: 300,
-            bcrypt_cost: 10,
-            staleness_max_ms: 5_000,
-        }
+section! {
+    /// Settings for tokens and passwords. Authentication itself is enabled for the whole cluster, not here.
+    pub struct AuthConfig in "auth" {
+        /// Kind of tokens: simple, or jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m. Use the same value on
+        /// every node.
+        token: String = "simple".to_owned(), Text, "auth-token";
+        /// Seconds without use after which a simple token expires.
+        token_ttl_seconds: u64 = 300, Integer, "auth-token-ttl";
+        /// Cost of new password hashes, from 4 to 31. Each step doubles the time of a login.
+        bcrypt_cost: u32 = 10, Integer, "bcrypt-cost";
+        /// How long this node trusts its copy of the permissions without confirmation from a quorum. After that, it
+        /// refuses requests for data.
+        staleness_max_ms: u64 = 5_000, Millis, "auth-staleness-max-ms";
     }
 }
 
-/// The meaning of `auth.token`.
+/// The parsed value of `auth.token`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TokenKind {
-    /// Signed with the secret of the cluster.
+    /// Tokens are signed with the secret of the cluster.
     Simple,
-    /// Signed with the operator's key.
+    /// Tokens are JWTs that are signed with the operator's key.
     Jwt(JwtOptions),
 }
 
-/// The options after `jwt`.
+/// The options that follow `jwt` in `auth.token`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JwtOptions {
-    /// Such as `RS256`.
+    /// The signature algorithm, such as `RS256`.
     pub sign_method: &'static str,
-    /// Empty for the methods `HS*`, whose secret is the private key.
+    /// The file with the public key. Empty for the methods `HS*`, whose secret is the private key.
     pub public_key: PathBuf,
-    /// A node without it cannot issue tokens.
+    /// The file with the private key. A node without this key cannot issue tokens.
     pub private_key: Option<PathBuf>,
-    /// The life of a token.
+    /// The time after which a token expires.
     pub ttl: Duration,
 }
 
 impl AuthConfig {
-    /// Reads `token`, or says what it must be.
+    /// Parses `token`. The error describes the accepted form.
     pub fn token_kind(&self) -> Result<TokenKind, &'static str> {
         const FORM: &str =
             "must be simple, or jwt,sign-method=METHOD,pub-key=FILE,priv-key=FILE,ttl=TIME";
@@ -105,7 +90,7 @@ impl AuthConfig {
         }))
     }
 
-    /// The field, value and remedy of each broken rule. The node reads the keys when it starts.
+    /// Returns the field, value and remedy of each invalid setting. The key files are checked when the node starts.
     pub(crate) fn problems(&self) -> Vec<(&'static str, String, &'static str)> {
         let mut problems = Vec::new();
         if let Err(remedy) = self.token_kind() {
@@ -136,28 +121,24 @@ impl AuthConfig {
     }
 }
 
-/// What one client may use of this node. 0 means no limit.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ClientsConfig {
-    /// Connections from one IP address.
-    #[serde(deserialize_with = "value::number")]
-    pub address_connections_max: u32,
-    /// Requests from one IP address in a second.
-    #[serde(deserialize_with = "value::number")]
-    pub address_requests_per_second_max: u32,
-    /// Watches from one IP address.
-    #[serde(deserialize_with = "value::number")]
-    pub address_watches_max: u32,
-    /// Connections on which one user has sent a request.
-    #[serde(deserialize_with = "value::number")]
-    pub user_connections_max: u32,
-    /// Requests of one user in a second.
-    #[serde(deserialize_with = "value::number")]
-    pub user_requests_per_second_max: u32,
-    /// Watches of one user.
-    #[serde(deserialize_with = "value::number")]
-    pub user_watches_max: u32,
+section! {
+    /// Limits on the resources that one client may use on this node. 0 means no limit.
+    pub struct ClientsConfig in "clients" {
+        /// Connections of one IP address to this node. Further ones are refused. 0 means no limit.
+        address_connections_max: u32 = 0, Integer, "address-connections-max";
+        /// Requests of one IP address to this node in a second. Further ones wait for up to a second, or are refused. 0
+        /// means no limit.
+        address_requests_per_second_max: u32 = 0, Integer, "address-requests-per-second-max";
+        /// Watches of one IP address on this node. Further ones are refused. 0 means no limit.
+        address_watches_max: u32 = 0, Integer, "address-watches-max";
+        /// Connections of one user to this node. Further ones are refused. 0 means no limit.
+        user_connections_max: u32 = 0, Integer, "user-connections-max";
+        /// Requests of one user to this node in a second. Further ones wait for up to a second, or are refused. 0 means
+        /// no limit.
+        user_requests_per_second_max: u32 = 0, Integer, "user-requests-per-second-max";
+        /// Watches of one user on this node. Further ones are refused. 0 means no limit.
+        user_watches_max: u32 = 0, Integer, "user-watches-max";
+    }
 }
 
 #[cfg(test)]

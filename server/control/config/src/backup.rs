@@ -1,69 +1,56 @@
-//! The section `[backup]`: where, how often and for how long the leaders back their keyspaces up.
+//! The section `[backup]`: the location, the interval and the retention of backups.
 
 use std::time::Duration;
 
-use holdfast_settings::value;
 use serde::{Deserialize, Serialize};
 
-use crate::{compaction::text_or_number, limits, quantity};
+use crate::{compaction::text_or_number, limits, setting::section};
 
-/// Scheduled and continuous backup.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct BackupConfig {
-    /// A directory or `s3://BUCKET/PREFIX`. Empty means the cluster's, if it has one. `none` ends the backups.
-    pub to: String,
-    /// Whether the changes between two bases are written too.
-    #[serde(deserialize_with = "value::word")]
-    pub mode: BackupMode,
-    /// Time between two bases, in milliseconds.
-    #[serde(with = "quantity::ms")]
-    pub interval_ms: u64,
-    /// How far back a restore can go: a time, or a number of bases.
-    #[serde(deserialize_with = "text_or_number")]
-    pub keep: String,
-    /// Public keys of age. Each of their private keys can read the backups. Empty means the cluster's keys, if it has
-    /// any. `none` ends the encryption.
-    #[serde(deserialize_with = "value::list")]
-    pub encrypt_to: Vec<String>,
-}
-
-/// What is written.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum BackupMode {
-    /// Bases, and all changes after them.
-    Continuous,
-    /// Only bases.
-    Scheduled,
-}
-
-/// The meaning of `backup.keep`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum BackupKeep {
-    /// What a restore to any time within this period needs.
-    Period(Duration),
-    /// So many bases.
-    Bases(usize),
-}
-
-impl Default for BackupConfig {
-    fn default() -> Self {
-        Self {
-            to: String::new(),
-            mode: BackupMode::Continuous,
-            interval_ms: 24 * 3_600_000,
-            keep: "7d".to_owned(),
-            encrypt_to: Vec::new(),
-        }
+section! {
+    /// Scheduled and continuous backup.
+    pub struct BackupConfig in "backup" {
+        /// Where leaders write backups: a directory that all nodes share, or
+        /// s3://BUCKET/PREFIX?endpoint=URL&region=NAME. The cluster uses the value that most nodes have, also after
+        /// they drop it. The word none ends the backups.
+        to: String = String::new(), Text, "backup-to", "no backups";
+        /// What is written: continuous for full copies and the changes of every second, or scheduled for full copies
+        /// only.
+        mode: BackupMode = BackupMode::Continuous, Choice(&["continuous", "scheduled"]), "backup-mode";
+        /// Time between two full copies of a keyspace.
+        interval_ms: u64 = 24 * 3_600_000, Millis, "backup-interval-ms";
+        /// How far back a restore can go: a time such as 7d, or a number of full copies.
+        #[serde(deserialize_with = "text_or_number")]
+        keep: String = "7d".to_owned(), Text, "backup-keep";
+        /// Public keys of age (age1...) for which backups are encrypted. The cluster uses the keys that most nodes
+        /// have, also after they drop them. The word none ends the encryption. May be repeated.
+        encrypt_to: Vec<String> = Vec::new(), Keys, "backup-encrypt-to", "no encryption";
     }
 }
 
+/// The contents of a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum BackupMode {
+    /// Full copies, and all changes after them.
+    Continuous,
+    /// Only full copies.
+    Scheduled,
+}
+
+/// The parsed value of `backup.keep`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BackupKeep {
+    /// Keeps the files that are needed to restore to any time within this period.
+    Period(Duration),
+    /// Keeps this number of full copies.
+    Bases(usize),
+}
+
 impl BackupConfig {
-    /// As `to`, it ends the backups of the cluster. As `encrypt_to`, it ends their encryption.
+    /// The value that turns backups off (in `to`) or their encryption off (in `encrypt_to`) for the whole cluster.
     pub const NONE: &'static str = "none";
 
-    /// The public keys in `encrypt_to`.
+    /// Returns the public keys in `encrypt_to`, or no keys if the value is `none`.
     pub fn keys(&self) -> &[String] {
         match &self.encrypt_to[..] {
             [word] if word.trim() == Self::NONE => &[],
@@ -71,17 +58,17 @@ impl BackupConfig {
         }
     }
 
-    /// Reads `keep`, or says what it must be.
+    /// Parses `keep`. The error describes the accepted form.
     pub fn keep(&self) -> Result<BackupKeep, &'static str> {
         let text = self.keep.trim();
         match (text.parse(), humantime::parse_duration(text)) {
             (Ok(count @ 1..), _) => Ok(BackupKeep::Bases(count)),
             (Err(_), Ok(period)) if !period.is_zero() => Ok(BackupKeep::Period(period)),
-            _ => Err("must be a time such as 7d, or a number of bases of 1 or more"),
+            _ => Err("must be a time such as 7d, or a number of full copies of 1 or more"),
         }
     }
 
-    /// The field, value and remedy of each broken rule. The node checks the options of S3 when it starts.
+    /// Returns the field, value and remedy of each invalid setting. The S3 options are checked when the node starts.
     pub(crate) fn problems(&self) -> Vec<(&'static str, String, &'static str)> {
         let mut problems = Vec::new();
         let to = self.to.trim();

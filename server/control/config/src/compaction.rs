@@ -3,38 +3,30 @@
 use std::time::Duration;
 
 use holdfast_proto::v1::AutoCompaction;
-use holdfast_settings::value;
 use serde::{Deserialize, Deserializer, Serialize, de::Error};
 
-/// Automatic compaction of the keyspaces that have no setting of their own.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct CompactionConfig {
-    /// What `retention` measures.
-    #[serde(deserialize_with = "value::word")]
-    pub mode: CompactionMode,
-    /// How much history is kept. `0` keeps all.
-    #[serde(deserialize_with = "text_or_number")]
-    pub retention: String,
+use crate::setting::section;
+
+section! {
+    /// Automatic compaction of the keyspaces that have no setting of their own.
+    pub struct CompactionConfig in "compaction" {
+        /// What the retention measures: periodic for a time, or revision for a number of revisions.
+        mode: CompactionMode = CompactionMode::Periodic, Choice(&["periodic", "revision"]), "auto-compaction-mode";
+        /// History that automatic compaction keeps: a time such as 30m, a number of hours, or a number of revisions. 0
+        /// keeps all. A keyspace's own setting overrides it. Use the same value on every node.
+        #[serde(deserialize_with = "text_or_number")]
+        retention: String = "0".to_owned(), Text, "auto-compaction-retention";
+    }
 }
 
-/// What the retention measures.
+/// The unit of `compaction.retention`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum CompactionMode {
-    /// Time. A number without a unit is hours.
+    /// The retention is a time. A number without a unit is hours.
     Periodic,
-    /// Revisions.
+    /// The retention is a number of revisions.
     Revision,
-}
-
-impl Default for CompactionConfig {
-    fn default() -> Self {
-        Self {
-            mode: CompactionMode::Periodic,
-            retention: "0".to_owned(),
-        }
-    }
 }
 
 pub(crate) fn text_or_number<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
@@ -46,7 +38,7 @@ pub(crate) fn text_or_number<'de, D: Deserializer<'de>>(from: D) -> Result<Strin
 }
 
 impl CompactionConfig {
-    /// Returns the policy, or says what the retention must be.
+    /// Returns the compaction policy. The error describes the accepted form of the retention.
     pub fn policy(&self) -> Result<AutoCompaction, &'static str> {
         let text = self.retention.trim();
         let mut policy = AutoCompaction::default();

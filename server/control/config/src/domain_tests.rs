@@ -1,4 +1,4 @@
-//! Which domains may stand above the names of keyspaces, and which ways may lead to other nodes.
+//! Tests of the settings `node.keyspace_domains` and `node.peer_routes`.
 
 use super::{Given, load};
 
@@ -36,7 +36,7 @@ fn domains_of_keyspaces_are_names() {
 }
 
 #[test]
-fn a_way_to_a_peer_replaces_its_own_url() {
+fn a_route_replaces_the_advertised_url_of_a_peer() {
     let with = |routes: &str| {
         let mut given = Given::default();
         for (flag, text) in [
@@ -54,7 +54,7 @@ fn a_way_to_a_peer_replaces_its_own_url() {
     assert_eq!(config.node.route(2, own), "http://127.0.0.1:7380");
     assert_eq!(config.node.route(4, own), own);
     let warnings = config.warnings().join("\n");
-    assert!(warnings.contains("a way to node 2, which"), "{warnings}");
+    assert!(warnings.contains("a route to node 2, which"), "{warnings}");
     for (wrong, part) in [
         ("2", "`2` must be ID=URL"),
         (

@@ -1,4 +1,4 @@
-//! Environment variables: which ones count, and which ones are probably mistakes.
+//! Reads settings from environment variables, and warns about variables that are probably mistakes.
 //!
 //! A misnamed variable gets a warning but is not obeyed. Obeying it could point a running
 //! installation at another data directory or cluster.
@@ -48,7 +48,7 @@ pub(super) fn warnings(environment: &Environment, has_zone: bool) -> Vec<String>
     warnings
 }
 
-/// Says what to use in place of a variable that is named like a flag or a field.
+/// Returns advice for a variable that is named like a flag or a field but is not read.
 fn advice(name: &str) -> Option<String> {
     let rest = name
         .strip_prefix("HOLDFAST_")

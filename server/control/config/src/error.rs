@@ -27,12 +27,12 @@ impl fmt::Display for Origin {
     }
 }
 
-/// One value that is refused.
+/// One invalid setting.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     /// Path of the field, such as `raft.heartbeat_interval_ms`.
     pub field: String,
-    /// The value it has, as text; empty when it was not given.
+    /// The value as text. Empty if the setting was not given.
     pub value: String,
     /// What the value must be, and how to correct it.
     pub remedy: String,
@@ -61,20 +61,20 @@ pub enum ConfigError {
     /// The configuration file cannot be read.
     #[error("the configuration file {} cannot be read: {source}", path.display())]
     Unreadable {
-        /// The file.
+        /// The path of the configuration file.
         path: PathBuf,
-        /// What the system said.
+        /// The error of the operating system.
         source: std::io::Error,
     },
     /// The configuration file is not TOML, has an unknown field or a value of the wrong kind.
     #[error("the configuration file {} is refused: {message}", path.display())]
     File {
-        /// The file.
+        /// The path of the configuration file.
         path: PathBuf,
         /// What is wrong, with line and column.
         message: String,
     },
-    /// Values that are refused.
+    /// One or more settings are invalid.
     #[error("the configuration is refused:{}", list(.0))]
     Invalid(Vec<Problem>),
 }

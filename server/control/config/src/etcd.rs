@@ -119,7 +119,7 @@ pub fn alias(flag: &str) -> Option<&'static str> {
         .find_map(|(etcd, ours)| (*ours == flag).then_some(*etcd))
 }
 
-/// Says what to use in place of a flag that only etcd has.
+/// Returns advice for a flag that only etcd has.
 pub fn tip(flag: &str) -> Option<&'static str> {
     let matches = |pattern: &&str| match pattern.strip_suffix('*') {
         Some(prefix) => flag.starts_with(prefix),

@@ -45,7 +45,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// Name of the value in the usage.
+    /// Returns the placeholder for the value in `--help`.
     pub fn placeholder(self) -> &'static str {
         match self {
             Kind::Text => "TEXT",
@@ -67,7 +67,7 @@ impl Kind {
         }
     }
 
-    /// Whether it has several parts, which may be given one by one.
+    /// Returns whether the value is a list. The flag of a list may be repeated.
     pub fn is_list(self) -> bool {
         matches!(
             self,
@@ -82,7 +82,7 @@ impl Kind {
         )
     }
 
-    /// Reads a value; the error says what would be right.
+    /// Parses a value. The error describes the accepted form.
     pub fn parse(self, text: &str) -> Result<toml::Value, String> {
         let integer = |value: Option<u64>, form: &str| {
             value

@@ -9,8 +9,8 @@
 //!                                                                    other values, and all rules
 //! ```
 //!
-//! [`settings::SETTINGS`] documents every value once. It also generates the flags, the names of the environment
-//! variables and `--help`.
+//! Each setting is declared once, in the `section!` of its struct. [`settings::SETTINGS`] lists the declarations, and
+//! generates the flags, the names of the environment variables and `--help`.
 //!
 //! Unknown fields and values that break a rule are refused: an unintended configuration is worse than a node that
 //! does not start. All broken rules are reported together, each with its field, value and remedy.

@@ -9,28 +9,28 @@ const GIB: u64 = 1024 * MIB;
 
 // ---- requests of clients ------------------------------------------------------------------------
 
-/// Largest request of a client, in encoded bytes. etcd's default. Beyond it: refused with
-/// `InvalidArgument` and etcd's message `etcdserver: request is too large`.
+/// Maximum encoded size of a client request, as in etcd. Larger requests fail with `InvalidArgument` and etcd's message
+/// `etcdserver: request is too large`.
 pub const REQUEST_BYTES_DEFAULT: u64 = 3 * MIB / 2;
 /// Smallest value that `limits.request_bytes_max` accepts.
 pub const REQUEST_BYTES_MIN: u64 = KIB;
-/// Operations in one list of a transaction. etcd's default. Beyond it: refused with
+/// Maximum number of operations in one list of a transaction, as in etcd. Larger transactions fail with
 /// `InvalidArgument` and etcd's message `etcdserver: too many operations in txn request`.
 pub const TXN_OPS_DEFAULT: usize = 128;
-/// Largest value that `limits.txn_ops_max` accepts: a transaction is applied in one step, during
-/// which no other entry of its group is.
+/// Largest value that `limits.txn_ops_max` accepts. While a transaction is applied, all other entries of its group
+/// wait.
 pub const TXN_OPS_CEILING: usize = 16 * 1024;
-/// Threads that serve requests on one node. Beyond: the configuration is refused.
+/// Largest value that `node.worker_threads` accepts.
 pub const WORKER_THREADS_MAX: u64 = 1024;
 
 // ---- proposals and reads ------------------------------------------------------------------------
 
-/// Proposals of one group that are under way on this node. At the bound: refused at once.
+/// Pending proposals of one group on this node. At the bound: new proposals are refused at once.
 pub const PROPOSALS_IN_FLIGHT_DEFAULT: usize = 4096;
 /// Largest value that `limits.proposals_in_flight_max` accepts.
 pub const PROPOSALS_IN_FLIGHT_CEILING: usize = 1024 * 1024;
-/// Encoded bytes of the proposals of one group that are under way on this node. At the bound:
-/// refused at once. Keeps a burst of large values from filling memory long before the count does.
+/// Encoded bytes of the pending proposals of one group on this node. At the bound: new proposals are refused at once.
+/// Without this bound, large values could fill memory before the limit on their number applies.
 pub const PROPOSALS_IN_FLIGHT_BYTES_DEFAULT: u64 = 64 * MIB;
 /// Linearizable reads of one group that wait for their read index. At the bound: refused at once. Waiting reads are
 /// cheap, because they share read-index requests. A cancelled read frees its place.
@@ -58,8 +58,8 @@ pub const FORWARD_QUEUE_REQUESTS_DEFAULT: usize = 8192;
 pub const APPEND_ENTRIES_DEFAULT: u64 = 512;
 /// Largest value that `raft.max_payload_entries` accepts.
 pub const APPEND_ENTRIES_CEILING: u64 = 65_536;
-/// Bytes of snapshots that a node sends per second, all receivers together. At the bound: wait.
-/// Keeps the catch-up of one node from starving the replication of the others.
+/// Bytes of snapshots that a node sends per second, to all receivers together. At the bound: the sender waits. This
+/// keeps the catch-up of one node from starving replication to the others.
 pub const SNAPSHOT_BYTES_PER_SECOND_DEFAULT: u64 = 64 * MIB;
 
 // ---- placement ----------------------------------------------------------------------------------
@@ -73,11 +73,11 @@ pub const DEAD_AFTER_MS_CEILING: u64 = 7 * 24 * 3_600_000;
 pub const LOG_SEGMENT_BYTES_MIN: u64 = MIB;
 /// Largest value that `storage.log_segment_bytes` accepts: allocation of a segment must stay short.
 pub const LOG_SEGMENT_BYTES_CEILING: u64 = GIB;
-/// Entries of a group that stay in the log behind its checkpoint, for followers that were away. At
-/// the bound: purged, and a follower that needs them gets a snapshot.
+/// Log entries that a group keeps before its checkpoint, for lagging followers. At the bound: the oldest are purged,
+/// and a follower that needs them gets a snapshot.
 pub const LOG_ENTRIES_DEFAULT: u64 = 200_000;
-/// Bytes of a group that stay in the log behind its checkpoint. At the bound: purged, and a follower that needs them
-/// gets a snapshot.
+/// Bytes of log entries that a group keeps before its checkpoint. At the bound: the oldest are purged, and a follower
+/// that needs them gets a snapshot.
 pub const LOG_BYTES_DEFAULT: u64 = 256 * MIB;
 /// Segments that the default of `storage.log_bytes_max` allows in addition to two groups with full logs: the active
 /// one, the prepared one, those kept for reuse, and some that are partly live.

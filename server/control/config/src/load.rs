@@ -24,7 +24,7 @@ pub struct Given {
     pub file: Option<PathBuf>,
     /// Variables of the environment, by name. `HOLDFAST_*` is read; `ETCD_*` only causes warnings.
     pub environment: BTreeMap<String, String>,
-    /// Flags, by name without the dashes; those given several times are joined by commas.
+    /// Flags, by name without the dashes. The values of a repeated flag are joined by commas.
     pub flags: BTreeMap<String, String>,
 }
 
@@ -33,7 +33,8 @@ pub fn load(given: &Given) -> Result<Config, ConfigError> {
     load_with_warnings(given, &mut Vec::new())
 }
 
-/// Like [`load`], and adds probable mistakes to `warnings`. They may explain an error, too.
+/// Works like [`load`], and adds probable mistakes to `warnings`. It does so on failure too, because a warning may
+/// explain the error.
 pub fn load_with_warnings(
     given: &Given,
     warnings: &mut Vec<String>,
@@ -53,7 +54,7 @@ pub fn load_with_warnings(
     }
     let mut problems = Vec::new();
     for setting in SETTINGS {
-        // Environment first, so that the flag has the last word.
+        // Environment first, so that the flag overrides it.
         let variable = setting.variable();
         let flag = format!("--{}", setting.flag);
         for (text, origin) in [
@@ -134,7 +135,7 @@ pub fn load_with_warnings(
     Ok(config)
 }
 
-/// The client and the peer address as they were written, if they have `https://`. The parsed ones have no scheme.
+/// Returns the client and the peer address as written, if they contain `https://`. Parsing removes the scheme.
 fn https_addresses(table: &toml::Table) -> [(String, Option<String>); 2] {
     ["client_addr", "peer_addr"].map(|name| {
         let value = table.get("node").and_then(|node| node.get(name));
@@ -185,13 +186,13 @@ fn with_short_timers(
     Some(config)
 }
 
-/// Where a field came from; parts of a list come from where the list came from.
+/// Returns the source of a field. An item of a list has the source of the list.
 fn origin_of(origins: &BTreeMap<String, Origin>, field: &str) -> Origin {
     let field = field.split('[').next().unwrap_or(field);
     origins.get(field).cloned().unwrap_or(Origin::Default)
 }
 
-/// Reads the file. It is read as a configuration first, because only then do errors have a line.
+/// Reads the file into a table. It first parses the file as a [`Config`], because only those errors have line numbers.
 fn read_file(path: &Path) -> Result<toml::Table, ConfigError> {
     let bytes = std::fs::read(path).map_err(|source| ConfigError::Unreadable {
         path: path.to_owned(),

@@ -1,39 +1,28 @@
 //! The sections `[console]` and `[traces]`.
 
-use holdfast_settings::value;
-use serde::{Deserialize, Serialize};
+use crate::setting::section;
 
-/// The web console.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ConsoleConfig {
-    /// Further host names under which browsers reach this node without TLS.
-    #[serde(deserialize_with = "value::list")]
-    pub hosts: Vec<String>,
+section! {
+    /// The web console.
+    pub struct ConsoleConfig in "console" {
+        /// Further host names under which browsers may use this node without TLS, such as that of a proxy. May be
+        /// repeated.
+        hosts: Vec<String> = Vec::new(), Domains, "console-hosts", "none";
+    }
 }
 
-/// OpenTelemetry traces.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct TracesConfig {
-    /// The URL of a collector that takes OTLP over gRPC. Empty means no traces.
-    pub to: String,
-    /// One in so many requests is traced, unless its client has decided.
-    #[serde(deserialize_with = "value::number")]
-    pub sample_one_in: u64,
-}
-
-impl Default for TracesConfig {
-    fn default() -> Self {
-        Self {
-            to: String::new(),
-            sample_one_in: 1000,
-        }
+section! {
+    /// OpenTelemetry traces.
+    pub struct TracesConfig in "traces" {
+        /// URL of an OpenTelemetry collector that takes OTLP over gRPC, such as http://localhost:4317.
+        to: String = String::new(), Text, "traces-to", "no traces";
+        /// Trace one in N KV requests. A request with the metadata traceparent follows its client's decision.
+        sample_one_in: u64 = 1000, Integer, "traces-sample-one-in";
     }
 }
 
 impl ConsoleConfig {
-    /// The field, value and remedy of each broken rule.
+    /// Returns the field, value and remedy of each invalid setting.
     pub(crate) fn problems(&self) -> Vec<(&'static str, String, &'static str)> {
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         let wrong = self.hosts.iter().filter(|it| !it.chars().all(is_allowed));
@@ -45,7 +34,7 @@ impl ConsoleConfig {
 }
 
 impl TracesConfig {
-    /// The field, value and remedy of each broken rule.
+    /// Returns the field, value and remedy of each invalid setting.
     pub(crate) fn problems(&self) -> Vec<(&'static str, String, &'static str)> {
         let mut problems = Vec::new();
         if !self.to.is_empty() && !self.to.starts_with("http://") {

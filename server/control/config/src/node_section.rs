@@ -10,25 +10,25 @@ use std::{
 use holdfast_settings::value;
 use serde::{Deserialize, Serialize};
 
-use super::address::{self, Addresses};
+use super::{address::Addresses, setting::section};
 
 /// The identity of this node and its addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "NodeSection", into = "NodeSection")]
 pub struct NodeConfig {
-    /// Number of a founding node, 1 or more. 0 for a node that joins, and until it is given.
+    /// The id of a founding node, 1 or more. 0 if the node joins a cluster, or if the id is not set.
     pub id: u64,
-    /// The name that stays when the node gets a new member id. Empty means `node-` and its first id.
+    /// The name of the node, which a new member id does not change. Empty means `node-` and its first id.
     pub name: String,
     /// What the node does when it has lost data.
     pub rejoin: Rejoin,
-    /// Failure domain of the node. Empty until it is given.
+    /// Failure domain of the node. Empty if not set.
     pub zone: String,
-    /// Directory of everything the node keeps. Empty until it is given.
+    /// Directory for all data of the node. Empty if not set.
     pub data_dir: PathBuf,
     /// The address on which the node listens for clients.
     pub client_addr: SocketAddr,
-    /// The other addresses, if the setting `client_addr` has several.
+    /// The other client addresses, if the setting `client_addr` has several.
     pub extra_client_addrs: Vec<SocketAddr>,
     /// How clients reach this node. Empty before `resolve` means `http://client_addr`.
     pub advertise_client_url: String,
@@ -36,7 +36,7 @@ pub struct NodeConfig {
     pub peer_addr: SocketAddr,
     /// How other nodes reach this node. Empty before `resolve` means `http://peer_addr`.
     pub advertise_peer_url: String,
-    /// Where this node reaches others, if not at the URLs that they advertise.
+    /// URLs that this node uses instead of the URLs that other nodes advertise.
     pub peer_routes: Vec<PeerRoute>,
     /// Threads that serve requests and replicate. 0 before `resolve` means one for each core.
     pub worker_threads: usize,
@@ -46,21 +46,7 @@ pub struct NodeConfig {
 
 impl Default for NodeConfig {
     fn default() -> Self {
-        NodeConfig {
-            id: 0,
-            name: String::new(),
-            rejoin: Rejoin::Auto,
-            zone: String::new(),
-            data_dir: PathBuf::new(),
-            client_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 2379)),
-            extra_client_addrs: Vec::new(),
-            advertise_client_url: String::new(),
-            peer_addr: SocketAddr::from((Ipv4Addr::LOCALHOST, 2380)),
-            advertise_peer_url: String::new(),
-            peer_routes: Vec::new(),
-            worker_threads: 0,
-            keyspace_domains: vec!["localhost".to_owned()],
-        }
+        NodeSection::default().into()
     }
 }
 
@@ -68,9 +54,9 @@ impl Default for NodeConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Rejoin {
-    /// It gets a new member id and copies the data from the other nodes.
+    /// The node gets a new member id and copies the data from the other nodes.
     Auto,
-    /// It stays out of the cluster.
+    /// The node stays out of the cluster.
     Never,
 }
 
@@ -78,10 +64,10 @@ pub enum Rejoin {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerRoute {
-    /// Number of the other node.
+    /// The member id of the other node.
     #[serde(deserialize_with = "value::number")]
     pub id: u64,
-    /// Where this node connects to reach it.
+    /// The URL that this node uses to reach the other node.
     pub url: String,
 }
 
@@ -91,40 +77,48 @@ impl NodeConfig {
         [&[self.client_addr], &self.extra_client_addrs[..]].concat()
     }
 
-    /// Where this node connects to reach the node `id`, which advertises `url`.
+    /// Returns the URL at which this node reaches the node `id`: its configured route, or else its advertised `url`.
     pub fn route<'a>(&'a self, id: u64, url: &'a str) -> &'a str {
         let route = self.peer_routes.iter().find(|route| route.id == id);
         route.map_or(url, |route| &route.url)
     }
 }
 
-/// The section as the file has it. See [`NodeConfig`] for the fields.
-#[derive(Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct NodeSection {
-    #[serde(deserialize_with = "value::number")]
-    id: u64,
-    name: String,
-    #[serde(deserialize_with = "value::word")]
-    rejoin: Rejoin,
-    zone: String,
-    data_dir: PathBuf,
-    client_addr: Addresses,
-    advertise_client_url: String,
-    #[serde(deserialize_with = "address::deserialize")]
-    peer_addr: SocketAddr,
-    advertise_peer_url: String,
-    peer_routes: Vec<PeerRoute>,
-    #[serde(deserialize_with = "value::number")]
-    worker_threads: usize,
-    #[serde(deserialize_with = "value::list")]
-    keyspace_domains: Vec<String>,
+section! {
+    /// The section `[node]` in the form that it has in the file.
+    pub(crate) struct NodeSection in "node" {
+        /// Number of this node in --initial-cluster, 1 or more. Leave it out with --join.
+        id: u64 = 0, Integer, "id", "";
+        /// Name of this node. A node that joins with the name of a member that is down takes its place.
+        name: String = String::new(), Text, "name", "node- and its first member id";
+        /// What to do if the data directory is empty, old or damaged: auto gets a new member id and copies the data
+        /// from other nodes; never stays out of the cluster.
+        rejoin: Rejoin = Rejoin::Auto, Choice(&["auto", "never"]), "rejoin";
+        /// Failure domain of this node, such as its data centre.
+        zone: String = String::new(), Text, "zone", "";
+        /// Directory for all data of this node. Each node needs its own.
+        data_dir: PathBuf = PathBuf::new(), Text, "data-dir", "";
+        /// Addresses to listen on for clients. May be repeated.
+        client_addr: Addresses = Addresses { first: localhost(2379), rest: Vec::new() }, Addresses, "client-addr";
+        /// URL at which clients reach this node. Required if the client address is a wildcard such as 0.0.0.0.
+        advertise_client_url: String = String::new(), Text, "advertise-client-url", "the client address";
+        /// Address to listen on for other nodes.
+        peer_addr: SocketAddr = localhost(2380), Address, "peer-addr";
+        /// URL at which other nodes reach this node. Required if the peer address is a wildcard such as 0.0.0.0.
+        advertise_peer_url: String = String::new(), Text, "advertise-peer-url", "the peer address";
+        /// Connect to another node at this URL instead of its advertised one, for example through a tunnel or a proxy.
+        /// May be repeated.
+        peer_routes: Vec<PeerRoute> = Vec::new(), Routes, "peer-route", "the peers' own URLs";
+        /// Number of threads for requests and replication. If nodes share a machine, divide its cores among them.
+        worker_threads: usize = 0, Integer, "worker-threads", "one for each core";
+        /// Domains whose subdomains select a keyspace. With example.com, a request to orders.example.com uses the
+        /// keyspace `orders`.
+        keyspace_domains: Vec<String> = vec!["localhost".to_owned()], Domains, "keyspace-domains", "localhost";
+    }
 }
 
-impl Default for NodeSection {
-    fn default() -> Self {
-        NodeConfig::default().into()
-    }
+fn localhost(port: u16) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, port))
 }
 
 impl From<NodeConfig> for NodeSection {

@@ -13,9 +13,9 @@ const BYTE_UNITS: [(&str, u64); 5] = [
 ];
 const MS_UNITS: [(&str, u64); 4] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
 
-/// What a size may look like, for error messages.
+/// The accepted forms of a size, for error messages.
 pub(crate) const BYTES_FORM: &str = "a size such as 1572864, 64KiB, 1.5MiB or \"1 GiB\"";
-/// What a time may look like, for error messages.
+/// The accepted forms of a time, for error messages.
 pub const MS_FORM: &str = "a time such as 50 (milliseconds), 50ms, 1.5s or 2m";
 
 /// Parses a size in bytes. `None` if the text is invalid or not a whole number of bytes.
@@ -28,17 +28,17 @@ pub fn parse_ms(text: &str) -> Option<u64> {
     parse(text, &MS_UNITS)
 }
 
-/// Writes a size in the largest unit that divides it (with halves): `1.5 MiB`.
+/// Formats a size in the largest unit of which it is a whole or half multiple: `1.5 MiB`.
 pub fn format_bytes(bytes: u64) -> String {
     format(bytes, &BYTE_UNITS, " ")
 }
 
-/// Writes a time in the largest unit that divides it (with halves): `50ms`.
+/// Formats a time in the largest unit of which it is a whole or half multiple: `1.5s`.
 pub(crate) fn format_ms(ms: u64) -> String {
     format(ms, &MS_UNITS, "")
 }
 
-/// Number and unit; a bare number counts in the first unit.
+/// Parses a number with an optional unit. The default unit is the first of `units`.
 fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let text = text.trim();
     let end = text
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
+    fn formatted_values_parse_to_the_same_value() {
         for value in [
             0,
             1,

@@ -30,7 +30,7 @@ impl Config {
     }
 }
 
-/// Fills in what follows from other values.
+/// Fills in the values that are derived from other values.
 fn complete(config: &mut Config) {
     let listed = config
         .this_member()
@@ -49,7 +49,7 @@ fn complete(config: &mut Config) {
             listed_peer_url,
         ),
     ] {
-        // If there is no default, the rule about URLs asks for one.
+        // A URL without a default stays empty. The check of URLs then reports it as missing.
         if url.is_empty() {
             *url = default_url(&addresses, listed.as_deref()).unwrap_or_default();
         }
@@ -92,7 +92,7 @@ fn complete(config: &mut Config) {
     }
 }
 
-/// So a certificate is all that a configuration needs for TLS, and its URLs can stay.
+/// Changes URLs to `https` for ports that require TLS, so that an operator only has to add a certificate.
 fn use_https_where_required(config: &mut Config) {
     let (node, cluster) = (&mut config.node, &mut config.cluster);
     if config.tls.is_required_of_clients() {
@@ -131,6 +131,7 @@ fn problems(config: &Config) -> Vec<Problem> {
         config.backup.problems(),
         config.console.problems(),
         config.traces.problems(),
+        config.tls.problems(),
     ]
     .concat()
     {
@@ -153,7 +154,7 @@ impl Rules {
         remedy: impl Into<String>,
     ) {
         let field = field.into();
-        // The first problem of a field is its cause; more would only repeat it.
+        // Only the first problem of a field is reported. Later ones follow from it.
         if self.problems.iter().any(|problem| problem.field == field) {
             return;
         }
@@ -204,7 +205,7 @@ impl Rules {
                 format_ms(raft.heartbeat_interval_ms),
                 format!(
                     "must be less than half of raft.election_timeout_min_ms ({}), so that one late heartbeat \
-                     does not cost an election: lower it, or raise the timeout above {}",
+                     does not cause an election: lower it, or raise the timeout above {}",
                     format_ms(min),
                     format_ms(raft.heartbeat_interval_ms.saturating_mul(2))
                 ),
@@ -215,7 +216,7 @@ impl Rules {
                 "raft.election_timeout_min_ms",
                 format_ms(min),
                 format!(
-                    "must be less than raft.election_timeout_max_ms ({}), so that voters do not stand at the \
+                    "must be less than raft.election_timeout_max_ms ({}), so that voters do not campaign at the \
                      same moment; twice as long is usual",
                     format_ms(max)
                 ),
@@ -272,7 +273,7 @@ impl Rules {
                 "raft.log_entries_max",
                 0,
                 format!(
-                    "must be at least 1; {} lets a follower miss as many writes",
+                    "must be at least 1; the default is {}",
                     limits::LOG_ENTRIES_DEFAULT
                 ),
             );
@@ -429,7 +430,7 @@ impl Rules {
             self.refuse(
                 "storage.flush_interval_ms",
                 format_ms(storage.flush_interval_ms),
-                "must be from 10ms to 1h: shorter costs the disk, longer costs time after a crash",
+                "must be from 10ms to 1h: a shorter time adds disk load, a longer one slows the start after a crash",
             );
         }
     }
@@ -440,7 +441,7 @@ impl Rules {
             self.refuse(
                 "placement.dead_after_ms",
                 format_ms(dead_after_ms),
-                "must be from 1s to 168h: shorter copies the data of nodes that only start anew",
+                "must be from 1s to 168h: with a shorter time, a restart of a node would move its replicas",
             );
         }
         if config.placement.zone_dead_after() < config.placement.dead_after() {
@@ -467,7 +468,7 @@ impl Rules {
             self.refuse(
                 "log.level",
                 level,
-                "must be error, warn, info, debug, trace or off, or such directives as \
+                "must be error, warn, info, debug, trace or off, or a filter such as \
                  info,holdfast_consensus::raft=debug",
             );
         }

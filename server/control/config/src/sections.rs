@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AuditConfig, AuthConfig, BackupConfig, ClientsConfig, CompactionConfig, ConsoleConfig,
-    TlsConfig, TracesConfig, node_section::NodeConfig, quantity,
+    TlsConfig, TracesConfig, node_section::NodeConfig,
 };
-use crate::limits;
+use crate::{limits, setting::section};
 
 /// The configuration of a node. After [`Config::resolve`]:
 ///
@@ -25,17 +25,17 @@ pub struct Config {
     pub node: NodeConfig,
     /// The cluster as it is first created.
     pub cluster: ClusterConfig,
-    /// Certificates.
+    /// TLS certificates of the client port and the peer port.
     pub tls: TlsConfig,
     /// Tokens and passwords.
     pub auth: AuthConfig,
     /// The audit log.
     pub audit: AuditConfig,
-    /// What one client may use.
+    /// Limits per client.
     pub clients: ClientsConfig,
     /// Timing and retention of the Raft groups.
     pub raft: RaftConfig,
-    /// Bounds that an operator may move.
+    /// Bounds that an operator may change.
     pub limits: LimitsConfig,
     /// Log segments, memory tables and the engine.
     pub storage: StorageConfig,
@@ -53,26 +53,17 @@ pub struct Config {
     pub log: LogConfig,
 }
 
-/// The initial cluster. All initial members must have the same values.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ClusterConfig {
-    /// The name of the cluster.
-    pub name: String,
-    /// Client URLs of a running cluster that this node joins. Empty for a node that founds one.
-    #[serde(deserialize_with = "value::list")]
-    pub join: Vec<String>,
-    /// The initial members. Empty before `resolve` means this node alone. Empty for a node that joins.
-    pub members: Vec<Member>,
-}
-
-impl Default for ClusterConfig {
-    fn default() -> Self {
-        ClusterConfig {
-            name: "holdfast".to_owned(),
-            join: Vec::new(),
-            members: Vec::new(),
-        }
+section! {
+    /// The initial cluster. All initial members must have the same values.
+    pub struct ClusterConfig in "cluster" {
+        /// Name of the cluster. Nodes with a different cluster name or different initial members cannot connect.
+        name: String = "holdfast".to_owned(), Text, "cluster-name";
+        /// Client URLs of nodes of a running cluster that this node joins. Keep the flag when you restart the node. May
+        /// be repeated.
+        join: Vec<String> = Vec::new(), Urls, "join", "none: this node founds a cluster";
+        /// The nodes that found the cluster, including this one. Use the same list on each of them. Later nodes use
+        /// --join. May be repeated.
+        members: Vec<Member> = Vec::new(), Members, "initial-cluster", "this node alone";
     }
 }
 
@@ -80,66 +71,46 @@ impl Default for ClusterConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Member {
-    /// Number of the node.
+    /// The member id of the node, 1 or more.
     #[serde(deserialize_with = "value::number")]
     pub id: u64,
     /// Failure domain of the node.
     pub zone: String,
-    /// How other nodes reach it.
+    /// The URL at which other nodes reach the member.
     pub peer_url: String,
-    /// How clients reach it.
+    /// The URL at which clients reach the member.
     pub client_url: String,
 }
 
-/// Timing and retention of the Raft groups.
-///
-/// The timeouts are a fallback. The failure detector has a dead, silent or stalled leader replaced long before they
-/// expire.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct RaftConfig {
-    /// Time between heartbeats of a leader, in milliseconds.
-    #[serde(with = "quantity::ms")]
-    pub heartbeat_interval_ms: u64,
-    /// Shortest time before a voter stands for election, counted from the end of the leader's
-    /// lease, in milliseconds. The lease is `election_timeout_max_ms` long: a leader that the detector
-    /// does not find dead is replaced between (max + min) and 2 × max after its last sign of life.
-    #[serde(with = "quantity::ms")]
-    pub election_timeout_min_ms: u64,
-    /// Longest time before a voter stands for election after the leader's lease, and the length of
-    /// that lease, in milliseconds.
-    #[serde(with = "quantity::ms")]
-    pub election_timeout_max_ms: u64,
-    /// How often a leader without a quorum looks for one, in milliseconds. 0 before `resolve`
-    /// means twice `election_timeout_max_ms`.
-    #[serde(with = "quantity::ms")]
-    pub quorum_loss_probe_interval_ms: u64,
-    /// Declared round trip to the farthest voter, in milliseconds.
-    #[serde(with = "quantity::ms")]
-    pub worst_voter_rtt_ms: u64,
-    /// Most entries in one append message.
-    #[serde(deserialize_with = "value::number")]
-    pub max_payload_entries: u64,
-    /// Entries of a group kept in the log behind its checkpoint. Commands that arrive together share one.
-    #[serde(deserialize_with = "value::number")]
-    pub log_entries_max: u64,
-    /// Bytes of a group kept in the log behind its checkpoint.
-    #[serde(with = "quantity::bytes")]
-    pub log_bytes_max: u64,
-}
-
-impl Default for RaftConfig {
-    fn default() -> Self {
-        RaftConfig {
-            heartbeat_interval_ms: 1_000,
-            election_timeout_min_ms: 3_000,
-            election_timeout_max_ms: 5_000,
-            quorum_loss_probe_interval_ms: 0,
-            worst_voter_rtt_ms: 1,
-            max_payload_entries: limits::APPEND_ENTRIES_DEFAULT,
-            log_entries_max: limits::LOG_ENTRIES_DEFAULT,
-            log_bytes_max: limits::LOG_BYTES_DEFAULT,
-        }
+section! {
+    /// Timing and retention of the Raft groups.
+    ///
+    /// The timeouts are a fallback. The failure detector starts an election long before they expire if the leader is
+    /// down, unreachable or stalled.
+    pub struct RaftConfig in "raft" {
+        /// Time between a leader's heartbeats. Must be less than half of the minimum election timeout.
+        heartbeat_interval_ms: u64 = 1_000, Millis, "heartbeat-interval-ms";
+        // Without the detector, a leader is replaced between (max + min) and 2 × max after its last message.
+        /// Minimum time from the end of the leader's lease to an election. Must be at least ten times the worst round
+        /// trip between voters.
+        election_timeout_min_ms: u64 = 3_000, Millis, "election-timeout-min-ms";
+        /// Maximum time from the end of the leader's lease to an election, and the length of that lease. Election
+        /// timeouts are a fallback: the failure detector usually replaces a failed leader much sooner.
+        election_timeout_max_ms: u64 = 5_000, Millis, "election-timeout-max-ms";
+        /// How often a leader without a quorum tries to reach one. Must be at least twice the maximum election timeout.
+        quorum_loss_probe_interval_ms: u64 = 0,
+            Millis, "quorum-loss-probe-interval-ms", "twice the maximum election timeout";
+        /// Your measured round-trip time to the farthest voter. The election timeout is checked against it.
+        worst_voter_rtt_ms: u64 = 1, Millis, "worst-voter-rtt-ms";
+        /// Maximum number of log entries in one message to a follower.
+        max_payload_entries: u64 = limits::APPEND_ENTRIES_DEFAULT, Integer, "max-payload-entries";
+        // Commands that arrive together share one entry.
+        /// Number of log entries that a keyspace keeps after flushing them. A follower that is further behind gets a
+        /// snapshot.
+        log_entries_max: u64 = limits::LOG_ENTRIES_DEFAULT, Integer, "log-entries-max";
+        /// Size of the log entries that a keyspace keeps after flushing them. A follower that is further behind gets a
+        /// snapshot.
+        log_bytes_max: u64 = limits::LOG_BYTES_DEFAULT, Bytes, "log-bytes-max";
     }
 }
 
@@ -165,99 +136,65 @@ impl RaftConfig {
     }
 }
 
-/// Bounds that an operator may change. The other bounds are constants in each crate's `limits` module.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct LimitsConfig {
-    /// Largest request of a client, in bytes.
-    #[serde(with = "quantity::bytes")]
-    pub request_bytes_max: usize,
-    /// Most operations in a list of a transaction.
-    #[serde(deserialize_with = "value::number")]
-    pub txn_ops_max: usize,
-    /// Most proposals of a group under way on this node.
-    #[serde(deserialize_with = "value::number")]
-    pub proposals_in_flight_max: usize,
-    /// Most bytes of proposals of a group under way on this node.
-    #[serde(with = "quantity::bytes")]
-    pub proposals_in_flight_bytes_max: usize,
-    /// Most linearizable reads of a group waiting for their read index on this node.
-    #[serde(deserialize_with = "value::number")]
-    pub reads_waiting_max: usize,
-    /// Most requests queued for one peer.
-    #[serde(deserialize_with = "value::number")]
-    pub forward_queue_requests_max: usize,
-    /// Most bytes of snapshots sent per second, all receivers together.
-    #[serde(with = "quantity::bytes")]
-    pub snapshot_bytes_per_second_max: u64,
-    /// Clients whose writes a new keyspace remembers.
-    #[serde(deserialize_with = "value::number")]
-    pub retry_clients_max: usize,
-    /// Bytes of answers that a new keyspace remembers.
-    #[serde(with = "quantity::bytes")]
-    pub retry_bytes_max: u64,
-}
-
-impl Default for LimitsConfig {
-    fn default() -> Self {
-        LimitsConfig {
-            request_bytes_max: limits::REQUEST_BYTES_DEFAULT as usize,
-            txn_ops_max: limits::TXN_OPS_DEFAULT,
-            proposals_in_flight_max: limits::PROPOSALS_IN_FLIGHT_DEFAULT,
-            proposals_in_flight_bytes_max: limits::PROPOSALS_IN_FLIGHT_BYTES_DEFAULT as usize,
-            reads_waiting_max: limits::READS_WAITING_DEFAULT,
-            forward_queue_requests_max: limits::FORWARD_QUEUE_REQUESTS_DEFAULT,
-            snapshot_bytes_per_second_max: limits::SNAPSHOT_BYTES_PER_SECOND_DEFAULT,
-            retry_clients_max: limits::RETRY_CLIENTS_DEFAULT,
-            retry_bytes_max: limits::RETRY_BYTES_DEFAULT,
-        }
+section! {
+    /// Bounds that an operator may change. The other bounds are constants in each crate's `limits` module.
+    pub struct LimitsConfig in "limits" {
+        /// Maximum size of a client request. Larger requests fail with InvalidArgument, as in etcd.
+        request_bytes_max: usize = limits::REQUEST_BYTES_DEFAULT as usize, Bytes, "request-bytes-max";
+        /// Maximum number of operations in each list of a transaction. Larger transactions fail with InvalidArgument,
+        /// as in etcd.
+        txn_ops_max: usize = limits::TXN_OPS_DEFAULT, Integer, "txn-ops-max";
+        /// Maximum number of pending writes per keyspace on this node. Further writes fail with ResourceExhausted and
+        /// have no effect.
+        proposals_in_flight_max: usize = limits::PROPOSALS_IN_FLIGHT_DEFAULT, Integer, "proposals-in-flight-max";
+        /// Maximum total size of pending writes per keyspace on this node. Further writes fail with ResourceExhausted
+        /// and have no effect.
+        proposals_in_flight_bytes_max: usize = limits::PROPOSALS_IN_FLIGHT_BYTES_DEFAULT as usize,
+            Bytes, "proposals-in-flight-bytes-max";
+        /// Maximum number of waiting linearizable reads per keyspace on this node. Further reads fail with
+        /// ResourceExhausted.
+        reads_waiting_max: usize = limits::READS_WAITING_DEFAULT, Integer, "reads-waiting-max";
+        /// Maximum number of requests queued for one other node. Further requests fail with ResourceExhausted and have
+        /// no effect.
+        forward_queue_requests_max: usize = limits::FORWARD_QUEUE_REQUESTS_DEFAULT,
+            Integer, "forward-queue-requests-max";
+        /// Maximum amount of snapshot data that this node sends per second.
+        snapshot_bytes_per_second_max: u64 = limits::SNAPSHOT_BYTES_PER_SECOND_DEFAULT,
+            Bytes, "snapshot-bytes-per-second-max";
+        /// Number of clients per keyspace that can safely retry writes. At the limit, the client that has been idle
+        /// longest must register again. Applies to new keyspaces only.
+        retry_clients_max: usize = limits::RETRY_CLIENTS_DEFAULT, Integer, "retry-clients-max";
+        /// Total size of the responses that a keyspace keeps for retries. At the limit, the clients that have been idle
+        /// longest must register again. Applies to new keyspaces only.
+        retry_bytes_max: u64 = limits::RETRY_BYTES_DEFAULT, Bytes, "retry-bytes-max";
     }
 }
 
-/// Log segments, memory tables and the engine. There is no switch that turns fsync off.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct StorageConfig {
-    /// The engine that stores the state on disk.
-    #[serde(deserialize_with = "value::word")]
-    pub engine: EngineName,
-    /// Size of a segment of the log, in bytes.
-    #[serde(with = "quantity::bytes")]
-    pub log_segment_bytes: u64,
-    /// Bytes of all files of the log of this node. 0 before `resolve` means twice
-    /// `raft.log_bytes_max` and eight segments.
-    #[serde(with = "quantity::bytes")]
-    pub log_bytes_max: u64,
-    /// Bytes of the memory tables of all groups; as much again is on its way to the disk.
-    #[serde(with = "quantity::bytes")]
-    pub table_bytes_max: u64,
-    /// Memory for pages of the database of the node, in bytes.
-    #[serde(with = "quantity::bytes")]
-    pub cache_bytes: u64,
-    /// Bytes that stay free on the disk, and at most a quarter of it. With less free space, writes that grow the data
-    /// are refused.
-    #[serde(with = "quantity::bytes")]
-    pub reserve_bytes: u64,
-    /// Longest time before applied entries are made durable in the checkpoint, in milliseconds.
-    #[serde(with = "quantity::ms")]
-    pub flush_interval_ms: u64,
-}
-
-impl Default for StorageConfig {
-    fn default() -> Self {
-        StorageConfig {
-            engine: EngineName::LsmTree,
-            log_segment_bytes: limits::LOG_SEGMENT_BYTES_DEFAULT,
-            log_bytes_max: 0,
-            table_bytes_max: limits::TABLE_BYTES_DEFAULT,
-            cache_bytes: limits::CACHE_BYTES_DEFAULT,
-            reserve_bytes: limits::RESERVE_BYTES_DEFAULT,
-            flush_interval_ms: 5_000,
-        }
+section! {
+    /// Log segments, memory tables and the engine. There is no switch that turns fsync off.
+    pub struct StorageConfig in "storage" {
+        /// Storage engine: lsm-tree or sled. After a change, the next start copies the data to the new engine.
+        engine: EngineName = EngineName::LsmTree, Choice(&["sled", "lsm-tree"]), "storage-engine";
+        /// Size of each preallocated log file. Must hold two requests of the maximum size.
+        log_segment_bytes: u64 = limits::LOG_SEGMENT_BYTES_DEFAULT, Bytes, "log-segment-bytes";
+        /// Maximum total size of this node's log files. Above it, old entries are repacked or deleted. A follower that
+        /// needs deleted entries gets a snapshot.
+        log_bytes_max: u64 = 0, Bytes, "node-log-bytes-max", "twice raft.log_bytes_max plus eight segments";
+        /// Size of the write buffer that all keyspaces share. A second buffer of this size is used during a flush.
+        /// Writes wait when both are full.
+        table_bytes_max: u64 = limits::TABLE_BYTES_DEFAULT, Bytes, "table-bytes-max";
+        /// Size of the storage engine's read cache.
+        cache_bytes: u64 = limits::CACHE_BYTES_DEFAULT, Bytes, "cache-bytes";
+        /// Disk space to keep free, capped at a quarter of the disk. With less free space, writes that add data fail
+        /// with ResourceExhausted. Deletes and compactions still work.
+        reserve_bytes: u64 = limits::RESERVE_BYTES_DEFAULT, Bytes, "reserve-bytes";
+        /// Maximum time before writes are flushed to the storage engine. Acknowledged writes are already durable in the
+        /// log.
+        flush_interval_ms: u64 = 5_000, Millis, "flush-interval-ms";
     }
 }
 
-/// A checkpoint engine.
+/// A storage engine of the state store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EngineName {
@@ -274,24 +211,14 @@ impl StorageConfig {
     }
 }
 
-/// The placement of the replicas of keyspaces. The values on the leader of the group `system` apply.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct PlacementConfig {
-    /// Time without a sign of life after which other nodes replace a node as voter, in milliseconds.
-    #[serde(with = "quantity::ms")]
-    pub dead_after_ms: u64,
-    /// The same while a whole zone is down. 0 means six times `dead_after_ms`.
-    #[serde(with = "quantity::ms")]
-    pub zone_dead_after_ms: u64,
-}
-
-impl Default for PlacementConfig {
-    fn default() -> Self {
-        PlacementConfig {
-            dead_after_ms: 300_000,
-            zone_dead_after_ms: 0,
-        }
+section! {
+    /// The placement of the replicas of keyspaces. The values on the leader of the group `system` apply.
+    pub struct PlacementConfig in "placement" {
+        /// How long a node must be unreachable before its replicas move to other nodes. Moving copies the data, so
+        /// allow enough time for a reboot.
+        dead_after_ms: u64 = 300_000, Millis, "dead-after-ms";
+        /// How long all nodes of a zone must be unreachable before any replica moves off an unreachable node.
+        zone_dead_after_ms: u64 = 0, Millis, "zone-dead-after-ms", "six times placement.dead_after_ms";
     }
 }
 
@@ -310,24 +237,15 @@ impl PlacementConfig {
     }
 }
 
-/// What the process writes to standard error.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct LogConfig {
-    /// The events to log: a level, or directives such as `info,holdfast_consensus::raft=debug`.
-    pub level: String,
-    /// The format of the lines.
-    #[serde(deserialize_with = "value::word")]
-    pub format: LogFormat,
-}
-
-impl Default for LogConfig {
-    fn default() -> Self {
-        LogConfig {
-            // openraft tells every failed message to a peer that is away, hundreds in a second.
-            level: "info,openraft=error,lsm_tree=warn".to_owned(),
-            format: LogFormat::Plain,
-        }
+section! {
+    /// What the process writes to standard error.
+    pub struct LogConfig in "log" {
+        // openraft logs every failed message to an unreachable peer, hundreds in a second.
+        /// What to log to standard error: error, warn, info, debug, trace, off, or a filter such as
+        /// info,holdfast_consensus::raft=debug.
+        level: String = "info,openraft=error,lsm_tree=warn".to_owned(), Text, "log-level";
+        /// Format of log lines: plain or json.
+        format: LogFormat = LogFormat::Plain, Choice(&["plain", "json"]), "log-format";
     }
 }
 
@@ -352,7 +270,7 @@ impl Config {
         toml::to_string_pretty(self).expect("numbers, strings and addresses have a form in TOML")
     }
 
-    /// The member of the initial cluster that is this node.
+    /// Returns this node's entry in the list of initial members.
     pub fn this_member(&self) -> Option<&Member> {
         self.cluster
             .members

@@ -1,4 +1,4 @@
-//! Every rule has a test that breaks it alone, and a test that what keeps it is accepted.
+//! Tests of the rules. For each rule, one configuration breaks only that rule, and a valid one is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,8 +14,8 @@ fn member(id: u64, zone: &str) -> Member {
     }
 }
 
-/// Node 2 of three, with nothing else given.
-fn sound() -> Config {
+/// Returns a valid configuration for node 2 of three, with defaults for all optional settings.
+fn valid() -> Config {
     let mut config = Config::default();
     config.node.id = 2;
     config.node.zone = "zone-b".to_owned();
@@ -38,9 +38,9 @@ fn problems(config: Config) -> Vec<Problem> {
     }
 }
 
-/// The change makes exactly one problem: of this field, with this value, and with this in its remedy.
+/// Asserts that `change` causes exactly one problem, with this field and value. Its remedy must contain `remedy`.
 pub(super) fn refused(change: impl FnOnce(&mut Config), field: &str, value: &str, remedy: &str) {
-    let mut config = sound();
+    let mut config = valid();
     change(&mut config);
     let found = problems(config);
     assert_eq!(found.len(), 1, "{found:?}");
@@ -58,8 +58,8 @@ pub(super) fn refused(change: impl FnOnce(&mut Config), field: &str, value: &str
 }
 
 #[test]
-fn what_follows_from_other_values_is_filled_in() {
-    let config = sound().resolve().unwrap();
+fn derived_values_are_filled_in() {
+    let config = valid().resolve().unwrap();
     assert_eq!(config.node.advertise_client_url, "http://10.0.0.2:2379");
     assert_eq!(config.node.advertise_peer_url, "http://10.0.0.2:2380");
     assert_eq!(config.raft.quorum_loss_probe_interval_ms, 10_000);
@@ -74,7 +74,7 @@ fn what_follows_from_other_values_is_filled_in() {
 
 #[test]
 fn a_node_alone_is_a_cluster_of_one() {
-    let mut config = sound();
+    let mut config = valid();
     config.cluster.members.clear();
     let config = config.resolve().unwrap();
     assert_eq!(config.cluster.members, [member(2, "zone-b")]);
@@ -83,7 +83,7 @@ fn a_node_alone_is_a_cluster_of_one() {
 
 #[test]
 fn a_slash_at_the_end_of_a_url_means_nothing() {
-    let mut config = sound();
+    let mut config = valid();
     config.node.advertise_peer_url = "http://10.0.0.2:2380/".to_owned();
     config.cluster.members[0].peer_url.push('/');
     let config = config.resolve().unwrap();
@@ -92,7 +92,7 @@ fn a_slash_at_the_end_of_a_url_means_nothing() {
 }
 
 #[test]
-fn the_node_must_say_who_it_is() {
+fn id_zone_and_data_dir_are_required() {
     let found = problems(Config::default());
     let fields: Vec<&str> = found.iter().map(|problem| problem.field.as_str()).collect();
     assert_eq!(
@@ -149,7 +149,7 @@ fn advertised_urls_are_such_that_others_can_connect() {
         ("10.0.0.2:2380", "scheme"),
         ("http://10.0.0.2", "no port"),
         ("http://10.0.0.2:2380/kv", "a path"),
-        ("http://10 0 0 2:2380", "no URL"),
+        ("http://10 0 0 2:2380", "not a URL"),
     ] {
         let set = |c: &mut Config| {
             c.node.advertise_peer_url = url.to_owned();
@@ -226,8 +226,8 @@ fn members_are_distinct_and_contain_this_node() {
 }
 
 #[test]
-fn even_clusters_and_heavy_zones_are_warned_of() {
-    let mut config = sound();
+fn an_even_cluster_and_a_zone_with_half_of_the_nodes_get_warnings() {
+    let mut config = valid();
     config.cluster.members.push(member(4, "zone-b"));
     let warnings = config.resolve().unwrap().warnings();
     assert_eq!(warnings.len(), 2, "{warnings:?}");
@@ -419,7 +419,7 @@ fn a_misspelt_log_level_is_refused() {
         "info,holdfast_server::raft=debug",
         "warn, sled=off",
     ] {
-        let mut config = sound();
+        let mut config = valid();
         config.log.level = level.to_owned();
         assert!(problems(config).is_empty(), "{level}");
     }
@@ -427,7 +427,7 @@ fn a_misspelt_log_level_is_refused() {
 
 #[test]
 fn all_problems_are_reported_at_once() {
-    let mut config = sound();
+    let mut config = valid();
     config.raft.max_payload_entries = 0;
     config.node.worker_threads = 1025;
     config.storage.cache_bytes = 0;
@@ -443,7 +443,7 @@ fn all_problems_are_reported_at_once() {
 
 #[test]
 fn toml_is_read_back_as_it_was_written() {
-    for config in [Config::default(), sound(), sound().resolve().unwrap()] {
+    for config in [Config::default(), valid(), valid().resolve().unwrap()] {
         let text = config.to_toml();
         assert_eq!(Config::from_toml(&text).unwrap(), config, "{text}");
     }
@@ -589,7 +589,7 @@ fn the_initial_cluster_is_read_from_its_short_form() {
     ] {
         given.flags.insert(flag.to_owned(), text.to_owned());
     }
-    assert_eq!(load(&given).unwrap(), sound().resolve().unwrap());
+    assert_eq!(load(&given).unwrap(), valid().resolve().unwrap());
 }
 
 #[test]
@@ -670,7 +670,7 @@ fn settings_and_structs_agree() {
     }
 }
 
-/// The file that operators begin with.
+/// The sample configuration file for operators.
 const EXAMPLE: &str = include_str!("../../../../deploy/holdfast.toml");
 
 #[test]

@@ -1,9 +1,9 @@
-//! Which times a node accepts.
+//! Tests of the accepted ranges of times.
 
 use super::tests::refused;
 
 #[test]
-fn times_that_are_too_short_are_refused_with_what_they_would_cost() {
+fn times_that_are_too_short_are_refused() {
     refused(
         |c| c.storage.flush_interval_ms = 5,
         "storage.flush_interval_ms",

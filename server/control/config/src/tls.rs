@@ -2,40 +2,38 @@
 
 use std::path::{Path, PathBuf};
 
-use holdfast_settings::value;
-use serde::{Deserialize, Serialize};
+use crate::setting::section;
 
-/// Certificates. An empty path means that there is no such file.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct TlsConfig {
-    /// The certificate of the client port. It switches TLS on for that port.
-    pub cert_file: PathBuf,
-    /// Its key.
-    pub key_file: PathBuf,
-    /// The CAs of clients. With it, each client must show a certificate, as in etcd.
-    pub trusted_ca_file: PathBuf,
-    /// The common name of a client's certificate is its user. It needs `trusted_ca_file`.
-    #[serde(deserialize_with = "value::switch")]
-    pub client_cert_auth: bool,
-    /// The certificate with which this node serves and calls other nodes. It switches TLS on for the peer port.
-    pub peer_cert_file: PathBuf,
-    /// Its key.
-    pub peer_key_file: PathBuf,
-    /// The CAs of nodes.
-    pub peer_trusted_ca_file: PathBuf,
-    /// Refuses a configuration without `peer_trusted_ca_file`.
-    #[serde(deserialize_with = "value::switch")]
-    pub peer_client_cert_auth: bool,
-    /// The certificate of another node must have one of these common names. Empty allows any.
-    #[serde(deserialize_with = "value::list")]
-    pub peer_cert_allowed_cn: Vec<String>,
-    /// The certificate of another node must be valid for one of these hosts. Empty allows any.
-    #[serde(deserialize_with = "value::list")]
-    pub peer_cert_allowed_hostname: Vec<String>,
-    /// Ports with a certificate also accept connections without TLS.
-    #[serde(deserialize_with = "value::switch")]
-    pub allow_plain: bool,
+section! {
+    /// TLS certificates. An empty path means that the file is not set.
+    pub struct TlsConfig in "tls" {
+        /// Certificate of the client port in PEM format, followed by its chain. All TLS files are read again when they
+        /// change.
+        cert_file: PathBuf = PathBuf::new(), File, "cert-file", "no TLS for clients";
+        /// Private key of --cert-file.
+        key_file: PathBuf = PathBuf::new(), File, "key-file", "none";
+        /// CAs of the clients. With this file, every client must show a certificate, as in etcd.
+        trusted_ca_file: PathBuf = PathBuf::new(), File, "trusted-ca-file", "clients need no certificate";
+        /// Take the common name of a client's certificate as its user. Needs --trusted-ca-file.
+        client_cert_auth: bool = false, Switch, "client-cert-auth";
+        /// Certificate with which this node serves and calls other nodes. It must have the name of this node, or the
+        /// host of its peer URL.
+        peer_cert_file: PathBuf = PathBuf::new(), File, "peer-cert-file", "no TLS between nodes";
+        /// Private key of --peer-cert-file.
+        peer_key_file: PathBuf = PathBuf::new(), File, "peer-key-file", "none";
+        /// CAs of the nodes. Only a node with a certificate from them can connect or join.
+        peer_trusted_ca_file: PathBuf = PathBuf::new(), File, "peer-trusted-ca-file", "none";
+        /// Refuse to start without --peer-trusted-ca-file.
+        peer_client_cert_auth: bool = false, Switch, "peer-client-cert-auth";
+        /// The certificate of another node must have one of these common names.
+        peer_cert_allowed_cn: Vec<String> = Vec::new(), Names, "peer-cert-allowed-cn", "any";
+        /// The certificate of another node must be valid for one of these DNS names or IP addresses. Use this or
+        /// --peer-cert-allowed-cn.
+        peer_cert_allowed_hostname: Vec<String> = Vec::new(), Names, "peer-cert-allowed-hostname", "any";
+        /// Also accept connections without TLS, while a running cluster moves to TLS. The node is not secure until you
+        /// remove this.
+        allow_plain: bool = false, Switch, "allow-plain";
+    }
 }
 
 fn is_set(path: &Path) -> bool {
@@ -74,8 +72,9 @@ impl TlsConfig {
         ]
     }
 
-    /// The field and the remedy of each setting that is missing or in conflict. The node reads the files when it starts.
-    pub(crate) fn problems(&self) -> Vec<(&'static str, &'static str)> {
+    /// Returns the field, value and remedy of each missing or conflicting setting. The files are checked when the node
+    /// starts.
+    pub(crate) fn problems(&self) -> Vec<(&'static str, String, &'static str)> {
         let client = [&self.cert_file, &self.key_file, &self.trusted_ca_file];
         let has_client = self.client_cert_auth || client.iter().any(|path| is_set(path));
         let peer = [
@@ -105,9 +104,10 @@ impl TlsConfig {
         let missing = needed.into_iter().filter(|(_, path, _)| !is_set(path));
         let conflict = (has_lists == [true, true]).then_some((
             "tls.peer_cert_allowed_hostname",
+            self.peer_cert_allowed_hostname.join(","),
             "use either --peer-cert-allowed-cn or --peer-cert-allowed-hostname, as in etcd",
         ));
-        let missing = missing.map(|(field, _, remedy)| (field, remedy));
+        let missing = missing.map(|(field, _, remedy)| (field, String::new(), remedy));
         missing.chain(conflict).collect()
     }
 }
@@ -121,7 +121,7 @@ pub(crate) fn use_https(url: &mut String) {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Config, ConfigError};
+    use crate::{Config, ConfigError, Given, load};
 
     const CLIENT: &str = "cert_file = 'c'\nkey_file = 'k'\n";
     const PEER: &str = "peer_cert_file = 'c'\npeer_key_file = 'k'\npeer_trusted_ca_file = 'ca'\n";
@@ -146,6 +146,22 @@ mod tests {
             assert!(config.node.advertise_client_url.starts_with(client));
             assert!(config.node.advertise_peer_url.starts_with(peer));
         }
+    }
+
+    #[test]
+    fn a_conflict_of_the_allow_lists_shows_the_given_value() {
+        let flags = [
+            ("peer-cert-allowed-cn", "a"),
+            ("peer-cert-allowed-hostname", "b,c"),
+        ];
+        let given = Given {
+            flags: flags.map(|(flag, text)| (flag.into(), text.into())).into(),
+            ..Given::default()
+        };
+        let error = load(&given).unwrap_err().to_string();
+        let expected =
+            "tls.peer_cert_allowed_hostname = b,c (from --peer-cert-allowed-hostname): use either";
+        assert!(error.contains(expected), "{error}");
     }
 
     #[test]

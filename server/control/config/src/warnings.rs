@@ -32,7 +32,7 @@ fn member_warnings(config: &Config) -> Vec<String> {
     for route in &config.node.peer_routes {
         if !members.iter().any(|member| member.id == route.id) {
             warnings.push(format!(
-                "node.peer_routes has a way to node {}, which is none of cluster.members: it is used only if a node joins with that id",
+                "node.peer_routes has a route to node {}, which is not in cluster.members: it is used only if a node joins with that id",
                 route.id
             ));
         }

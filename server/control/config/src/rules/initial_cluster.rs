@@ -44,7 +44,7 @@ impl Rules {
             self.refuse(
                 "node.data_dir",
                 "",
-                "name the directory that the node keeps everything in: --data-dir DIR",
+                "name the directory for the data of this node: --data-dir DIR",
             );
         }
         self.within(
@@ -99,9 +99,6 @@ impl Rules {
 
     pub(super) fn tls(&mut self, config: &Config) {
         let (node, tls) = (&config.node, &config.tls);
-        for (field, remedy) in tls.problems() {
-            self.refuse(field, "", remedy);
-        }
         let mut needs = |field: &str, url: &str, has_tls: bool, flag: &str| {
             if url.starts_with("https://") && !has_tls {
                 self.refuse(field, url, format!("asks for TLS, which needs {flag}"));
@@ -131,14 +128,15 @@ impl Rules {
                 self.refuse(field("id"), route.id, "must be the number of another node");
             }
             if routes[..at].iter().any(|other| other.id == route.id) {
-                let remedy = "is given twice: there is one way to a node";
+                let remedy = "is given twice: a node can have only one route";
                 self.refuse(field("id"), route.id, remedy);
             }
             self.url(&field("url"), &route.url, "");
         }
     }
 
-    /// Domains are names (RFC 1123, 2.1), and one of numbers only could be the end of an address.
+    /// Checks that each domain is a host name (RFC 1123, 2.1). A numeric last label is refused, because it could be the
+    /// end of an IP address.
     pub(super) fn keyspace_domains(&mut self, domains: &[String]) {
         let is_label = |label: &str| {
             (1..=63).contains(&label.len())
@@ -186,7 +184,7 @@ impl Rules {
         let mut seen: BTreeMap<String, (u64, &str)> = BTreeMap::new();
         for (at, member) in cluster.members.iter().enumerate() {
             let field = |name: &str| format!("cluster.members[{at}].{name}");
-            // What this node says of itself is checked under `node`.
+            // The entry of this node is checked with the section `node`.
             let this = member.id == node.id;
             if member.id == 0 && !this {
                 self.refuse(field("id"), 0, "must be 1 or more");
@@ -203,7 +201,7 @@ impl Rules {
                 self.refuse(
                     field("id"),
                     member.id,
-                    "is given to two members: every node has its own",
+                    "is given to two members: every node needs its own id",
                 );
             }
             for (name, url) in [
@@ -218,7 +216,7 @@ impl Rules {
                         field(name),
                         url,
                         format!(
-                            "is also the {other} of member {id}: every URL leads to one listener"
+                            "is also the {other} of member {id}: every listener needs its own URL"
                         ),
                     );
                 }
@@ -243,7 +241,7 @@ impl Rules {
             );
             return;
         };
-        // The list only founds a cluster. A node that has run before may have moved since.
+        // The member list only applies to the first start. The zone and URLs of a node may have changed since then.
         if node.data_dir.join("identity.json").exists() {
             return;
         }
@@ -276,14 +274,14 @@ impl Rules {
     }
 }
 
-/// What is wrong with the name of a node, a zone or a cluster; `None` if nothing is.
+/// Returns why the name of a node, a zone or a cluster is invalid, or `None` if it is valid.
 pub fn name_problem(name: &str) -> Option<&'static str> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let is_valid = (1..=64).contains(&name.len()) && name.chars().all(allowed);
     (!is_valid).then_some("must be 1 to 64 letters, digits, '-', '_' or '.'")
 }
 
-/// What is wrong with the URL of a listener; `None` if nothing is.
+/// Returns why the URL of a listener is invalid, or `None` if it is valid.
 pub fn url_problem(url: &str) -> Option<&'static str> {
     if url.is_empty() {
         return Some("is needed here");
@@ -292,7 +290,7 @@ pub fn url_problem(url: &str) -> Option<&'static str> {
         return Some("must be one URL, not a list");
     }
     let Ok(uri) = url.parse::<http::Uri>() else {
-        return Some("is no URL");
+        return Some("is not a URL");
     };
     match uri.scheme_str() {
         Some("http" | "https") => {}
@@ -311,7 +309,9 @@ pub fn url_problem(url: &str) -> Option<&'static str> {
         .trim_start_matches('[')
         .trim_end_matches(']');
     match host.parse::<std::net::IpAddr>() {
-        Ok(ip) if ip.is_unspecified() => Some("is a wildcard address, which nobody can connect to"),
+        Ok(ip) if ip.is_unspecified() => {
+            Some("is a wildcard address, which others cannot connect to")
+        }
         _ => None,
     }
 }
