@@ -1,8 +1,7 @@
 //! The command line of `holdfast`.
 //!
-//! The flags of `holdfast start` are made from [`SETTINGS`], so their help, the environment
-//! variables and the TOML file cannot drift apart. What a command line means is decided here, and
-//! nothing is done: [`parse`] returns an [`Invocation`].
+//! The flags of `holdfast start` are generated from [`SETTINGS`], so they always match the environment variables and
+//! the TOML file. This module has no side effects: [`parse`] returns an [`Invocation`], and `main` runs it.
 
 mod etcd;
 mod help;
@@ -15,7 +14,7 @@ use std::sync::LazyLock;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args as _, Command, FromArgMatches as _};
 
-use holdfast_api::build::Commit;
+use holdfast_server::build::Commit;
 use holdfast_dev::DevArgs;
 use holdfast_server::config::settings::{Kind, SETTINGS, Setting};
 use holdfast_server::config::{self, Config, Given};
@@ -23,12 +22,13 @@ use holdfast_server::config::{self, Config, Given};
 use crate::recover::RecoverArgs;
 use crate::verify::{AlterKeyArgs, VerifyArgs};
 
-/// What a command line asks for.
+/// A parsed command line.
 #[derive(Debug)]
 pub enum Invocation {
     /// Run a node.
     Start {
-        /// What was given; [`holdfast_server::config::load`] makes the configuration of it.
+        /// The flags, environment variables and file from which [`holdfast_server::config::load`] builds the
+        /// configuration.
         given: Given,
         /// Only check the configuration and print it.
         check: bool,
@@ -45,7 +45,7 @@ pub enum Invocation {
     Completions(clap_complete::Shell),
 }
 
-/// The whole command line.
+/// Returns the definition of all commands and flags.
 pub fn command() -> Command {
     Command::new("holdfast")
         .version(version())
@@ -83,8 +83,8 @@ pub fn command() -> Command {
         )
 }
 
-/// Reads a command line. The error knows its exit code, and help and version are errors too:
-/// [`clap::Error::exit`] does what is right for each.
+/// Parses a command line. Requests for help or the version are errors too. [`clap::Error::exit`] prints each error and
+/// exits with its code.
 pub fn parse(
     args: impl IntoIterator<Item = OsString>,
     environment: BTreeMap<String, String>,
@@ -245,12 +245,12 @@ fn given(matches: &ArgMatches, environment: BTreeMap<String, String>) -> Given {
     }
 }
 
-/// The commit of this program. A debug build does not know it.
+/// Returns the git commit that this program was built from, or `None` in a debug build.
 pub fn commit() -> Option<Commit> {
     Commit::parse(env!("BUILT_COMMIT"))
 }
 
-/// What `--version` says after the name. A program with planted bugs confesses it.
+/// Returns the text that `--version` prints after the name. It says if the build has planted bugs.
 fn version() -> &'static str {
     static VERSION: LazyLock<String> = LazyLock::new(|| {
         let commit = commit().map(|it| format!(" (commit {} of {})", it.hash, it.date()));
@@ -265,8 +265,7 @@ fn version() -> &'static str {
     &VERSION
 }
 
-/// The variables of the environment that concern the configuration. Names and values that are not
-/// UTF-8 cannot be ours and are left out.
+/// Returns the environment variables `HOLDFAST_*` and `ETCD_*`. Variables that are not UTF-8 are skipped.
 pub fn environment() -> BTreeMap<String, String> {
     std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
@@ -284,7 +283,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_of_a_dev_node_is_a_sound_configuration() {
+    fn the_command_line_of_a_dev_node_is_a_valid_configuration() {
         let shape = Shape {
             base_port: 4000,
             distances: vec!["zone-b:zone-a=60ms".parse().unwrap()],

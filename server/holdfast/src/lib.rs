@@ -1,5 +1,5 @@
-//! Writers whose writes can be audited, and the audit, for tests of the program.
+//! Test support: writers that record their writes, and the check that no acknowledged write was lost.
 //!
-//! Everything else of the program is in `main.rs` and private to it.
+//! The rest of the program is private to `main.rs`.
 
 pub use holdfast_dev::unique_writes;

@@ -1,26 +1,22 @@
-//! What the process tells its operator: `tracing` events on standard error.
+//! The log of the process: `tracing` events on standard error.
 //!
-//! Diagnostics share no fate with consensus. Whoever logs formats a line, puts it into a bounded
-//! queue and goes on; a thread of its own writes. So a standard error that is full, closed, or a
-//! pipe that nobody reads costs lines of the log, and nothing else:
+//! Logging never blocks consensus. A thread that logs formats a line and puts it into a bounded queue. A separate
+//! thread writes the lines. If standard error is full, closed or not read, only log lines are lost:
 //!
 //! ```text
 //!   event ─▶ level ─▶ Limited (repeats) ─▶ format ─▶ queue ─▶ thread "log" ─▶ standard error
-//!                        └─ withheld, counted ──▶ summed up by the thread ┘
+//!                        └─ suppressed, counted ─▶ summary by the thread ─┘
 //! ```
 //!
-//! Promises:
+//! Guarantees:
 //!
-//! - logging never waits for standard error, never fails and never panics;
-//! - lines that did not get out are counted, and the count is the first thing written once writing
-//!   works again;
-//! - the same line comes a few times a minute at most, with the number of those withheld
-//!   ([`repeats`]);
-//! - a panic of any thread is logged like everything else;
-//! - what is in the queue when the process ends is written if that takes no longer than
-//!   [`limits::LOG_FLUSH_MAX`].
+//! - Logging never waits for standard error, never fails and never panics.
+//! - Lost lines are counted. The count is the first line that is written when writing works again.
+//! - A repeated line appears at most a few times a minute, with the number of suppressed repeats ([`repeats`]).
+//! - A panic of any thread is logged.
+//! - When the process ends, it waits up to [`limits::LOG_FLUSH_MAX`] for the queued lines to be written.
 //!
-//! Standard output is left to the commands, so that a pipe sees only what a command promises.
+//! The log never uses standard output, so that a pipe gets only the output of a command.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},
@@ -37,19 +33,19 @@ use tracing_subscriber::{
     EnvFilter, filter::ParseError, fmt, layer::SubscriberExt, util::SubscriberInitExt,
 };
 
+use holdfast_host::line_queue::{Bounds, LineQueue};
 use holdfast_server::{
     config::{LogConfig, LogFormat},
     limits,
 };
 
-use self::{limited::Limited, queue::Queue, repeats::Summary};
+use self::{limited::Limited, repeats::Summary};
 
 mod limited;
-mod queue;
 mod repeats;
 
-/// Time between two looks at the lines that were withheld.
-const SUM_UP_EVERY: Duration = Duration::from_secs(1);
+/// The time between two checks for summaries of suppressed lines.
+const SUMMARY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Log filters may name a module by its former path. Such a directive also applies to the present paths.
 const MOVED_TARGETS: &[(&str, &[&str])] = &[
@@ -109,25 +105,25 @@ const MOVED_TARGETS: &[(&str, &[&str])] = &[
     ("holdfast_server::transport", &["holdfast_transport"]),
 ];
 
-/// The one log of the process, as `tracing` has one subscriber and a process one standard error.
+/// The log is global, because a process has one `tracing` subscriber and one standard error.
 static LOG: OnceLock<Log> = OnceLock::new();
 
 struct Log {
-    queue: Arc<Queue>,
+    queue: Arc<LineQueue>,
     limited: Limited,
 }
 
-/// Why nothing can be logged.
+/// Why logging cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The directives of the level do not parse.
+    /// The filter in `log.level` is invalid.
     #[error("log.level: {0}")]
     Level(#[from] ParseError),
-    /// Standard error or the thread that writes to it cannot be had.
-    #[error("the log: {0}")]
+    /// Standard error cannot be duplicated, or the log thread cannot be started.
+    #[error("cannot start logging: {0}")]
     Io(#[from] io::Error),
-    /// Somebody else listens to the events of this process.
-    #[error("the log: {0}")]
+    /// The process already has a `tracing` subscriber.
+    #[error("cannot start logging: {0}")]
     Taken(#[from] tracing_subscriber::util::TryInitError),
 }
 
@@ -136,10 +132,13 @@ pub enum LogError {
 /// Called once, before the first event. A second call changes nothing and returns an error.
 pub fn init(config: &LogConfig) -> Result<(), LogError> {
     let filter = filter(&config.level)?;
-    // A descriptor of its own, without the lock that everything else takes to write there: the
-    // thread may be stuck in a write for good.
+    // The log thread may block in a write forever. So it gets its own descriptor, and never holds the lock of `Stderr`.
     let out = File::from(io::stderr().as_fd().try_clone_to_owned()?);
-    let queue = Arc::new(Queue::new());
+    let queue = Arc::new(LineQueue::new(Bounds {
+        bytes_max: limits::LOG_QUEUE_OUTPUT_BYTES_MAX,
+        line_bytes_max: limits::LOG_LINE_BYTES_MAX,
+        notice_interval: limits::LOG_LOST_NOTICE_INTERVAL,
+    }));
     let limited = Limited::default();
     let registry = tracing_subscriber::registry()
         .with(filter)
@@ -176,7 +175,7 @@ pub fn init(config: &LogConfig) -> Result<(), LogError> {
     Ok(())
 }
 
-/// What the level lets through. `tracing` takes a level with a blank for the name of a module, so it gets none.
+/// Parses a log filter. Whitespace is removed, because `tracing` would take a level with a space for a module name.
 fn filter(level: &str) -> Result<EnvFilter, ParseError> {
     let level: String = level.split_whitespace().collect();
     let mut directives = vec![level.clone()];
@@ -193,8 +192,8 @@ fn filter(level: &str) -> Result<EnvFilter, ParseError> {
     EnvFilter::try_new(directives.join(","))
 }
 
-/// The groups are being shut down: what openraft says of messages that find a group gone is no news.
-/// Without [`init`] there is nothing to do.
+/// Suppresses openraft's log lines from now on. During a shutdown, it reports expected errors about stopped groups.
+/// Does nothing before [`init`].
 pub fn groups_are_stopping() {
     if let Some(log) = LOG.get() {
         let stopping = &log.limited.groups_are_stopping;
@@ -202,37 +201,37 @@ pub fn groups_are_stopping() {
     }
 }
 
-/// Writes what waits, before the process ends. Returns after [`limits::LOG_FLUSH_MAX`] at the
-/// latest, whatever standard error does. Without [`init`] there is nothing to do.
+/// Writes the queued lines before the process ends. Waits at most [`limits::LOG_FLUSH_MAX`], even if standard error
+/// blocks. Does nothing before [`init`].
 pub fn flush() {
     if let Some(log) = LOG.get() {
-        log.sum_up(log.limited.repeats.all(Instant::now()));
+        log.log_summaries(log.limited.repeats.all(Instant::now()));
         log.queue.flush(limits::LOG_FLUSH_MAX);
     }
 }
 
 impl Log {
-    /// The life of the thread: as long as the process.
+    /// Runs the log thread until the process ends.
     fn write_to(&self, mut out: impl Write) {
-        let mut looked = Instant::now();
+        let mut last_check = Instant::now();
         loop {
-            self.queue.write_some(&mut out, SUM_UP_EVERY, &|lost, why| {
+            self.queue.write_some(&mut out, SUMMARY_INTERVAL, &|lost, why| {
                 captured(|| {
                     tracing::warn!(
                         lost,
                         why,
-                        "lines of the log were lost here: standard error did not take them"
+                        "lines of the log were lost here: they could not be written to standard error"
                     );
                 })
             });
-            if looked.elapsed() >= SUM_UP_EVERY {
-                looked = Instant::now();
-                self.sum_up(self.limited.repeats.due(looked));
+            if last_check.elapsed() >= SUMMARY_INTERVAL {
+                last_check = Instant::now();
+                self.log_summaries(self.limited.repeats.due(last_check));
             }
         }
     }
 
-    fn sum_up(&self, summaries: Vec<Summary>) {
+    fn log_summaries(&self, summaries: Vec<Summary>) {
         for summary in summaries {
             let Summary {
                 level,
@@ -241,35 +240,35 @@ impl Log {
                 last,
             } = summary;
             let seconds = within.as_secs();
-            // The level of an event is part of its source.
-            macro_rules! tell {
+            // `tracing` needs the level of an event at compile time.
+            macro_rules! summary {
                 ($level:ident) => {
                     tracing::$level!("repeated {times} times more in {seconds} s, the last: {last}")
                 };
             }
             match level {
-                Level::ERROR => tell!(error),
-                Level::WARN => tell!(warn),
-                _ => tell!(info),
+                Level::ERROR => summary!(error),
+                Level::WARN => summary!(warn),
+                _ => summary!(info),
             }
         }
     }
 }
 
 thread_local! {
-    /// Where the lines of this thread go instead of the queue, while it asks for them.
+    /// While this buffer is set, the log lines of this thread go into it instead of the queue.
     static CAPTURED: RefCell<Option<Vec<u8>>> = const { RefCell::new(None) };
 }
 
-/// The lines that the events of `log` make. Empty if nobody wants to see their level.
+/// Runs `log` and returns its formatted lines instead of queueing them. The result is empty if the filter drops them.
 fn captured(log: impl FnOnce()) -> Vec<u8> {
     CAPTURED.set(Some(Vec::new()));
     log();
     CAPTURED.take().unwrap_or_default()
 }
 
-/// Takes one formatted event. Its writes always succeed.
-struct Line(Arc<Queue>);
+/// Puts one formatted event into the queue. Its writes always succeed.
+struct Line(Arc<LineQueue>);
 
 impl Write for Line {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
@@ -291,7 +290,7 @@ impl Write for Line {
     }
 }
 
-/// The standard hook writes to standard error itself, and waits for it.
+/// Logs a panic through the queue. The standard hook writes directly to standard error, which can block.
 fn log_panic(panic: &std::panic::PanicHookInfo<'_>) {
     let backtrace = Backtrace::capture();
     let backtrace = match backtrace.status() {
@@ -324,7 +323,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_level_that_the_configuration_allows_means_what_it_says() {
+    fn every_accepted_level_sets_the_filter() {
         for (level, most) in [
             ("off", LevelFilter::OFF),
             ("DEBUG", LevelFilter::DEBUG),

@@ -18,7 +18,7 @@ mod recover;
 mod stop;
 mod verify;
 
-/// Small, short-lived allocations on many threads are what a request is made of.
+/// A request makes many small, short-lived allocations on many threads, which suits mimalloc.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -61,7 +61,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// The exit code of a command that has worked on a stopped node.
+/// Prints the error of a command that works on a stopped node, and returns the exit code.
 fn finish_offline(outcome: anyhow::Result<()>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -69,14 +69,13 @@ fn finish_offline(outcome: anyhow::Result<()>) -> ExitCode {
     }
 }
 
-/// Keeps memory that is only reserved from being resident. Each group reserves about two megabytes and
-/// uses a tenth of it, and the allocator asks the system for huge pages, of which the first byte that is
-/// used makes two megabytes resident. Hundreds of groups would take gigabytes.
+/// Disables transparent huge pages. Each group reserves about 2 MB and uses a tenth of it. The allocator asks for huge
+/// pages, so the first used byte makes 2 MB resident. Hundreds of groups would take gigabytes.
 fn without_huge_pages() {
     #[cfg(target_os = "linux")]
     // SAFETY: the call takes numbers and changes a flag of this process.
     let refused = unsafe { libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0) };
-    // A kernel without the flag has no huge pages of this kind either.
+    // A kernel without this flag has no transparent huge pages either.
     #[cfg(target_os = "linux")]
     let _ = refused;
 }
@@ -89,7 +88,7 @@ fn start(given: &Given, check: bool) -> ExitCode {
     };
     let mut warnings = Vec::new();
     let loaded = config::load_with_warnings(given, &mut warnings);
-    // A node that starts writes them to its log instead.
+    // A node that starts writes the warnings to its log instead.
     if check || loaded.is_err() {
         warnings.iter().for_each(warn);
     }
@@ -104,7 +103,7 @@ fn start(given: &Given, check: bool) -> ExitCode {
         return print(config.to_toml().as_bytes());
     }
     if let Some(commit) = cli::commit() {
-        holdfast_api::build::COMMIT.get_or_init(|| commit);
+        holdfast_server::build::COMMIT.get_or_init(|| commit);
     }
     if let Err(error) = logging::init(&config.log) {
         return fail(EXIT_REFUSED, error);
@@ -151,9 +150,9 @@ fn restart() -> std::io::Error {
     Command::new(program).arg0(name).args(args).exec()
 }
 
-/// Runs a node until it is asked to stop, or until it cannot go on.
+/// Runs a node until it gets a stop signal or fails.
 async fn serve(config: Config) -> anyhow::Result<()> {
-    // Before the node starts, so that a signal during a long start is not lost.
+    // Signals are handled before the node starts, so that a signal during a long start is not lost.
     let mut stop = StopWatch::start()?;
     let node = tokio::select! {
         biased;
@@ -167,7 +166,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let name = tokio::select! {
         name = stop.asked() => name,
         failure = node.failed() => {
-            // Taking it apart would wait for the disk that failed.
+            // Dropping the node would wait for the disk that failed.
             std::mem::forget(node);
             return Err(failure.into());
         }
@@ -179,7 +178,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// What kind of trouble ended a node.
+/// Classifies the error that ended a node.
 fn cause(error: &anyhow::Error) -> Cause {
     if let Some(failure) = error.downcast_ref::<NodeFailure>() {
         return failure.cause;
@@ -189,7 +188,7 @@ fn cause(error: &anyhow::Error) -> Cause {
         .map_or(Cause::Other, StartError::cause)
 }
 
-/// An error and its causes, without those that it tells itself.
+/// Formats an error and its causes. A cause that the text already contains is skipped.
 fn chain(error: &anyhow::Error) -> String {
     let mut text = String::new();
     for cause in error.chain().map(ToString::to_string) {
@@ -202,7 +201,7 @@ fn chain(error: &anyhow::Error) -> String {
     text
 }
 
-/// Runs a future on the main thread; what it spawns runs on so many workers, or one for each core.
+/// Runs a future on the main thread. Its tasks run on `workers` threads, by default one for each core.
 fn run<T>(
     workers: Option<usize>,
     future: impl Future<Output = anyhow::Result<T>>,
@@ -213,7 +212,7 @@ fn run<T>(
     }
     let runtime = runtime.enable_all().build()?;
     let outcome = runtime.block_on(future);
-    // What matters was awaited; dropping the runtime would wait for whatever still reads from a disk.
+    // All important work was awaited. Dropping the runtime would wait for tasks that are blocked on a disk.
     runtime.shutdown_background();
     outcome
 }
@@ -223,12 +222,12 @@ fn warn(warning: impl std::fmt::Display) {
 }
 
 fn fail(code: u8, error: impl std::fmt::Display) -> ExitCode {
-    // The exit code tells it too; where standard error takes nothing, it has to do.
+    // If standard error cannot be written, the exit code still reports the failure.
     let _ = writeln!(std::io::stderr(), "error: {error}");
     ExitCode::from(code)
 }
 
-/// Writes to standard output; a reader that went away is no failure of ours.
+/// Writes to standard output. A closed pipe is not an error.
 fn print(text: &[u8]) -> ExitCode {
     let mut out = std::io::stdout().lock();
     match out.write_all(text).and_then(|()| out.flush()) {

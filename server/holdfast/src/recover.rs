@@ -1,4 +1,4 @@
-//! `holdfast recover`: shows what a lost quorum costs, asks for a confirmation, and recovers the cluster.
+//! `holdfast recover`: shows the data that may be lost, asks for a confirmation, and recovers the cluster.
 
 use std::{
     io::{IsTerminal, Write},
@@ -10,7 +10,7 @@ use holdfast_recovery::Plan;
 
 const CONFIRMATION: &str = "accept the loss";
 
-/// Recover a cluster that has lost its quorum for good
+/// Recover a cluster that has permanently lost its quorum
 ///
 /// Stop every surviving node, and give all their data directories. The command says what each keyspace may lose, asks
 /// for a confirmation, and gives the cluster a new id. Then start the survivors as before. Nodes that are not given

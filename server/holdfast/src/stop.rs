@@ -1,12 +1,11 @@
-//! Stopping has an end of its own: whatever hangs, the process ends.
+//! Handles stop signals. The process ends in bounded time, even if the shutdown hangs.
 //!
 //! ```text
-//!   first SIGTERM or SIGINT ──▶ the node stops in good order, step by step
-//!   second signal, or the stated time has passed ──▶ the process is ended, and says in which step it stood
+//!   first SIGTERM or SIGINT ──▶ the node shuts down gracefully, step by step
+//!   second signal, or timeout ──▶ the process exits, and logs the step that it was waiting for
 //! ```
 //!
-//! Signals are heeded by a thread of its own with a runtime of its own, because what hangs may be
-//! every thread of the node: a disk that does not answer blocks whoever asks it.
+//! A separate thread with its own runtime handles the signals, because a hung disk can block every thread of the node.
 
 use std::{
     io, thread,
@@ -21,16 +20,16 @@ use tokio::{
 use holdfast_server::limits::DUPLICATE_SIGNAL_WINDOW;
 use holdfast_server::{exit::EXIT_FORCED, limits, stop::Step};
 
-/// Why a stop was not waited for.
+/// The reason for a forced exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Impatience {
-    /// A second signal came.
+pub enum ForcedExit {
+    /// A second signal arrived.
     SecondSignal(&'static str),
-    /// The time for stopping has passed.
-    TimeIsUp(Duration),
+    /// The shutdown exceeded this time limit.
+    Timeout(Duration),
 }
 
-/// SIGTERM and SIGINT.
+/// The streams of SIGTERM and SIGINT.
 struct Signals {
     terminate: Signal,
     interrupt: Signal,
@@ -63,15 +62,14 @@ impl Signals {
     }
 }
 
-/// The thread that heeds the signals of this process.
+/// A handle to the thread that handles stop signals.
 pub struct StopWatch {
     asked: oneshot::Receiver<&'static str>,
     step: watch::Sender<Step>,
 }
 
 impl StopWatch {
-    /// Begins to heed signals. From now on the process ends soon after it was asked to, by itself or
-    /// by force.
+    /// Starts handling signals. After a stop signal, the process ends in bounded time, by force if necessary.
     pub fn start() -> io::Result<Self> {
         let (asks, asked) = oneshot::channel();
         let step = watch::Sender::new(Step::NotBegun);
@@ -79,7 +77,7 @@ impl StopWatch {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
-        // On this thread, so that no signal comes before it is heeded.
+        // The handlers are installed on the calling thread, so they are active when this function returns.
         let mut signals = {
             let _guard = runtime.enter();
             Signals::new()?
@@ -87,17 +85,17 @@ impl StopWatch {
         thread::Builder::new().name("stop".into()).spawn(move || {
             runtime.block_on(async {
                 let first = signals.next().await;
-                // Nobody listens any more when the node gives up by itself just now.
+                // The receiver is gone if the node has just failed.
                 let _ = asks.send(first);
                 let limit = Duration::from_millis(limits::STOP_MS_MAX);
-                let why = impatience(signals.second(), limit).await;
+                let why = forced_exit(signals.second(), limit).await;
                 end(why, *steps.borrow());
             });
         })?;
         Ok(Self { asked, step })
     }
 
-    /// Waits for the first signal, and names it.
+    /// Waits for the first signal, and returns its name.
     pub async fn asked(&mut self) -> &'static str {
         match (&mut self.asked).await {
             Ok(name) => name,
@@ -106,40 +104,40 @@ impl StopWatch {
         }
     }
 
-    /// Where a node that stops says how far it is.
+    /// Returns the channel on which a stopping node reports its current step.
     pub fn step(&self) -> &watch::Sender<Step> {
         &self.step
     }
 }
 
-/// Waits until a stop has taken long enough.
-async fn impatience(
+/// Waits for a second signal or the time limit, whichever comes first.
+async fn forced_exit(
     second_signal: impl Future<Output = &'static str>,
     limit: Duration,
-) -> Impatience {
+) -> ForcedExit {
     tokio::select! {
-        name = second_signal => Impatience::SecondSignal(name),
-        () = tokio::time::sleep(limit) => Impatience::TimeIsUp(limit),
+        name = second_signal => ForcedExit::SecondSignal(name),
+        () = tokio::time::sleep(limit) => ForcedExit::Timeout(limit),
     }
 }
 
-/// What an operator reads about a stop that was forced.
-fn sentence(why: Impatience, step: Step) -> String {
+/// Returns the log message for a forced exit.
+fn exit_message(why: ForcedExit, step: Step) -> String {
     let why = match why {
-        Impatience::SecondSignal(name) => format!("a second signal came ({name})"),
-        Impatience::TimeIsUp(limit) => {
+        ForcedExit::SecondSignal(name) => format!("a second signal came ({name})"),
+        ForcedExit::Timeout(limit) => {
             format!("stopping took longer than {} s", limit.as_secs())
         }
     };
     format!(
-        "{why}: the process ends now, while it waited for {}; nothing acknowledged is lost, the next \
-         start applies from the log what the checkpoint lacks",
+        "{why}: the process ends now, while it waited for {}; no acknowledged write is lost, \
+         because the next start replays the log after the checkpoint",
         step.waits_for()
     )
 }
 
-fn end(why: Impatience, step: Step) -> ! {
-    tracing::error!("{}", sentence(why, step));
+fn end(why: ForcedExit, step: Step) -> ! {
+    tracing::error!("{}", exit_message(why, step));
     crate::logging::flush();
     std::process::exit(i32::from(EXIT_FORCED))
 }
@@ -152,25 +150,22 @@ mod tests {
     async fn a_stop_ends_with_the_second_signal_or_when_its_time_is_up() {
         let limit = Duration::from_millis(1);
         let never = std::future::pending();
-        assert_eq!(impatience(never, limit).await, Impatience::TimeIsUp(limit));
+        assert_eq!(forced_exit(never, limit).await, ForcedExit::Timeout(limit));
         let second = std::future::ready("SIGINT");
         let limit = Duration::from_secs(3600);
         assert_eq!(
-            impatience(second, limit).await,
-            Impatience::SecondSignal("SIGINT")
+            forced_exit(second, limit).await,
+            ForcedExit::SecondSignal("SIGINT")
         );
     }
 
     #[test]
     fn a_forced_stop_says_why_and_what_it_waited_for() {
-        let said = sentence(Impatience::SecondSignal("SIGTERM"), Step::FlushState);
-        assert!(said.contains("SIGTERM"), "{said}");
-        assert!(said.contains(Step::FlushState.waits_for()), "{said}");
-        let said = sentence(
-            Impatience::TimeIsUp(Duration::from_secs(10)),
-            Step::CloseLog,
-        );
-        assert!(said.contains("longer than 10 s"), "{said}");
-        assert!(said.contains(Step::CloseLog.waits_for()), "{said}");
+        let message = exit_message(ForcedExit::SecondSignal("SIGTERM"), Step::FlushState);
+        assert!(message.contains("SIGTERM"), "{message}");
+        assert!(message.contains(Step::FlushState.waits_for()), "{message}");
+        let message = exit_message(ForcedExit::Timeout(Duration::from_secs(10)), Step::CloseLog);
+        assert!(message.contains("longer than 10 s"), "{message}");
+        assert!(message.contains(Step::CloseLog.waits_for()), "{message}");
     }
 }

@@ -46,7 +46,7 @@ pub struct AlterKeyArgs {
     value: OsString,
 }
 
-/// A replica that waits to be rebuilt.
+/// The error for a quarantined replica: its keyspace and the reason.
 #[derive(Debug, thiserror::Error)]
 #[error("the replica of {0:?} is quarantined, and the node will rebuild it when it starts: {1}")]
 struct Quarantined(String, String);
@@ -108,7 +108,7 @@ pub async fn alter_key(args: AlterKeyArgs) -> anyhow::Result<()> {
     Ok(offline::alter_key(&args.data_dir, *group, args.key.as_bytes(), value).await?)
 }
 
-/// What kind of trouble a command has met.
+/// Classifies the error of a command that works on a stopped node.
 pub fn cause(error: &anyhow::Error) -> Cause {
     let of_files = error.downcast_ref().map(StartError::cause);
     let of_state = error.downcast_ref().map(OfflineError::cause);
@@ -120,12 +120,12 @@ fn progress(line: std::fmt::Arguments<'_>) {
     let _ = writeln!(std::io::stderr(), "{line}");
 }
 
-/// Reports how much of the state is checked, if that takes a while.
+/// Returns a callback that prints the progress of the check, at most once per [`PROGRESS_INTERVAL`].
 fn meter(unit: &'static str) -> impl FnMut(u64, u64) {
-    let mut told = Instant::now();
+    let mut last_report = Instant::now();
     move |done, total| {
-        if told.elapsed() >= PROGRESS_INTERVAL {
-            told = Instant::now();
+        if last_report.elapsed() >= PROGRESS_INTERVAL {
+            last_report = Instant::now();
             let percent = done * 100 / total.max(1);
             progress(format_args!(
                 "state: {done} of {total} {unit} ({percent} %)"

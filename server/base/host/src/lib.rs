@@ -1,6 +1,7 @@
 //! Checks of the machine under a node, shared by the log, the state store and the failure detector.
 //!
 //! This crate classifies disk errors and retries reads. It also monitors free space, deleted files and stalled work.
+//! Its queue of log lines keeps a slow or failing output from blocking the node.
 
 mod cause;
 pub mod cpu_time;
@@ -9,6 +10,7 @@ mod durations;
 pub mod exit;
 pub mod file_id;
 pub mod limits;
+pub mod line_queue;
 pub mod read_retry;
 mod stall_monitor;
 pub mod task;

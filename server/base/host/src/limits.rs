@@ -33,3 +33,7 @@ pub const NODE_STOP_MS_MAX: u64 = 12_000;
 ///
 /// The program `timeout` signals a process and then its process group, so the process gets two signals.
 pub const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(250);
+
+/// Bytes of log lines that share one write. A pipe does not mix such a write with those of other processes. At the
+/// bound: a new write starts.
+pub const LINE_BATCH_BYTES_MAX: usize = libc::PIPE_BUF;

@@ -6,7 +6,7 @@ use clap::Arg;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use holdfast_server::config::{etcd, settings::SETTINGS};
 
-/// `--initial-cluster-state`. Its value `new` describes what a node always does.
+/// Defines etcd's flag `--initial-cluster-state`. It accepts only `new`, which has no effect.
 pub fn cluster_state() -> Arg {
     let only_new = |state: &str| match state {
         "new" => Ok(()),

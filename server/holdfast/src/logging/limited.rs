@@ -1,4 +1,4 @@
-//! The layer that keeps one condition from filling the log; see [`super::repeats`] for the rule.
+//! The `tracing` layer that suppresses repeated lines. [`super::repeats`] has the rule.
 
 use std::{
     fmt::{Debug, Write},
@@ -18,18 +18,18 @@ use tracing_subscriber::layer::{Context, Layer};
 
 use super::repeats::Repeats;
 
-/// Fields whose values tell one subject from another. Lines that differ in one of them are
-/// different lines; lines that differ only in other numbers (a term, a time, an index) are not.
+/// Fields that identify the subject of a line. Lines that differ in one of them are not repeats. Lines that differ only
+/// in other numbers (a term, a time, an index) are repeats.
 const SUBJECTS: [&str; 10] = [
     "group", "peer", "to", "from", "node", "member", "path", "file", "thread", "server",
 ];
 
-/// Lets an event pass, or counts it.
+/// Passes an event on, or suppresses and counts it.
 #[derive(Clone, Default)]
 pub(super) struct Limited {
     pub(super) repeats: Arc<Repeats>,
-    /// Set for good when the node takes itself apart: peers still send to groups that are gone, and what
-    /// openraft says of that is no news.
+    /// Set when the node shuts down. Peers still send messages to stopped groups, so openraft's errors are expected and
+    /// are suppressed.
     pub(super) groups_are_stopping: Arc<AtomicBool>,
 }
 
@@ -42,8 +42,7 @@ impl<S: Subscriber> Layer<S> for Limited {
         {
             return false;
         }
-        // Who asks for more than what concerns operators wants all of it. The log's own lines
-        // tell of others that were withheld.
+        // Debug and trace lines are never suppressed. Neither are the summaries of suppressed lines.
         if level > Level::INFO || metadata.target() == OWN_TARGET {
             return true;
         }
@@ -55,10 +54,10 @@ impl<S: Subscriber> Layer<S> for Limited {
     }
 }
 
-/// Target of the events of the module above.
+/// The target of the events that the parent module logs.
 const OWN_TARGET: &str = "holdfast::logging";
 
-/// The text of an event and what identifies it.
+/// The text of an event, and the hash that identifies its repeats.
 #[derive(Default)]
 struct Line {
     key: DefaultHasher,
@@ -92,14 +91,14 @@ impl Visit for Line {
 
     fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
         let mut text = String::new();
-        // A value that cannot be formatted has no text to tell it from others.
+        // If formatting fails, the value adds no text.
         let _ = write!(text, "{value:?}");
         self.add(field, &text);
     }
 }
 
-/// Gives `take` the parts of a text between its numbers: digits with the letters, digits and dots
-/// that follow them at once, such as `17`, `1.5ms` or `7f3a`.
+/// Calls `take` with each part of `text` between numbers. A number is a digit and the letters, digits and dots that
+/// directly follow it, such as `17`, `1.5ms` or `7f3a`.
 fn without_numbers(text: &str, mut take: impl FnMut(&str)) {
     let mut rest = text;
     while let Some(at) = rest.find(|c: char| c.is_ascii_digit()) {
@@ -120,7 +119,7 @@ mod tests {
 
     use super::*;
 
-    /// Keeps the messages that pass.
+    /// Records the messages that are not suppressed.
     #[derive(Clone, Default)]
     struct Passed(Arc<Mutex<Vec<String>>>);
 
@@ -146,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_that_differ_in_numbers_are_one_and_those_of_another_subject_are_not() {
+    fn lines_are_repeats_if_they_differ_in_numbers_but_not_in_subject() {
         let lines = passed(|| {
             for term in 1..=50 {
                 for group in [1, 2] {
@@ -160,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn other_words_and_other_places_are_other_lines() {
+    fn lines_with_other_words_or_call_sites_are_not_repeats() {
         let lines = passed(|| {
             for _ in 0..50 {
                 for why in ["refused", "silent"] {
@@ -173,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn what_openraft_says_of_groups_that_stop_is_no_news() {
+    fn openraft_is_suppressed_during_shutdown() {
         let limited = Limited::default();
         let stopping = limited.groups_are_stopping.clone();
         let lines = passed_through(limited, || {
@@ -192,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn who_debugs_sees_every_line() {
+    fn debug_lines_are_never_suppressed() {
         let lines = passed(|| {
             for _ in 0..50 {
                 tracing::debug!("tick");
@@ -202,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_digits_and_what_clings_to_them() {
+    fn a_number_includes_its_fraction_and_unit() {
         let parts = |text| {
             let mut parts = Vec::new();
             without_numbers(text, |part| parts.push(part.to_owned()));

@@ -1,12 +1,11 @@
-//! Which lines are logged, and how those that are not are summed up.
+//! Decides which repeated log lines are suppressed, and summarizes them.
 //!
-//! A line opens a window of [`limits::LOG_REPEAT_WINDOW`]. In it, [`limits::LOG_REPEATS_MAX`] lines
-//! that are the same are logged and more are counted; at its end the count is told with the text of
-//! the last one. While the condition lasts, each window after the first lets one line pass. So a
-//! condition is seen when it begins, costs two lines a minute while it lasts, and has an end that
-//! can be seen.
+//! A line opens a window of [`limits::LOG_REPEAT_WINDOW`]. In the window, [`limits::LOG_REPEATS_MAX`] equal lines are
+//! logged, and further ones are counted. At its end, a summary gives the count and the text of the last line. While the
+//! line keeps repeating, each later window logs it once. So a lasting condition costs two lines a minute, and the log
+//! shows when it begins and ends.
 //!
-//! Pure: the time is an argument.
+//! This module reads no clock. The caller passes the time.
 
 use std::{
     collections::HashMap,
@@ -18,24 +17,23 @@ use tracing::Level;
 
 use holdfast_server::limits;
 
-/// Lines that were withheld.
+/// A summary of suppressed lines.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Summary {
-    /// Their level.
+    /// The most severe level among the lines.
     pub(super) level: Level,
-    /// Their number, without those that were logged.
+    /// The number of suppressed lines.
     pub(super) times: u64,
-    /// The time in which they came.
+    /// The length of the window in which the lines occurred.
     pub(super) within: Duration,
-    /// Text of the last of them.
+    /// The text of the last suppressed line.
     pub(super) last: String,
 }
 
-/// The lines of the present windows, by the key that says what is the same.
+/// The open windows, by a key that equal lines share.
 ///
-/// - No more than [`limits::LOG_REPEATS_TRACKED_MAX`] keys are told apart. What comes beyond shares
-///   one window, with an allowance of its own.
-/// - An entry without withheld lines whose window is over may go at any time.
+/// - At most [`limits::LOG_REPEATS_TRACKED_MAX`] keys are tracked. All other lines share one window with its own limit.
+/// - A window that has ended and has no suppressed lines may be removed at any time.
 #[derive(Default)]
 pub(super) struct Repeats {
     windows: Mutex<Windows>,
@@ -44,7 +42,7 @@ pub(super) struct Repeats {
 #[derive(Default)]
 struct Windows {
     by_key: HashMap<u64, Window>,
-    /// For the lines that found no room.
+    /// The window that all untracked lines share.
     others: Option<Window>,
 }
 
@@ -52,7 +50,7 @@ struct Window {
     level: Level,
     since: Instant,
     allowed: u32,
-    withheld: u64,
+    suppressed: u64,
     last: String,
 }
 
@@ -62,7 +60,7 @@ impl Window {
             level,
             since,
             allowed,
-            withheld: 0,
+            suppressed: 0,
             last: String::new(),
         }
     }
@@ -71,24 +69,24 @@ impl Window {
         now.saturating_duration_since(self.since) >= limits::LOG_REPEAT_WINDOW
     }
 
-    /// Whether a line may pass. One that may not is counted.
+    /// Returns whether a line is logged. A suppressed line is counted.
     fn pass(&mut self, level: Level, text: &str) -> bool {
         if let Some(left) = self.allowed.checked_sub(1) {
             self.allowed = left;
             return true;
         }
-        self.withheld += 1;
-        // The more serious one is the smaller.
+        self.suppressed += 1;
+        // In `tracing`, a more severe level is smaller.
         self.level = self.level.min(level);
         self.last.clear();
         self.last.push_str(cut(text));
         false
     }
 
-    /// What was withheld, if anything. Afterwards the next window has begun.
+    /// Starts the next window. Returns the summary of the suppressed lines, if there are any.
     fn close(&mut self, now: Instant) -> Option<Summary> {
         let within = now.saturating_duration_since(self.since);
-        let times = std::mem::take(&mut self.withheld);
+        let times = std::mem::take(&mut self.suppressed);
         let last = std::mem::take(&mut self.last);
         self.since = now;
         self.allowed = 1;
@@ -102,7 +100,7 @@ impl Window {
 }
 
 impl Repeats {
-    /// Whether a line is logged. One that is not is counted.
+    /// Returns whether a line is logged. A suppressed line is counted.
     pub(super) fn seen(&self, key: u64, level: Level, text: &str, now: Instant) -> bool {
         let windows = &mut *self.windows.lock();
         let window = match windows.by_key.get_mut(&key) {
@@ -121,14 +119,14 @@ impl Repeats {
                 }
             }
         };
-        if window.withheld == 0 && window.is_over(now) {
+        if window.suppressed == 0 && window.is_over(now) {
             let allowed = limits::LOG_REPEATS_MAX;
             *window = Window::new(level, now, allowed);
         }
         window.pass(level, text)
     }
 
-    /// What was withheld in the windows that are over.
+    /// Returns the summaries of the windows that have ended.
     pub(super) fn due(&self, now: Instant) -> Vec<Summary> {
         let mut windows = self.windows.lock();
         let summaries = windows.close(now, |window| window.is_over(now));
@@ -136,7 +134,7 @@ impl Repeats {
         summaries
     }
 
-    /// All that was withheld.
+    /// Returns the summaries of all windows, including the open ones.
     pub(super) fn all(&self, now: Instant) -> Vec<Summary> {
         self.windows.lock().close(now, |_| true)
     }
@@ -147,19 +145,19 @@ impl Windows {
         self.by_key
             .values_mut()
             .chain(&mut self.others)
-            .filter(|window| window.withheld > 0 && of(window))
+            .filter(|window| window.suppressed > 0 && of(window))
             .filter_map(|window| window.close(now))
             .collect()
     }
 
     fn forget(&mut self, now: Instant) {
-        let lives = |window: &Window| window.withheld > 0 || !window.is_over(now);
+        let lives = |window: &Window| window.suppressed > 0 || !window.is_over(now);
         self.by_key.retain(|_, window| lives(window));
         self.others.take_if(|window| !lives(window));
     }
 }
 
-/// The beginning of a text, as much of it as a summary tells.
+/// Truncates a text to the length that a summary shows.
 fn cut(text: &str) -> &str {
     let mut end = text.len().min(limits::LOG_SUMMARY_BYTES_MAX);
     while !text.is_char_boundary(end) {
@@ -199,9 +197,9 @@ mod tests {
                 .map(|summary| (3600, summary)),
         );
         assert_eq!(logged, [0, 1, 2, 1201, 2401]);
-        let told: Vec<_> = summed_up.iter().map(|(at, s)| (*at, s.times)).collect();
-        assert_eq!(told, [(1200, 1198), (2400, 1199), (3600, 1198)]);
-        let total: u64 = told.iter().map(|(_, times)| times).sum();
+        let summaries: Vec<_> = summed_up.iter().map(|(at, s)| (*at, s.times)).collect();
+        assert_eq!(summaries, [(1200, 1198), (2400, 1199), (3600, 1198)]);
+        let total: u64 = summaries.iter().map(|(_, times)| times).sum();
         assert_eq!(total + logged.len() as u64, 3600);
         assert_eq!(summed_up[0].1.last, "line 1200");
         assert_eq!(summed_up[0].1.within, SECOND * 60);
@@ -209,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rare_line_is_never_withheld_and_keeps_no_memory() {
+    fn a_rare_line_is_never_suppressed_or_retained() {
         let repeats = Repeats::default();
         let start = Instant::now();
         for minute in 0..100 {
@@ -222,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_that_is_back_after_a_pause_is_seen_anew() {
+    fn a_line_that_returns_after_a_pause_gets_a_new_window() {
         let repeats = Repeats::default();
         let start = Instant::now();
         for _ in 0..10 {
@@ -236,28 +234,28 @@ mod tests {
     }
 
     #[test]
-    fn lines_without_end_share_what_memory_there_is() {
+    fn untracked_lines_share_one_window() {
         let repeats = Repeats::default();
         let start = Instant::now();
         let lines = 10 * limits::LOG_REPEATS_TRACKED_MAX as u64;
         let logged = (0..lines).filter(|key| repeats.seen(*key, Level::WARN, "new", start));
         let logged = logged.count() as u64;
-        let room =
+        let capacity =
             limits::LOG_REPEATS_TRACKED_MAX as u64 + u64::from(limits::LOG_UNTRACKED_LINES_MAX);
-        assert_eq!(logged, room);
+        assert_eq!(logged, capacity);
         assert_eq!(
             repeats.windows.lock().by_key.len(),
             limits::LOG_REPEATS_TRACKED_MAX
         );
-        let told = repeats.due(after(start, 60));
-        assert_eq!(told.len(), 1);
-        assert_eq!(told[0].times, lines - logged);
-        // Once the windows are over there is room again.
+        let summaries = repeats.due(after(start, 60));
+        assert_eq!(summaries.len(), 1);
+        assert_eq!(summaries[0].times, lines - logged);
+        // New keys are tracked again after the windows have ended.
         assert!(repeats.seen(lines, Level::WARN, "new", after(start, 60)));
     }
 
     #[test]
-    fn a_summary_is_as_serious_as_the_worst_it_tells_of_and_short() {
+    fn a_summary_has_the_most_severe_level_and_is_short() {
         let repeats = Repeats::default();
         let start = Instant::now();
         let long = "ä".repeat(limits::LOG_SUMMARY_BYTES_MAX);
@@ -270,8 +268,8 @@ mod tests {
         ] {
             repeats.seen(7, level, &long, start);
         }
-        let told = repeats.all(start);
-        assert_eq!(told[0].level, Level::ERROR);
-        assert!(told[0].last.len() <= limits::LOG_SUMMARY_BYTES_MAX);
+        let summaries = repeats.all(start);
+        assert_eq!(summaries[0].level, Level::ERROR);
+        assert!(summaries[0].last.len() <= limits::LOG_SUMMARY_BYTES_MAX);
     }
 }

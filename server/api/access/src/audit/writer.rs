@@ -3,42 +3,30 @@
 use std::{
     fs::{self, File},
     io::{self, Write},
-    os::unix::fs::OpenOptionsExt,
+    os::{fd::AsFd, unix::fs::OpenOptionsExt},
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
 };
 
 use holdfast_config::AuditConfig;
-use parking_lot::{Condvar, Mutex};
+use holdfast_host::line_queue::{Bounds, LineQueue};
 
 use crate::limits;
 
 /// How long a stopping node waits for a write to the audit file that hangs.
 const FLUSH_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The longest time that the idle thread takes to notice that its [`Writer`] was dropped.
+const IDLE_WAIT_MAX: Duration = Duration::from_secs(1);
 
-#[derive(Default)]
-struct Queue {
-    /// Complete lines that are not written yet.
-    bytes: Vec<u8>,
-    dropped: u64,
-    is_writing: bool,
-    is_closed: bool,
-}
-
-#[derive(Default)]
-struct Shared {
-    queue: Mutex<Queue>,
-    changed: Condvar,
-}
-
-/// Queues audit lines without blocking. Its thread ends when the writer is dropped.
-pub(super) struct Writer(Arc<Shared>);
+/// Queues audit lines without blocking. Its thread writes the remaining lines and ends when the writer is dropped.
+pub(super) struct Writer(Arc<LineQueue>);
 
 impl Writer {
     pub(super) fn start(config: &AuditConfig) -> io::Result<Self> {
         let output: Box<dyn Write + Send> = if config.is_standard_output() {
-            Box::new(io::stdout())
+            // The queue needs an unbuffered output to count lost lines.
+            Box::new(File::from(io::stdout().as_fd().try_clone_to_owned()?))
         } else {
             Box::new(RotatingFile {
                 file: open(&config.to)?,
@@ -47,76 +35,52 @@ impl Writer {
                 kept: config.files_kept,
             })
         };
-        let shared = Arc::new(Shared::default());
+        let queue = Arc::new(LineQueue::new(Bounds {
+            bytes_max: limits::AUDIT_QUEUE_BYTES_MAX,
+            // A cut line would not be JSON.
+            line_bytes_max: usize::MAX,
+            notice_interval: Duration::ZERO,
+        }));
         let thread = std::thread::Builder::new().name("audit".to_owned());
-        let of_thread = shared.clone();
-        thread.spawn(move || write_all(&of_thread, output))?;
-        Ok(Self(shared))
+        let thread_queue = queue.clone();
+        thread.spawn(move || write_all(&thread_queue, output))?;
+        Ok(Self(queue))
     }
 
-    pub(super) fn send(&self, line: Vec<u8>) {
-        let mut queue = self.0.queue.lock();
-        if queue.bytes.len() + line.len() >= limits::AUDIT_QUEUE_BYTES_MAX {
-            queue.dropped += 1;
-            return;
-        }
-        queue.bytes.extend(line);
-        queue.bytes.push(b'\n');
-        self.0.changed.notify_all();
+    pub(super) fn send(&self, mut line: Vec<u8>) {
+        line.push(b'\n');
+        self.0.push(&line);
     }
 
     pub(super) fn dropped(&self) -> u64 {
-        self.0.queue.lock().dropped
+        self.0.lost()
     }
 
     pub(super) fn flush(&self) {
-        let is_busy = |queue: &mut Queue| queue.is_writing || !queue.bytes.is_empty();
-        (self.0.changed).wait_while_for(&mut self.0.queue.lock(), is_busy, FLUSH_WAIT_MAX);
+        self.0.flush(FLUSH_WAIT_MAX);
     }
 }
 
-impl Drop for Writer {
-    fn drop(&mut self) {
-        self.0.queue.lock().is_closed = true;
-        self.0.changed.notify_all();
-    }
-}
-
-fn write_all(shared: &Shared, mut output: Box<dyn Write + Send>) {
-    let (mut reported, mut has_failed) = (0, false);
-    let mut queue = shared.queue.lock();
-    loop {
-        let is_idle = |queue: &mut Queue| queue.bytes.is_empty() && !queue.is_closed;
-        shared.changed.wait_while(&mut queue, is_idle);
-        if queue.bytes.is_empty() {
-            return;
-        }
-        let (mut bytes, dropped) = (std::mem::take(&mut queue.bytes), queue.dropped);
-        queue.is_writing = true;
-        drop(queue);
-        let lines = bytes.iter().filter(|byte| **byte == b'\n').count() as u64;
-        if has_failed {
-            // The failed write may have left half a line.
-            bytes.insert(0, b'\n');
-        }
-        if dropped > reported {
-            let line = serde_json::json!({ "time": super::now(), "dropped": dropped - reported });
-            bytes.extend(format!("{line}\n").as_bytes());
-        }
-        let written = output.write_all(&bytes).and_then(|()| output.flush());
-        if let (Err(error), false) = (&written, has_failed) {
+fn write_all(queue: &Arc<LineQueue>, mut output: Box<dyn Write + Send>) {
+    let (mut has_failed, mut is_closed) = (false, false);
+    while !is_closed {
+        is_closed = Arc::strong_count(queue) == 1;
+        let timeout = if is_closed {
+            Duration::ZERO
+        } else {
+            IDLE_WAIT_MAX
+        };
+        let error = queue.write_some(&mut output, timeout, &notice);
+        if let (Some(error), false) = (&error, has_failed) {
             tracing::error!(%error, "the audit log cannot be written; its lines are dropped");
         }
-        has_failed = written.is_err();
-        queue = shared.queue.lock();
-        if has_failed {
-            queue.dropped += lines;
-        } else {
-            reported = dropped;
-        }
-        queue.is_writing = false;
-        shared.changed.notify_all();
+        has_failed = error.is_some();
     }
+}
+
+fn notice(dropped: u64, _why: &str) -> Vec<u8> {
+    let line = serde_json::json!({ "time": super::now(), "dropped": dropped });
+    format!("{line}\n").into_bytes()
 }
 
 fn open(path: &Path) -> io::Result<File> {
@@ -177,7 +141,7 @@ impl Write for RotatingFile {
                 return self.write(lines);
             }
         };
-        self.file.write_all(&lines[..end]).map(|()| end)
+        self.file.write(&lines[..end])
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -1,20 +1,26 @@
-//! What the queue does with writers that fail, tear lines, or do not come back.
+//! Tests of the queue with outputs that fail, tear lines or hang.
 
 use std::sync::{Arc, mpsc};
 
 use super::*;
 
-/// Takes up to `room` bytes, then says that the disk is full.
+const BOUNDS: Bounds = Bounds {
+    bytes_max: 1 << 20,
+    line_bytes_max: 16 << 10,
+    notice_interval: Duration::from_secs(10),
+};
+
+/// Accepts up to `capacity` bytes, then reports that the disk is full.
 #[derive(Default)]
 struct Disk {
     written: Vec<u8>,
-    room: usize,
+    capacity: usize,
 }
 
 impl Disk {
-    fn with_room(room: usize) -> Self {
+    fn with_capacity(capacity: usize) -> Self {
         Self {
-            room,
+            capacity,
             ..Self::default()
         }
     }
@@ -26,7 +32,7 @@ impl Disk {
 
 impl Write for Disk {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let n = bytes.len().min(self.room - self.written.len());
+        let n = bytes.len().min(self.capacity - self.written.len());
         if n == 0 {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
@@ -43,14 +49,14 @@ fn notice(lost: u64, why: &str) -> Vec<u8> {
     format!("lost {lost}: {why}\n").into_bytes()
 }
 
-fn write(queue: &Queue, out: &mut impl Write) {
+fn write(queue: &LineQueue, out: &mut impl Write) {
     queue.write_some(out, Duration::ZERO, &notice);
 }
 
 #[test]
 fn lines_come_out_whole_and_in_order() {
-    let queue = Queue::new();
-    let mut disk = Disk::with_room(1000);
+    let queue = LineQueue::new(BOUNDS);
+    let mut disk = Disk::with_capacity(1000);
     queue.push(b"one\n");
     queue.push(b"two\n");
     write(&queue, &mut disk);
@@ -62,9 +68,9 @@ fn lines_come_out_whole_and_in_order() {
 }
 
 #[test]
-fn what_a_full_disk_did_not_take_is_told_where_it_is_missing() {
-    let queue = Queue::new();
-    let mut disk = Disk::with_room(6);
+fn lines_lost_to_a_full_disk_are_reported_at_the_gap() {
+    let queue = LineQueue::new(BOUNDS);
+    let mut disk = Disk::with_capacity(6);
     for line in ["one\n", "two\n", "three\n"] {
         queue.push(line.as_bytes());
     }
@@ -74,7 +80,7 @@ fn what_a_full_disk_did_not_take_is_told_where_it_is_missing() {
         write(&queue, &mut disk);
     }
     assert_eq!(disk.text(), "one\ntw");
-    disk.room = 1000;
+    disk.capacity = 1000;
     queue.push(b"five\n");
     write(&queue, &mut disk);
     assert_eq!(
@@ -86,35 +92,41 @@ fn what_a_full_disk_did_not_take_is_told_where_it_is_missing() {
 
 #[test]
 fn the_queue_is_bounded_and_counts_what_it_does_not_take() {
-    let queue = Queue::new();
+    let queue = LineQueue::new(BOUNDS);
     let line = [b'x'; 1023];
     let line = [&line[..], b"\n"].concat();
-    let room = limits::LOG_QUEUE_OUTPUT_BYTES_MAX / line.len();
-    for _ in 0..room + 5 {
+    let capacity = BOUNDS.bytes_max / line.len();
+    for _ in 0..capacity + 5 {
         queue.push(&line);
     }
-    assert!(queue.state.lock().bytes <= limits::LOG_QUEUE_OUTPUT_BYTES_MAX);
-    let mut disk = Disk::with_room(usize::MAX / 2);
+    assert!(queue.state.lock().bytes <= BOUNDS.bytes_max);
+    let mut disk = Disk::with_capacity(usize::MAX / 2);
     write(&queue, &mut disk);
     let lines: Vec<&str> = disk.text().lines().collect();
-    assert_eq!(lines.len(), 1 + room);
-    assert_eq!(lines[0], "lost 5: the queue was full, for nobody read");
+    assert_eq!(lines.len(), 1 + capacity);
+    assert_eq!(
+        lines[0],
+        "lost 5: the queue was full, because the output was not read"
+    );
     queue.push(b"again\n");
     write(&queue, &mut disk);
-    assert!(disk.text().ends_with("x\nagain\n"), "there is room again");
+    assert!(
+        disk.text().ends_with("x\nagain\n"),
+        "the queue accepts lines again"
+    );
 }
 
 #[test]
 fn a_long_line_is_cut_and_says_so() {
-    let queue = Queue::new();
-    queue.push(&vec![b'x'; 10 * limits::LOG_LINE_BYTES_MAX]);
-    let mut disk = Disk::with_room(usize::MAX / 2);
+    let queue = LineQueue::new(BOUNDS);
+    queue.push(&vec![b'x'; 10 * BOUNDS.line_bytes_max]);
+    let mut disk = Disk::with_capacity(usize::MAX / 2);
     write(&queue, &mut disk);
-    assert_eq!(disk.written.len(), limits::LOG_LINE_BYTES_MAX);
+    assert_eq!(disk.written.len(), BOUNDS.line_bytes_max);
     assert!(disk.text().ends_with("x [cut]\n"));
 }
 
-/// A pipe that nobody reads: a write comes back when the other end says so.
+/// A pipe that is not read. A write blocks until the test releases it.
 struct Pipe {
     entered: mpsc::Sender<()>,
     leave: mpsc::Receiver<()>,
@@ -134,10 +146,10 @@ impl Write for Pipe {
 }
 
 #[test]
-fn nobody_waits_for_a_pipe_that_is_not_read_and_the_end_waits_no_longer_than_it_may() {
+fn a_blocked_pipe_blocks_no_push_and_a_flush_times_out() {
     let (entered, has_entered) = mpsc::channel();
     let (leave, may_leave) = mpsc::channel();
-    let queue = Arc::new(Queue::new());
+    let queue = Arc::new(LineQueue::new(BOUNDS));
     let writer = std::thread::spawn({
         let queue = queue.clone();
         let mut pipe = Pipe {
@@ -152,26 +164,26 @@ fn nobody_waits_for_a_pipe_that_is_not_read_and_the_end_waits_no_longer_than_it_
     });
     queue.push(b"stuck\n");
     has_entered.recv().unwrap();
-    // More than the queue holds, while the write hangs: each returns.
-    for _ in 0..2 * limits::LOG_QUEUE_OUTPUT_BYTES_MAX / 1024 {
+    // Every push returns, although the write hangs and the queue overflows.
+    for _ in 0..2 * BOUNDS.bytes_max / 1024 {
         queue.push(&[b'x'; 1024]);
     }
     assert!(!queue.flush(Duration::from_millis(10)));
-    assert!(queue.state.lock().lost > 0);
+    assert!(queue.lost() > 0);
     drop(leave);
     writer.join().unwrap();
 }
 
 #[test]
-fn the_end_waits_for_what_can_be_written_and_not_for_what_cannot() {
-    for room in [1000, 0] {
-        let queue = Arc::new(Queue::new());
+fn a_flush_ends_when_the_lines_are_written_or_lost() {
+    for capacity in [1000, 0] {
+        let queue = Arc::new(LineQueue::new(BOUNDS));
         queue.push(b"last\n");
         let writer = std::thread::spawn({
             let queue = queue.clone();
             move || {
-                let mut disk = Disk::with_room(room);
-                // As the thread of the log, which ends with the process.
+                let mut disk = Disk::with_capacity(capacity);
+                // Loops like the log thread, until the test drops the queue.
                 while Arc::strong_count(&queue) > 1 {
                     queue.write_some(&mut disk, Duration::from_millis(1), &notice);
                 }
@@ -181,6 +193,6 @@ fn the_end_waits_for_what_can_be_written_and_not_for_what_cannot() {
         assert!(queue.flush(Duration::from_secs(60)));
         drop(queue);
         let disk = writer.join().unwrap();
-        assert_eq!(disk.text(), if room > 0 { "last\n" } else { "" });
+        assert_eq!(disk.text(), if capacity > 0 { "last\n" } else { "" });
     }
 }
