@@ -1,8 +1,7 @@
 //! The commands `placement explain` and `placement history`.
 
-use std::time::{Duration, UNIX_EPOCH};
-
 use clap::Subcommand;
+use holdfast_backup::time::show as utc;
 use holdfast_client::{
     Client,
     proto::v1::{ExplainedVoter, Explanation, PlacementRecord},
@@ -32,9 +31,8 @@ pub enum PlacementCommand {
 const HEAD: [&str; 5] = ["time", "keyspace", "action", "reason", "not done because"];
 
 fn row(record: &PlacementRecord) -> [String; 5] {
-    let at = UNIX_EPOCH + Duration::from_millis(record.at_ms);
     [
-        humantime::format_rfc3339_millis(at).to_string(),
+        utc(record.at_ms),
         record.keyspace.clone(),
         record.action.clone(),
         record.reason.clone(),

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use holdfast_backup::time::show as utc;
 use holdfast_client::{Client, proto::v1::Drill};
 use serde_json::json;
 
-use super::{events::utc, markdown};
+use super::markdown;
 use crate::{
     exit::{Code, Failure, warn},
     output::{Format, Screen},

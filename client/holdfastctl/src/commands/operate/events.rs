@@ -1,8 +1,9 @@
 //! `events`: prints the event history of the cluster, oldest first.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use clap::Args;
+use holdfast_backup::time::show as utc;
 use holdfast_client::{Client, proto::v1::ClusterEvent};
 use serde_json::{Value, json};
 
@@ -29,8 +30,6 @@ const KINDS: [&str; 9] = [
     "autopilot",
     "feature",
 ];
-/// The end of the year 9999, in milliseconds since 1970. RFC 3339 cannot represent a later time.
-const LATEST_MS: u64 = 253_402_300_799_999;
 
 #[derive(Debug, Args)]
 pub struct EventsArgs {
@@ -77,12 +76,6 @@ pub async fn run(client: &Client, args: &EventsArgs, screen: &mut Screen) -> Res
         pause_note(answer.paused_for_ms).into_iter().for_each(warn);
     }
     Ok(Code::Ok)
-}
-
-/// Formats milliseconds since 1970 as a UTC time, such as 2026-01-31T12:00:00.000Z.
-pub(super) fn utc(at_ms: u64) -> String {
-    let at = UNIX_EPOCH + Duration::from_millis(at_ms.min(LATEST_MS));
-    humantime::format_rfc3339_millis(at).to_string()
 }
 
 fn row(event: &ClusterEvent) -> [String; 5] {

@@ -1,6 +1,7 @@
 //! The `incident` commands: `list`, `show`, `note` and `report`.
 
 use clap::Subcommand;
+use holdfast_backup::time::show as utc;
 use holdfast_client::{
     Client,
     proto::v1::{ClusterEvent, Impact, Incident, ListIncidentsResponse},
@@ -8,7 +9,7 @@ use holdfast_client::{
 use serde_json::{Value, json};
 
 use super::{
-    events::{event_json, utc},
+    events::event_json,
     markdown::{table, text},
 };
 use crate::{
