@@ -1,8 +1,8 @@
-//! bench: load on the cluster, and what came of it.
+//! `bench`: generates load and reports its rate and latency.
 //!
-//! Closed loop: each of N workers sends its next request when the last is answered. Requests are
-//! spread over the endpoints given, through plain gRPC connections with no retries, so that the figures
-//! are the server's; anything that speaks the etcd v3 API can be measured, and compared, alike.
+//! The load is a closed loop: each of N workers sends its next request when the previous one is answered. Requests are
+//! spread over the endpoints, through plain gRPC connections without retries, so the figures describe the server. Any
+//! server with the etcd v3 API can be measured in the same way.
 //!
 //! ```text
 //!  worker 0..N ─▶ wire (each in turn) ─▶ endpoint                  warm-up │ measured │ end
@@ -31,7 +31,7 @@ use holdfast_client::{
     Bytes, Compare, Get, Put, Txn,
     proto::etcdserverpb::{PutRequest, RangeRequest, TxnRequest},
 };
-use http::{HeaderValue, uri::InvalidUri};
+use holdfast_wire::{PUT, RANGE, TXN};
 use rand::{Rng, RngExt, SeedableRng, rngs::SmallRng};
 use tokio::{task::JoinHandle, time::timeout};
 use tonic::{Code as GrpcCode, Status};
@@ -46,19 +46,19 @@ use keys::Keys;
 use report::Run;
 use wire::Wire;
 
-/// Longest latency that is told apart from longer ones.
+/// The histogram records longer latencies as this value.
 const LATENCY_MAX_US: u64 = 600_000_000;
-/// Writers that put the keys in place before gets are measured.
+/// The number of writers that create the keys before gets are measured.
 const PRELOAD_CONCURRENCY: usize = 64;
-/// Time between two looks at whether all workers are done.
+/// The interval between checks of whether all workers have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Pause of a worker after a failed request, so that errors do not make a busy loop.
+/// A worker pauses this long after a failed request, to avoid a busy loop.
 const ERROR_PAUSE: Duration = Duration::from_millis(2);
 
-/// How long a worker of `fill` offers a key before the run ends without it.
-const OFFERED_MAX: Duration = Duration::from_secs(60);
+/// How long a worker of `fill` retries a key before the run is aborted.
+const RETRY_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// What the workers of all runs share.
+/// The connections and request settings that the workers of all runs share.
 struct Target {
     wires: Vec<Wire>,
     names: Keys,
@@ -69,16 +69,16 @@ struct Target {
     prev_kv: bool,
 }
 
-/// How far a run is; its workers share it.
+/// The progress of one run, shared by its workers.
 struct Progress {
     begun: Instant,
     is_measured: AtomicBool,
     stop: AtomicBool,
     /// The next key that `fill` puts.
     next_key: AtomicU64,
-    /// When the last answer came that counts, in microseconds after the beginning.
+    /// The time of the last measured response, in microseconds since `begun`.
     last_us: AtomicU64,
-    /// Longest time between two such answers.
+    /// The longest time between two measured responses.
     stall_us: AtomicU64,
 }
 
@@ -103,7 +103,7 @@ impl Progress {
         self.is_measured.store(true, Ordering::Relaxed);
     }
 
-    /// An answer came, or the run ends.
+    /// Records a response, or the end of the run, for the longest stall.
     fn answered(&self) {
         let now = self.now_us();
         let last = self.last_us.swap(now, Ordering::Relaxed);
@@ -122,14 +122,14 @@ impl Progress {
     }
 }
 
-/// What one worker saw in the measured part.
+/// The latencies and errors of one worker in the measured part of a run.
 struct Tally {
     latencies_us: Histogram<u64>,
     errors: u64,
     first_error: Option<Status>,
 }
 
-/// Threads for the load. Two that share a connection wait for each other more often than they help.
+/// Returns the number of load threads. The default is low, because threads that share a connection block each other.
 pub fn threads(args: Option<&BenchArgs>) -> usize {
     let processors = || std::thread::available_parallelism().map_or(1, NonZero::get);
     args.and_then(|args| args.threads)
@@ -141,7 +141,7 @@ pub async fn run(global: &Global, args: &BenchArgs, screen: &mut Screen) -> Resu
         return Err(Failure::usage("--concurrency must be above zero"));
     }
     let target = Arc::new(Target::new(global, args)?);
-    // One request tells whether there is a cluster at all.
+    // A first request checks that the cluster is reachable.
     let first = timeout(global.timeout, target.send(0, Op::Get, 0)).await;
     if let Err(status) = first.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
         eprintln!("holdfastctl: {}: {}", global.endpoints[0], status.message());
@@ -172,7 +172,7 @@ pub async fn run(global: &Global, args: &BenchArgs, screen: &mut Screen) -> Resu
         failed |= run.operations == 0;
         if args.workload == Workload::Fill && run.operations < args.keys {
             let (done, keys) = (run.operations, args.keys);
-            eprintln!("holdfastctl: {done} of {keys} keys were put; the run was given up");
+            eprintln!("holdfastctl: {done} of {keys} keys were put; the run was aborted");
             failed = true;
         }
     }
@@ -189,29 +189,10 @@ enum Op {
 
 impl Target {
     fn new(global: &Global, args: &BenchArgs) -> Result<Self, Failure> {
-        let keyspace = match &global.keyspace {
-            Some(name) => Some(name.parse::<HeaderValue>().map_err(|_| {
-                Failure::usage(format!("keyspace name {name:?} must be visible ASCII"))
-            })?),
-            None => None,
-        };
-        let dialer = global.dialer()?;
         let mut wires = Vec::new();
         for _ in 0..args.connections {
             for endpoint in &global.endpoints {
-                let url = match endpoint.contains("://") {
-                    true => endpoint.clone(),
-                    false => format!("http://{endpoint}"),
-                };
-                let refused = |why| Failure::usage(format!("endpoint {endpoint:?}: {why}"));
-                let uri = url
-                    .parse()
-                    .map_err(|e: InvalidUri| refused(e.to_string()))?;
-                let wire = Wire::new(&uri, dialer.clone(), keyspace.clone(), global.timeout);
-                wires.push(
-                    wire.map_err(|why| refused(why.to_string()))?
-                        .with_token(global.token.clone()),
-                );
+                wires.push(Wire::new(global, endpoint, global.keyspace.as_deref())?);
             }
         }
         let mut value = vec![0; args.value_size];
@@ -241,7 +222,7 @@ impl Target {
                     prev_kv: self.prev_kv,
                     ..Default::default()
                 };
-                wire.call("/etcdserverpb.KV/Put", &put).await
+                wire.call(PUT, &put).await
             }
             Op::Get => {
                 let serializable = self.serializable;
@@ -250,13 +231,13 @@ impl Target {
                     serializable,
                     ..Default::default()
                 };
-                wire.call("/etcdserverpb.KV/Range", &get).await
+                wire.call(RANGE, &get).await
             }
-            Op::Txn => wire.call("/etcdserverpb.KV/Txn", &self.txn(key)).await,
+            Op::Txn => wire.call(TXN, &self.txn(key)).await,
         }
     }
 
-    /// Writes the key if it is there, else reads it after writing: a write either way.
+    /// Builds a transaction that writes the key in both branches. If the key is new, it also does a read.
     fn txn(&self, key: Bytes) -> TxnRequest {
         let put = || Put::new(key.clone(), self.value.clone());
         Txn::new()
@@ -284,7 +265,7 @@ async fn preload(target: &Arc<Target>, signals: &Signals) -> Result<(), Failure>
     });
     for result in join_all(workers).await {
         result.map_err(std::io::Error::other)?.map_err(|status| {
-            let message = format!("the keys could not be put in place: {}", status.message());
+            let message = format!("cannot create the keys: {}", status.message());
             std::io::Error::other(message)
         })?;
     }
@@ -328,9 +309,10 @@ async fn measure(
             let (target, progress) = (target.clone(), progress.clone());
             let rng = SmallRng::seed_from_u64(args.seed ^ (worker as u64) << 32);
             tokio::spawn(async move {
-                match fills {
-                    true => fill(target, worker, progress).await,
-                    false => work(target, workload, worker, rng, progress).await,
+                if fills {
+                    fill(target, worker, progress).await
+                } else {
+                    work(target, workload, worker, rng, progress).await
                 }
             })
         })
@@ -408,7 +390,7 @@ async fn work(
     progress: Arc<Progress>,
 ) -> Tally {
     let mut tally = Tally::new();
-    // Every worker visits all endpoints in turn, so that one alone measures all of them too.
+    // Every worker uses all endpoints in turn, so even a single worker measures all of them.
     for wire in worker.. {
         if progress.stops() {
             break;
@@ -423,8 +405,7 @@ async fn work(
         let key = rng.random_range(0..target.keys);
         let begun = Instant::now();
         let result = target.send(wire, op, key).await;
-        // Counted where it ends: what began in the warm-up and ended after it counts, what was
-        // under way at the end does not.
+        // A request counts if it ends in the measured part, even if it began in the warm-up.
         let counted = progress.counts();
         match result {
             Ok(()) if counted => {
@@ -443,7 +424,7 @@ async fn work(
     tally
 }
 
-/// Puts the keys that nobody has put yet, until there are none.
+/// Takes the next unwritten key and puts it, until no key is left.
 async fn fill(target: Arc<Target>, worker: usize, progress: Arc<Progress>) -> Tally {
     let mut tally = Tally::new();
     let mut wire = worker;
@@ -465,7 +446,7 @@ async fn fill(target: Arc<Target>, worker: usize, progress: Arc<Progress>) -> Ta
                 }
                 Err(status) => {
                     tally.failed(status);
-                    if first.elapsed() > OFFERED_MAX {
+                    if first.elapsed() > RETRY_TIME_MAX {
                         progress.stop.store(true, Ordering::Relaxed);
                     }
                     if progress.stops() {

@@ -1,7 +1,7 @@
 //! Sends the same random changes of users and roles, and the same requests of those users, to both servers.
 //!
-//! Errors are compared by code and message. Of an answer, only what it says about users and roles is compared; `check`
-//! covers the rest.
+//! Errors are compared by code and message. In successful responses, only the data about users and roles is compared.
+//! The command `check` covers the rest.
 
 mod generate;
 
@@ -68,13 +68,14 @@ impl Server {
         if call.method == AUTHENTICATE {
             let name = pb::AuthenticateRequest::decode(call.message())?.name;
             let token = pb::AuthenticateResponse::decode(answer.clone())?.token;
-            self.users.insert(name, self.anonymous.with_token(&token)?);
+            let user = self.anonymous.clone().with_header("token", token)?;
+            self.users.insert(name, user);
         }
         Ok(Ok(contents(call.method, answer)?))
     }
 }
 
-/// What is compared of an answer.
+/// Returns the part of a response that is compared.
 fn contents(method: &str, answer: Bytes) -> Result<String> {
     Ok(match method.rsplit('/').next().unwrap_or_default() {
         "UserGet" => format!("{:?}", pb::AuthUserGetResponse::decode(answer)?.roles),
@@ -90,7 +91,8 @@ fn contents(method: &str, answer: Bytes) -> Result<String> {
     })
 }
 
-/// Some methods of etcd 3.5 pass an inner error on, with the code `Unknown`. Holdfast gives the usual form of it.
+/// Returns whether etcd returned the inner form of Holdfast's error. Some methods of etcd 3.5 pass an inner error on
+/// with the code `Unknown`, where Holdfast returns the usual form.
 fn is_untranslated(call: &Call, etcd: &Outcome, holdfast: &Outcome) -> bool {
     let (Err(etcd), Err(holdfast)) = (etcd, holdfast) else {
         return false;
@@ -102,13 +104,13 @@ fn is_untranslated(call: &Call, etcd: &Outcome, holdfast: &Outcome) -> bool {
         && is_same
 }
 
-/// Returns whether there was no difference.
+/// Runs all sequences. Returns whether the servers always gave the same answers.
 pub async fn run(options: &Options) -> Result<bool> {
     let mut programs = options.programs.identify()?;
     for program in &mut programs {
         program.flags.push("--bcrypt-cost=4".to_owned());
     }
-    // Otherwise etcd now and then still finds a user whom it has just deleted.
+    // Without this flag, etcd sometimes still finds a user that it has just deleted.
     programs[0].flags.push("--backend-batch-limit=1".to_owned());
     println!("{} beside {}", programs[1].version, programs[0].version);
     let (mut outcomes, mut failed) = (BTreeMap::<String, u64>::new(), 0);

@@ -20,11 +20,11 @@ use futures_util::future::try_join;
 use crate::{
     Programs,
     cluster::{Cluster, Program, Purpose},
-    report::{median, rounded},
+    report::{median, rounded, turns},
 };
 
 const NODES: usize = 3;
-/// The figure that fails the run if it is not zero for Holdfast in any round.
+/// The name of the figure for lost events. The run fails if Holdfast loses an event in any round.
 const LOST: &str = "events lost";
 
 #[derive(Args)]
@@ -152,7 +152,7 @@ async fn measure(
     }
     let mut rounds = [Vec::new(), Vec::new()];
     for round in 0..options.rounds.get() {
-        for side in [round % 2, 1 - round % 2] {
+        for side in turns(round, 2) {
             let figures = match load {
                 Load::FanOut => watches::fan_out(&start(side).await?, options).await,
                 Load::Churn => watches::churn(&start(side).await?, options).await,

@@ -20,7 +20,7 @@ pub const VALUE_BYTES: usize = 256;
 
 struct Ceiling;
 
-/// A header of the size that a real server sends.
+/// Returns a header of the size that a real server sends.
 fn header() -> Option<ResponseHeader> {
     Some(ResponseHeader {
         cluster_id: u64::MAX,

@@ -35,7 +35,7 @@ use crate::{Programs, cluster::Program};
 
 /// A sequence whose seed is a multiple of this runs on new servers, which were never compacted.
 const NEW_SERVERS_EVERY: u64 = 500;
-/// After this time, a failing sequence is printed as far as it has been shrunk.
+/// The time limit for shrinking a failing sequence. Then the shortest form so far is printed.
 const SHRINK_TIME: Duration = Duration::from_secs(60);
 
 #[derive(Args)]
@@ -62,7 +62,7 @@ pub struct Options {
     failures: NonZeroUsize,
 }
 
-/// The state that all pairs share.
+/// The state that all pairs of servers share.
 struct Run<'a> {
     options: &'a Options,
     programs: [Program; 2],

@@ -3,15 +3,19 @@
 use std::{
     fs::{self, File},
     mem::MaybeUninit,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::SocketAddr,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::atomic::{AtomicU32, Ordering},
     time::{Duration, Instant, SystemTime},
 };
 
 use anyhow::{Context, Result, bail};
-use holdfast_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse};
+use holdfast_jepsen::cluster::{local::LocalOptions, target::Target};
+use holdfast_proto::{
+    etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, StatusResponse},
+    v1::{Group, GroupsRequest, GroupsResponse},
+};
+use holdfast_testing::ports::free_address;
 use holdfast_tls::{
     Credentials, Dialer, Files,
     authority::{self, Authority, Holder},
@@ -21,9 +25,12 @@ use tokio::time::{sleep, timeout};
 
 use crate::wire::{self, Connection};
 
+/// Time for a cluster to finish its elections and flushes after a change.
+pub const SETTLE: Duration = Duration::from_secs(12);
 const START_TIMEOUT: Duration = Duration::from_secs(90);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
-/// The interval limits the precision of a measured restart.
+/// The interval between checks of a starting or stopping node. It limits the precision of a measured restart.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Free space that `/dev/shm` needs to hold the data. In containers it is often tiny.
 const SHARED_MEMORY_BYTES_MIN: u128 = 6 << 30;
@@ -67,7 +74,7 @@ impl Program {
         })
     }
 
-    /// This program as a server that stores nothing.
+    /// Returns this program in the role of a server that stores nothing.
     pub fn ceiling() -> Result<Self> {
         Ok(Program {
             path: std::env::current_exe()?,
@@ -78,7 +85,7 @@ impl Program {
         })
     }
 
-    /// The command for one node. `addresses` holds the client and peer address of every node.
+    /// Builds the command for one node. `addresses` holds the client and peer address of every node.
     fn command(
         &self,
         node: usize,
@@ -87,13 +94,7 @@ impl Program {
         purpose: Purpose,
     ) -> Command {
         let mut command = Command::new(&self.path);
-        // Settings in the environment could point a node at other addresses or data.
-        for (name, _) in std::env::vars_os() {
-            let text = name.to_string_lossy();
-            if text.starts_with("ETCD_") || text.starts_with("HOLDFAST_") {
-                command.env_remove(&name);
-            }
-        }
+        remove_settings(&mut command);
         let ([client, peer], id) = (addresses[node], node + 1);
         if self.kind == Kind::Ceiling {
             command.args(["ceiling", &client.to_string()]);
@@ -135,7 +136,34 @@ impl Program {
     }
 }
 
-/// What a cluster is started for.
+/// Removes settings from a program's environment. They could point it at other addresses or data.
+pub fn remove_settings(command: &mut Command) {
+    for (name, _) in std::env::vars_os() {
+        let text = name.to_string_lossy();
+        if text.starts_with("ETCD") || text.starts_with("HOLDFAST") {
+            command.env_remove(&name);
+        }
+    }
+}
+
+/// Returns the options for three Holdfast nodes under the fault-testing harness, which can inject faults.
+pub fn local_options(program: &Path, dir: &Path, flags: &str) -> LocalOptions {
+    LocalOptions {
+        target: Target::Holdfast,
+        bin: Some(program.to_owned()),
+        nodes: 3,
+        zones: None,
+        dir: dir.to_owned(),
+        extra_args: flags.split(' ').map(str::to_owned).collect(),
+        env: Vec::new(),
+        nofile: None,
+        preload: false,
+        power_cuts: false,
+        seed: 1,
+    }
+}
+
+/// The purpose of a cluster, which decides how it stores data.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Purpose {
     /// Only answers matter. Data stays in memory if possible, and etcd is tuned to save CPU.
@@ -146,8 +174,10 @@ pub enum Purpose {
 
 /// One server process.
 pub struct Node {
+    /// The member id in Holdfast, from 1 on. The node's zone is `zone-ID`.
+    pub id: u64,
     pub address: SocketAddr,
-    /// The files of a client, if the node has TLS.
+    /// The certificate files for a client, if the node has TLS.
     pub tls: Option<Files>,
     kind: Kind,
     command: Command,
@@ -163,14 +193,19 @@ impl Node {
 
     async fn connect(&self) -> Result<Connection> {
         let credentials = self.tls.clone().map(Credentials::load).transpose()?;
-        Connection::open(
-            self.address,
-            &credentials.map_or(Dialer::Plain, Dialer::ToHost),
-        )
-        .await
+        let dialer = credentials.map_or(Dialer::Plain, Dialer::ToHost);
+        Ok(Connection::open(&self.address.to_string(), &dialer).await?)
     }
 
-    /// Where the node keeps its keys, and where it keeps its Raft log.
+    /// Returns the Raft groups of a Holdfast node.
+    pub async fn groups(&self) -> Result<Vec<Group>> {
+        let connection = self.connect().await?;
+        let answer = connection.ask("/holdfast.v1.Admin/Groups", &GroupsRequest {});
+        let answer: GroupsResponse = timeout(PROBE_TIMEOUT, answer).await??;
+        Ok(answer.groups)
+    }
+
+    /// Returns the paths of the node's state and of its Raft log.
     pub fn state_and_log_paths(&self) -> [PathBuf; 2] {
         let paths = if self.kind == Kind::Etcd {
             ["member/snap/db", "member/wal"]
@@ -180,7 +215,7 @@ impl Node {
         paths.map(|path| self.data.join(path))
     }
 
-    /// The last lines that the node has logged, or the start of its panic.
+    /// Returns the last lines that the node has logged, or the start of its panic.
     pub fn log_tail(&self) -> String {
         let log = fs::read_to_string(&self.log).unwrap_or_default();
         let lines: Vec<&str> = log.lines().collect();
@@ -189,19 +224,29 @@ impl Node {
         lines[first..lines.len().min(first + 10)].join("\n")
     }
 
-    /// Asks the node to shut down.
-    fn terminate(&mut self) -> Result<()> {
+    /// Starts the stopped node again. Returns the time of the start.
+    pub fn spawn(&mut self) -> Result<Instant> {
+        let began = Instant::now();
+        self.process = self.command.spawn()?;
+        Ok(began)
+    }
+
+    /// Sends SIGKILL and waits until the process has ended.
+    pub fn kill(&mut self) {
+        // A process that has already ended is no error.
+        let _ = self.process.kill();
+        let _ = self.process.wait();
+    }
+
+    /// Sends SIGTERM and waits until the process has ended.
+    pub async fn stop(&mut self) -> Result<()> {
         if let Some(status) = self.process.try_wait()? {
             bail!("a server has ended ({status}):\n{}", self.log_tail());
         }
-        // SAFETY: The child has not been reaped, so the number still belongs to it.
+        // SAFETY: The child has not been reaped, so the pid still belongs to it.
         if unsafe { libc::kill(self.pid().try_into()?, libc::SIGTERM) } != 0 {
             return Err(std::io::Error::last_os_error().into());
         }
-        Ok(())
-    }
-
-    async fn until_stopped(&mut self) -> Result<()> {
         let deadline = Instant::now() + STOP_TIMEOUT;
         while self.process.try_wait()?.is_none() {
             if Instant::now() > deadline {
@@ -212,8 +257,8 @@ impl Node {
         Ok(())
     }
 
-    /// Waits for a linearizable read. Returns whether this node leads.
-    async fn until_ready(&mut self) -> Result<bool> {
+    /// Waits until the node serves a linearizable read. Returns whether the node is the leader.
+    pub async fn until_ready(&mut self) -> Result<bool> {
         let (deadline, address) = (Instant::now() + START_TIMEOUT, self.address);
         loop {
             let probe = async {
@@ -230,7 +275,7 @@ impl Node {
                     connection.ask(wire::STATUS, &StatusRequest {}).await?;
                 anyhow::Ok(status.header.unwrap_or_default().member_id == status.leader)
             };
-            if let Ok(Ok(leads)) = timeout(Duration::from_secs(5), probe).await {
+            if let Ok(Ok(leads)) = timeout(PROBE_TIMEOUT, probe).await {
                 return Ok(leads);
             }
             if self.process.try_wait()?.is_some() || Instant::now() > deadline {
@@ -246,15 +291,13 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // A process that has already ended is no error.
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        self.kill();
     }
 }
 
 /// A running cluster.
 pub struct Cluster {
-    /// The node that led at the start is first. Nodes are dropped before their directory.
+    /// The leader at the start comes first. Nodes are dropped before their directory.
     pub nodes: Vec<Node>,
     _directory: TempDir,
 }
@@ -268,8 +311,7 @@ impl Cluster {
             std::env::temp_dir()
         };
         let directory = TempDir::with_prefix_in("holdfast-parity-", parent)?;
-        let addresses = (0..size).map(|_| Ok([free_address()?, free_address()?]));
-        let addresses = addresses.collect::<Result<Vec<_>>>()?;
+        let addresses = Vec::from_iter((0..size).map(|_| [free_address(), free_address()]));
         let authority = program
             .has_tls
             .then(|| Authority::open(&directory.path().join("certs")));
@@ -296,6 +338,7 @@ impl Cluster {
                 .stderr(output)
                 .spawn()?;
             nodes.push(Node {
+                id: node as u64 + 1,
                 address: *address,
                 tls: client_files.clone(),
                 kind: program.kind,
@@ -317,12 +360,11 @@ impl Cluster {
     pub async fn restart(&mut self) -> Result<Duration> {
         // The leader stops last. Otherwise it would wait for a successor that is stopping too.
         for node in self.nodes.iter_mut().rev() {
-            node.terminate()?;
-            node.until_stopped().await?;
+            node.stop().await?;
         }
         let began = Instant::now();
         for node in &mut self.nodes {
-            node.process = node.command.spawn()?;
+            node.spawn()?;
         }
         self.until_ready().await?;
         Ok(began.elapsed())
@@ -339,35 +381,23 @@ impl Cluster {
 
     /// Prints the process ids, for a profiler.
     pub fn print_pids(&self, name: &str) {
-        let pids: Vec<_> = self
-            .nodes
-            .iter()
-            .map(|node| node.pid().to_string())
-            .collect();
-        eprintln!("pids of {name}: {}", pids.join(","));
+        eprintln!("pids of {name}: {}", self.pids());
+    }
+
+    /// Returns the process ids, separated by commas.
+    pub fn pids(&self) -> String {
+        Vec::from_iter(self.nodes.iter().map(|node| node.pid().to_string())).join(",")
+    }
+
+    /// Returns the client addresses, separated by commas.
+    pub fn endpoints(&self) -> String {
+        Vec::from_iter(self.nodes.iter().map(|node| node.address.to_string())).join(",")
     }
 
     /// Connects to a node. Consecutive numbers spread over all nodes.
     pub async fn connect(&self, number: usize) -> Result<Connection> {
         self.nodes[number % self.nodes.len()].connect().await
     }
-}
-
-/// Finds a free port below the range that the kernel uses for outgoing connections.
-///
-/// A port from that range could be taken again before the server binds it.
-fn free_address() -> Result<SocketAddr> {
-    const FIRST: u32 = 26_000;
-    const COUNT: u32 = 1_000;
-    static TRIED: AtomicU32 = AtomicU32::new(0);
-    for _ in 0..COUNT {
-        let offset = std::process::id() % COUNT * 379 + TRIED.fetch_add(1, Ordering::Relaxed);
-        let address = SocketAddr::from((Ipv4Addr::LOCALHOST, (FIRST + offset % COUNT) as u16));
-        if TcpListener::bind(address).is_ok() {
-            return Ok(address);
-        }
-    }
-    bail!("no port from {FIRST} to {} is free", FIRST + COUNT - 1)
 }
 
 fn shared_memory_is_large() -> bool {

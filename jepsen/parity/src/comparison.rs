@@ -70,12 +70,12 @@ impl Comparison {
             rounded(base),
             ratio(value, Some(base)),
         ];
-        // A run that fails later still leaves its figures.
+        // Print the row now, so that it is not lost if the run fails later.
         eprintln!("{}", row.join(" | "));
         self.rows.push(row);
     }
 
-    /// Adds a size in MiB. It is that of the node where it is largest.
+    /// Adds a row with the largest size among the nodes of each cluster, in MiB.
     pub fn add_size(
         &mut self,
         measure: &str,
@@ -141,7 +141,7 @@ impl Comparison {
         self.notes.push(note);
     }
 
-    /// The Markdown table, followed by the notes.
+    /// Returns the Markdown table, followed by the notes.
     pub fn text(&self) -> String {
         let [base, name] = &self.names;
         let mut text = report::table(&["measure", name, base, "ratio"], 1, &self.rows);

@@ -131,7 +131,7 @@ pub async fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// What one cluster holds of a pod. Both numbers are zero before the pod is created.
+/// The state of a pod in one cluster. Both numbers are zero before the pod is created.
 #[derive(Clone, Copy, Default)]
 struct Stored {
     revision: i64,
@@ -169,7 +169,7 @@ async fn write_all(
     Ok(numbers.len() as f64 / began.elapsed().as_secs_f64())
 }
 
-/// The transaction of the API server. Revision 0 creates the key.
+/// Builds the transaction with which the Kubernetes API server writes a key. Revision 0 creates the key.
 fn compare_and_swap(key: Bytes, value: Bytes, revision: i64) -> TxnRequest {
     let op = |request| RequestOp {
         request: Some(request),
@@ -242,7 +242,7 @@ async fn list_and_count(cluster: &Cluster, node: usize, pods: &[Pod]) -> Result<
     Ok([list_time.as_secs_f64(), began.elapsed().as_secs_f64() * 1e3])
 }
 
-/// etcd's file keeps its size after a compaction. This is the part that a defragmentation would keep.
+/// Returns the size that the state would have after a defragmentation. etcd's file does not shrink after a compaction.
 async fn in_use_mib(cluster: &Cluster) -> Result<f64> {
     let connection = cluster.connect(0).await?;
     let status: StatusResponse = connection.ask(wire::STATUS, &StatusRequest {}).await?;

@@ -1,25 +1,32 @@
 //! Runs Holdfast beside etcd. `check` compares their answers, and the other commands measure.
 //!
 //! The program starts its own servers on loopback and removes them at the end, also after a signal.
-//! It shares no code with the server except the protocol.
+//! It does not link the server's logic, so it sees only what a client sees.
 
 mod auth;
 mod bench;
 mod ceiling;
 mod check;
+mod checkers;
 mod cluster;
 mod comparison;
+mod ctl;
+mod fill;
+mod healing;
+mod keyspaces;
 mod kubernetes;
 mod report;
 mod scale;
 mod speed;
+mod steadiness;
 mod usage;
-mod wire;
+mod zones;
 
 use std::{net::SocketAddr, path::PathBuf, process::ExitCode};
 
 use anyhow::{Result, bail};
 use clap::{Args, Parser};
+use holdfast_wire as wire;
 use tokio::{
     runtime::{Builder, Runtime},
     signal::unix::{SignalKind, signal},
@@ -33,7 +40,7 @@ use tokio::{
 enum Command {
     /// Send the same random requests to both servers and compare the answers
     Check(check::Options),
-    /// The same for users, roles and permissions
+    /// Compare the answers of both servers for users, roles and permissions
     Auth(auth::Options),
     /// Measure watches and leases on both servers
     Bench(bench::Options),
@@ -43,6 +50,20 @@ enum Command {
     Kubernetes(kubernetes::Options),
     /// Compare a Holdfast that has many keys with one that has few
     Scale(scale::Options),
+    /// Measure how fast both servers are filled with many keys
+    Fill(fill::Options),
+    /// Measure Holdfast's disk use after overwrites and a compaction, and its restart after kill -9
+    Overwrites(fill::OverwriteOptions),
+    /// Measure the latency of both servers across distant zones
+    Zones(zones::Options),
+    /// Measure what hundreds of keyspaces cost Holdfast
+    Keyspaces(keyspaces::Options),
+    /// Check that a busy CPU and a busy disk cause no election in Holdfast
+    Steadiness(steadiness::Options),
+    /// Measure how long Holdfast needs to regain its redundancy after each kind of failure
+    Healing(healing::Options),
+    /// Measure the checkers of holdfast-jepsen
+    Checkers(checkers::Options),
     /// Run one node of the server that stores nothing
     #[command(hide = true)]
     Ceiling { address: SocketAddr },
@@ -53,6 +74,8 @@ impl Command {
         let workers = match self {
             Command::Speed(options) => options.client_threads.get(),
             Command::Ceiling { .. } => 1,
+            // The workers run the proxies between the nodes.
+            Command::Zones(_) | Command::Healing(_) => 2,
             _ => return Ok(Builder::new_current_thread().enable_all().build()?),
         };
         Ok(Builder::new_multi_thread()
@@ -93,6 +116,13 @@ async fn run(command: Command) -> Result<bool> {
             Command::Speed(options) => speed::run(&options).await.map(|()| true),
             Command::Kubernetes(options) => kubernetes::run(&options).await.map(|()| true),
             Command::Scale(options) => scale::run(&options).await.map(|()| true),
+            Command::Fill(options) => fill::compare(&options).await.map(|()| true),
+            Command::Overwrites(options) => fill::overwrite(&options).await.map(|()| true),
+            Command::Zones(options) => zones::run(&options).await.map(|()| true),
+            Command::Keyspaces(options) => keyspaces::run(&options).await.map(|()| true),
+            Command::Steadiness(options) => steadiness::run(&options).await,
+            Command::Healing(options) => healing::run(&options).await.map(|()| true),
+            Command::Checkers(options) => Ok(checkers::run(&options)),
             Command::Ceiling { address } => ceiling::serve(address).await.map(|()| true),
         }
     };

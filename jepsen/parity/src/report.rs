@@ -35,7 +35,7 @@ pub fn table(header: &[&str], labels: usize, rows: &[Vec<String>]) -> String {
     lines.iter().map(|line| format!("| {line} |\n")).collect()
 }
 
-/// The order of `count` contenders in a round. Each round begins with the next one.
+/// Returns the order of `count` servers in a round. Each round begins with a different server.
 pub fn turns(round: usize, count: usize) -> impl Iterator<Item = usize> {
     (0..count).map(move |turn| (round + turn) % count)
 }

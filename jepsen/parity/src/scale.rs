@@ -61,7 +61,7 @@ pub struct Options {
     /// Length of a round of puts
     #[arg(long, default_value = "3s", value_parser = humantime::parse_duration)]
     duration: Duration,
-    /// Gets whose disk reads are counted. As many gets warm the cache before them
+    /// Gets whose disk reads are counted. The same number of gets warms the cache first
     #[arg(long, default_value = "50000")]
     gets: NonZeroU64,
     #[command(flatten)]
@@ -218,7 +218,7 @@ async fn put_at_random(
 
 /// Returns the read calls on files for one random get, and the gets per second.
 ///
-/// The calls count also if the kernel answers them from its page cache.
+/// A call also counts if the kernel answers it from its page cache.
 async fn disk_reads_per_get(cluster: &Cluster, keys: u64, gets: u64) -> Result<[f64; 2]> {
     get_at_random(cluster, keys, gets, 0).await?;
     let [all, rate] = get_at_random(cluster, keys, gets, 1).await?;

@@ -190,7 +190,7 @@ struct Results {
 }
 
 impl Results {
-    /// Picks the figures of one contender, if it took part.
+    /// Returns the figures of the server with this role, if it was measured.
     fn of<'a>(&self, role: Role, all: &'a [Figures]) -> Option<&'a Figures> {
         all.get(self.contenders.iter().position(|one| one.0 == role)?)
     }

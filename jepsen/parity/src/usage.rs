@@ -1,4 +1,4 @@
-//! Reads what nodes use: CPU time, memory and read calls from `/proc`, and disk space.
+//! Reads the resource use of nodes: CPU time, memory and read calls from `/proc`, and disk space.
 
 use std::{
     fs, io,
@@ -18,23 +18,28 @@ const IDLE_CORES_MAX: f64 = 0.04;
 /// Reads one figure of a node.
 pub type NodeFigure = fn(&Node) -> Result<f64>;
 
-/// The figure of the node where it is largest.
+/// Returns the largest value of a figure among the nodes.
 pub fn largest(cluster: &Cluster, figure: NodeFigure) -> Result<f64> {
     let mut nodes = cluster.nodes.iter();
     nodes.try_fold(0.0, |largest, node| Ok(figure(node)?.max(largest)))
 }
 
-/// Resident memory without mapped files, in bytes. etcd maps its whole database.
+/// Returns the resident memory without mapped files, in bytes. etcd maps its whole database.
 pub fn memory_bytes(node: &Node) -> Result<f64> {
     Ok(proc_field(node, "status", "RssAnon:")? * 1024.0)
 }
 
-/// The most resident memory since the process started, with mapped files, in bytes.
+/// Returns the resident memory with mapped files, in bytes.
+pub fn resident_bytes(node: &Node) -> Result<f64> {
+    Ok(proc_field(node, "status", "VmRSS:")? * 1024.0)
+}
+
+/// Returns the peak resident memory since the process started, with mapped files, in bytes.
 pub fn peak_memory_bytes(node: &Node) -> Result<f64> {
     Ok(proc_field(node, "status", "VmHWM:")? * 1024.0)
 }
 
-/// The number of calls such as `read` and `pread`. The kernel does not count `recv`.
+/// Returns the number of system calls such as `read` and `pread`. The kernel does not count `recv`.
 pub fn read_calls(node: &Node) -> Result<f64> {
     proc_field(node, "io", "syscr:")
 }
@@ -49,12 +54,12 @@ fn proc_field(node: &Node, file: &str, name: &str) -> Result<f64> {
         .parse()?)
 }
 
-/// Disk space of the keys and their history.
+/// Returns the disk space of the keys and their history.
 pub fn state_bytes(node: &Node) -> Result<f64> {
     disk_bytes(&node.state_and_log_paths()[0])
 }
 
-/// Disk space of the Raft log.
+/// Returns the disk space of the Raft log.
 pub fn log_bytes(node: &Node) -> Result<f64> {
     disk_bytes(&node.state_and_log_paths()[1])
 }
@@ -125,13 +130,13 @@ impl CpuSample {
         })
     }
 
-    /// The CPU seconds of the nodes and of this program since this sample.
+    /// Returns the CPU seconds of the nodes and of this program since this sample.
     pub fn seconds_since(&self, cluster: &Cluster) -> Result<(f64, f64)> {
         let now = Self::take(cluster)?;
         Ok((now.nodes - self.nodes, now.generator - self.generator))
     }
 
-    /// The use since this sample. A generator near 100 limits the rate itself.
+    /// Returns the CPU use since this sample, in percent of a core. A load generator near 100% is the bottleneck.
     pub fn since(&self, cluster: &Cluster) -> Result<Vec<(&'static str, f64)>> {
         let (nodes, generator) = self.seconds_since(cluster)?;
         let percent = |seconds: f64| 100.0 * seconds / self.at.elapsed().as_secs_f64();

@@ -1,28 +1,27 @@
-//! CPU time of other processes, from `/proc/PID/stat` (Linux; proc_pid_stat(5)).
+//! Reads the CPU time of other processes from Linux's `/proc/PID/stat`. See proc_pid_stat(5).
 
 use std::{fs, time::Duration};
 
 use crate::exit::Failure;
 
-/// Unit of the times in `/proc/PID/stat`: USER_HZ, which is 100 on every architecture that Rust
-/// programs run Linux on.
+/// The unit of the times in `/proc/PID/stat`. USER_HZ is 100 on every Linux architecture that Rust supports.
 const TICK: Duration = Duration::from_millis(10);
 
-/// User and system time that the processes have used together.
+/// Returns the total user and system time of the processes.
 pub fn used(pids: &[u32]) -> Result<Duration, Failure> {
     let mut ticks = 0;
     for pid in pids {
         let path = format!("/proc/{pid}/stat");
         let stat = fs::read_to_string(&path)
             .map_err(|error| Failure::usage(format!("--pids: {path}: {error}")))?;
-        ticks +=
-            parse(&stat).ok_or_else(|| Failure::usage(format!("--pids: {path} is not known")))?;
+        ticks += parse(&stat)
+            .ok_or_else(|| Failure::usage(format!("--pids: {path} has an unknown format")))?;
     }
     Ok(TICK * ticks)
 }
 
-/// `utime + stime`, fields 14 and 15. The second field, the name, is in parentheses and may hold
-/// anything, so the count starts at the last closing one.
+/// Returns `utime + stime`, fields 14 and 15. Field 2 is the process name in parentheses and may contain any character,
+/// so counting starts at the last closing parenthesis.
 fn parse(stat: &str) -> Option<u32> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_ascii_whitespace().skip(11);

@@ -1,4 +1,4 @@
-//! The keys of a benchmark: a prefix that held no keys before, and a number.
+//! The keys of a benchmark. Each consists of a prefix that was unused before, and a number.
 //!
 //! The cleanup deletes them but never compacts, because a compaction also removes the history of other keys.
 
@@ -8,19 +8,19 @@ use holdfast_client::{Bytes, Client, Error};
 
 use crate::{args::Global, exit::Failure};
 
-/// About this many keys are deleted by one request, so that other clients of the keyspace do not stall.
+/// One request deletes about this many keys, so that other clients of the keyspace do not stall.
 const DELETE_BATCH_KEYS: u64 = 10_000;
 
 pub(super) struct Keys {
     pub(super) prefix: String,
     /// How many writes were sent.
     writes: AtomicU64,
-    /// The highest number that a write was sent for.
+    /// The highest key number for which a write was sent.
     highest: AtomicU64,
 }
 
 impl Keys {
-    /// Keys under `prefix`, or under a random prefix.
+    /// Uses `prefix`, or a random prefix if there is none.
     pub(super) fn new(prefix: Option<String>) -> Self {
         let random = || format!("holdfast-bench/{:08x}/", rand::random::<u32>());
         Self {
@@ -39,7 +39,7 @@ impl Keys {
         self.highest.fetch_max(number, Ordering::Relaxed);
     }
 
-    /// Refuses endpoints of several clusters. Refuses a prefix that holds keys, unless they may be overwritten.
+    /// Fails if the endpoints belong to different clusters, or if the prefix has keys and `overwrite` is false.
     pub(super) async fn check(&self, global: &Global, overwrite: bool) -> Result<(), Failure> {
         let client = client(global)?;
         client.check_endpoints().await?;
@@ -78,7 +78,7 @@ impl Keys {
         bounds
     }
 
-    /// What to tell the user if the keys are not deleted.
+    /// Returns the warning for keys that are not deleted.
     pub(super) fn leftovers(&self) -> String {
         format!(
             "keys remain under {:?}; `del --prefix` removes them",
@@ -87,9 +87,9 @@ impl Keys {
     }
 }
 
-/// A client for one step. None exists during a run, so its background requests are not measured.
+/// Creates a short-lived client. No client exists during a run, so its background requests are not measured.
 fn client(global: &Global) -> Result<Client, Error> {
-    // It only reads and deletes, and both are safe to repeat.
+    // This client only reads and deletes, and both are safe to retry.
     let builder = global
         .client()
         .retry_ids(false)

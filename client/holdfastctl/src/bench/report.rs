@@ -1,4 +1,4 @@
-//! The figures of the runs.
+//! Prints the results of `bench` as a table, as plain text or as JSON.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ use crate::{
     output::{self, Format, Screen},
 };
 
-/// One run at one concurrency.
+/// The results of one run at one concurrency.
 pub struct Run {
     pub workload: Workload,
     pub concurrency: usize,
     pub took: Duration,
     pub operations: u64,
     pub latencies_us: Histogram<u64>,
-    /// Longest time in which nothing was answered.
+    /// The longest time without any response.
     pub stall: Duration,
     pub errors: u64,
     pub first_error: Option<String>,
-    /// Of the processes that were watched.
+    /// The CPU time of the processes in `--pids`.
     pub cpu: Duration,
 }
 
@@ -45,7 +45,7 @@ impl Run {
         self.latencies_us.value_at_quantile(quantile) as f64 / 1000.0
     }
 
-    /// CPU-milliseconds of the watched processes per 1,000 operations.
+    /// Returns the CPU milliseconds of the processes in `--pids` per 1,000 operations.
     fn cpu_ms(&self) -> Option<f64> {
         let thousands = self.operations as f64 / 1000.0;
         (self.operations > 0).then(|| self.cpu.as_secs_f64() * 1000.0 / thousands)

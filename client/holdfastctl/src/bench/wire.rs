@@ -1,192 +1,121 @@
-//! Unary calls of gRPC on bare HTTP/2: a load generator shares its machine with what it measures.
+//! The benchmark's connection to one endpoint. It adds reconnecting and a timeout to `holdfast-wire`.
 //!
-//! A client for applications balances, names services and hands every message from task to task, and takes as
-//! much of a processor for a request as a server does. Here a worker writes its request into the connection and
-//! waits for the frames of the answer. What comes is checked: the status, and that there is a message.
-//!
-//! Protocol: <https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md>
+//! Responses are not decoded. A call succeeds if its status is OK and it returns a message.
 
-use std::{
-    sync::atomic::{AtomicU64, Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use h2::client::SendRequest;
 use holdfast_client::{
-    Bytes, KEYSPACE,
+    KEYSPACE,
     proto::{
         framing::{PREFIX_BYTES, framed},
-        gathering::Gathering,
         metadata::{TIMEOUT, TOKEN},
     },
 };
 use holdfast_tls::Dialer;
-use http::{HeaderMap, HeaderValue, Request, Uri, header};
+use holdfast_wire::{Connection, Error};
+use http::{HeaderValue, Uri};
 use prost::Message;
-use tokio::{net::TcpStream, sync::Mutex, time::timeout};
+use tokio::{sync::Mutex, time::timeout};
 use tonic::{Code, Status};
 
-/// Bytes that may be on their way to a stream, and to all streams of a connection.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+use crate::{args::Global, exit::Failure};
 
-/// Port of an endpoint that names none, as everywhere.
-const PORT: u16 = 2379;
+const DEFAULT_PORT: u16 = 2379;
 
-/// A connection to one endpoint, made when it is first needed and again after it broke.
+/// A connection to one endpoint. It is opened on first use, and again after it breaks.
 pub(super) struct Wire {
-    authority: String,
+    address: String,
     dialer: Dialer,
-    headers: HeaderMap,
-    patience: Duration,
-    /// Connections made so far.
-    made: AtomicU64,
-    connection: Mutex<Option<Connection>>,
-}
-
-/// - `number` tells connections to the endpoint apart.
-#[derive(Clone)]
-struct Connection {
-    number: u64,
-    requests: SendRequest<Bytes>,
-}
-
-fn unavailable(what: &str, error: impl std::fmt::Display) -> Status {
-    Status::unavailable(format!("{what}: {error}"))
+    headers: [(&'static str, Option<HeaderValue>); 3],
+    /// The limit for each call, including the time to connect.
+    timeout: Duration,
+    connection: Mutex<Option<Arc<Connection>>>,
 }
 
 impl Wire {
-    /// To the host and port of `uri`. `patience` bounds connecting, and every call.
-    pub(super) fn new(
-        uri: &Uri,
-        dialer: Dialer,
-        keyspace: Option<HeaderValue>,
-        patience: Duration,
-    ) -> Result<Self, &'static str> {
-        if !matches!(uri.scheme_str(), Some("http" | "https")) {
-            return Err("it must begin with http:// or https://");
-        }
-        let authority = uri.authority().ok_or("it names no host")?;
-        let mut headers = HeaderMap::new();
-        headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        let grpc = HeaderValue::from_static("application/grpc");
-        headers.insert(header::CONTENT_TYPE, grpc);
-        let millis = patience.as_millis().clamp(1, 99_999_999);
-        let allowed = HeaderValue::try_from(format!("{millis}m")).expect("digits and a letter");
-        headers.insert(TIMEOUT, allowed);
-        if let Some(keyspace) = keyspace {
-            headers.insert(KEYSPACE, keyspace);
-        }
+    pub(super) fn new(global: &Global, url: &str, keyspace: Option<&str>) -> Result<Self, Failure> {
+        let keyspace = keyspace.map(|name| {
+            let invalid = format!("keyspace name {name:?} must be visible ASCII");
+            HeaderValue::from_str(name).map_err(|_| Failure::usage(invalid))
+        });
+        let millis = global.timeout.as_millis().clamp(1, 99_999_999);
+        let limit = HeaderValue::try_from(format!("{millis}m")).expect("digits and a letter");
         Ok(Wire {
-            dialer,
-            authority: match authority.port() {
-                Some(_) => authority.to_string(),
-                None => format!("{authority}:{PORT}"),
-            },
-            headers,
-            patience,
-            made: AtomicU64::new(0),
+            headers: [
+                (TIMEOUT, Some(limit)),
+                (KEYSPACE, keyspace.transpose()?),
+                (TOKEN, global.token.clone()),
+            ],
+            dialer: global.dialer()?,
+            address: address(url)
+                .map_err(|why| Failure::usage(format!("endpoint {url:?}: {why}")))?,
+            timeout: global.timeout,
             connection: Mutex::default(),
         })
     }
 
-    /// Sends this token with every call.
-    pub(super) fn with_token(mut self, token: Option<HeaderValue>) -> Self {
-        self.headers
-            .extend(token.map(|token| (header::HeaderName::from_static(TOKEN), token)));
-        self
-    }
-
-    /// Calls `method` (`/service/name`), and checks what it answers.
+    /// Makes a unary call and checks the response.
     pub(super) async fn call(&self, method: &str, message: &impl Message) -> Result<(), Status> {
-        match timeout(self.patience, self.exchange(method, message)).await {
-            Ok(answered) => answered,
-            Err(_) => Err(Status::deadline_exceeded("no answer in time")),
-        }
-    }
-
-    async fn exchange(&self, method: &str, message: &impl Message) -> Result<(), Status> {
         let frame =
             framed(message).ok_or_else(|| Status::invalid_argument("a message of 4 GiB"))?;
-        let Connection { number, requests } = self.connected().await?;
-        let mut requests = match requests.ready().await {
-            Ok(requests) => requests,
-            Err(error) => {
-                self.forget(number).await;
-                return Err(unavailable("the connection broke", error));
-            }
-        };
-        let mut request = Request::new(());
-        *request.method_mut() = http::Method::POST;
-        *request.uri_mut() = Uri::builder()
-            .scheme("http")
-            .authority(self.authority.as_str())
-            .path_and_query(method)
-            .build()
-            .map_err(|e| Status::invalid_argument(e.to_string()))?;
-        *request.headers_mut() = self.headers.clone();
-        let broke = |e| unavailable("the connection broke", e);
-        let (answer, mut body) = requests.send_request(request, false).map_err(broke)?;
-        body.send_data(frame, true).map_err(broke)?;
-        let (head, mut body) = answer.await.map_err(broke)?.into_parts();
-        if head.status != http::StatusCode::OK {
-            let why = format!("HTTP status {}", head.status);
-            return Err(Status::unknown(why));
-        }
         let mut received = 0;
-        while let Some(data) = body.data().await {
-            let data = data.map_err(broke)?;
-            received += data.len();
-            body.flow_control()
-                .release_capacity(data.len())
-                .map_err(broke)?;
-        }
-        let trailers = body.trailers().await.map_err(broke)?;
-        let status = Status::from_header_map(trailers.as_ref().unwrap_or(&head.headers));
-        match status {
-            Some(status) if status.code() != Code::Ok => Err(status),
-            Some(_) if received >= PREFIX_BYTES => Ok(()),
-            Some(_) => Err(Status::internal("the answer has no message")),
-            None => Err(Status::internal("the answer has no status")),
+        let exchange = async {
+            let connection = self.connected().await?;
+            let started = connection.stream(method).await;
+            if started.is_err() {
+                // The next call reconnects, unless another call has already done so.
+                let mut current = self.connection.lock().await;
+                current.take_if(|current| Arc::ptr_eq(current, &connection));
+            }
+            let (mut requests, mut responses) = started?;
+            requests.send_frame(frame, true)?;
+            responses.drain(|chunk| received += chunk.len()).await
+        };
+        let outcome = timeout(self.timeout, exchange).await;
+        match outcome.map_err(|_| Status::deadline_exceeded("no answer in time"))? {
+            Ok(status) if status.code() != Code::Ok => Err(status),
+            Ok(_) if received >= PREFIX_BYTES => Ok(()),
+            Ok(_) => Err(Status::internal("the response has no message")),
+            Err(error @ (Error::Connect(_) | Error::Broken(_))) => {
+                Err(Status::unavailable(error.to_string()))
+            }
+            Err(error) => Err(Status::unknown(error.to_string())),
         }
     }
 
-    /// The connection. While one is made all calls wait for it.
-    async fn connected(&self) -> Result<Connection, Status> {
-        let mut connection = self.connection.lock().await;
-        if let Some(connection) = &*connection {
+    /// Returns the connection. While one call connects, the others wait.
+    async fn connected(&self) -> Result<Arc<Connection>, Error> {
+        let mut current = self.connection.lock().await;
+        if let Some(connection) = &*current {
             return Ok(connection.clone());
         }
-        let made = Connection {
-            number: self.made.fetch_add(1, Ordering::Relaxed),
-            requests: self.connect().await?,
-        };
-        *connection = Some(made.clone());
-        Ok(made)
+        let mut connection = Connection::open(&self.address, &self.dialer).await?;
+        for (name, value) in &self.headers {
+            if let Some(value) = value {
+                connection = connection.with_header(name, value)?;
+            }
+        }
+        Ok(current.insert(Arc::new(connection)).clone())
     }
+}
 
-    /// The next call connects again, unless another has done so.
-    async fn forget(&self, number: u64) {
-        let mut connection = self.connection.lock().await;
-        connection.take_if(|connection| connection.number == number);
+/// Returns the `host:port` of an endpoint. Its scheme and its port are optional.
+fn address(endpoint: &str) -> Result<String, String> {
+    let scheme = if endpoint.contains("://") {
+        ""
+    } else {
+        "http://"
+    };
+    let uri = format!("{scheme}{endpoint}").parse::<Uri>();
+    let uri = uri.map_err(|error| error.to_string())?;
+    if !matches!(uri.scheme_str(), Some("http" | "https")) {
+        return Err("it must begin with http:// or https://".to_owned());
     }
-
-    async fn connect(&self) -> Result<SendRequest<Bytes>, Status> {
-        let cannot = |e| unavailable("cannot connect", e);
-        let socket = TcpStream::connect(&self.authority).await.map_err(cannot)?;
-        socket.set_nodelay(true).map_err(cannot)?;
-        let host = self.authority.rsplit_once(':').unwrap_or_default().0;
-        let socket = self.dialer.secure(host, socket).await.map_err(cannot)?;
-        let (connection, driver) = h2::client::Builder::new()
-            .initial_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .handshake(Gathering::new(socket))
-            .await
-            .map_err(|e| unavailable("cannot connect", e))?;
-        // It ends with the connection, and whoever waits for an answer learns why.
-        tokio::spawn(driver);
-        Ok(connection)
-    }
+    let authority = uri.authority().ok_or("it names no host")?;
+    Ok(match authority.port() {
+        Some(_) => authority.to_string(),
+        None => format!("{authority}:{DEFAULT_PORT}"),
+    })
 }
 
 #[cfg(test)]
@@ -194,17 +123,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_without_a_port_is_asked_at_that_of_all_commands() {
-        let to = |url: &str| {
-            let wire = Wire::new(
-                &url.parse().unwrap(),
-                Dialer::Plain,
-                None,
-                Duration::from_secs(1),
-            );
-            wire.unwrap().authority
-        };
-        assert_eq!(to("http://db1"), "db1:2379");
-        assert_eq!(to("http://db1:80"), "db1:80");
+    fn an_endpoint_without_a_port_gets_the_default_port() {
+        assert_eq!(address("http://db1").unwrap(), "db1:2379");
+        assert_eq!(address("http://db1:80").unwrap(), "db1:80");
     }
 }

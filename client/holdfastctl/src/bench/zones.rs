@@ -1,4 +1,4 @@
-//! bench zones: what distance costs a client in each zone, in keyspaces at home and away.
+//! `bench zones`: measures the latency from a client in each zone to a keyspace whose home is in each zone.
 //!
 //! ```text
 //!   client in zone-a ─▶ node in zone-a ─┬─▶ keyspace at home in zone-a
@@ -6,12 +6,11 @@
 //!                                       └─▶ …
 //! ```
 //!
-//! A client stands beside a node of its zone and talks to that one alone, as clients should. So all zones
-//! whose nodes are near this machine are measured: each one of `holdfast dev --rtt`, and in a real cluster the one
-//! that this program runs in. One request follows another with a pause, so what is measured is how long a request
-//! takes, not how many there can be.
+//! Each client uses only a node in its own zone, as real clients should. So the command measures the zones whose nodes
+//! are near this machine: all zones of `holdfast dev --rtt`, or the local zone of a real cluster. Clients pause between
+//! requests, so the result is latency and not throughput.
 //!
-//! Each zone gets a keyspace of its own for the time of the run, which is dropped at the end.
+//! The command creates one temporary keyspace per zone, and drops them at the end.
 
 mod report;
 
@@ -26,7 +25,6 @@ use holdfast_client::{
     Client, Effect, Error, ErrorKind,
     proto::v1::{Keyspace, KeyspaceSettings, Node},
 };
-use http::{HeaderValue, Uri};
 use tokio::time::{sleep, timeout};
 
 use super::{Keys, Op, Signals, Tally, Target, wire::Wire};
@@ -36,36 +34,36 @@ use crate::{
     output::Screen,
 };
 
-/// A node that answers within this time is in the zone of this machine. Distances between zones begin above.
+/// A node that answers within this time counts as being in this machine's zone. Other zones take longer.
 const NEAR: Duration = Duration::from_millis(5);
-/// Questions by which it is found out.
-const NEAR_ASKED: usize = 10;
-/// Pause of a client after each answer, so that it does not wait for itself.
+/// The number of requests that measure whether a node is near.
+const NEAR_PROBES: usize = 10;
+/// A client pauses this long after each response, so that its requests do not queue behind each other.
 const PAUSE: Duration = Duration::from_millis(2);
-/// Longest time until a new keyspace is led at home.
+/// The longest wait until a new keyspace has its leader in its home zone.
 const HOME_WITHIN: Duration = Duration::from_secs(30);
-/// Time between two looks at that.
+/// The interval between checks of a new keyspace's leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a client in one zone measured with a keyspace at home in another, or the same.
+/// The measurements for one pair of client zone and home zone.
 struct Cell {
     client: String,
     home: String,
-    /// The way to the leader and from there to the nearest quorum, there and back, as the nodes measure it.
+    /// The round trip to the leader plus the leader's round trip to its nearest quorum, as the nodes measure them.
     distance: Option<Duration>,
     puts: Tally,
     gets: Tally,
     serializable_gets: Tally,
 }
 
-/// A keyspace for the time of the run.
+/// A temporary keyspace with its home in `zone`.
 struct Home {
     zone: String,
     keyspace: Keyspace,
     leader: u64,
 }
 
-/// Round trips between nodes, from the first to the second.
+/// Round-trip times, by the ids of the measuring node and its peer.
 type Distances = BTreeMap<(u64, u64), Duration>;
 
 pub async fn run(global: &Global, args: &ZonesArgs, screen: &mut Screen) -> Result<Code, Failure> {
@@ -100,7 +98,7 @@ pub async fn run(global: &Global, args: &ZonesArgs, screen: &mut Screen) -> Resu
     let measured = signals.race(measured).await;
     let mut failed = false;
     for (name, created) in names.iter().zip(&created) {
-        // A name that was refused may belong to a keyspace of a user.
+        // If the creation was refused, the name may belong to a user's keyspace.
         let is_refused = created.as_ref().is_err_and(|e| e.effect() == Effect::None);
         if !is_refused
             && let Err(error) = client.drop_keyspace(name, name, true).await
@@ -137,12 +135,12 @@ impl Cell {
     }
 }
 
-/// The zones of this machine, each with its nodes: those that answer at once.
+/// Returns the nodes that answer within `NEAR`, by zone.
 async fn near(global: &Global, nodes: &[Node]) -> Result<BTreeMap<String, Vec<Node>>, Failure> {
     let asked = nodes.iter().map(|node| async move {
         let target = target(global, node, None, 0, true)?;
         let mut fastest = None;
-        for _ in 0..NEAR_ASKED {
+        for _ in 0..NEAR_PROBES {
             let begun = Instant::now();
             if target.send(0, Op::Get, 0).await.is_ok() {
                 fastest = fastest.into_iter().chain([begun.elapsed()]).min();
@@ -184,7 +182,7 @@ async fn near(global: &Global, nodes: &[Node]) -> Result<BTreeMap<String, Vec<No
     Ok(near)
 }
 
-/// The round trips that the nodes measure between each other.
+/// Returns the round-trip times that the nodes measure to each other.
 async fn distances(client: &Client, nodes: &[Node]) -> Distances {
     let asked = nodes.iter().map(|node| client.peers(&node.client_url));
     let answers = join_all(asked).await;
@@ -204,7 +202,7 @@ async fn distances(client: &Client, nodes: &[Node]) -> Distances {
     of_node.collect()
 }
 
-/// Creates a keyspace at home in a zone.
+/// Creates a keyspace whose home is `zone`.
 async fn create(client: &Client, name: &str, zone: &str) -> Result<Keyspace, Error> {
     let settings = KeyspaceSettings {
         home: zone.to_owned(),
@@ -251,7 +249,7 @@ async fn wait_for_home(
     })
 }
 
-/// In each round every client has another keyspace, so that none waits for another.
+/// Measures every pair of zones. In each round the clients use different keyspaces, so they do not delay each other.
 async fn measure(
     global: &Global,
     args: &ZonesArgs,
@@ -289,11 +287,13 @@ async fn measure(
     Ok(cells)
 }
 
-/// The way from a node to the leader, and from there to as many voters as make a quorum with it.
+/// Returns the round trip from a node to the leader, plus the leader's round trip to its nearest quorum.
 fn distance(distances: &Distances, node: u64, home: &Home) -> Option<Duration> {
-    let between = |from: u64, to: u64| match from == to {
-        true => Some(Duration::ZERO),
-        false => distances.get(&(from, to)).copied(),
+    let between = |from: u64, to: u64| {
+        if from == to {
+            return Some(Duration::ZERO);
+        }
+        distances.get(&(from, to)).copied()
     };
     let voters = home.keyspace.voters.iter();
     let mut to_voters = voters
@@ -304,7 +304,7 @@ fn distance(distances: &Distances, node: u64, home: &Home) -> Option<Duration> {
     Some(between(node, home.leader)? + *quorum)
 }
 
-/// One connection to one node.
+/// Creates a benchmark target with one connection to one node.
 fn target(
     global: &Global,
     node: &Node,
@@ -312,17 +312,8 @@ fn target(
     value_size: usize,
     serializable: bool,
 ) -> Result<Target, Failure> {
-    let refused = |why: String| Failure::usage(format!("node {}: {why}", node.id));
-    let uri = node.client_url.parse::<Uri>();
-    let uri = uri.map_err(|why| refused(why.to_string()))?;
-    let keyspace = keyspace.map(str::parse::<HeaderValue>).transpose();
-    let keyspace = keyspace.map_err(|_| refused("no name of a keyspace".to_owned()))?;
-    let wire = Wire::new(&uri, global.dialer()?, keyspace, global.timeout);
     Ok(Target {
-        wires: vec![
-            wire.map_err(|why| refused(why.to_owned()))?
-                .with_token(global.token.clone()),
-        ],
+        wires: vec![Wire::new(global, &node.client_url, keyspace)?],
         names: Keys::new(Some("bench/".to_owned())),
         keys: 1,
         value: vec![b'v'; value_size].into(),
@@ -332,13 +323,13 @@ fn target(
     })
 }
 
-/// Requests one after the other, by as many workers as were asked for.
+/// Runs `args.concurrency` workers. Each sends one request at a time.
 async fn load(args: &ZonesArgs, target: &Arc<Target>, op: Op) -> Result<Tally, Failure> {
     let workers = (0..u64::from(args.concurrency)).map(|key| {
         let (target, duration) = (target.clone(), args.duration);
         tokio::spawn(async move {
             let mut tally = Tally::new();
-            // Makes the connection, and the key that is read.
+            // This put opens the connection and creates the key that the gets read.
             if let Err(status) = target.send(0, Op::Put, key).await {
                 tally.failed(status);
             }

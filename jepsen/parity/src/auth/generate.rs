@@ -1,4 +1,4 @@
-//! Makes calls from a seed. There are few users, roles, keys and leases, so that calls meet each other's results.
+//! Generates calls from a seed. There are few users, roles, keys and leases, so calls often affect each other.
 
 use std::fmt::Debug;
 
@@ -19,7 +19,7 @@ const ROOT: &str = "root";
 const USERS: [&str; 6] = [ROOT, "ann", "ann", "bob", "bob", ""];
 const ROLES: [&str; 6] = [ROOT, "x", "x", "y", "y", ""];
 const PASSWORD: &str = "secret";
-/// The ranges of requests. None is empty: etcd asks for more permissions than such a range needs.
+/// The key ranges of requests. No range is empty, because etcd requires more permissions than an empty range needs.
 const RANGES: [(&str, &str); 8] = [
     ("a", ""),
     ("b", ""),
@@ -30,7 +30,8 @@ const RANGES: [(&str, &str); 8] = [
     ("b", "\0"),
     ("\0", "\0"),
 ];
-/// The ranges of permissions. Each has its own start: otherwise etcd keeps a permission that a grant should replace.
+/// The key ranges of permissions. Each has a different start key. Otherwise etcd keeps a permission that a grant should
+/// replace.
 const GRANTED: [(&str, &str); 6] = [
     ("a", ""),
     ("a\0", "b"),
@@ -46,7 +47,7 @@ macro_rules! auth {
     };
 }
 
-/// One request, and who sends it.
+/// One request and the user who sends it.
 pub struct Call {
     pub user: &'static str,
     pub method: Method,
@@ -144,7 +145,7 @@ impl Generator {
                 },
             ),
             28..48 => {
-                // Mostly root alone has that role, so that permissions matter.
+                // Other users rarely get the role `root`, so that their permissions matter.
                 let role = if name == ROOT {
                     ROOT.into()
                 } else {
@@ -188,7 +189,7 @@ impl Generator {
         let (name, role) = self.names();
         match self.0.random_range(0..12) {
             0 => Call::new(auth!("AuthStatus"), pb::AuthStatusRequest {}),
-            // etcd takes a caller without a token for the user without a name.
+            // etcd treats a caller without a token as the user with the empty name.
             1 if name.is_empty() => self.question(),
             1 => Call::new(auth!("UserGet"), pb::AuthUserGetRequest { name }),
             2 => Call::new(auth!("UserList"), pb::AuthUserListRequest {}),
@@ -258,7 +259,8 @@ impl Generator {
         }
     }
 
-    /// A transaction has at most one write in a branch, so that it is never refused for its keys.
+    /// Generates an operation. A transaction has at most one write per branch, so it is never rejected for duplicate
+    /// keys.
     fn operation(&mut self, depth: u32) -> Request {
         let ((key, range_end), prev_kv) = (self.range(), self.0.random_ratio(1, 3));
         match self.0.random_range(0..if depth == 0 { 4 } else { 7 }) {

@@ -1,4 +1,4 @@
-//! The load of keep-alives.
+//! The benchmark of lease keep-alives.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ use crate::{cluster::Cluster, usage::CpuSample, wire};
 /// Long enough that no lease expires during the run.
 const TTL_SECONDS: i64 = 3600;
 const CONCURRENT_GRANTS: usize = 256;
-/// Unanswered keep-alives on a stream. Clients send those of all due leases without waiting.
+/// The most unanswered keep-alives on a stream. Real clients also renew all due leases without waiting for answers.
 const UNANSWERED_MAX: usize = 64;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
 

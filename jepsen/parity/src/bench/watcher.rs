@@ -1,4 +1,4 @@
-//! Reads watch streams, counts their events and measures how late they are.
+//! Reads watch streams, counts their events and measures their latency.
 //!
 //! Responses are scanned in place. Decoding them would cost more CPU than the servers need to send them.
 
@@ -19,13 +19,13 @@ use tokio::time::sleep;
 use super::writer::micros;
 use crate::wire::{self, Connection, Requests, Responses};
 
-/// Creates that are sent before their answers are read.
+/// The number of watch creations that are sent before their responses are read.
 const CREATE_BATCH: usize = 500;
 /// Missing events count as lost after this time without any event.
 const LOST_AFTER: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What all streams of a round have received.
+/// The events that all streams of a round have received.
 pub struct Received {
     pub events: u64,
     pub last_at: Instant,
@@ -43,7 +43,7 @@ impl Received {
     }
 }
 
-/// Waits until `expected` events have arrived or none arrives any more. Returns how many are missing.
+/// Waits until `expected` events have arrived, or none has arrived for `LOST_AFTER`. Returns how many are missing.
 pub async fn until_received(received: &RefCell<Received>, expected: u64) -> Result<u64> {
     let began = Instant::now();
     loop {
@@ -59,7 +59,7 @@ pub async fn until_received(received: &RefCell<Received>, expected: u64) -> Resu
     }
 }
 
-/// One stream on its own connection.
+/// One watch stream on its own connection.
 pub struct Stream {
     requests: Requests,
     responses: Responses,

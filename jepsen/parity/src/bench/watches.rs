@@ -1,4 +1,4 @@
-//! The loads of watches.
+//! The benchmarks of watches.
 
 use std::{cell::RefCell, time::Instant};
 
@@ -14,18 +14,18 @@ use super::{
 };
 use crate::{
     cluster::Cluster,
+    comparison::MEBIBYTE,
     usage::{CpuSample, memory_bytes},
 };
 
-const MEBIBYTE: f64 = 1024.0 * 1024.0;
-/// A node that does not lead. Node 2 is another one.
+/// The index of a follower in `Cluster::nodes`. Index 2 is the other follower.
 const FOLLOWER: usize = 1;
 
 fn prefix() -> (Bytes, Bytes) {
     (writer::PREFIX.0.into(), writer::PREFIX.1.into())
 }
 
-/// Opens a stream with some watches of the written keys.
+/// Opens a stream with `watches` watches on the prefix of the written keys.
 async fn watch_prefix(cluster: &Cluster, node: usize, watches: usize) -> Result<Stream> {
     let mut stream = Stream::open(cluster.connect(node).await?).await?;
     stream.watch(&vec![prefix(); watches]).await?;
@@ -92,7 +92,7 @@ pub async fn churn(cluster: &Cluster, options: &Options) -> Result<Figures> {
 /// Measures the memory of watches on one node. Half watch one key, and half watch a prefix.
 pub async fn idle(cluster: &Cluster, options: &Options) -> Result<Figures> {
     let (watches, connections) = (options.idle_watches.get(), options.connections.get());
-    // Each stream has one watch before the first reading, so that only further watches count.
+    // Each stream has one watch before memory is first measured, so that the cost of the streams is excluded.
     let streams = (0..connections).map(|_| watch_prefix(cluster, FOLLOWER, 1));
     let mut streams = try_join_all(streams).await?;
     let before = memory_bytes(&cluster.nodes[FOLLOWER])?;

@@ -19,12 +19,12 @@ use crate::{cluster::Cluster, wire};
 
 /// The range of all keys that are written.
 pub const PREFIX: (&str, &str) = ("load/", "load0");
-/// Keys of one writer. It uses them in turn.
+/// The number of keys of one writer, which uses them in turn.
 const KEYS: u64 = 2500;
-/// Puts in a transaction of `churn`. It has as many deletes.
+/// The number of puts in a transaction of `churn`. The transaction has the same number of deletes.
 const CHURN_PUTS: u64 = 50;
 
-/// Microseconds on the clock of the values.
+/// Converts an instant to the timestamp that values carry, in microseconds.
 pub fn micros(at: Instant) -> u64 {
     static EPOCH: LazyLock<Instant> = LazyLock::new(Instant::now);
     at.saturating_duration_since(*EPOCH).as_micros() as u64

@@ -46,7 +46,7 @@ impl Explained {
     }
 }
 
-/// Counts what was compared and what was explained.
+/// Counts the compared requests and the accepted differences.
 #[derive(Default)]
 pub struct Tally {
     explained: RefCell<BTreeMap<Explained, u64>>,
@@ -77,7 +77,7 @@ impl fmt::Display for Tally {
     }
 }
 
-/// A message that a server answers with.
+/// A response message that can be compared between the servers.
 pub trait Response: Message + Default + PartialEq {
     fn header(&mut self) -> &mut Option<ResponseHeader>;
 
@@ -159,7 +159,7 @@ fn explain_header(etcd: &mut ResponseHeader, holdfast: &mut ResponseHeader, tall
     }
 }
 
-/// Whether the refusal is the expected form of an explained difference.
+/// Returns whether Holdfast's error is the one that the accepted difference predicts.
 fn is_expected(expected: Explained, etcd: Option<&Refusal>, holdfast: &Refusal) -> bool {
     let has = |code, text| holdfast.code == code && holdfast.message.contains(text);
     match expected {

@@ -20,7 +20,7 @@ pub fn of_response(method: Method, encoded: &[u8]) -> Vec<Field> {
     flatten(DynamicMessage::decode(descriptor(method).output(), encoded))
 }
 
-/// Writes fields on one line.
+/// Formats fields as one line.
 pub fn line(fields: &[Field]) -> String {
     let words = fields.iter().map(|(path, value)| format!("{path}={value}"));
     words.collect::<Vec<_>>().join(" ")

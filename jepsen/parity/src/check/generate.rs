@@ -1,7 +1,7 @@
-//! Makes a sequence of steps from a seed.
+//! Generates a sequence of steps from a seed.
 //!
-//! Few keys, values and lease ids are used, so that requests often meet each other's results. Every
-//! kind of request is sometimes invalid.
+//! There are few keys, values and lease ids, so requests often affect each other. Every kind of request is sometimes
+//! invalid.
 
 use bytes::Bytes;
 use holdfast_proto::etcdserverpb::{
@@ -13,7 +13,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::step::{COMPACTED, NOW, Step};
 
-/// With the marker of `pair` there are 12 keys. Beyond that, etcd sorts ties in no defined order.
+/// Together with the marker key of `pair.rs`, there are 12 keys. With more keys, etcd sorts ties in no defined order.
 const KEYS: [&[u8]; 11] = [
     b"\0",
     b"a",
@@ -36,7 +36,7 @@ const RANGES: [(&[u8], &[u8]); 5] = [
 ];
 const VALUES: [&[u8]; 6] = [b"", b"1", b"2", b"10", b"\0", b"\xff value"];
 const LEASE_IDS: [i64; 4] = [1, 2, -7, i64::MAX];
-/// The id of `Step::GrantShort`. No key is attached to it.
+/// The lease id of `Step::GrantShort`. No key is attached to this lease.
 const SHORT_LEASE_ID: i64 = 99;
 const TTL_MAX: i64 = 9_000_000_000;
 
@@ -77,7 +77,7 @@ impl Generator {
         choices[self.rng.random_range(0..choices.len())]
     }
 
-    /// Makes a value one time in `count`. Otherwise returns the default.
+    /// Calls `make` with a probability of 1 in `count`. Otherwise returns the default.
     fn rarely<T: Default>(&mut self, count: u32, make: impl FnOnce(&mut Self) -> T) -> T {
         if self.one_in(count) {
             make(self)
@@ -130,7 +130,7 @@ impl Generator {
         self.pick(&KEYS).into()
     }
 
-    /// A key and a range end. The range can be empty or inverted.
+    /// Generates a key and a range end. The range can be empty or inverted.
     fn span(&mut self, single_percent: u32) -> (Bytes, Bytes) {
         if self.rng.random_ratio(single_percent, 100) {
             (self.key(), Bytes::new())
@@ -285,7 +285,7 @@ impl Generator {
         }
     }
 
-    /// A request just inside or outside of a limit.
+    /// Generates a request just inside or just outside a limit.
     fn near_a_limit(&mut self) -> Step {
         let nest = |success| TxnRequest {
             success,

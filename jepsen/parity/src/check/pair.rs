@@ -1,8 +1,8 @@
 //! Runs sequences on one etcd and one Holdfast.
 //!
-//! A sequence starts on empty stores that are compacted at the same revision, or on new servers.
-//! Consecutive reads run at the same time. Every other step waits for both answers. Watches catch up
-//! before each step whose result would depend on how far they are, and at the end.
+//! A sequence starts on empty stores that are compacted at the same revision, or on new servers. Consecutive reads run
+//! at the same time. Every other step waits for both answers. Watches catch up at the end, and before each step whose
+//! result would depend on their progress.
 
 use std::{
     cell::{Cell, RefCell},
@@ -31,9 +31,9 @@ use crate::{
     wire::{self, Connection, Method},
 };
 
-/// Time for one sequence, on a busy machine.
+/// The time limit for one sequence. It allows for a busy machine.
 const SEQUENCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Used servers are at least at this revision, so that no relative revision is negative.
+/// Reused servers start at this revision or later, so that no relative revision is negative.
 const REVISION_MIN: i64 = 10;
 const TXN_LEVELS_MAX: usize = 32;
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
@@ -66,7 +66,7 @@ fn name(method: Method) -> &'static str {
     method.rsplit('/').next().unwrap_or(method)
 }
 
-/// The put that makes a new revision when the runner needs one.
+/// Returns the put that the runner sends when it needs a new revision.
 fn marker() -> PutRequest {
     PutRequest {
         key: "marker".into(),
@@ -138,7 +138,9 @@ impl<'a> Pair<'a> {
         let outcome = timeout(SEQUENCE_TIMEOUT, session.run(steps)).await;
         let error = outcome.unwrap_or_else(|elapsed| Err(elapsed.into())).err();
         // A server that has crashed or hangs is not used again.
-        let is_broken = |error: &Error| error.is::<h2::Error>() || error.is::<Elapsed>();
+        let is_broken = |error: &Error| {
+            matches!(error.downcast_ref(), Some(wire::Error::Broken(_))) || error.is::<Elapsed>()
+        };
         let are_usable = !error.as_ref().is_some_and(is_broken);
         let failure = error.map(|error| Failure {
             steps_run: session.steps_run,
@@ -223,7 +225,7 @@ impl Calls<'_> {
         expected: Option<Explained>,
     ) -> Result<bool> {
         let frame = self.note(method, request);
-        let call = async |server: &Connection| server.call::<A>(method, frame.clone()).await;
+        let call = async |server: &Connection| Ok(server.call::<A>(method, frame.clone()).await?);
         let mut answers = on_both(self.connections.each_ref(), call).await?;
         let mut position = self.position.get();
         match &mut answers[0] {
@@ -323,10 +325,10 @@ fn levels(txn: &TxnRequest) -> usize {
     1 + nested.max().unwrap_or(0)
 }
 
-/// One sequence while it runs.
+/// The state of a running sequence.
 struct Session<'a> {
     calls: Calls<'a>,
-    /// Opened by the first watch step.
+    /// The watch stream of each server. The first watch step opens them.
     watches: Option<[Watches; 2]>,
     /// The highest start revision of a watch. etcd reports no progress before it.
     latest_start: i64,
@@ -401,7 +403,7 @@ impl Session<'_> {
         let Some(watches) = &mut self.watches else {
             return Ok(());
         };
-        // A new revision tells the answer to this progress request from earlier answers.
+        // The new revision distinguishes the answer to this progress request from earlier answers.
         let now = self.calls.position.get().now;
         let revision = self.latest_start.max(now + 1);
         for _ in now..revision {

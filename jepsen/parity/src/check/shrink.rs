@@ -5,7 +5,7 @@ use holdfast_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 
 use super::step::Step;
 
-/// Removes steps, then parts of transactions. `fails` last returned true for the result.
+/// Removes steps, then parts of transactions. Returns the last sequence for which `fails` returned true.
 pub async fn shrink(
     mut steps: Vec<Step>,
     mut fails: impl AsyncFnMut(&[Step]) -> Result<bool>,
@@ -45,7 +45,7 @@ pub async fn shrink(
     }
 }
 
-/// Every transaction that lacks one comparison or one operation, at any depth.
+/// Returns every variant of the transaction that lacks one comparison or one operation, at any depth.
 fn smaller_txns(txn: &TxnRequest) -> Vec<TxnRequest> {
     let mut all = Vec::new();
     for success in smaller_branches(&txn.success) {

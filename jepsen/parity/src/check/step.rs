@@ -35,7 +35,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// Whether the step leaves the store unchanged, so that it can run beside others of its kind.
+    /// Returns whether the step leaves the store unchanged. Such steps can run concurrently.
     pub fn is_read(&self) -> bool {
         match self {
             Step::Range(_) | Step::KeepAlive(_) | Step::TimeToLive(_) | Step::Leases => true,
@@ -54,7 +54,7 @@ fn only_reads(txn: &TxnRequest) -> bool {
     })
 }
 
-/// Whether one branch of a transaction puts and deletes the same key.
+/// Returns whether one branch of a transaction puts and deletes the same key.
 ///
 /// etcd refuses most such transactions, but not those whose delete has no upper end or is nested later.
 pub fn may_change_a_key_twice(txn: &TxnRequest) -> bool {

@@ -15,9 +15,9 @@ use tokio::time::timeout;
 
 use crate::wire::{self, Connection, Requests, Responses};
 
-/// etcd ignores a progress request while a watch is behind, so it is sent again after this time.
+/// etcd ignores a progress request while a watch is behind, so the request is repeated at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(30);
-/// The id in an answer to a progress request.
+/// The watch id in an answer to a progress request.
 const ALL_WATCHES: i64 = -1;
 /// The id of a watch without events. etcd ignores progress requests on a stream without watches.
 const IDLE_WATCH: i64 = 1 << 40;
@@ -47,7 +47,7 @@ impl Watches {
 
     fn send(&mut self, request: RequestUnion) -> Result<()> {
         let request_union = Some(request);
-        self.requests.send(&WatchRequest { request_union })
+        Ok(self.requests.send(&WatchRequest { request_union })?)
     }
 
     /// Creates or cancels a watch, and returns the answers.

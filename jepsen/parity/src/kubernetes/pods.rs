@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use bytes::Bytes;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-/// The range of all keys.
+/// The key range that contains all pods.
 pub const RANGE: (&str, &str) = ("/registry/pods/", "/registry/pods0");
 const VALUE_BYTES: RangeInclusive<usize> = 2_000..=20_000;
 const NAMESPACES: u32 = 200;
@@ -38,7 +38,7 @@ pub fn with_total_size(bytes: usize) -> Vec<Pod> {
     pods
 }
 
-/// Independent random sequences.
+/// The parts of a pod. Each has its own random sequence.
 enum Source {
     Name,
     Specification,
@@ -136,7 +136,7 @@ impl Pod {
     }
 }
 
-/// The specification, the status and the managed fields of one container.
+/// Generates the specification, the status and the managed fields of one container.
 fn container(namespace: &str, spec: &mut StdRng, status: &mut StdRng) -> String {
     let name = format!("{}-{}", word(spec), word(spec));
     let [minor, cpu, memory]: [u8; 3] = spec.random();
@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(keys.len(), pods.len());
         assert!(keys.iter().all(|key| *key > RANGE.0 && *key < RANGE.1));
         let total: usize = pods.iter().map(|pod| pod.value(0).len()).sum();
-        assert_eq!(total, pods.iter().map(Pod::size).sum());
+        assert_eq!(total, pods.iter().map(Pod::size).sum::<usize>());
         assert!((5_000_000..5_020_000).contains(&total), "{total}");
     }
 

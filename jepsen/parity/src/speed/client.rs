@@ -1,6 +1,6 @@
 //! One connection through the `etcd-client` library, with its default settings.
 //!
-//! Without the feature `stock-client`, a stand-in takes its place, so that the callers still compile.
+//! Without the feature `stock-client`, a stub replaces the client, so that the callers still compile.
 
 pub use library::Client;
 

@@ -34,7 +34,6 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("holdfastctl node drain", "it needs a spare node"),
     ("holdfastctl node re", "it needs a spare node"),
     ("holdfast recover", "it needs a cluster that has stopped"),
-    ("server/holdfast/benches/", "it measures for minutes"),
     ("holdfast dev --demo --trials", "it measures for minutes"),
     ("holdfastctl backup verify", "it needs a continuous backup"),
     ("holdfastctl restore", "it needs a continuous backup"),

@@ -1,123 +1,81 @@
-//! A request on the wire, without a client's own timer: what a node itself says at the deadline.
+//! Requests without a client-side timer. Tests use them to see what a node itself answers at a deadline.
 
 use bytes::{Bytes, BytesMut};
-use holdfast_proto::framing::framed;
+use holdfast_tls::Dialer;
+use holdfast_wire::{Connection, Error, frame};
 use prost::Message;
-use tokio::net::TcpStream;
 use tonic::{Code, Status};
 
 use super::Node;
 
-/// Connections to one node, for requests that wait as long as the node lets them.
+/// A connection to one node. Its requests wait until the node answers.
 #[derive(Clone)]
-pub struct Wire {
-    requests: h2::client::SendRequest<Bytes>,
-    origin: String,
-}
+pub struct Wire(Connection);
 
 impl Wire {
-    /// A connection of its own to a node.
     pub async fn connect(node: &Node) -> Wire {
-        let address = node.config.node.client_addr;
-        let socket = TcpStream::connect(address).await.unwrap();
-        let (requests, connection) = h2::client::handshake(socket).await.unwrap();
-        // It ends with the node or with the last request.
-        tokio::spawn(connection);
-        Wire {
-            requests,
-            origin: format!("http://{address}"),
-        }
+        let address = node.config.node.client_addr.to_string();
+        Wire(Connection::open(&address, &Dialer::Plain).await.unwrap())
     }
 
-    /// Sends one request with this `grpc-timeout` and metadata, and tells the status that the node answers.
+    /// Sends one request with this metadata, such as `grpc-timeout`. Returns the node's status.
     pub async fn ask(
         &self,
         path: &str,
         message: &impl Message,
         metadata: &[(&str, &str)],
     ) -> Result<(), Status> {
-        let mut request = http::Request::post(format!("{}{path}", self.origin))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers");
+        let mut connection = self.0.clone();
         for (name, value) in metadata {
-            request = request.header(*name, *value);
+            connection = connection.with_header(name, *value).unwrap();
         }
-        let request = request.body(()).unwrap();
-        let data = [framed(message).unwrap()];
-        self.exchange(request, &data, Ending::WithData)
-            .await
-            .map(drop)
+        let (wire, frames) = (Wire(connection), [frame(message)]);
+        let answer = wire.ask_in_frames(path, &frames, Ending::WithData).await;
+        answer.map(drop)
     }
 
-    /// Sends one request whose body is cut into these frames, and tells what comes back: the data and the
-    /// metadata of the answer.
+    /// Sends one request whose body consists of these HTTP/2 frames. Returns the body and headers of the response.
     pub async fn ask_in_frames(
         &self,
         path: &str,
         frames: &[Bytes],
         ending: Ending,
     ) -> Result<(Bytes, http::HeaderMap), Status> {
-        let request = http::Request::post(format!("{}{path}", self.origin))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers");
-        let request = request.body(()).unwrap();
-        self.exchange(request, frames, ending).await
-    }
-
-    async fn exchange(
-        &self,
-        request: http::Request<()>,
-        frames: &[Bytes],
-        ending: Ending,
-    ) -> Result<(Bytes, http::HeaderMap), Status> {
-        let mut requests = self.requests.clone().ready().await.map_err(broken)?;
-        let (answer, mut body) = requests.send_request(request, false).map_err(broken)?;
-        // Sending fails if the node has refused the request by its head. The answer tells that, and any other failure.
+        let (mut requests, mut responses) = self.0.stream(path).await.map_err(broken)?;
+        // Sending fails if the node has rejected the request by its headers. The response reports every failure.
         for (i, frame) in frames.iter().enumerate() {
             let ends = ending == Ending::WithData && i + 1 == frames.len();
-            let _ = body.send_data(frame.clone(), ends);
+            let _ = requests.send_frame(frame.clone(), ends);
         }
         let _ = match ending {
             Ending::WithData if !frames.is_empty() => Ok(()),
-            Ending::WithData | Ending::EmptyFrame => body.send_data(Bytes::new(), true),
-            Ending::Trailers => body.send_trailers(Default::default()),
+            Ending::WithData | Ending::EmptyFrame => requests.send_frame(Bytes::new(), true),
+            Ending::Trailers => requests.send_trailers(),
         };
-        let (parts, mut body) = answer.await.map_err(broken)?.into_parts();
-        if let Some(status) = Status::from_header_map(&parts.headers) {
-            judged(status)?;
+        let mut body = BytesMut::new();
+        let status = responses.drain(|chunk| body.extend_from_slice(&chunk));
+        let status = status.await.map_err(broken)?;
+        if status.code() != Code::Ok {
+            return Err(status);
         }
-        let mut received = BytesMut::new();
-        while let Some(data) = body.data().await {
-            let data = data.map_err(broken)?;
-            received.extend_from_slice(&data);
-            body.flow_control()
-                .release_capacity(data.len())
-                .map_err(broken)?;
-        }
-        let trailers = body.trailers().await.map_err(broken)?.unwrap_or_default();
-        judged(Status::from_header_map(&trailers).expect("an answer ends with a status"))?;
-        Ok((received.freeze(), parts.headers))
+        let headers = responses.headers().await.unwrap().clone();
+        assert!(!headers.contains_key("grpc-status"), "no trailers");
+        Ok((body.freeze(), headers))
     }
 }
 
-/// How a stream of frames ends.
+/// How a request stream ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
-    /// With the last frame of data.
+    /// The last data frame carries the end-of-stream flag.
     WithData,
-    /// With a frame of data that is empty.
+    /// An empty data frame follows.
     EmptyFrame,
-    /// With trailers.
+    /// HTTP/2 trailers follow.
     Trailers,
 }
 
-fn judged(status: Status) -> Result<(), Status> {
-    match status.code() {
-        Code::Ok => Ok(()),
-        _ => Err(status),
-    }
-}
-
-fn broken(error: h2::Error) -> Status {
-    Status::unknown(format!("the connection broke: {error}"))
+fn broken(error: Error) -> Status {
+    assert!(matches!(error, Error::Broken(_)), "{error}");
+    Status::unknown(error.to_string())
 }

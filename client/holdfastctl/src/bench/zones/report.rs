@@ -71,7 +71,7 @@ impl Cell {
 pub(super) fn show(cells: &[Cell], screen: &mut Screen) -> Result<(), Failure> {
     match screen.format {
         Format::Json => screen.json(&cells.iter().map(Cell::json).collect::<Value>())?,
-        // Lines of so many figures are read as a table by people, and as JSON by programs.
+        // The plain format also prints a table, because a row has too many figures to read without columns.
         Format::Table | Format::Plain => {
             let mut table = output::table(HEAD);
             for cell in cells {

@@ -1,101 +1,107 @@
 //! Measures how long a cluster needs to regain its full redundancy after each kind of failure.
 //!
-//! `cargo run --release -p holdfast-jepsen --example healing_times -- PROGRAM ROUNDS [FAILURE...]`
-//!
-//! Each round starts three nodes in three zones with 10,000 keys of 256 B, and harms the leader while one client keeps
-//! writing. The time runs from the end of the fault until three voters are well, have caught up in all keyspaces, and
-//! each has answered a read of a new write. Like a supervisor, this program starts a node that has ended.
+//! Each round starts three nodes in three zones with 10,000 keys of 256 B. The failure hits the leader while one client
+//! keeps writing. The time runs from the end of the fault until three voters are healthy, have caught up in all
+//! keyspaces, and have each served a read of a new write. Like a supervisor, this program restarts a node that exits.
 
 use std::{
     fs,
+    num::NonZeroU64,
     path::{Path, PathBuf},
     process::Command,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
+use clap::{Args, ValueEnum};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_client::{Client, proto::v1::MemberStatus};
 use holdfast_jepsen::cluster::{
     ClockFault, Cluster, End, Link, LinkFault, SyncFault, damage,
     local::{LocalCluster, LocalOptions},
-    target::Target,
 };
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::time::sleep;
 
-const FAILURES: &[&str] = &[
-    "process-killed",
-    "zone-lost",
-    "disk-empty",
-    "log-lost",
-    "disk-full",
-    "disk-stalled",
-    "disk-errors",
-    "bit-in-log",
-    "bit-in-state",
-    "old-copy",
-    "dead-with-spare",
-    "dead-without-spare",
-    "replica-differs",
-    "clock-jump",
-    "partial-partition",
-    "one-way-partition",
-    "quorum-lost",
-];
+use crate::{cluster::local_options, report::median};
+
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
+enum Failure {
+    ProcessKilled,
+    ZoneLost,
+    DiskEmpty,
+    LogLost,
+    DiskFull,
+    DiskStalled,
+    DiskErrors,
+    BitInLog,
+    BitInState,
+    OldCopy,
+    DeadWithSpare,
+    DeadWithoutSpare,
+    ReplicaDiffers,
+    ClockJump,
+    PartialPartition,
+    OneWayPartition,
+    QuorumLost,
+}
+
 /// How long a fault lasts, and after how long a node counts as dead.
 const HELD: Duration = Duration::from_secs(3);
 const KEYS: usize = 10_000;
+/// The id of the first spare node. Each zone has one.
 const SPARE: u64 = 4;
 
-#[tokio::main]
-async fn main() -> Result<()> {
-    let mut args = std::env::args().skip(1);
-    let program = fs::canonicalize(args.next().context("PROGRAM is missing")?)?;
-    let rounds: u64 = args.next().context("ROUNDS is missing")?.parse()?;
-    let chosen: Vec<String> = args.collect();
-    for failure in FAILURES {
-        if !chosen.is_empty() && !chosen.iter().any(|name| name == failure) {
+#[derive(Args)]
+pub struct Options {
+    /// The Holdfast program
+    #[arg(long, value_name = "PATH", default_value = "target/release/holdfast")]
+    holdfast: PathBuf,
+    /// Rounds of each failure
+    #[arg(long, default_value = "3")]
+    rounds: NonZeroU64,
+    /// The failures to measure; `disk-full` needs root [default: all]
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<Failure>,
+}
+
+pub async fn run(options: &Options) -> Result<()> {
+    let program = fs::canonicalize(&options.holdfast).context("--holdfast")?;
+    for &failure in Failure::value_variants() {
+        if !options.only.is_empty() && !options.only.contains(&failure) {
             continue;
         }
-        let mut times = Vec::new();
-        for seed in 0..rounds {
-            times.push(round(&program, failure, seed).await.context(*failure)?);
+        let value = failure.to_possible_value().expect("no failure is hidden");
+        let (name, mut times) = (value.get_name(), Vec::new());
+        for seed in 0..options.rounds.get() {
+            let time = round(&program, failure, seed).await;
+            times.push(time.context(name.to_owned())?.as_secs_f64());
         }
-        times.sort();
-        let median = times.get(times.len() / 2).context("ROUNDS is 0")?;
-        println!("{failure:20} median {median:.1?} of {times:.1?}");
+        println!(
+            "{name:20} median {:.1} s of {times:.1?}",
+            median(times.clone())
+        );
     }
     Ok(())
 }
 
-async fn round(program: &Path, failure: &str, seed: u64) -> Result<Duration> {
+async fn round(program: &Path, failure: Failure, seed: u64) -> Result<Duration> {
     let dir = tempfile::tempdir()?;
+    let flags = format!("--dead-after-ms={}", HELD.as_millis());
     let options = LocalOptions {
-        target: Target::Holdfast,
-        bin: Some(program.to_owned()),
-        nodes: 3,
-        zones: None,
-        dir: dir.path().to_owned(),
-        extra_args: vec![format!("--dead-after-ms={}", HELD.as_millis())],
-        env: Vec::new(),
-        nofile: None,
         preload: true,
-        power_cuts: false,
         seed,
+        ..local_options(program, dir.path(), &flags)
     };
     let spares = ["zone-a", "zone-b", "zone-c"].map(str::to_owned);
     let cluster = LocalCluster::start_with_spares(options, &spares).await?;
     let mut trial = Trial::prepare(&cluster, program).await?;
     let time = trial.measure(failure, seed).await;
     cluster.shut_down().await;
-    if trial.is_mounted {
-        run(Command::new("umount").arg(&trial.dir))?;
-    }
     time
 }
 
-fn run(command: &mut Command) -> Result<()> {
+fn execute(command: &mut Command) -> Result<()> {
     let output = command.output()?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "{command:?}: {error}");
@@ -111,6 +117,17 @@ struct Trial<'a> {
     is_mounted: bool,
     /// The nodes that must work at the end.
     working: Vec<u64>,
+}
+
+impl Drop for Trial<'_> {
+    fn drop(&mut self) {
+        // After a signal, the node still runs. A lazy unmount does not wait for it.
+        if self.is_mounted
+            && let Err(error) = execute(Command::new("umount").arg("-l").arg(&self.dir))
+        {
+            eprintln!("{error}");
+        }
+    }
 }
 
 impl<'a> Trial<'a> {
@@ -137,7 +154,7 @@ impl<'a> Trial<'a> {
         Ok(client.timeout(Duration::from_millis(500)).connect_lazy()?)
     }
 
-    async fn measure(&mut self, failure: &str, seed: u64) -> Result<Duration> {
+    async fn measure(&mut self, failure: Failure, seed: u64) -> Result<Duration> {
         let client = self.client(self.victim % 3 + 1)?;
         let writer = tokio::spawn(async move {
             loop {
@@ -149,7 +166,10 @@ impl<'a> Trial<'a> {
             self.inflict(failure, seed).await?;
             let begun = Instant::now();
             while let Err(why) = self.check_redundancy(failure).await {
-                ensure!(begun.elapsed() < 40 * HELD, "it does not heal: {why:#}");
+                ensure!(
+                    begun.elapsed() < 40 * HELD,
+                    "the cluster does not heal: {why:#}"
+                );
                 sleep(Duration::from_millis(50)).await;
             }
             Ok(begun.elapsed())
@@ -159,43 +179,31 @@ impl<'a> Trial<'a> {
         time
     }
 
-    /// Causes a failure, and returns when it has ended. Nodes that are down then are started by the caller.
-    async fn inflict(&mut self, failure: &str, seed: u64) -> Result<()> {
+    /// Injects a failure and returns when it has ended. The caller restarts the nodes that are still down.
+    async fn inflict(&mut self, failure: Failure, seed: u64) -> Result<()> {
         let (cluster, victim, dir) = (self.cluster, self.victim, &self.dir.clone());
         let (next, last) = (victim % 3 + 1, (victim + 1) % 3 + 1);
         let killed = async || cluster.kill(victim).await;
-        let syncs = async |fault| {
-            cluster.set_syncs(victim, fault).await?;
+        let syncs = async |delay, fail| {
+            cluster.set_syncs(victim, SyncFault { delay, fail }).await?;
             sleep(HELD).await;
             cluster.set_syncs(victim, SyncFault::default()).await
         };
         match failure {
-            "process-killed" => killed().await?,
-            "zone-lost" => self.cut(&[next, last], &[next, last]).await?,
-            "partial-partition" => self.cut(&[next], &[next]).await?,
-            "one-way-partition" => self.cut(&[], &[next, last]).await?,
-            "disk-empty" => _ = killed().await.and_then(|()| damage::wipe(dir))?,
-            "log-lost" => _ = killed().await.and_then(|()| damage::lose_log(dir))?,
-            "disk-full" => self.fill_disk().await?,
-            "disk-stalled" => {
-                syncs(SyncFault {
-                    delay: HELD,
-                    fail: false,
-                })
-                .await?
-            }
-            "disk-errors" => {
-                syncs(SyncFault {
-                    delay: Duration::ZERO,
-                    fail: true,
-                })
-                .await?
-            }
-            "bit-in-log" => {
+            Failure::ProcessKilled => killed().await?,
+            Failure::ZoneLost => self.cut(&[next, last], &[next, last]).await?,
+            Failure::PartialPartition => self.cut(&[next], &[next]).await?,
+            Failure::OneWayPartition => self.cut(&[], &[next, last]).await?,
+            Failure::DiskEmpty => _ = killed().await.and_then(|()| damage::wipe(dir))?,
+            Failure::LogLost => _ = killed().await.and_then(|()| damage::lose_log(dir))?,
+            Failure::DiskFull => self.fill_disk().await?,
+            Failure::DiskStalled => syncs(HELD, false).await?,
+            Failure::DiskErrors => syncs(Duration::ZERO, true).await?,
+            Failure::BitInLog => {
                 killed().await?;
                 damage::flip_bit_in_log_tail(dir, &mut StdRng::seed_from_u64(seed))?;
             }
-            "bit-in-state" => {
+            Failure::BitInState => {
                 cluster.stop(victim).await?;
                 let (_, path) = largest_file(&dir.join("state"))?;
                 let mut bytes = fs::read(&path)?;
@@ -203,17 +211,17 @@ impl<'a> Trial<'a> {
                 bytes[middle] ^= 1;
                 fs::write(path, bytes)?;
             }
-            "old-copy" => {
+            Failure::OldCopy => {
                 killed().await?;
                 let copy = damage::copy(dir)?;
                 cluster.start(victim).await?;
                 sleep(HELD).await;
                 killed().await.and_then(|()| damage::put_back(&copy, dir))?;
             }
-            "dead-with-spare" | "dead-without-spare" => {
+            Failure::DeadWithSpare | Failure::DeadWithoutSpare => {
                 let spare = SPARE + victim - 1;
                 self.working = vec![next, last, spare];
-                if failure == "dead-with-spare" {
+                if failure == Failure::DeadWithSpare {
                     cluster.join(spare).await?;
                     sleep(HELD).await;
                     killed().await?;
@@ -223,35 +231,34 @@ impl<'a> Trial<'a> {
                     cluster.join(spare).await?;
                 }
             }
-            "replica-differs" => {
+            Failure::ReplicaDiffers => {
                 cluster.stop(victim).await?;
                 let alter = ["debug", "alter-key", "--key", "key-5000", "--data-dir"];
-                run(Command::new(self.program).args(alter).arg(dir))?;
+                execute(Command::new(self.program).args(alter).arg(dir))?;
             }
-            "clock-jump" => {
+            Failure::ClockJump => {
                 let jump = ClockFault {
                     offset_seconds: 86_400.0,
                     drift: 0.0,
                 };
                 cluster.set_clock(victim, jump).await?;
             }
-            "quorum-lost" => {
+            Failure::QuorumLost => {
                 for node in [next, last, victim] {
                     cluster.kill(node).await?;
                 }
                 let recover = ["recover", "--confirm", "accept the loss", "--data-dir"];
-                run(Command::new(self.program).args(recover).arg(dir))?;
+                execute(Command::new(self.program).args(recover).arg(dir))?;
                 cluster.start(victim).await?;
                 self.working = vec![victim, SPARE + next - 1, SPARE + last - 1];
                 cluster.join(self.working[1]).await?;
                 cluster.join(self.working[2]).await?;
             }
-            _ => bail!("there is no such failure"),
         }
         Ok(())
     }
 
-    /// Cuts what the victim sends to some nodes, and what it receives from some.
+    /// Cuts the links from the victim to the nodes `to`, and from the nodes `from` to the victim, for `HELD`.
     async fn cut(&self, to: &[u64], from: &[u64]) -> Result<()> {
         let sent = to.iter().map(|node| (self.victim, *node));
         let pairs = sent.chain(from.iter().map(|node| (*node, self.victim)));
@@ -260,30 +267,27 @@ impl<'a> Trial<'a> {
             ..LinkFault::default()
         };
         let links = pairs.map(|(from, to)| {
-            (
-                Link {
-                    from: End::Node(from),
-                    to: End::Node(to),
-                },
-                fault,
-            )
+            let (from, to) = (End::Node(from), End::Node(to));
+            (Link { from, to }, fault)
         });
         self.cluster.set_links(&links.collect::<Vec<_>>()).await?;
         sleep(HELD).await;
         Ok(self.cluster.heal_links().await?)
     }
 
-    /// Moves the victim to a small disk, and fills that for a while. It needs root.
+    /// Moves the victim's data to a small tmpfs and keeps it full for `HELD`. Needs root.
     async fn fill_disk(&mut self) -> Result<()> {
         self.cluster.stop(self.victim).await?;
         let copy = damage::copy(&self.dir)?;
         let mount = ["-t", "tmpfs", "-o", "size=256m", "holdfast"];
-        run(Command::new("mount").args(mount).arg(&self.dir))?;
+        execute(Command::new("mount").args(mount).arg(&self.dir))?;
         self.is_mounted = true;
-        run(Command::new("cp")
-            .arg("-a")
-            .arg(copy.join("."))
-            .arg(&self.dir))?;
+        execute(
+            Command::new("cp")
+                .arg("-a")
+                .arg(copy.join("."))
+                .arg(&self.dir),
+        )?;
         self.cluster.start(self.victim).await?;
         sleep(HELD).await;
         let ballast = self.dir.join("ballast");
@@ -293,7 +297,7 @@ impl<'a> Trial<'a> {
         Ok(fs::remove_file(ballast)?)
     }
 
-    async fn check_redundancy(&self, failure: &str) -> Result<()> {
+    async fn check_redundancy(&self, failure: Failure) -> Result<()> {
         for node in &self.working {
             if !self.cluster.is_running(*node).await {
                 self.cluster.start(*node).await?;
@@ -325,13 +329,13 @@ impl<'a> Trial<'a> {
             let answered = read.header.context("no header")?.member_id;
             let is_voter =
                 |status: &&MemberStatus| status.member.as_ref().is_some_and(|m| m.id == answered);
-            ensure!(voters.iter().any(is_voter), "node {node} is no voter");
+            ensure!(voters.iter().any(is_voter), "node {node} is not a voter");
         }
-        if failure == "replica-differs" {
+        if failure == Failure::ReplicaDiffers {
             let events = client.events(None).await?.events;
             ensure!(
                 events.iter().any(|event| event.text.contains("rebuilt")),
-                "it is not rebuilt"
+                "the replica is not rebuilt"
             );
         }
         Ok(())

@@ -1,0 +1,91 @@
+//! Checks that a busy CPU and a busy disk cause no election and no failed write.
+//!
+//! 256 clients write through all nodes, with one attempt per write. Meanwhile four threads spin, and one thread keeps
+//! writing and syncing 200 MB on the nodes' disk.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, Write},
+    path::PathBuf,
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use anyhow::{Result, ensure};
+use clap::Args;
+use tokio::time::sleep;
+
+use crate::{
+    cluster::{Cluster, Program, Purpose, SETTLE},
+    ctl::Ctl,
+};
+
+#[derive(Args)]
+pub struct Options {
+    /// The Holdfast program
+    #[arg(long, value_name = "PATH", default_value = "target/release/holdfast")]
+    holdfast: PathBuf,
+    #[command(flatten)]
+    ctl: Ctl,
+    /// Duration of the load
+    #[arg(long, default_value = "300s", value_parser = humantime::parse_duration)]
+    duration: Duration,
+}
+
+/// Returns whether there was no election and no failed write.
+pub async fn run(options: &Options) -> Result<bool> {
+    let program = Program::identify(&options.holdfast)?;
+    let cluster = Cluster::start(&program, 3, Purpose::Measurement).await?;
+    sleep(SETTLE).await;
+    let before = terms(&cluster).await?;
+
+    // The threads run while this value exists.
+    let running = Arc::new(());
+    for _ in 0..4 {
+        let running = Arc::downgrade(&running);
+        thread::spawn(move || {
+            while running.strong_count() > 0 {
+                std::hint::spin_loop();
+            }
+        });
+    }
+    let disk_running = Arc::downgrade(&running);
+    let disk = thread::spawn(move || {
+        let (block, mut files) = (vec![7; 1_000_000], 0);
+        while disk_running.strong_count() > 0 {
+            let mut file = tempfile::tempfile()?;
+            (0..200).try_for_each(|_| file.write_all(&block))?;
+            file.sync_all()?;
+            files += 1;
+        }
+        io::Result::Ok(files)
+    });
+    // With 85 connections to each node, there is about one for each client.
+    let arguments = format!(
+        "put --concurrency 256 --connections 85 --keys 1000000 --keep --timeout 5s --warmup 1ms --duration {}ms",
+        options.duration.as_millis()
+    );
+    let (endpoints, names) = (cluster.endpoints(), ["operations", "errors", "max_ms"]);
+    let [acked, failed, slowest] = options.ctl.figures(&endpoints, &arguments, names).await?;
+    drop(running);
+    let files = disk.join().expect("the disk thread does not panic")?;
+    ensure!(files > 0, "the disk was not loaded");
+
+    let after = terms(&cluster).await?;
+    println!("{acked} writes acknowledged, {failed} failed; the slowest took {slowest:.0} ms");
+    println!("{files} files of 200 MB synced; terms before: {before:?}, after: {after:?}");
+    Ok(failed == 0.0 && before == after)
+}
+
+/// Returns the highest Raft term of each keyspace.
+async fn terms(cluster: &Cluster) -> Result<BTreeMap<String, u64>> {
+    let mut terms = BTreeMap::<_, u64>::new();
+    for node in &cluster.nodes {
+        for group in node.groups().await? {
+            let term = terms.entry(group.keyspace).or_default();
+            *term = group.term.max(*term);
+        }
+    }
+    Ok(terms)
+}
