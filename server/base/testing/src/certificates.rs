@@ -13,17 +13,17 @@ use rcgen::{
 /// The extended key usage of a certificate.
 #[derive(Clone, Copy, Debug)]
 pub enum Usage {
-    /// It has none, as cert-manager's have by default.
+    /// No extended key usage, which is cert-manager's default.
     Unset,
     /// Client authentication.
     Client,
     /// Server authentication.
     Server,
-    /// Both.
+    /// Client and server authentication.
     Both,
 }
 
-/// A CA that writes into a directory.
+/// A certificate authority that writes its certificates into a directory.
 pub struct Ca {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
@@ -43,7 +43,7 @@ impl Ca {
         Self::make(dir, name, params, None)
     }
 
-    /// Makes a CA below this one.
+    /// Makes an intermediate CA that this CA signs.
     pub fn intermediate(&self, name: &str) -> Self {
         Self::make(&self.dir, name, params(&[name], &[]), Some(self))
     }

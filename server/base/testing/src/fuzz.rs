@@ -10,10 +10,7 @@
 //! `HOLDFAST_FUZZ_CASES=100000 cargo test --workspace fuzz`, or give each target a time with `HOLDFAST_FUZZ_SECONDS`.
 //! A failing input is reduced and printed. Add it to the corpus, which is tried first.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "clippy knows test functions, not the functions that they share"
-)]
+#![allow(clippy::unwrap_used, reason = "only tests use this crate")]
 
 use std::{env, fmt, fs, panic::RefUnwindSafe, path::Path, time::Instant};
 
@@ -23,10 +20,10 @@ use proptest::{
     test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner},
 };
 
-/// Inputs that each decoder gets when nobody asks for more.
+/// The number of inputs for each decoder, unless `HOLDFAST_FUZZ_CASES` is set.
 const CASES: u32 = 2_000;
 
-/// A change of an input: what, where, and with which number.
+/// A mutation of an input: its kind, its position and an operand.
 type Edit = (u8, u32, u64);
 
 struct Input(Vec<u8>);
@@ -37,7 +34,7 @@ impl fmt::Debug for Input {
     }
 }
 
-/// Numbers at which decoders go wrong.
+/// Returns a boundary value that decoders often get wrong, or `choice` itself.
 fn odd_number(choice: u64) -> u64 {
     match choice % 8 {
         0 => 0,
@@ -69,7 +66,7 @@ fn edit(bytes: &mut Vec<u8>, (kind, at, value): Edit) {
         5 => overwrite(bytes, at, &(number as u32).to_be_bytes()),
         6 => drop(bytes.drain(at..(at + usize::from(len)).min(bytes.len()))),
         _ => {
-            // What stands at one place stands at another, too.
+            // Copy a range of bytes to another position.
             let end = (at + usize::from(len)).min(bytes.len());
             let copy = bytes[at..end].to_vec();
             let to = value as usize % (bytes.len() + 1);
@@ -127,7 +124,7 @@ pub fn check(
         match outcome {
             Ok(()) => tried += u64::from(round.config().cases.max(1)),
             Err(TestError::Fail(why, input)) => {
-                panic!("{why}\nthe input belongs into corpus/{target}/:\nb\"{input:?}\"")
+                panic!("{why}\nadd this input to corpus/{target}/:\nb\"{input:?}\"")
             }
             Err(TestError::Abort(why)) => panic!("{why}"),
         }

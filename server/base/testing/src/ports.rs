@@ -26,16 +26,21 @@ pub fn free_address() -> SocketAddr {
 
 /// Returns the first of `count` consecutive free ports.
 pub fn free_ports(count: u16) -> u16 {
+    draw_ports(count, |firsts| {
+        firsts.start + (RandomState::new().hash_one(()) % firsts.len() as u64) as u16
+    })
+}
+
+/// Like [`free_ports`], but `draw` picks each candidate from a range. A test can pass its seeded generator.
+pub fn draw_ports(count: u16, mut draw: impl FnMut(Range<u16>) -> u16) -> u16 {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let is_free =
-        |port| !given.contains(&port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
-    let random = RandomState::new();
-    let first = (0..10_000)
-        .map(|draw| random.hash_one(draw) % u64::from(PORTS.end - PORTS.start - count))
-        .map(|offset| PORTS.start + offset as u16)
-        .find(|&first| (first..first + count).all(is_free))
+    let can_bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
+    let ports = (0..100_000)
+        .map(|_| draw(PORTS.start..PORTS.end + 1 - count))
+        .map(|first| first..first + count)
+        .find(|ports| given.range(ports.clone()).next().is_none() && ports.clone().all(can_bind))
         .expect("some ports are free");
-    given.extend(first..first + count);
-    first
+    given.extend(ports.clone());
+    ports.start
 }

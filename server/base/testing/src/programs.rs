@@ -29,9 +29,11 @@ pub fn program(name: &str) -> PathBuf {
     let test = env::current_exe().expect("the test has a path");
     let directory = test.ancestors().nth(2).expect("the test is in deps/");
     // A second build of the package's own program would lose the features that the test was started with.
-    let is_own = env::var("CARGO_PKG_NAME").is_ok_and(|package| package == name);
+    if env::var("CARGO_PKG_NAME").is_ok_and(|package| package == name) {
+        return directory.join(name);
+    }
     let mut built = BUILT.lock().unwrap_or_else(PoisonError::into_inner);
-    if !is_own && !built.contains(name) {
+    if !built.contains(name) {
         let profile = directory.file_name().and_then(|name| name.to_str());
         let profile = profile.filter(|&name| name != "debug").unwrap_or("dev");
         let mut cargo = Command::new(env!("CARGO"));

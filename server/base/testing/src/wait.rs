@@ -3,7 +3,7 @@
 //! A probe returns a value, or an error that says what is still missing. A wait that times out panics with the last
 //! error.
 
-use std::{thread, time::Duration};
+use std::{fmt::Debug, thread, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
@@ -47,6 +47,11 @@ pub fn until_blocking<T>(
 /// Turns a plain condition into the result of a probe.
 pub fn holds(condition: bool) -> Result<(), String> {
     condition.then_some(()).ok_or_else(|| "false".to_owned())
+}
+
+/// Like [`holds`], but reports `state` if the wait times out.
+pub fn holds_in(condition: bool, state: impl Debug) -> Result<(), String> {
+    condition.then_some(()).ok_or_else(|| format!("{state:?}"))
 }
 
 fn check_time(what: &str, begun: Instant, patience: Duration, missing: &str) {

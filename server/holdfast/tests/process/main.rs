@@ -1,17 +1,16 @@
-//! Real nodes, really killed: what a cluster of three processes keeps through crashes, stops,
-//! absences, damage and abuse. The harness tells how a test of this kind is made.
+//! Tests that run real processes: clusters through crashes, stops, damage and abuse, and the command line.
+//!
+//! `holdfast-launcher` starts the clusters. Every test that starts a process holds its lock `MACHINE`, usually through
+//! `run` or `run_alone`.
 
-#![allow(
-    clippy::unwrap_used,
-    reason = "clippy knows test functions, not the functions that they share"
-)]
-
-#[path = "../harness/mod.rs"]
-mod harness;
+#![allow(clippy::unwrap_used, reason = "all of this program is a test")]
 
 mod abuse;
 mod auto_compaction;
+mod backup;
 mod catch_up;
+mod cli_dev;
+mod cli_start;
 mod connections;
 mod crashes;
 mod damage;
@@ -19,8 +18,10 @@ mod data_directory;
 mod deadlines;
 mod detector;
 mod diagnostics;
+mod docs;
 mod each_file;
 mod elsewhere;
+mod etcd_compat;
 mod failover;
 mod founding;
 mod full_disk;
@@ -42,8 +43,11 @@ mod mistakes;
 mod moving_replicas;
 mod old_copies;
 mod old_directories;
+mod operations;
 mod placement;
 mod placement_reports;
+#[cfg(feature = "planted-bugs")]
+mod planted;
 mod protocol;
 mod recovery;
 mod refusals;
@@ -56,3 +60,5 @@ mod users;
 mod verify;
 mod waiting_groups;
 mod watches;
+
+use holdfast_launcher as harness;

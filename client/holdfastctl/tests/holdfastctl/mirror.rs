@@ -1,0 +1,228 @@
+//! `holdfastctl mirror`. Each check takes a source and a destination, so `needs_etcd` also runs them from and to etcd.
+
+use holdfast_launcher::Process;
+
+use crate::cluster::{Cluster, THREE_ZONES};
+
+/// Two stores, as the options that select them.
+pub struct Pair<'a> {
+    pub cluster: &'a Cluster,
+    /// Global options for the source.
+    pub source: String,
+    /// Global options for the destination.
+    pub destination: String,
+    /// The destination as arguments of `mirror`.
+    pub target: String,
+}
+
+impl Pair<'_> {
+    /// Defines the shell functions `src`, `dst` and `mirror`.
+    fn script(&self, script: &str) -> String {
+        let (source, destination, target) = (&self.source, &self.destination, &self.target);
+        format!(
+            "src() {{ holdfastctl {source} \"$@\"; }}\ndst() {{ holdfastctl {destination} \"$@\"; }}\n\
+             mirror() {{ src mirror {target} \"$@\"; }}\n{script}"
+        )
+    }
+
+    #[track_caller]
+    fn output(&self, script: &str) -> String {
+        self.cluster.output(&self.script(script))
+    }
+
+    fn spawn(&self, options: &str) -> Process {
+        let (source, target) = (&self.source, &self.target);
+        self.cluster.spawn(&format!(
+            "holdfastctl {source} mirror {target} {options} >progress 2>>warnings"
+        ))
+    }
+
+    fn until(&self, script: &str) {
+        self.cluster.until_ok(&self.script(script));
+    }
+
+    fn until_equal(&self, prefix: &str) {
+        self.until(&format!(
+            "src get {prefix} --prefix >a; dst get {prefix} --prefix >b; cmp a b"
+        ));
+    }
+
+    /// Writes the keys `PREFIX1` to `PREFIX100` in one revision.
+    fn fill(&self, side: &str, prefix: &str) {
+        self.output(&format!(
+            "(echo; seq 100 | sed 's|.*|put {prefix}& {side}|'; echo; echo) | {side} txn"
+        ));
+    }
+
+    pub fn check_all(&self) {
+        self.copies_pages_and_prunes_on_request();
+        self.follows_revisions_atomically();
+        self.resumes_and_reports_compaction();
+        self.treats_leases_as_asked();
+    }
+
+    fn copies_pages_and_prunes_on_request(&self) {
+        self.fill("src", "c/a");
+        self.fill("src", "c/b");
+        self.fill("dst", "d/a1");
+        self.output("src put c/ bare; src put c0 outside; dst put d/z extra; dst put d0 outside");
+        let copy = "mirror --prefix c/ --dest-prefix d/ --once";
+        let ran = self.cluster.exits(0, &self.script(copy));
+        assert!(ran.stdout.contains("copied 201 of 201 keys"), "{ran:?}");
+        assert!(
+            ran.stderr.contains("92 keys exist only in the destination"),
+            "{ran:?}"
+        );
+        let pruned = self.output(&format!("{copy} --prune"));
+        assert!(
+            pruned.ends_with("0 behind the source, 92 changes written\n"),
+            "{pruned}"
+        );
+        let source = self.output("src get c/ --prefix").replace("c/", "d/");
+        assert_eq!(self.output("dst get d --prefix"), source + "d0\noutside\n");
+    }
+
+    fn follows_revisions_atomically(&self) {
+        let _mirror = self.spawn("--prefix f/");
+        self.until("grep '0 behind' progress");
+        self.fill("src", "f/a");
+        self.fill("src", "f/b");
+        self.until_equal("f/");
+        let revisions =
+            self.output("dst get f/ --prefix -o json | grep -o 'mod_revision\":[0-9]*' | uniq -c");
+        let sizes = revisions
+            .lines()
+            .map(|line| line.split_whitespace().next().unwrap());
+        assert_eq!(sizes.collect::<Vec<_>>(), ["100", "100"]);
+        // This revision does not fit into one transaction.
+        self.output("src del f/ --prefix; src put f/k 1; src put f/k 2");
+        self.until_equal("f/");
+        self.output("grep 'applied in parts' warnings");
+    }
+
+    fn resumes_and_reports_compaction(&self) {
+        let options = "--prefix r/ --state-key state --leases skip";
+        self.output("src put r/a 1; src put r/b 1; src put r/c 1");
+        let first = self.spawn(options);
+        self.until("grep '0 behind' progress");
+        // A second mirror takes over, and the first one stops.
+        let resumed = self.output(&format!("mirror {options} --once; src del r/a"));
+        assert!(!resumed.contains("copied"), "{resumed}");
+        assert_eq!(first.exit_code(), 1);
+        self.output(&format!("mirror {options} --once"));
+        self.until_equal("r/");
+        self.cluster
+            .exits(2, &self.script("mirror --prefix other/ --state-key state"));
+
+        let put = self
+            .cluster
+            .json(&self.script("src del r/b >/dev/null; src put r/c 2 -o json"));
+        self.output(&format!("src compact {}", put["header"]["revision"]));
+        let ran = self
+            .cluster
+            .exits(1, &self.script(&format!("mirror {options} --once")));
+        assert!(ran.stderr.contains("--prune"), "{ran:?}");
+        self.output(&format!("mirror {options} --once --prune"));
+        assert_eq!(self.output("dst get r/ --prefix"), "r/c\n2\n");
+    }
+
+    fn treats_leases_as_asked(&self) {
+        let granted = self.output("src lease grant 600");
+        let id = granted.split(' ').nth(1).unwrap();
+        self.output(&format!(
+            "src put l/leased v --lease {id}; src put l/plain v"
+        ));
+        let keys = "dst get l/ --prefix --keys-only";
+        let lease = format!("dst lease timetolive {id} --keys");
+        let once = |mode: &str| {
+            self.output(&format!(
+                "mirror --prefix l/ --once --leases {mode} >/dev/null; {keys}; {lease}"
+            ))
+        };
+        assert_eq!(
+            once("skip"),
+            format!("l/plain\nlease {id} already expired\n")
+        );
+        assert_eq!(
+            once("detach"),
+            format!("l/leased\nl/plain\nlease {id} already expired\n")
+        );
+        let copied = once("copy");
+        assert!(
+            copied.contains("TTL(600s)") && copied.ends_with("([l/leased])\n"),
+            "{copied}"
+        );
+
+        // The copy of the lease ends while no mirror runs.
+        let options = "--prefix l/ --state-key lease-state";
+        self.output(&format!("mirror {options} --once; dst lease revoke {id}"));
+        let _mirror = self.spawn(options);
+        self.until_equal("l/");
+        // It also ends while the mirror runs.
+        self.output(&format!(
+            "dst lease revoke {id}; src put l/second v --lease {id}"
+        ));
+        self.until_equal("l/");
+        self.output(&format!("src lease revoke {id}"));
+        self.until_equal("l/");
+    }
+}
+
+#[test]
+fn a_keyspace_is_mirrored_to_another() {
+    let cluster = Cluster::start(&THREE_ZONES);
+    cluster.output("holdfastctl keyspace create copy");
+    let ran = cluster.exits(2, "holdfastctl mirror $HOLDFAST_ENDPOINTS");
+    assert!(ran.stderr.contains("the same keyspace"), "{ran:?}");
+    let pair = Pair {
+        cluster: &cluster,
+        source: String::new(),
+        destination: "--keyspace copy".into(),
+        target: format!("{} --dest-keyspace copy", cluster.endpoint(1)),
+    };
+    pair.check_all();
+}
+
+#[test]
+fn a_watch_that_moves_to_the_destination_is_not_silent() {
+    let cluster = Cluster::start(&THREE_ZONES);
+    cluster.output("holdfastctl keyspace create copy; holdfastctl keyspace create shared");
+    cluster.output("holdfastctl --keyspace shared put other 1");
+    let put = cluster.json("for n in 1 2 3 4; do holdfastctl put a/k $n; done >/dev/null; holdfastctl put a/k 5 -o json");
+    let seen = put["header"]["revision"].as_i64().unwrap();
+    let mirror = |keyspace: &str, options: &str| {
+        let to = format!("{} --dest-keyspace {keyspace}", cluster.endpoint(1));
+        cluster.exits(0, &format!("holdfastctl mirror {to} --once {options}"))
+    };
+    let revision = |keyspace: &str| {
+        let found = cluster.json(&format!(
+            "holdfastctl --keyspace {keyspace} get a/k -o json"
+        ));
+        found["header"]["revision"].as_i64().unwrap()
+    };
+    let assert_compacted = |keyspace: &str| {
+        let watch = format!(
+            "timeout 20 holdfastctl --keyspace {keyspace} watch a/k --rev {}",
+            seen + 1
+        );
+        let ran = cluster.exits(1, &watch);
+        assert!(ran.stderr.contains("compacted"), "{ran:?}");
+    };
+    mirror("copy", "");
+    assert_compacted("copy");
+    let raised = revision("copy");
+    assert!(raised < 100_000_000_000_000, "{raised}");
+    mirror("copy", "");
+    assert_eq!(revision("copy"), raised, "one jump is enough");
+
+    // The history of other keys is compacted only on request.
+    let ran = mirror("shared", "--prefix a/");
+    assert!(ran.stderr.contains("--raise-revision always"), "{ran:?}");
+    assert_eq!(revision("shared"), 3);
+    mirror("shared", "--prefix a/ --raise-revision always");
+    assert_compacted("shared");
+    assert_eq!(
+        cluster.output("holdfastctl --keyspace shared get other"),
+        "other\n1\n"
+    );
+}

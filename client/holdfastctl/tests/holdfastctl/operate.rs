@@ -1,0 +1,130 @@
+//! The commands that change the members, pause the autopilot and restart nodes.
+
+use holdfast_testing::ports::free_address;
+use serde_json::json;
+
+use crate::cluster::{Cluster, THREE_ZONES};
+
+/// Returns the name and the state of each node.
+fn states(cluster: &Cluster) -> Vec<String> {
+    let list = cluster.json("holdfastctl node list -o json");
+    let nodes = list["nodes"].as_array().unwrap().iter();
+    let state = |node: &serde_json::Value| format!("{} {}", node["name"], node["state"]);
+    nodes.map(|node| state(node).replace('"', "")).collect()
+}
+
+#[test]
+fn a_node_is_added_and_replaces_another_and_each_step_can_be_repeated() {
+    let mut cluster = Cluster::start(&THREE_ZONES);
+    let refused = cluster.exits(1, "holdfastctl node drain node-3");
+    assert!(refused.stderr.contains("add a node first"), "{refused:?}");
+    cluster.exits(5, "holdfastctl node remove db9");
+    let alone = cluster.exits(1, "holdfastctl node replace 3 --no-wait");
+    assert!(alone.stdout.contains("--zone zone-c"), "{alone:?}");
+    let replacing = cluster.spawn("holdfastctl node replace node-3");
+
+    let (client, peer) = (free_address(), free_address());
+    let add = format!("holdfastctl node add http://{peer} --name db4 --node-zone zone-c");
+    let waited = cluster.exits(7, &format!("{add} --wait-timeout 200ms"));
+    let peer_flag = format!("--peer-addr {peer}");
+    assert!(waited.stdout.contains(&peer_flag), "{waited:?}");
+    assert!(waited.stderr.contains("node to start"), "{waited:?}");
+    let again = cluster.json(&format!("{add} --no-wait -o json"));
+    assert_eq!(
+        [&again["id"], &again["state"]],
+        [&json!(4), &json!("unstarted")]
+    );
+    cluster.exits(6, "holdfastctl upgrade check");
+    cluster.join("zone-c", client, peer);
+    cluster.output(&add);
+    assert_eq!(replacing.exit_code(), 0);
+    assert_eq!(
+        states(&cluster),
+        ["node-1 active", "node-2 active", "db4 active"]
+    );
+    for repeated in ["replace node-3", "remove 3"] {
+        let output = cluster.output(&format!("holdfastctl node {repeated}"));
+        assert_eq!(output, "node-3 is removed\n");
+    }
+
+    cluster.output("holdfastctl autopilot pause --for 30m");
+    let paused = cluster.exits(7, "holdfastctl node drain db4 --force --wait-timeout 500ms");
+    assert!(
+        paused.stderr.contains("paused for another 30 min"),
+        "{paused:?}"
+    );
+    cluster.until("holdfastctl status", |ran| {
+        ran.stdout.contains("autopilot is paused") && ran.stdout.contains("db4 (id 4) is draining")
+    });
+    cluster.output("holdfastctl autopilot resume");
+    let drained = cluster.output("holdfastctl node drain db4 --force");
+    assert_eq!(drained, "db4 (id 4) is drained\n");
+    for _ in 0..2 {
+        cluster.until_ok("holdfastctl node remove db4");
+    }
+    cluster.until("holdfastctl events --kind autopilot --since 1h", |ran| {
+        ran.stdout.contains("paused") && ran.stdout.contains("resumed")
+    });
+}
+
+#[test]
+fn member_commands_print_what_etcdctl_prints() {
+    let mut cluster = Cluster::start(&["zone-a"]);
+    let (client, first, peer) = (free_address(), free_address(), free_address());
+    let added = cluster.output(&format!(
+        "holdfastctl member add db2 --learner --peer-urls http://{first}"
+    ));
+    assert!(
+        added.starts_with("Member                2 added to cluster "),
+        "{added}"
+    );
+    assert!(
+        added.contains(&format!(",db2=http://{first}\"\n")),
+        "{added}"
+    );
+    let update = format!("holdfastctl member update 2 --peer-urls http://{peer} -w json");
+    let peer_urls = &cluster.json(&update)["members"][1]["peerURLs"];
+    assert_eq!(*peer_urls, json!([format!("http://{peer}")]));
+    cluster.exits(1, "holdfastctl member promote 2");
+    cluster.join("zone-a", client, peer);
+    cluster.until("holdfastctl member promote 2", |ran| {
+        ran.stdout.contains("2 promoted in cluster")
+    });
+    cluster.until("holdfastctl member remove 2", |ran| {
+        ran.stdout.contains("2 removed from cluster")
+    });
+    cluster.exits(1, "holdfastctl member remove ff");
+}
+
+#[test]
+fn a_rolling_restart_stops_at_the_first_problem() {
+    let mut cluster = Cluster::start(&["zone-c", "zone-a", "zone-b"]);
+    let restart = "holdfastctl rolling-restart --settle 1ms";
+    let plan = cluster.json(&format!(
+        "{restart} --dry-run --command 'touch ran' -o json"
+    ));
+    let order = plan["nodes"].as_array().unwrap().iter().map(|n| &n["id"]);
+    assert!(order.eq(&[json!(2), json!(3), json!(1)]), "{plan}");
+
+    let command = r#"'echo "$NODE_ID $NODE_NAME $NODE_ZONE $NODE_HOST" >> seen; exit 9'"#;
+    let failed = cluster.exits(9, &format!("{restart} --command {command}"));
+    assert_eq!(cluster.output("cat seen"), "2 node-2 zone-a 127.0.0.1\n");
+    assert!(
+        failed.stderr.contains("--nodes node-2,node-3,node-1"),
+        "{failed:?}"
+    );
+    let idle = format!("{restart} --grace 500ms --nodes node-3 --command true");
+    cluster.until(&idle, |ran| {
+        ran.code == 1 && ran.stderr.contains("node-3 did not restart")
+    });
+
+    cluster.stop_node(3);
+    let sick = cluster.exits(6, &format!("{restart} --grace 200ms --command 'touch ran'"));
+    assert!(sick.stderr.contains("node-3 "), "{sick:?}");
+    cluster.output("test ! -e ran");
+    let check = cluster.exits(6, "holdfastctl upgrade check");
+    assert!(
+        check.stdout.contains("nodes\tproblem\tnode-3 "),
+        "{check:?}"
+    );
+}

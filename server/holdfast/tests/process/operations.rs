@@ -1,0 +1,13 @@
+//! What operators use: the console, alerts, objectives, incidents, drills and traces.
+
+mod browser;
+mod dev;
+mod drills;
+mod incidents;
+mod needs_chromium;
+mod needs_prometheus;
+mod objectives;
+mod origins;
+mod peers;
+mod scale;
+mod traces;

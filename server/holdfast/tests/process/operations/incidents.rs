@@ -1,0 +1,188 @@
+//! Incidents of a real cluster, compared with a client's own measurements.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_client::{Client, proto::v1::Incident};
+use holdfast_links::{LinkFault, LinkState, carry};
+use holdfast_proto::etcdserverpb::PutRequest;
+use holdfast_server::config::PeerRoute;
+use holdfast_testing::wait::holds_in;
+use rand::{SeedableRng, rngs::StdRng};
+use tokio::net::TcpListener;
+
+use super::dev::{command, local, output};
+use crate::harness::{Cluster, PATIENCE, run, run_alone, until};
+
+async fn until_incident(client: &Client, is_wanted: impl Fn(&Incident) -> bool) -> Incident {
+    until("the incident", PATIENCE, async || {
+        let incident = client.incident("latest").await;
+        let incident = incident.map_err(|it| it.to_string())?;
+        holds_in(is_wanted(&incident), &incident).map(|()| incident)
+    })
+    .await
+}
+
+#[test]
+fn a_lost_quorum_is_shown_while_it_lasts_and_reported_afterwards() {
+    run(async |rng| {
+        let mut cluster = Cluster::start(rng).await;
+        let (urls, dir) = ([cluster.node(3).client_url()], cluster.dir().to_owned());
+        let ctl =
+            async |line: &str| output(command(&dir, &urls, &format!("holdfastctl {line}"))).await;
+        let (code, text) = ctl("keyspace alter default --rto 100ms --owner <shop>").await;
+        assert_eq!(code, 0, "{text}");
+        let client = Client::builder()
+            .endpoints(&urls)
+            .discover(false)
+            .max_attempts(1);
+        let client = client.connect().await.unwrap();
+        cluster.node_mut(1).kill9();
+        cluster.node_mut(2).kill9();
+        let is_stopped = |it: &Incident| it.keyspaces.first().is_some_and(|it| it.is_stopped);
+        let open = until_incident(&client, |it| is_stopped(it) && it.objectives_missed == 1).await;
+        assert_eq!((open.ended_at_ms, &*open.owners[0]), (0, "<shop>"));
+        let impatient = client.with_timeout(Duration::from_secs(1));
+        impatient.get("key").await.unwrap_err();
+        cluster.node_mut(1).start();
+        cluster.node_mut(2).start();
+        // Another node reads the incident from the replicated records.
+        let other = Client::builder()
+            .endpoints([cluster.node(1).client_url()])
+            .discover(false);
+        let over = until_incident(&other.connect_lazy().unwrap(), |it| {
+            it.ended_at_ms > 0 && it.failed_requests == 1
+        })
+        .await;
+        assert!(over.rto_ms >= 900, "{over:?}");
+
+        let (code, text) = ctl(&format!("incident note {} a|*power*|cut", open.id)).await;
+        assert_eq!(code, 0, "{text}");
+        let report = until("the note", PATIENCE, async || {
+            let (_, report) = ctl("incident report latest").await;
+            holds_in(report.contains(r"a \*power\* cut"), &report).map(|()| report)
+        })
+        .await;
+        println!(
+            "{report}\n{}{}",
+            ctl("incident show latest").await.1,
+            ctl("incident list").await.1
+        );
+        for wanted in [
+            "zone-a: process gone",
+            "zone-b: process gone",
+            "100 ms: missed",
+            "resumed when a quorum was back",
+            "was started again",
+            "## Owners concerned\n\n- \\<shop\\>",
+        ] {
+            assert!(report.contains(wanted), "{wanted}");
+        }
+        let (code, why) = ctl("incident show 20200101-000000").await;
+        assert!(code != 0 && why.contains("there is no incident"), "{why}");
+    });
+}
+
+/// Starts three nodes with node 1 as the leader. If `has_link`, node 1 reaches the others through the returned link.
+async fn start(rng: &mut StdRng, has_link: bool) -> (Cluster, Arc<LinkState>) {
+    let (mut cluster, link) = (Cluster::down(rng, |_| {}), Arc::new(LinkState::default()));
+    for (from, to) in [(1, 2), (1, 3), (2, 1), (3, 1)]
+        .into_iter()
+        .filter(|_| has_link)
+    {
+        let (socket, link) = (TcpListener::bind(local(0)).await.unwrap(), link.clone());
+        let url = format!("http://{}", socket.local_addr().unwrap());
+        let route = PeerRoute { id: to, url };
+        cluster
+            .node_mut(from)
+            .configure(|it| it.node.peer_routes.push(route.clone()));
+        let target = cluster.node(to).config.node.peer_addr;
+        tokio::spawn(async move {
+            while let Ok((opener, _)) = socket.accept().await {
+                let link = link.clone();
+                tokio::spawn(async move {
+                    carry(opener, target, &link, &link, StdRng::seed_from_u64(0)).await
+                });
+            }
+        });
+    }
+    cluster.start_all_and_wait().await;
+    cluster.make_leader(1).await;
+    (cluster, link)
+}
+
+/// Injects a fault into the leader. Returns the incident, and the longest gap in milliseconds between two writes at
+/// another node.
+async fn measure(rng: &mut StdRng, fault: &str) -> (Incident, u64) {
+    // Behind a link, a killed node would look silent.
+    let (mut cluster, link) = start(rng, fault == "cut off").await;
+    let mut kv = cluster.node(2).kv();
+    let put = PutRequest {
+        key: "key".into(),
+        ..Default::default()
+    };
+    // The detector's timeout settles in its first seconds.
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(2) {
+        kv.put(put.clone()).await.unwrap();
+    }
+    let failed = Instant::now();
+    match fault {
+        "process gone" => cluster.node(1).signal(libc::SIGKILL),
+        "no answer" => cluster.node(1).signal(libc::SIGSTOP),
+        _ => link.set(LinkFault {
+            cut: true,
+            ..Default::default()
+        }),
+    }
+    let mut longest = Duration::ZERO;
+    let mut last = failed;
+    while failed.elapsed() < Duration::from_secs(1) || last < failed + Duration::from_millis(900) {
+        assert!(failed.elapsed() < PATIENCE);
+        if kv.put(put.clone()).await.is_ok() {
+            (longest, last) = (longest.max(last.elapsed()), Instant::now());
+        }
+    }
+    match fault {
+        "process gone" => {
+            cluster.node_mut(1).kill9();
+            cluster.node_mut(1).start();
+        }
+        "no answer" => cluster.node(1).resume(),
+        _ => link.set(LinkFault::default()),
+    }
+    let is_reported =
+        |it: &Incident| it.ended_at_ms > 0 && it.causes.contains(&format!("zone-a: {fault}"));
+    (
+        until_incident(&cluster.client(2).await, is_reported).await,
+        longest.as_millis() as u64,
+    )
+}
+
+mod slow {
+    use super::*;
+
+    /// The machine can stall the client alone, so most trials must agree. `HOLDFAST_TEST_ROUNDS` adds trials.
+    #[test]
+    #[ignore = "slow"]
+    fn the_rto_is_what_a_client_outside_has_measured() {
+        let rounds: u32 = std::env::var("HOLDFAST_TEST_ROUNDS").map_or(1, |it| it.parse().unwrap());
+        run_alone(async |rng| {
+            for fault in ["process gone", "no answer", "cut off"] {
+                let (mut agreed, mut differed) = (0, 0);
+                while agreed + differed < rounds || agreed <= differed {
+                    let (incident, outside_ms) = measure(rng, fault).await;
+                    let agrees = incident.rto_ms.abs_diff(outside_ms) <= (outside_ms / 5).max(50);
+                    println!(
+                        "{fault}: incident {} ms, client {outside_ms} ms, agrees: {agrees}",
+                        incident.rto_ms
+                    );
+                    *(if agrees { &mut agreed } else { &mut differed }) += 1;
+                    assert!(differed <= (rounds / 2).max(2), "{incident:?}");
+                }
+            }
+        });
+    }
+}

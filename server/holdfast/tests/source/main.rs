@@ -1,0 +1,6 @@
+//! Checks of the repository's source text that the compiler does not make.
+
+#![allow(clippy::unwrap_used, reason = "all of this program is a test")]
+
+mod imports;
+mod tidy;
