@@ -6,7 +6,9 @@
 //! - `kill` drops the runtime: all its connections close at once, as with SIGKILL;
 //! - `stall` blocks the thread: connections stay open and nothing answers, as with SIGSTOP;
 //! - `drain` shuts the server down gracefully, as with SIGTERM.
-#![allow(dead_code, reason = "each test file uses its own part of the mock")]
+//!
+//! The tests of `holdfastctl` include this module too.
+#![allow(dead_code, reason = "each test program uses its own part of the mock")]
 
 mod admin;
 pub mod lease;
@@ -20,14 +22,14 @@ use std::{
     net::{SocketAddr, TcpListener},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering},
     },
     thread::JoinHandle,
     time::Duration,
 };
 
 use holdfast_client::{
-    CLIENT_ID, KEYSPACE, REQUEST_SEQ, RETRY,
+    CLIENT_ID, Client, ClientBuilder, KEYSPACE, REQUEST_SEQ, RETRY,
     proto::{
         etcdserverpb::{
             self as pb,
@@ -44,6 +46,7 @@ use holdfast_client::{
         },
     },
 };
+use holdfast_testing::{ports::free_address, wait};
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{oneshot, watch};
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
@@ -53,16 +56,22 @@ use tonic::{
     transport::Server,
 };
 
-/// Waits until `holds` returns true. Panics with the description `what` after 20 s.
+/// The timeout of each wait. It is shorter than the timers that the tests set so that they never fire.
+pub const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Waits until `holds` returns true.
 pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let give_up = std::time::Instant::now() + Duration::from_secs(20);
-    while !holds() {
-        assert!(
-            std::time::Instant::now() < give_up,
-            "timed out waiting until: {what}"
-        );
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    wait::until(what, PATIENCE, async || wait::holds(holds())).await;
+}
+
+/// Returns etcd's refusal of a request that was not proposed.
+pub fn no_leader() -> Fate {
+    Fate::Refused(Status::unavailable("etcdserver: no leader"))
+}
+
+/// Returns an error that leaves the outcome of a write unknown.
+pub fn leader_changed() -> Status {
+    Status::unavailable("etcdserver: leader changed")
 }
 
 /// The metadata of a write that a mock node received.
@@ -79,6 +88,7 @@ pub struct Seen {
 /// A function that decides how the mock handles each write.
 type Script = Box<dyn Fn(&Seen) -> Fate + Send + Sync>;
 
+#[derive(Clone)]
 pub enum Fate {
     Served,
     /// The write is refused without any effect.
@@ -110,6 +120,7 @@ pub struct State {
     pub forgotten: HashSet<String>,
 }
 
+#[derive(Default)]
 pub struct World {
     pub state: Mutex<State>,
     pub nodes: Mutex<Vec<v1::Node>>,
@@ -139,6 +150,17 @@ pub struct World {
 impl World {
     pub fn script(&self, script: impl Fn(&Seen) -> Fate + Send + Sync + 'static) {
         *self.script.lock() = Some(Box::new(script));
+    }
+
+    /// Gives the next writes these fates, in order. All later writes get the last one.
+    pub fn script_in_order<const N: usize>(&self, fates: [Fate; N]) {
+        let sent = AtomicUsize::new(0);
+        self.script(move |_| fates[sent.fetch_add(1, Ordering::Relaxed).min(N - 1)].clone());
+    }
+
+    /// Gives each write that is marked as a retry the fate `retry`, and every other write the fate `first`.
+    pub fn script_attempts(&self, first: Fate, retry: Fate) {
+        self.script(move |write| if write.retry { &retry } else { &first }.clone());
     }
 
     /// Returns the number of reads that each node has served since the last call.
@@ -183,7 +205,7 @@ impl Mock {
     pub fn start(zones: &[&str], holdfast: bool, cluster_id: u64) -> Self {
         let listeners: Vec<_> = zones
             .iter()
-            .map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"))
+            .map(|_| TcpListener::bind(free_address()).expect("a free port"))
             .collect();
         let described = zones
             .iter()
@@ -199,21 +221,11 @@ impl Mock {
                 }
             });
         let world = Arc::new(World {
-            state: Mutex::default(),
             nodes: Mutex::new(described.collect()),
-            script: Mutex::new(None),
-            gate: watch::Sender::new(false),
             leader: Mutex::new((0, 1)),
-            round_trips: Mutex::default(),
-            read_delays: Mutex::default(),
-            damaged: Mutex::default(),
-            reads_cancelled: AtomicU32::new(0),
-            forget_after_apply: AtomicBool::new(false),
-            watches: Mutex::default(),
-            leases: Mutex::default(),
-            own_lists: Mutex::default(),
             cluster_id,
             holdfast,
+            ..World::default()
         });
         let nodes = listeners
             .into_iter()
@@ -223,6 +235,20 @@ impl Mock {
             nodes: nodes.collect(),
             world,
         }
+    }
+
+    /// Connects a client to all nodes.
+    pub async fn connect(&self, builder: ClientBuilder) -> Client {
+        builder
+            .endpoints(self.urls())
+            .connect()
+            .await
+            .expect("connect")
+    }
+
+    /// Connects a client with the default settings.
+    pub async fn client(&self) -> Client {
+        self.connect(Client::builder()).await
     }
 
     pub fn urls(&self) -> Vec<String> {
@@ -236,7 +262,7 @@ impl Mock {
     pub fn relocate(&mut self, at: usize) {
         let node = &mut self.nodes[at];
         node.kill();
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let listener = TcpListener::bind(free_address()).expect("a free port");
         node.address = listener.local_addr().expect("address");
         self.world.nodes.lock()[at].client_url = format!("http://{}", node.address);
         node.serve(listener);
@@ -375,9 +401,9 @@ struct Service {
 }
 
 /// A guard that increments a counter on drop. It counts requests that the client cancelled before they were answered.
-struct GivenUp<'a>(&'a AtomicU32);
+struct CountCancelled<'a>(&'a AtomicU32);
 
-impl Drop for GivenUp<'_> {
+impl Drop for CountCancelled<'_> {
     fn drop(&mut self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
@@ -506,9 +532,9 @@ impl Kv for Service {
         } = request.into_inner();
         let delay = self.world.read_delays.lock().get(&self.id).copied();
         if let Some(delay) = delay {
-            let given_up = GivenUp(&self.world.reads_cancelled);
+            let cancelled = CountCancelled(&self.world.reads_cancelled);
             tokio::time::sleep(delay).await;
-            std::mem::forget(given_up);
+            std::mem::forget(cancelled);
         }
         self.world.travel(self.id).await;
         let header = self.header();

@@ -1,4 +1,4 @@
-//! Tests of single parts of the report. Whole pages are tested in `tests/evidence`.
+//! Tests of single parts of the report. Whole pages are tested in `tests/harness/evidence.rs`.
 
 use super::*;
 use crate::{

@@ -1,6 +1,6 @@
 //! Tests that a state machine gives the same answers with and without the version cache.
 
-#[path = "../../../../../../storage/mvcc/tests/model/generate.rs"]
+#[path = "../../../../../../storage/mvcc/tests/mvcc/model/generate.rs"]
 mod generate;
 
 use std::{

@@ -1,0 +1,18 @@
+//! Tests of the client against a mock cluster, and of the stability of its public API.
+
+#![allow(clippy::unwrap_used, reason = "all of this program is a test")]
+
+#[path = "../api/mod.rs"]
+mod api;
+mod failover;
+mod lease;
+#[path = "../mock/mod.rs"]
+mod mock;
+mod overload;
+mod retry;
+mod routing;
+mod stale;
+mod watch;
+
+// The programs in `api` name each other from the root of the crate.
+use api::a6b908e;

@@ -1,0 +1,6 @@
+//! Tests of certificate files and of TLS handshakes.
+
+#![allow(clippy::unwrap_used, reason = "all of this program is a test")]
+
+mod files;
+mod trust;

@@ -1,0 +1,18 @@
+//! Tests of the harness: its checkers, its reports, its command line, and its faults on real nodes.
+//!
+//! All tests share one process. `nodes` has the locks for tests that must not overlap.
+
+#![allow(clippy::unwrap_used, reason = "all of this program is a test")]
+
+mod command_line;
+mod degraded;
+mod effects;
+mod evidence;
+mod interruption;
+mod judgements;
+mod local_cluster;
+mod netns_cluster;
+mod nodes;
+mod order_corpus;
+mod preload;
+mod real_node;

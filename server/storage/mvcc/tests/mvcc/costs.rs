@@ -1,0 +1,226 @@
+//! Tests the cost of reads and of garbage collection, measured in scanned records.
+
+use std::{cell::Cell, collections::BTreeMap, convert::Infallible};
+
+use bytes::Bytes;
+use holdfast_mvcc::{
+    Gaps, GcCursor, KeyCounts, Limits, Listing, Reader, StateMachine, Write, collect_garbage, range,
+};
+use holdfast_proto::{
+    command::command::Op,
+    etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest},
+};
+
+use crate::untracked;
+
+/// A store that counts scanned records. Like a log-structured store, it keeps removed records as markers that scans
+/// must pass.
+#[derive(Default)]
+struct Store {
+    records: BTreeMap<Bytes, Option<Bytes>>,
+    scanned: Cell<usize>,
+    gaps: Gaps,
+    counts: KeyCounts,
+}
+
+impl Reader for Store {
+    type Error = Infallible;
+
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Infallible> {
+        Ok(self.records.get(key).cloned().flatten())
+    }
+
+    fn scan(
+        &self,
+        start: &[u8],
+        end: &[u8],
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), Infallible>> + '_ {
+        let range = Bytes::copy_from_slice(start)..Bytes::copy_from_slice(end.max(start));
+        self.records.range(range).filter_map(|(key, value)| {
+            self.scanned.set(self.scanned.get() + 1);
+            Some(Ok((key.clone(), value.clone()?)))
+        })
+    }
+
+    fn gaps(&self) -> Option<&Gaps> {
+        Some(&self.gaps)
+    }
+
+    fn key_counts(&self) -> Option<&KeyCounts> {
+        Some(&self.counts)
+    }
+}
+
+impl Store {
+    fn machine(&self) -> StateMachine {
+        StateMachine::load(self, Limits::default()).unwrap()
+    }
+
+    fn write(&mut self, writes: Vec<Write>) {
+        self.records
+            .extend(writes.into_iter().map(|write| (write.key, write.value)));
+    }
+
+    fn apply(&mut self, op: Op) {
+        let applied = self.machine().apply(self, 1, &untracked(op)).unwrap();
+        self.write(applied.writes);
+    }
+
+    fn put(&mut self, key: impl Into<Bytes>) {
+        self.apply(Op::Put(PutRequest {
+            key: key.into(),
+            ..Default::default()
+        }));
+    }
+
+    /// Compacts to the present revision. Returns the records that garbage collection scanned.
+    fn compact(&mut self) -> usize {
+        let revision = self.machine().revisions().current;
+        self.apply(Op::Compact(CompactionRequest {
+            revision,
+            physical: true,
+        }));
+        self.scanned.set(0);
+        let mut next = Some(GcCursor::default());
+        while let Some(cursor) = next {
+            let writes;
+            (writes, next) = collect_garbage(self, cursor, revision, 16).unwrap();
+            self.write(writes);
+        }
+        self.scanned.get()
+    }
+
+    /// Reads the prefix `q/` with limit 1. Returns its number of keys, and the records scanned.
+    fn read_queue(&self) -> (i64, usize) {
+        let request = RangeRequest {
+            key: "q/".into(),
+            range_end: "q0".into(),
+            limit: 1,
+            ..Default::default()
+        };
+        let revisions = self.machine().revisions();
+        self.scanned.set(0);
+        (
+            range(self, revisions, &request).unwrap().count,
+            self.scanned.get(),
+        )
+    }
+
+    /// Reads a page of 100 keys of the prefix `q/`, from the key number `first`. Returns the number of keys from
+    /// there on, and the records scanned.
+    fn read_page(&self, first: usize, revision: i64) -> (i64, usize) {
+        let request = RangeRequest {
+            key: format!("q/{first:06}").into(),
+            range_end: "q0".into(),
+            limit: 100,
+            revision,
+            ..Default::default()
+        };
+        let revisions = self.machine().revisions();
+        self.scanned.set(0);
+        let mut listing = Listing::new::<Infallible>(revisions, &request).unwrap();
+        assert_eq!(listing.next_chunk(self, usize::MAX).unwrap().len(), 100);
+        let scanned = self.scanned.get();
+        assert_eq!(
+            range(self, revisions, &request).unwrap().count,
+            listing.count()
+        );
+        (listing.count(), scanned)
+    }
+
+    fn delete(&mut self, key: String) {
+        self.apply(Op::DeleteRange(DeleteRangeRequest {
+            key: key.into(),
+            ..Default::default()
+        }));
+    }
+
+    /// Creates a store in which 1,000 keys under `q/` were put and deleted, and the prefix was read once.
+    fn with_emptied_queue() -> Store {
+        let mut store = Store::default();
+        (0..1000).for_each(|n| store.put(format!("q/{n:04}")));
+        store.apply(Op::DeleteRange(DeleteRangeRequest {
+            key: "q/".into(),
+            range_end: "q0".into(),
+            prev_kv: false,
+        }));
+        assert_eq!(store.read_queue(), (0, 2000));
+        store
+    }
+}
+
+#[test]
+fn garbage_collection_is_linear_in_the_versions_of_a_key() {
+    let [few, many] = [300, 3000].map(|versions| {
+        let mut store = Store::default();
+        (0..versions).for_each(|_| store.put("key"));
+        store.compact()
+    });
+    assert!(many <= 11 * few, "{few} records, then {many}");
+}
+
+#[test]
+fn deleted_keys_are_walked_once() {
+    let mut store = Store::with_emptied_queue();
+    assert_eq!(store.read_queue(), (0, 0));
+    store.put("q/1000");
+    assert_eq!(store.read_queue(), (1, 2), "an index entry and the key");
+    store.compact();
+    assert_eq!(store.read_queue(), (1, 1));
+}
+
+#[test]
+fn a_key_put_among_deleted_keys_is_found() {
+    for is_index_collected in [false, true] {
+        let mut store = Store::with_emptied_queue();
+        store.put("q/0500");
+        store.put("other");
+        if is_index_collected {
+            store.compact();
+        }
+        assert_eq!(store.read_queue().0, 1);
+    }
+}
+
+#[test]
+fn a_page_costs_what_it_returns() {
+    let mut store = Store::default();
+    (0..5000).for_each(|n| store.put(format!("q/{n:06}")));
+    let listed_at = store.machine().revisions().current;
+    assert_eq!(store.read_page(0, listed_at).0, 5000);
+    for first in (100..4000).step_by(100) {
+        store.put(format!("q/{first:06}-new"));
+        store.put("q/004000");
+        store.put("other");
+        store.delete(format!("q/{:06}", 4000 + first / 100));
+        let (count, scanned) = store.read_page(first, listed_at);
+        assert_eq!(count, 5000 - first as i64);
+        assert!(scanned < 150, "{scanned} records for a page of the listing");
+        let (count, scanned) = store.read_page(0, 0);
+        assert_eq!(count, 5000);
+        assert!(scanned < 150, "{scanned} records for a current page");
+    }
+}
+
+#[test]
+fn keys_are_counted_again_if_the_history_since_the_last_count_is_gone() {
+    let mut store = Store::default();
+    (0..500).for_each(|n| store.put(format!("q/{n:06}")));
+    assert_eq!(store.read_page(0, 0).0, 500);
+    store.delete("q/000400".into());
+    store.put("other");
+    store.compact();
+    assert_eq!(store.read_page(0, 0).0, 499);
+}
+
+#[test]
+fn counts_stay_exact_when_buckets_are_joined() {
+    let mut store = Store {
+        counts: KeyCounts::in_buckets_of(1),
+        ..Store::default()
+    };
+    (0..9000).for_each(|n| store.put(format!("q/{n:06}")));
+    for first in [0, 1, 2, 4095, 4097, 8191, 8899] {
+        assert_eq!(store.read_page(first, 0).0, 9000 - first as i64);
+    }
+}
