@@ -232,11 +232,8 @@ async fn a_command_that_fails_or_hangs_is_reported_with_its_output() {
     // The shell's child processes are killed with it.
     let pid = std::fs::read_to_string(&pid).unwrap();
     let stat = PathBuf::from(format!("/proc/{}/stat", pid.trim()));
-    let begun = Instant::now();
-    while std::fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z ")) {
-        assert!(begun.elapsed() < Duration::from_secs(20), "it still runs");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let runs = || std::fs::read_to_string(&stat).is_ok_and(|stat| !stat.contains(") Z "));
+    holdfast_testing::until("end of the child", || !runs()).await;
 }
 
 #[tokio::test]

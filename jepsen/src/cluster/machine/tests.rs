@@ -1,3 +1,5 @@
+use holdfast_testing::until;
+
 use super::*;
 use crate::cluster::{ClockFault, SyncFault};
 
@@ -30,14 +32,6 @@ fn start(machine: &Machine, script: &str) {
         descriptors_max: None,
     };
     machine.spawn(1, &launch).unwrap();
-}
-
-async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !condition() {
-        assert!(begun.elapsed() < SERVING_WITHIN, "never: {what}");
-        sleep(POLL_INTERVAL).await;
-    }
 }
 
 /// Returns the node's exit status if it exited by itself.

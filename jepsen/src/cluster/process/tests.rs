@@ -1,5 +1,7 @@
 use std::{fs, os::unix::process::ExitStatusExt};
 
+use holdfast_testing::{until, wait};
+
 use super::*;
 
 fn shell(dir: &Path, script: &str) -> Launch {
@@ -10,14 +12,6 @@ fn shell(dir: &Path, script: &str) -> Launch {
         env: Vec::new(),
         log: dir.join("log"),
         descriptors_max: None,
-    }
-}
-
-async fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !condition() {
-        assert!(begun.elapsed() < Duration::from_secs(20), "never: {what}");
-        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -158,17 +152,14 @@ async fn nothing_outlives_a_killed_harness() {
     };
     let harness = Process::spawn(&launch).unwrap();
     let log = dir.path().join("log");
-    let mut pid = None;
-    until("the node starts", || {
+    let pid: u32 = wait::until("the node starts", wait::PATIENCE, async || {
         let text = fs::read_to_string(&log).unwrap_or_default();
-        pid = text
+        let pid = text
             .strip_prefix("pid=")
-            .and_then(|pid| pid.strip_suffix('\n'))
-            .map(|pid| pid.parse::<u32>().unwrap());
-        pid.is_some()
+            .and_then(|pid| pid.strip_suffix('\n'));
+        pid.map(|pid| pid.parse().unwrap()).ok_or(text)
     })
     .await;
-    let pid = pid.unwrap();
     assert!(state(pid).is_some_and(|state| state != 'Z'));
     harness.kill().await.unwrap();
     until("the node is gone", || {

@@ -2,6 +2,8 @@
 
 use std::{fs, sync::Arc};
 
+use holdfast_testing::wait;
+
 use super::*;
 use crate::history::{ClientEvent, Data, Op, Reply, Step, Value, Version};
 
@@ -137,11 +139,9 @@ fn events_reach_the_file_while_the_run_goes_on() {
     for what in samples() {
         recorder.record(what);
     }
-    let deadline = Instant::now() + Duration::from_secs(30);
-    while fs::read_to_string(&path).unwrap().lines().count() < samples().len() {
-        assert!(Instant::now() < deadline, "the flusher wrote nothing");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait::until_blocking("the events are flushed", Duration::from_secs(30), || {
+        wait::holds(fs::read_to_string(&path).unwrap().lines().count() >= samples().len())
+    });
     drop(recorder);
     assert_eq!(read(&path).unwrap().events.len(), samples().len());
 }

@@ -90,14 +90,7 @@ async fn the_end_of_a_process_is_the_end_of_its_connections() {
     assert!(!held.task.is_finished());
     stop.send(()).unwrap();
     server.await.unwrap();
-    let begun = Instant::now();
-    while !held.task.is_finished() {
-        assert!(
-            begun.elapsed() < Duration::from_secs(20),
-            "the connection is still open"
-        );
-        sleep(Duration::from_millis(5)).await;
-    }
+    holdfast_testing::until("closed connection", || held.task.is_finished()).await;
     assert!(Connection::open(there).await.is_none());
 }
 

@@ -255,9 +255,8 @@ async fn two_nemeses_take_turns_where_a_minority_is_all_they_may_take() {
     let nemeses = Nemesis::parse_list("kill-one,pause-one,partition-one").unwrap();
     for (number, nemesis) in nemeses.into_iter().enumerate() {
         let (shared, stopped) = (shared.clone(), stopped.clone());
-        torments.spawn(torment(shared, nemesis, number as u64, stopped));
+        torments.spawn(run_nemesis(shared, nemesis, number as u64, stopped));
     }
-    let begun = Instant::now();
     let made = |name: &str| {
         let events = events(&shared);
         let broken = events
@@ -266,13 +265,8 @@ async fn two_nemeses_take_turns_where_a_minority_is_all_they_may_take() {
         broken.count()
     };
     // On the fake cluster only one pause succeeds.
-    while made("kill-one") < TURNS || made("partition-one") < TURNS {
-        assert!(
-            begun.elapsed() < Duration::from_secs(60),
-            "they do not alternate"
-        );
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let alternate = || made("kill-one") >= TURNS && made("partition-one") >= TURNS;
+    holdfast_testing::until("alternation", alternate).await;
     stop.send_replace(true);
     torments.join_all().await;
     // Two faults may be active together if they started at the same moment and chose the same node.
@@ -352,22 +346,18 @@ async fn damage_is_done_while_nothing_else_is_broken() {
     let mut torments = tokio::task::JoinSet::new();
     let nemeses = Nemesis::parse_list("kill-one,pause-one,tear-log").unwrap();
     for (number, nemesis) in nemeses.into_iter().enumerate() {
-        torments.spawn(torment(
+        torments.spawn(run_nemesis(
             shared.clone(),
             nemesis,
             number as u64,
             stopped.clone(),
         ));
     }
-    let begun = Instant::now();
     let tears = |events: &[FaultEvent]| {
         let ended = |e: &&FaultEvent| e.nemesis == "tear-log" && e.phase != Phase::Begin;
         events.iter().filter(ended).count()
     };
-    while tears(&events(&shared)) < TEARS {
-        assert!(begun.elapsed() < Duration::from_secs(60), "nothing is torn");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    holdfast_testing::until("torn log", || tears(&events(&shared)) >= TEARS).await;
     stop.send_replace(true);
     torments.join_all().await;
 

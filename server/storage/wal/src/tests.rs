@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_testing::wait;
 use tokio::sync::oneshot;
 
 use super::files::{Crash, FaultFiles};
@@ -56,11 +57,7 @@ fn pos(term: u64, index: u64) -> LogPos {
 
 /// Waits until another thread makes `condition` true.
 fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let started = std::time::Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < Duration::from_secs(20), "{what}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    wait::until_blocking(what, Duration::from_secs(20), || wait::holds(condition()));
 }
 
 /// Appends entries and waits until they are durable.

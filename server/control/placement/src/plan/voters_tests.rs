@@ -9,6 +9,16 @@ use crate::{
 
 const NINE: &str = "a: 1 2 3, b: 4 5 6, c: 7 8 9";
 
+/// Returns a cluster with keyspace 7, whose voter 5 has been down since the start.
+fn with_voter_5_down(nodes: &str) -> World {
+    let mut world = World::new(nodes);
+    world.keyspace(7, spec(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
+    world.run(secs(10));
+    let since = Duration::ZERO;
+    world.health(5, Health::Down { since });
+    world
+}
+
 fn none() -> Vec<String> {
     Vec::new()
 }
@@ -34,15 +44,7 @@ fn a_replica_that_is_permanently_down_is_replaced_in_one_change() {
 
 #[test]
 fn a_learner_votes_only_when_it_has_caught_up() {
-    let mut world = World::new(NINE);
-    world.keyspace(7, spec(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
-    world.run(secs(10));
-    world.health(
-        5,
-        Health::Down {
-            since: Duration::ZERO,
-        },
-    );
+    let mut world = with_voter_5_down(NINE);
     assert_eq!(world.take(secs(400)), ["7: add learner 6"]);
     world.seen(7).lag.insert(6, 50_000);
     assert_eq!(world.take(secs(401)), none());
@@ -57,15 +59,7 @@ fn a_learner_votes_only_when_it_has_caught_up() {
 
 #[test]
 fn a_learner_that_fails_is_given_up_for_another() {
-    let mut world = World::new("a: 1 2 3, b: 4 5 6 10, c: 7 8 9");
-    world.keyspace(7, spec(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
-    world.run(secs(10));
-    world.health(
-        5,
-        Health::Down {
-            since: Duration::ZERO,
-        },
-    );
+    let mut world = with_voter_5_down("a: 1 2 3, b: 4 5 6 10, c: 7 8 9");
     let added = world.take(secs(400));
     let first = if added == ["7: add learner 6"] { 6 } else { 10 };
     let second = 16 - first;
@@ -79,15 +73,7 @@ fn a_learner_that_fails_is_given_up_for_another() {
 
 #[test]
 fn voters_do_not_change_while_a_quorum_of_them_is_behind() {
-    let mut world = World::new(NINE);
-    world.keyspace(7, spec(Survive::Zone, "a, b"), &[1, 2, 4, 5, 7]);
-    world.run(secs(10));
-    world.health(
-        5,
-        Health::Down {
-            since: Duration::ZERO,
-        },
-    );
+    let mut world = with_voter_5_down(NINE);
     assert_eq!(world.take(secs(400)), ["7: add learner 6"]);
     world.seen(7).lag.insert(4, 90_000);
     world.seen(7).lag.insert(7, 90_000);
@@ -151,13 +137,13 @@ fn more_replicas_and_another_goal_are_reached_step_by_step() {
     assert_eq!(world.run(secs(60)), none());
     asked.survive = Survive::Zone;
     asked.failover = vec!["b".to_owned(), "c".to_owned()];
-    world.seen(7).wish = asked.clone();
+    world.seen(7).spec = asked.clone();
     let taken = world.run(secs(60));
     assert_eq!(taken.len(), 4, "{taken:?}");
     assert!(taken[3].contains("change voters to 1, "), "{taken:?}");
     assert_eq!(world.seen(7).voters.len(), 5);
     asked.replicas = Some(3);
-    world.seen(7).wish = asked;
+    world.seen(7).spec = asked;
     let taken = world.run(secs(60));
     assert_eq!(taken.len(), 1, "{taken:?}");
     assert_eq!(world.seen(7).leader, Some(1));
@@ -168,7 +154,7 @@ fn a_leader_that_is_to_leave_hands_over_first() {
     let mut world = World::new(NINE);
     world.keyspace(7, spec(Survive::Node, "a"), &[1, 2, 3]);
     world.run(secs(20));
-    world.seen(7).wish = spec(Survive::Node, "b");
+    world.seen(7).spec = spec(Survive::Node, "b");
     let taken = world.run(secs(60));
     let actions: Vec<&str> = taken
         .iter()
@@ -258,7 +244,7 @@ fn moving_to_nodes_that_are_down() -> World {
     world.run(secs(20));
     world.down(4);
     world.down(5);
-    world.seen(7).wish = PlacementSpec {
+    world.seen(7).spec = PlacementSpec {
         replicas: Some(3),
         ..spec(Survive::Node, "b, a")
     };

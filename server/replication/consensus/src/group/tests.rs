@@ -177,6 +177,19 @@ async fn node(answers: impl IntoIterator<Item = Result<Reply, TransportError>>) 
     }
 }
 
+/// Returns a heartbeat of the leader `OTHER` in term 1.
+fn heartbeat() -> peer::AppendRequest {
+    peer::AppendRequest {
+        group_id: 1,
+        vote: Some(peer::Vote {
+            term: 1,
+            voted_for: OTHER,
+            committed: true,
+        }),
+        ..Default::default()
+    }
+}
+
 impl Node {
     async fn until_led_by(&self, leader: NodeId) {
         let mut leadership = self.group.leadership();
@@ -189,16 +202,8 @@ impl Node {
 
     /// Makes this node a follower of `OTHER`, with a single heartbeat.
     async fn follow(&self) {
-        let heartbeat = peer::AppendRequest {
-            group_id: 1,
-            vote: Some(peer::Vote {
-                term: 1,
-                voted_for: OTHER,
-                committed: true,
-            }),
-            ..Default::default()
-        };
-        self.group.raft().handle_heartbeat(heartbeat).await.unwrap();
+        let raft = self.group.raft();
+        raft.handle_heartbeat(heartbeat()).await.unwrap();
         self.until_led_by(OTHER).await;
     }
 
@@ -419,12 +424,7 @@ async fn reads_that_wait_for_a_lost_leader_are_not_too_many_but_leaderless() {
         matches!(full, Err(GroupError::Overloaded)) || known_as_lost,
         "{full:?}"
     );
-    now(async {
-        while !node.group.leader_is_lost() {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    })
-    .await;
+    scripted::until("loss of the leader", || node.group.leader_is_lost()).await;
     let refused = now(node.group.linearizable(late())).await;
     assert!(matches!(refused, Err(GroupError::NoLeader)), "{refused:?}");
     assert_eq!(node.group.proven_leader(), None, "the leader is lost");

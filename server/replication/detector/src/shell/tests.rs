@@ -7,6 +7,7 @@ use std::{
 };
 
 use holdfast_host::Part;
+use holdfast_testing::wait;
 
 use super::*;
 use crate::{Evidence, Report, State, Voters, message::LONGEST_MESSAGE_BYTES};
@@ -33,7 +34,8 @@ impl Running {
             peers: peers.iter().filter(|peer| peer.0 != me).cloned().collect(),
         };
         let detector = Detector::start(watched, stall_monitor.clone()).unwrap();
-        let (address, doorway) = (listener.local_addr().unwrap(), detector.doorway());
+        let (address, connection_sender) =
+            (listener.local_addr().unwrap(), detector.connection_sender());
         let closes = Arc::new(AtomicBool::new(false));
         let accepting = std::thread::spawn({
             let closes = closes.clone();
@@ -42,7 +44,7 @@ impl Running {
                     if closes.load(Ordering::Acquire) {
                         return;
                     }
-                    doorway.enter(stream.unwrap(), None);
+                    connection_sender.enter(stream.unwrap(), None);
                 }
             }
         });
@@ -71,7 +73,7 @@ impl Running {
 
     /// Waits until the detector's suspicions satisfy `is`. Returns the time waited.
     fn until(&self, what: &str, is: impl Fn(&Suspicions) -> bool) -> Duration {
-        let (begun, suspicions) = (Instant::now(), self.detector.views());
+        let (begun, suspicions) = (Instant::now(), self.detector.suspicions());
         while !is(&suspicions.borrow()) {
             let waited = begun.elapsed();
             assert!(waited < WAIT_MAX, "{what}: {:#?}", suspicions.borrow());
@@ -82,12 +84,11 @@ impl Running {
 
     /// Waits until the detector's reports, ordered by node id, satisfy `is`.
     fn until_reported(&self, what: &str, is: impl Fn(&[Report]) -> bool) {
-        let (begun, reporter) = (Instant::now(), self.detector.reporter());
-        while !is(&reporter.report()) {
-            let waited = begun.elapsed();
-            assert!(waited < WAIT_MAX, "{what}: {:#?}", reporter.report());
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        let reporter = self.detector.reporter();
+        wait::until_blocking(what, WAIT_MAX, || {
+            let reports = reporter.report();
+            wait::holds(is(&reports)).map_err(|_| format!("{reports:#?}"))
+        });
     }
 }
 
@@ -123,6 +124,18 @@ fn evidence(suspicions: &Suspicions, subject: NodeId) -> Option<Evidence> {
     Some(suspicions.suspicion(suspicions.me(), subject)?.evidence)
 }
 
+/// Starts one detector for each listener. Node `id` has the session `10 + id`.
+fn start_all(listeners: Vec<TcpListener>, urls: &[(NodeId, String)]) -> Vec<Running> {
+    let start = |(listener, id): (_, NodeId)| Running::start(id, 10 + id, listener, urls);
+    listeners.into_iter().zip(1..).map(start).collect()
+}
+
+fn until_all_hear_all(running: &[Running]) {
+    for node in running {
+        node.until("all hear all", |seen| (1..=3).all(|id| seen.hears(id)));
+    }
+}
+
 fn ports(count: u64) -> (Vec<TcpListener>, Vec<(NodeId, String)>) {
     let listeners: Vec<_> = (0..count)
         .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
@@ -138,11 +151,7 @@ fn ports(count: u64) -> (Vec<TcpListener>, Vec<(NodeId, String)>) {
 #[test]
 fn detectors_meet_see_one_go_and_come_back() {
     let (listeners, urls) = ports(3);
-    let mut running: Vec<_> = listeners
-        .into_iter()
-        .zip(1..)
-        .map(|(listener, id)| Running::start(id, 10 + id, listener, &urls))
-        .collect();
+    let mut running = start_all(listeners, &urls);
     for node in &running {
         node.until("all hear all", |suspicions| {
             (1..=3).all(|id| suspicions.session(id) == Some(10 + id))
@@ -169,7 +178,7 @@ fn detectors_meet_see_one_go_and_come_back() {
         assert!(
             !node
                 .detector
-                .views()
+                .suspicions()
                 .borrow()
                 .is_suspected(2, &Voters::new(1..=3))
         );
@@ -183,7 +192,7 @@ fn detectors_meet_see_one_go_and_come_back() {
     again.until("it hears all", |suspicions| {
         (1..=3).all(|id| suspicions.hears(id))
     });
-    again.stall_monitor.while_the_log_works(|| {
+    again.stall_monitor.track_log_io(|| {
         running[0].until("3 is sick", |suspicions| {
             suspicions
                 .stalled(3)
@@ -204,16 +213,8 @@ fn detectors_meet_see_one_go_and_come_back() {
 #[test]
 fn a_node_that_stays_out_is_also_gone_for_peers_that_connect_later() {
     let (listeners, urls) = ports(3);
-    let mut running: Vec<_> = listeners
-        .into_iter()
-        .zip(1..)
-        .map(|(listener, id)| Running::start(id, 10 + id, listener, &urls))
-        .collect();
-    for node in &running {
-        node.until("all hear all", |suspicions| {
-            (1..=3).all(|id| suspicions.hears(id))
-        });
-    }
+    let mut running = start_all(listeners, &urls);
+    until_all_hear_all(&running);
     running[2].stall_monitor.stay_out();
     running[0].until("3 is gone", |suspicions| {
         suspicions.is_suspected(3, &Voters::new(1..=3))
@@ -239,16 +240,8 @@ fn a_killed_node_is_gone_but_behind_a_proxy_it_is_silent() {
             let third = listeners[2].local_addr().unwrap();
             urls[2].1 = format!("http://{}", proxy(third));
         }
-        let mut running: Vec<_> = listeners
-            .into_iter()
-            .zip(1..)
-            .map(|(listener, id)| Running::start(id, 10 + id, listener, &urls))
-            .collect();
-        for node in &running {
-            node.until("all hear all", |suspicions| {
-                (1..=3).all(|id| suspicions.hears(id))
-            });
-        }
+        let mut running = start_all(listeners, &urls);
+        until_all_hear_all(&running);
         running.pop().unwrap().kill();
         let died = Instant::now();
         for node in &running {
@@ -261,7 +254,10 @@ fn a_killed_node_is_gone_but_behind_a_proxy_it_is_silent() {
             } else {
                 Evidence::Gone
             };
-            assert_eq!(evidence(&node.detector.views().borrow(), 3), Some(expected));
+            assert_eq!(
+                evidence(&node.detector.suspicions().borrow(), 3),
+                Some(expected)
+            );
         }
         running.into_iter().for_each(Running::stop);
     }
@@ -275,11 +271,7 @@ fn a_peer_whose_name_is_looked_up_is_met_too() {
         .iter()
         .map(|(id, url)| (*id, format!("http://localhost:{}", port(url))))
         .collect();
-    let running: Vec<_> = listeners
-        .into_iter()
-        .zip(1..)
-        .map(|(listener, id)| Running::start(id, 10 + id, listener, &names))
-        .collect();
+    let running = start_all(listeners, &names);
     for node in &running {
         node.until("both hear both", |suspicions| {
             suspicions.hears(1) && suspicions.hears(2)

@@ -1,13 +1,15 @@
 //! Records of peers across restarts, copies and dropped groups.
 
+use holdfast_testing::wait;
+
 use super::*;
 
 fn at(term: u64, index: u64) -> Reach {
     Reach { term, index }
 }
 
-fn memory(sessions: Sessions, reach: Reach) -> Memory {
-    Memory {
+fn memory(sessions: Sessions, reach: Reach) -> DataSummary {
+    DataSummary {
         incarnation: 9,
         sessions,
         reaches: vec![(2, reach)],
@@ -25,19 +27,17 @@ fn reading_the_records_does_not_wait_for_the_disk() {
     let sessions = Sessions::default().next(1);
     data.meet_peer(2, &memory(sessions, at(0, 0)), true)
         .unwrap();
-    data.promises().keep(2, 2, at(3, 10));
+    data.acked().keep(2, 2, at(3, 10));
     // Opening a pipe for writing blocks until it has a reader.
     let pipe = dir.path().join(format!("{PEERS}.new"));
     let name = CString::new(pipe.to_str().unwrap()).unwrap();
     // SAFETY: `name` is a C string that outlives the call.
     assert_eq!(unsafe { libc::mkfifo(name.as_ptr(), 0o600) }, 0);
     std::thread::scope(|scope| {
-        let saving = scope.spawn(|| data.save_promises());
-        let deadline = std::time::Instant::now() + Duration::from_secs(10);
-        while data.changing.try_lock().is_some() {
-            assert!(std::time::Instant::now() < deadline, "nothing is saved");
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        let saving = scope.spawn(|| data.save_acked());
+        wait::until_blocking("saving begins", Duration::from_secs(10), || {
+            wait::holds(data.changing.try_lock().is_none())
+        });
         let (looked, seen) = mpsc::channel();
         let data = &data;
         scope.spawn(move || {
@@ -67,8 +67,8 @@ fn a_peer_is_remembered_across_restarts_with_session_and_acknowledgements() {
     let first = Sessions::default().next(1);
     data.meet_peer(2, &memory(first.clone(), at(0, 0)), true)
         .unwrap();
-    data.promises().keep(2, 2, at(3, 10));
-    data.save_promises().unwrap();
+    data.acked().keep(2, 2, at(3, 10));
+    data.save_acked().unwrap();
     drop(data);
 
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
@@ -119,17 +119,17 @@ fn acknowledgements_of_the_current_session_cause_no_contradiction() {
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
     let sessions = Sessions::default().next(1);
     let reported = memory(sessions.clone(), at(1, 5));
-    data.promises().keep(2, 2, at(1, 5));
+    data.acked().keep(2, 2, at(1, 5));
     assert_eq!(
         reported.contradicts(&data.meet_peer(2, &reported, false).unwrap()),
         None
     );
-    data.promises().keep(2, 2, at(2, 50));
+    data.acked().keep(2, 2, at(2, 50));
     assert_eq!(
         reported.contradicts(&data.meet_peer(2, &reported, true).unwrap()),
         None
     );
-    data.save_promises().unwrap();
+    data.save_acked().unwrap();
     drop(data);
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
     assert_eq!(
@@ -149,8 +149,8 @@ fn acknowledgements_of_the_current_session_cause_no_contradiction() {
 fn acknowledgements_in_a_dropped_group_are_not_checked() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
-    data.promises().keep(2, 2, at(3, 10));
-    data.promises().keep(2, 5, at(3, 10));
+    data.acked().keep(2, 2, at(3, 10));
+    data.acked().keep(2, 5, at(3, 10));
     let sessions = Sessions::default().next(1);
     let mut reported = memory(sessions.clone(), at(3, 10));
     let met = data.meet_peer(2, &reported, true).unwrap();

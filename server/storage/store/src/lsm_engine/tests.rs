@@ -1,10 +1,7 @@
-use std::{
-    collections::BTreeMap,
-    sync::mpsc,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeMap, sync::mpsc, time::Duration};
 
 use holdfast_host::Cause;
+use holdfast_testing::wait;
 use proptest::prelude::*;
 
 use super::*;
@@ -121,16 +118,11 @@ fn overwritten_records_free_their_space() {
         engine.apply_batch(batch.collect()).unwrap();
     }
     let live = 2_000 * 1_004;
-    let deadline = Instant::now() + Duration::from_secs(30);
     // Several unmerged runs may remain, each as large as the live data.
-    while engine.disk_bytes().unwrap() > 6 * live {
-        assert!(
-            Instant::now() < deadline,
-            "{} bytes on disk for {live} that are live",
-            engine.disk_bytes().unwrap()
-        );
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    wait::until_blocking("the tables shrink", Duration::from_secs(30), || {
+        let bytes = engine.disk_bytes().unwrap();
+        wait::holds(bytes <= 6 * live).map_err(|_| format!("{bytes} bytes for {live} live ones"))
+    });
     for n in 0u32..2_000 {
         let found = engine.get(&n.to_be_bytes()).unwrap().unwrap();
         assert_eq!(found, value(n + rounds - 1), "record {n}");
@@ -349,11 +341,9 @@ fn a_released_range_gives_its_files_back() {
     engine.release(&[1], &[2]).unwrap();
     assert_eq!(engine.scan(&[1], &[2]).count(), 0);
     assert_eq!(engine.scan(&[2], &[3]).count(), 2_000);
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while engine.disk_bytes().unwrap() > before * 3 / 4 {
-        assert!(Instant::now() < deadline, "{before} bytes before");
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    wait::until_blocking("the space is freed", Duration::from_secs(10), || {
+        wait::holds(engine.disk_bytes().unwrap() <= before * 3 / 4)
+    });
 }
 
 fn record(group: u8, n: u32, bytes: usize) -> (Bytes, Option<Bytes>) {

@@ -3,10 +3,10 @@ mod generations;
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicBool, AtomicU64, Ordering},
-    time::Instant,
 };
 
 use holdfast_mvcc::Reader as _;
+use holdfast_testing::wait;
 use parking_lot::{Condvar, Mutex};
 
 use super::*;
@@ -82,11 +82,7 @@ pub(super) fn records_of(store: &StateStore, group: u64, number: u32) -> usize {
 }
 
 pub(super) fn wait_until(what: &str, condition: impl Fn() -> bool) {
-    let deadline = Instant::now() + Duration::from_secs(10);
-    while !condition() {
-        assert!(Instant::now() < deadline, "not in time: {what}");
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    wait::until_blocking(what, Duration::from_secs(10), || wait::holds(condition()));
 }
 
 fn text(bytes: Option<Bytes>) -> String {
@@ -389,10 +385,10 @@ async fn full_tables_hold_the_writer_back_until_the_engine_has_caught_up() {
         store.mark_applied(index, Bytes::new()).unwrap();
     };
     fill(1);
-    store.wait_for_room().await.unwrap();
+    store.wait_for_capacity().await.unwrap();
     fill(2);
     let waiting = store.clone();
-    let mut waiting = tokio::spawn(async move { waiting.wait_for_room().await });
+    let mut waiting = tokio::spawn(async move { waiting.wait_for_capacity().await });
     let early = tokio::time::timeout(Duration::from_millis(50), &mut waiting).await;
     assert!(early.is_err(), "both tables are full");
     assert_eq!(*store.durable_applied().borrow(), 0);
@@ -483,7 +479,7 @@ async fn the_first_failure_ends_the_store() {
         };
         poisoned(store.write(vec![put("a", "3")]));
         poisoned(store.mark_applied(3, Bytes::new()));
-        poisoned(store.wait_for_room().await);
+        poisoned(store.wait_for_capacity().await);
         poisoned(store.flush().await.map(drop));
         poisoned(store.replace(|_| Ok(())));
         assert_eq!(*store.durable_applied().borrow(), 1);
@@ -503,12 +499,12 @@ async fn a_store_at_rest_does_not_wait_for_a_mark_that_never_comes() {
     let store = open(dir.path(), &options(MemoryDisk::default()));
     store.write(vec![put("a", "1")]).unwrap();
     store.mark_applied(1, Bytes::new()).unwrap();
-    assert_eq!(store.flush_at_rest().await.unwrap(), 1);
+    assert_eq!(store.flush_idle().await.unwrap(), 1);
     store.write(vec![put("a", "2")]).unwrap();
     assert!(matches!(
-        store.flush_at_rest().await,
+        store.flush_idle().await,
         Err(StateError::Unfinished)
     ));
     store.mark_applied(2, Bytes::new()).unwrap();
-    assert_eq!(store.flush_at_rest().await.unwrap(), 2);
+    assert_eq!(store.flush_idle().await.unwrap(), 2);
 }

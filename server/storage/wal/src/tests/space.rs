@@ -4,25 +4,27 @@ use std::sync::mpsc;
 
 use super::*;
 
+/// Blocks the writer in a callback of `group`, until the returned sender sends.
+fn hold_writer(log: &Log, group: u64) -> mpsc::Sender<()> {
+    let (held, is_held) = mpsc::channel();
+    let (release, released) = mpsc::channel();
+    let hold: Done = Box::new(move |_| {
+        held.send(()).unwrap();
+        released.recv().unwrap();
+    });
+    let group = log.group(group).unwrap();
+    block_on(group.save_vote(Bytes::from_static(b"v"), hold)).unwrap();
+    is_held.recv().unwrap();
+    release
+}
+
 #[test]
 fn groups_share_a_sync() {
     let files = FaultFiles::memory(1);
     let (log, _) = open(&files);
     append(&log.group(1).unwrap(), vec![entry(1, 0, 10)]).unwrap();
     // Block the writer in a callback, so that the commands of the other groups accumulate in the queue.
-    let (held, is_held) = mpsc::channel();
-    let (release, released) = mpsc::channel::<()>();
-    let hold: Done = Box::new(move |_| {
-        held.send(()).unwrap();
-        released.recv().unwrap();
-    });
-    block_on(
-        log.group(1)
-            .unwrap()
-            .save_vote(Bytes::from_static(b"v"), hold),
-    )
-    .unwrap();
-    is_held.recv().unwrap();
+    let release = hold_writer(&log, 1);
     let before = log.stats();
     let (order, answers) = mpsc::channel();
     for group in 2..=40 {
@@ -216,14 +218,7 @@ fn a_full_queue_makes_callers_wait() {
         ..options()
     };
     let (log, _) = Log::open(Path::new(DIR), options, Arc::new(files)).unwrap();
-    let (held, is_held) = mpsc::channel();
-    let (release, released) = mpsc::channel::<()>();
-    let hold: Done = Box::new(move |_| {
-        held.send(()).unwrap();
-        released.recv().unwrap();
-    });
-    block_on(log.group(1).unwrap().save_vote(Bytes::new(), hold)).unwrap();
-    is_held.recv().unwrap();
+    let release = hold_writer(&log, 1);
     block_on(async {
         let group = log.group(1).unwrap();
         for index in 0..4 {
@@ -334,19 +329,7 @@ fn an_entry_that_dies_while_it_is_moved_stays_dead() {
     let (kept, _) = quiet_among_busy(&log);
     let quiet = log.group(2).unwrap();
     // Block the writer in a callback, so that the relocation, the purge and the truncation accumulate in the queue.
-    let (held, is_held) = mpsc::channel();
-    let (release, released) = mpsc::channel::<()>();
-    let hold: Done = Box::new(move |_| {
-        held.send(()).unwrap();
-        released.recv().unwrap();
-    });
-    block_on(
-        log.group(3)
-            .unwrap()
-            .save_vote(Bytes::from_static(b"v"), hold),
-    )
-    .unwrap();
-    is_held.recv().unwrap();
+    let release = hold_writer(&log, 3);
     let first = log.segment_uses()[0].segment;
     let last = log.segment_uses().last().unwrap().segment;
     let moving = [first, last].map(|segment| {

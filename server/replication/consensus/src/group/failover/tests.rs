@@ -192,7 +192,9 @@ impl World {
 
     /// Makes the failure detector report that `observers` suspect the leader.
     fn suspect(&self, observers: &[NodeId]) {
-        let suspicions = Suspicions::new(ME).with_word(THIRD, 3).with_word(LEADER, 2);
+        let suspicions = Suspicions::new(ME)
+            .with_report(THIRD, 3)
+            .with_report(LEADER, 2);
         let suspicions = observers.iter().fold(suspicions, |suspicions, observer| {
             suspicions.with_suspicion(*observer, LEADER, suspicion())
         });
@@ -225,12 +227,7 @@ async fn a_campaign_that_waits_for_others_counts_as_an_election_under_way() {
     world.say(THIRD, says(false, &[LEADER]));
     world.suspect(&[ME, THIRD]);
     let asked = || world.failover.answer(THIRD, &says(false, &[LEADER]));
-    let outcome = async {
-        while !asked().standings[0].settling {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    scripted::within_a_minute("campaign that waits", outcome).await;
+    scripted::until("campaign that waits", || asked().standings[0].settling).await;
     assert_eq!(world.term(), 1);
     drop(taken);
     world.until_led_by(ME).await;
@@ -414,7 +411,7 @@ async fn a_leader_whose_log_does_not_sync_hands_over_to_one_that_is_well() {
     let some = Suspicions::new(ME)
         .with_stall(ME, stall)
         .with_stall(LEADER, stall)
-        .with_word(THIRD, 3);
+        .with_report(THIRD, 3);
     world.suspicions.send_replace(Arc::new(some));
     scripted::until("transfer", || *world.others.transfers.lock() == [THIRD]).await;
 }
@@ -425,7 +422,9 @@ async fn a_transfer_that_waits_for_others_is_dropped_when_its_reason_has_passed(
         part: Part::EventLoop,
         since: Instant::now() - limits::SICK_AFTER,
     };
-    let well = Suspicions::new(ME).with_word(LEADER, 2).with_word(THIRD, 3);
+    let well = Suspicions::new(ME)
+        .with_report(LEADER, 2)
+        .with_report(THIRD, 3);
     let only_me = well.clone().with_stall(ME, stall);
     let all = only_me.clone().with_stall(LEADER, stall);
     for later in [well, all.with_stall(THIRD, stall)] {
@@ -453,7 +452,9 @@ async fn the_last_node_to_recover_from_a_shared_stall_is_degraded_only_if_its_st
         part: Part::LogSync,
         since: Instant::now() - limits::SICK_AFTER,
     };
-    let only_me = Suspicions::new(ME).with_word(LEADER, 2).with_word(THIRD, 3);
+    let only_me = Suspicions::new(ME)
+        .with_report(LEADER, 2)
+        .with_report(THIRD, 3);
     let only_me = only_me.with_stall(ME, stall);
     let all = only_me.clone().with_stall(LEADER, stall);
     world
@@ -469,7 +470,9 @@ async fn the_last_node_to_recover_from_a_shared_stall_is_degraded_only_if_its_st
     let read = world.group.linearizable(group_tests::late()).await;
     assert!(read.unwrap_err().to_string().contains("degraded"));
 
-    let well = Suspicions::new(ME).with_word(LEADER, 2).with_word(THIRD, 3);
+    let well = Suspicions::new(ME)
+        .with_report(LEADER, 2)
+        .with_report(THIRD, 3);
     world.suspicions.send_replace(Arc::new(well));
     scripted::until("recovery", || !world.group.is_degraded()).await;
 }
@@ -483,7 +486,7 @@ fn a_leader_that_says_that_it_hears_no_majority_counts_as_dead() {
         ..suspicion()
     };
     let one = Suspicions::new(ME)
-        .with_word(THIRD, 3)
+        .with_report(THIRD, 3)
         .with_suspicion(LEADER, THIRD, old());
     assert!(!is_dead(&one, LEADER, &voters, ME));
     let young = one.clone().with_suspicion(LEADER, ME, suspicion());
@@ -502,11 +505,11 @@ fn a_sick_leader_that_did_not_hand_over_counts_as_dead_to_a_majority_that_is_wel
     let voters = Voters::new([ME, LEADER, THIRD]);
     let overdue = limits::SICK_OVERDUE_AFTER;
     let sick = Suspicions::new(ME)
-        .with_word(THIRD, 3)
+        .with_report(THIRD, 3)
         .with_stall(LEADER, stall(overdue));
     assert!(is_dead(&sick, LEADER, &voters, ME));
     let soon = Suspicions::new(ME)
-        .with_word(THIRD, 3)
+        .with_report(THIRD, 3)
         .with_stall(LEADER, stall(limits::SICK_AFTER));
     assert!(
         !is_dead(&soon, LEADER, &voters, ME),

@@ -34,15 +34,9 @@ async fn a_suspected_leader_that_answers_reads_is_not_lost() {
     let suspicions = watch::Sender::new(all_suspected());
     let group = among(Arc::new(OldLeader), suspicions.subscribe(), dir.path()).await;
     let heartbeat = peer::AppendRequest {
-        group_id: 1,
-        vote: Some(peer::Vote {
-            term: 1,
-            voted_for: OTHER,
-            committed: true,
-        }),
         entries: vec![scripted::first_membership(voters())],
         leader_commit: Some(peer::LogId { term: 0, index: 0 }),
-        ..Default::default()
+        ..heartbeat()
     };
     group.raft().handle_heartbeat(heartbeat).await.unwrap();
     scripted::until("leader", || group.leadership().borrow().leader.is_some()).await;

@@ -6,15 +6,9 @@ use super::*;
 async fn follower(answers: impl IntoIterator<Item = Result<Reply, TransportError>>) -> Node {
     let node = node(answers).await;
     let heartbeat = peer::AppendRequest {
-        group_id: 1,
-        vote: Some(peer::Vote {
-            term: 1,
-            voted_for: OTHER,
-            committed: true,
-        }),
         entries: vec![scripted::first_membership(voters())],
         leader_commit: Some(peer::LogId { term: 0, index: 0 }),
-        ..Default::default()
+        ..heartbeat()
     };
     let raft = node.group.raft();
     raft.handle_heartbeat(heartbeat).await.unwrap();
