@@ -84,7 +84,7 @@ fn left_broken() -> Vec<String> {
         }
         lines.push(format!("left broken: {}", left.join("; ")));
         lines.push(format!(
-            "to mend it: holdfast-jepsen heal {}",
+            "to heal it, run: holdfast-jepsen heal {}",
             dir.display()
         ));
     }

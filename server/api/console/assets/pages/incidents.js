@@ -115,7 +115,7 @@ export function incident(page) {
       ["Without writes", duration(incident.rto_ms)],
       ["Objectives missed", count(incident.objectives_missed)],
       ["Failed requests", count(incident.failed_requests)],
-      ["Owners concerned", count(incident.owners?.length)],
+      ["Affected owners", count(incident.owners?.length)],
     ]);
     const cause = element("strong", {}, `${incident.causes?.join(", ")}. `);
     fill(summary, notice(incident.ended_at_ms ? "good" : "bad", cause, incident.healed_by?.join(" ")), entries);
@@ -143,7 +143,7 @@ export function incident(page) {
   page.show(
     `Incident ${id}`,
     summary,
-    heading("What clients felt"),
+    heading("Impact on clients"),
     impacts.element,
     heading("Timeline"),
     timeline.element,
