@@ -202,3 +202,16 @@ fn class_of_txn(txn: &TxnRequest) -> Class {
         Class::Write
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The client reports that a failed read had no effect.
+    #[test]
+    fn the_requests_of_a_restore_are_not_reads() {
+        assert_eq!(LoadRequest::default().class(), Class::Idempotent);
+        let raise = v1::RaiseRevisionRequest::default();
+        assert_eq!(raise.class(), Class::Idempotent);
+    }
+}

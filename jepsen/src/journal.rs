@@ -262,6 +262,15 @@ mod tests {
     }
 
     #[test]
+    fn a_journal_with_a_cut_line_names_the_process_that_continues_it() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(JOURNAL), r#"{"mended":{"id"#).unwrap();
+        let _journal = Journal::open(dir.path()).unwrap();
+        let left = read(dir.path()).unwrap().unwrap();
+        assert_eq!(left.harness, Some(Identity::own().unwrap()));
+    }
+
+    #[test]
     fn a_journal_that_is_continued_gives_new_numbers() {
         let dir = tempfile::tempdir().unwrap();
         let first = Journal::open(dir.path())

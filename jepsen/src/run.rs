@@ -251,7 +251,7 @@ pub async fn run(
     let mut nemesis_tasks = JoinSet::new();
     for (number, nemesis) in options.nemeses.iter().enumerate() {
         let stop = nemeses_stopped.clone();
-        nemesis_tasks.spawn(schedule::torment(
+        nemesis_tasks.spawn(schedule::run_nemesis(
             shared.clone(),
             nemesis.clone(),
             number as u64,

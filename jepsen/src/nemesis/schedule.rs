@@ -110,7 +110,7 @@ impl Shared {
 }
 
 /// Runs one nemesis: injects and heals faults until `stop` is set. Heals its current fault before it returns.
-pub async fn torment(
+pub async fn run_nemesis(
     shared: Arc<Shared>,
     nemesis: Nemesis,
     number: u64,

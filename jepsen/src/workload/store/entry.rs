@@ -70,3 +70,26 @@ fn padded<T: FromStr + Display>(digits: &str, width: usize) -> Option<T> {
 fn lease_number(id: u64) -> u64 {
     id % (1 << LEASE_BITS)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn watched_keys_are_not_padded_to_the_size_of_other_values() {
+        let client = holdfast_client::Client::builder().endpoints(["127.0.0.1:1"]);
+        let store = Store {
+            client: client.discover(false).connect_lazy().unwrap(),
+            prefix: "run".to_owned(),
+            value_bytes: 4,
+            repeater: None,
+        };
+        let is_readable = |key: &'static str, value: &'static str| {
+            let (key, value) = (key.into(), value.into());
+            store.entry(&KeyValue { key, value, ..KeyValue::default() }).is_ok()
+        };
+        assert!(is_readable("run/watched/00000001", "7"));
+        assert!(is_readable("run/r/00000001", "7 .."));
+        assert!(!is_readable("run/r/00000001", "7"));
+    }
+}

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 /// Longest time in which a connection must finish its handshake. At the bound: closed.
-pub const CONNECTION_SETTLES_MAX: Duration = Duration::from_secs(10);
+pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 /// Connections that were evicted but are not closed yet. At the bound: a new connection is closed.
 pub const EVICTIONS_MAX: usize = 8;
 /// Interval between two HTTP/2 pings to a client that is silent.
@@ -23,7 +23,7 @@ pub const STREAMS_PER_CONNECTION_MAX: u32 = 4096;
 /// Requests of one connection that the client cancelled before the server accepted them. At the bound: the connection
 /// is closed. All streams of a connection can time out together. h2's default of 20 would then close the connection,
 /// and fail its other requests too.
-pub const STREAMS_GIVEN_UP_MAX: usize = STREAMS_PER_CONNECTION_MAX as usize;
+pub const STREAMS_CANCELLED_MAX: usize = STREAMS_PER_CONNECTION_MAX as usize;
 /// The size of a request's metadata on the wire. It exceeds the API's own limit, so that oversized metadata normally
 /// gets a gRPC status. At the bound: the stream or the connection is closed.
 pub const METADATA_WIRE_BYTES_MAX: u32 = 1024 * 1024;

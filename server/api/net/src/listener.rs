@@ -3,15 +3,15 @@
 //! ```text
 //!   accept ─▶ capacity?   ─▶ unverified ── handshake or signed call ──▶ verified ("settled")
 //!              no: close the oldest unverified connection, or else the new one
-//!                                      └─ not within limits::CONNECTION_SETTLES_MAX: closed
+//!                                      └─ not within limits::HANDSHAKE_TIME_MAX: closed
 //! ```
 //!
 //! Any program can open many connections and send nothing. So a connection is unverified until it has shown that it
 //! speaks the protocol. On the client port, it must finish the HTTP handshake ([`handshake`]). On the peer port, it
-//! must carry a call that a member has signed ([`Admission::settle`]).
+//! must carry a call that a member has signed ([`Admission::mark_verified`]).
 //!
 //! [`opening`] terminates TLS, so the layers above read plain bytes. It also hands the connections of failure detectors
-//! to the detector's [`Doorway`]. These then no longer count towards the limit.
+//! to the detector's [`ConnectionSender`]. These then no longer count towards the limit.
 //!
 //! Guarantees:
 //!
@@ -37,7 +37,7 @@ use futures_util::{
     StreamExt,
     stream::{BoxStream, SelectAll},
 };
-use holdfast_detector::Doorway;
+use holdfast_detector::ConnectionSender;
 use holdfast_tls::{Certificate, Either};
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
@@ -66,10 +66,10 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// When a connection counts as verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Settles {
+pub enum VerifiedBy {
     /// After the HTTP/2 handshake, or after the head of the first HTTP/1 request.
     ByHandshake,
-    /// After a call that a member has signed, for which the server calls [`Admission::settle`].
+    /// After a call that a member has signed, for which the server calls [`Admission::mark_verified`].
     BySignature,
 }
 
@@ -78,9 +78,9 @@ pub fn accept(
     sockets: Vec<TcpListener>,
     name: &'static str,
     connections_max: usize,
-    settles: Settles,
+    settles: VerifiedBy,
     tls: PortTls,
-    detector: Option<Doorway>,
+    detector: Option<ConnectionSender>,
 ) -> BoxStream<'static, io::Result<Opened>> {
     let acceptor = Acceptor {
         sockets: sockets.into_iter().map(TcpListenerStream::new).collect(),
@@ -104,7 +104,7 @@ struct Acceptor {
     sockets: SelectAll<TcpListenerStream>,
     limiter: Arc<ConnectionLimiter>,
     tls: PortTls,
-    detector: Option<Doorway>,
+    detector: Option<ConnectionSender>,
     opening: JoinSet<Option<Opened>>,
 }
 
@@ -123,7 +123,7 @@ impl Acceptor {
                 Ok(stream) => {
                     // Ignore the error: if the connection is already closed, its first read fails.
                     let _ = stream.set_nodelay(true);
-                    if self.limiter.settles == Settles::ByHandshake {
+                    if self.limiter.settles == VerifiedBy::ByHandshake {
                         // HTTP/1 has no pings. TCP keepalive ends the watches of a client whose machine has died.
                         let probes = TcpKeepalive::new()
                             .with_time(limits::CLIENT_KEEPALIVE_INTERVAL)
@@ -153,7 +153,7 @@ impl Acceptor {
 struct ConnectionLimiter {
     name: &'static str,
     connections_max: usize,
-    settles: Settles,
+    settles: VerifiedBy,
     /// How long a connection may stay unverified.
     timeout: Duration,
     state: Mutex<LimiterState>,
@@ -172,12 +172,12 @@ struct LimiterState {
 }
 
 impl ConnectionLimiter {
-    fn new(name: &'static str, connections_max: usize, settles: Settles) -> Self {
+    fn new(name: &'static str, connections_max: usize, settles: VerifiedBy) -> Self {
         Self {
             name,
             connections_max,
             settles,
-            timeout: limits::CONNECTION_SETTLES_MAX,
+            timeout: limits::HANDSHAKE_TIME_MAX,
             state: Mutex::default(),
         }
     }
@@ -252,7 +252,7 @@ pub struct Admission(Arc<Slot>);
 
 impl Admission {
     /// Marks the connection as verified, so that it is never evicted.
-    pub fn settle(&self) {
+    pub fn mark_verified(&self) {
         if !self.is_settled() {
             let mut state = self.0.limiter.state.lock();
             // A connection that was already evicted stays evicted.
@@ -360,10 +360,10 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
         }
         let before = buf.filled().len();
         let polled = Pin::new(&mut this.socket).poll_read(cx, buf);
-        if this.admission.0.limiter.settles == Settles::ByHandshake
+        if this.admission.0.limiter.settles == VerifiedBy::ByHandshake
             && unverified.handshake.is_done_after(&buf.filled()[before..])
         {
-            this.admission.settle();
+            this.admission.mark_verified();
             this.unverified = None;
         }
         polled

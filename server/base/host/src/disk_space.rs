@@ -64,11 +64,11 @@ impl Space {
 
 /// A transition into or out of a shortage of disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum SpaceChange {
     /// The node has become short of space.
     Short,
     /// The node has enough space again.
-    Ample,
+    Enough,
 }
 
 /// The disk space of a node, and what its peers reported about theirs. All groups of the node share it.
@@ -84,7 +84,7 @@ pub struct DiskSpace {
 }
 
 impl DiskSpace {
-    /// Creates a tracker. It assumes enough space until the first [`Self::look`].
+    /// Creates a tracker. It assumes enough space until the first [`Self::record_measurement`].
     pub fn new(reserve_bytes: u64) -> Self {
         Self {
             reserve_bytes,
@@ -101,7 +101,7 @@ impl DiskSpace {
     }
 
     /// Records a measurement of the file systems that the node writes to, and of the bytes in memory tables.
-    pub fn look(&self, spaces: &[Space], table_bytes: u64) -> Option<Turn> {
+    pub fn record_measurement(&self, spaces: &[Space], table_bytes: u64) -> Option<SpaceChange> {
         let unflushed = table_bytes.saturating_mul(BYTES_ON_DISK_PER_TABLE_BYTE);
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         let mut short = false;
@@ -121,8 +121,8 @@ impl DiskSpace {
             self.short.send_replace(now);
         }
         match (was, now) {
-            (false, true) => Some(Turn::Short),
-            (true, false) => Some(Turn::Ample),
+            (false, true) => Some(SpaceChange::Short),
+            (true, false) => Some(SpaceChange::Enough),
             _ => None,
         }
     }
@@ -202,17 +202,17 @@ mod tests {
     #[test]
     fn growth_is_refused_below_the_reserve_and_accepted_well_above_it() {
         let disk = DiskSpace::new(256 * MIB);
-        assert_eq!(disk.look(&[space(10_000, 20_000)], 0), None);
+        assert_eq!(disk.record_measurement(&[space(10_000, 20_000)], 0), None);
         assert!(!disk.is_short());
-        assert_eq!(disk.look(&[space(255, 20_000)], 0), Some(Turn::Short));
+        assert_eq!(disk.record_measurement(&[space(255, 20_000)], 0), Some(SpaceChange::Short));
         assert!(disk.is_short());
         assert_eq!(
-            disk.look(&[space(300, 20_000)], 0),
+            disk.record_measurement(&[space(300, 20_000)], 0),
             None,
             "a little more free space is not enough"
         );
         assert!(disk.is_short());
-        assert_eq!(disk.look(&[space(320, 20_000)], 0), Some(Turn::Ample));
+        assert_eq!(disk.record_measurement(&[space(320, 20_000)], 0), Some(SpaceChange::Enough));
         assert!(!disk.is_short());
     }
 
@@ -220,29 +220,29 @@ mod tests {
     fn a_small_file_system_has_a_small_reserve() {
         let disk = DiskSpace::new(256 * MIB);
         assert_eq!(disk.reserve(160 * MIB), 40 * MIB);
-        assert_eq!(disk.look(&[space(60, 160)], 0), None);
-        assert_eq!(disk.look(&[space(39, 160)], 0), Some(Turn::Short));
+        assert_eq!(disk.record_measurement(&[space(60, 160)], 0), None);
+        assert_eq!(disk.record_measurement(&[space(39, 160)], 0), Some(SpaceChange::Short));
     }
 
     #[test]
     fn memory_tables_count_as_used_space_and_the_fullest_file_system_decides() {
         let disk = DiskSpace::new(100 * MIB);
-        assert_eq!(disk.look(&[space(200, 1000)], 20 * MIB), None);
-        assert_eq!(disk.look(&[space(200, 1000)], 30 * MIB), Some(Turn::Short));
+        assert_eq!(disk.record_measurement(&[space(200, 1000)], 20 * MIB), None);
+        assert_eq!(disk.record_measurement(&[space(200, 1000)], 30 * MIB), Some(SpaceChange::Short));
         let disk = DiskSpace::new(100 * MIB);
         let spaces = [space(10_000, 20_000), space(50, 1000)];
-        assert_eq!(disk.look(&spaces, 0), Some(Turn::Short));
+        assert_eq!(disk.record_measurement(&spaces, 0), Some(SpaceChange::Short));
     }
 
     #[test]
     fn a_burst_between_two_measurements_is_counted() {
         let disk = DiskSpace::new(100 * MIB);
-        disk.look(&[space(110, 1000)], 0);
+        disk.record_measurement(&[space(110, 1000)], 0);
         disk.take(2 * MIB as usize);
         assert!(!disk.is_short());
         disk.take(MIB as usize);
         assert!(disk.is_short(), "15 MiB of 10 are taken");
-        assert_eq!(disk.look(&[space(109, 1000)], 0), None);
+        assert_eq!(disk.record_measurement(&[space(109, 1000)], 0), None);
         assert!(
             !disk.is_short(),
             "the writes took less space than estimated"

@@ -67,15 +67,15 @@ impl Default for StallMonitor {
 
 impl StallMonitor {
     /// Runs `work`, and counts its duration as a write or sync of the log.
-    pub fn while_the_log_works<T>(&self, work: impl FnOnce() -> T) -> T {
+    pub fn track_log_io<T>(&self, work: impl FnOnce() -> T) -> T {
         let _working = self.syncs.take(self.time(Instant::now()));
         work()
     }
 
-    /// Like [`Self::while_the_log_works`], but also records whether the sync was slow. Only the log writer calls this.
-    pub fn while_the_log_syncs<T>(&self, sync: impl FnOnce() -> T) -> T {
+    /// Like [`Self::track_log_io`], but also records whether the sync was slow. Only the log writer calls this.
+    pub fn track_log_sync<T>(&self, sync: impl FnOnce() -> T) -> T {
         let began = Instant::now();
-        let result = self.while_the_log_works(sync);
+        let result = self.track_log_io(sync);
         self.synced(began, Instant::now());
         result
     }
@@ -115,7 +115,7 @@ impl StallMonitor {
     }
 
     /// Ends the monitoring of the event loop, because the node stops.
-    pub fn beats_no_more(&self) {
+    pub fn stop_heartbeat(&self) {
         self.beat.store(0, Ordering::Relaxed);
     }
 
@@ -201,11 +201,11 @@ mod tests {
         assert_eq!(monitor.worst(start), None);
         monitor.beats();
         let later = start + Duration::from_secs(9);
-        monitor.while_the_log_works(|| {
+        monitor.track_log_io(|| {
             let (part, age) = monitor.worst(later).unwrap();
             assert_eq!(part, Part::EventLoop, "it began first");
             assert!(age > Duration::from_secs(8));
-            monitor.beats_no_more();
+            monitor.stop_heartbeat();
             assert_eq!(monitor.worst(later).unwrap().0, Part::LogSync);
         });
         assert_eq!(monitor.worst(later), None);

@@ -40,7 +40,7 @@ pub fn forgets_replaced_voters() -> bool {
 /// Returns whether a planted bug disables the checks for lost data at the start of a node.
 ///
 /// The harness must detect these bugs by the data that they lose. With the checks, the node would only refuse to vote.
-pub fn trusts_any_memory() -> bool {
+pub fn skips_data_loss_checks() -> bool {
     planted!(VoteWithLostLog => return true);
     planted!(AckBeforeFsync => return true);
     planted!(VoteNotPersisted => return true);

@@ -138,7 +138,7 @@ impl Subject<'_> {
     }
 
     fn rank(&self, node: NodeId) -> usize {
-        let spec = &self.observation.wish;
+        let spec = &self.observation.spec;
         rank(spec, self.record.home(spec), self.view.index.zone_of(node))
     }
 
@@ -454,7 +454,7 @@ impl Subject<'_> {
         let zone = self.view.index.zone_of(node);
         match self.rank(node) {
             0 => format!("home {zone} (node {node})"),
-            n if n <= self.observation.wish.failover.len() => {
+            n if n <= self.observation.spec.failover.len() => {
                 format!("failover {n}: {zone} (node {node})")
             }
             _ => format!("{zone} (node {node})"),

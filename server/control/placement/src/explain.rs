@@ -67,7 +67,7 @@ pub fn explain(observed: &Observed, memory: &Memory, keyspace: KeyspaceId) -> Op
         record: &record,
     };
     let decision = subject.decide();
-    let spec = &observation.wish;
+    let spec = &observation.spec;
     let (wanted_leader, leader_reason) = wanted_leader(&subject, &decision);
     let next = decision.voters.as_ref().or(decision.leader.as_ref());
     let next = next.map(|next| format!("{}: {}", next.action, subject.reason(&next.reason)));

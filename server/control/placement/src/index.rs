@@ -74,7 +74,7 @@ impl<'a> Index<'a> {
             let state = match node.health {
                 Health::Healthy => State::Healthy,
                 Health::Sick => State::Sick,
-                Health::Down { .. } if cluster.is_dead_for_good(*id) => State::Dead,
+                Health::Down { .. } if cluster.is_permanently_down(*id) => State::Dead,
                 Health::Down { .. } => State::Down,
             };
             let is_usable = state != State::Dead && !cluster.excluded.contains(id);

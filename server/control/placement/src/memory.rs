@@ -126,9 +126,9 @@ impl Memory {
     ) -> &mut Record {
         let nodes = &mut self.nodes;
         self.keyspaces.entry(keyspace).or_insert_with(|| {
-            let mut record = Record::new(observation.wish.clone());
+            let mut record = Record::new(observation.spec.clone());
             let target = observation.voters.clone();
-            let seats = record.seats_of(&target, &observation.wish, index);
+            let seats = record.seats_of(&target, &observation.spec, index);
             record.retarget(target, seats, nodes);
             record
         })

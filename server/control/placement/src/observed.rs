@@ -20,7 +20,7 @@ pub struct Observed {
 #[derive(Clone, Debug)]
 pub struct Observation {
     /// The placement that the keyspace's owner has requested.
-    pub wish: PlacementSpec,
+    pub spec: PlacementSpec,
     /// The voters in the latest committed membership.
     pub voters: BTreeSet<NodeId>,
     /// The non-voting replicas. The planner removes a learner that is not a target voter.
@@ -68,7 +68,7 @@ impl Observation {
     /// Creates an observation with these voters, no leader and no measurements.
     pub fn new(spec: PlacementSpec, voters: impl IntoIterator<Item = NodeId>) -> Self {
         Self {
-            wish: spec,
+            spec,
             voters: voters.into_iter().collect(),
             learners: BTreeSet::new(),
             leader: None,

@@ -390,7 +390,7 @@ impl Planner<'_> {
         let mut target = observation.voters.clone();
         target.remove(&from);
         target.insert(to);
-        let seats = record.seats_of(&target, &observation.wish, index);
+        let seats = record.seats_of(&target, &observation.spec, index);
         record.retarget(target, seats, self.nodes);
         record.swap = Some(swap);
         record.is_quiet = false;

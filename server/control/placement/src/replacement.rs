@@ -58,7 +58,7 @@ pub(crate) fn next_voters(
 
 /// Returns how many voters the keyspace would get if no node were dead.
 fn wanted_count(observation: &Observation, index: &Index<'_>) -> usize {
-    let spec = &observation.wish;
+    let spec = &observation.spec;
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
     for (_, node) in index.cluster.candidates() {
         *zones.entry(&node.zone).or_default() += 1;

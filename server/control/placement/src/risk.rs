@@ -42,7 +42,7 @@ pub(crate) fn risks_of(
     keyspace: KeyspaceId,
     observation: &Observation,
 ) -> Vec<String> {
-    let survive = observation.wish.survive;
+    let survive = observation.spec.survive;
     let voters = &observation.voters;
     let answering = working_voters(index, observation);
     let needed = majority(voters.len());
@@ -81,8 +81,8 @@ pub(crate) fn risks_of(
     }
     let choice_input = ChoiceInput {
         keyspace,
-        spec: &observation.wish,
-        home: observation.wish.home_zone(None),
+        spec: &observation.spec,
+        home: observation.spec.home_zone(None),
         voters,
         learners: &observation.learners,
         leader: observation.leader,

@@ -88,7 +88,7 @@ pub struct Cluster {
 
 impl Cluster {
     /// Returns whether a node is not a member, or has been down for so long that its replicas are replaced.
-    pub fn is_dead_for_good(&self, node: NodeId) -> bool {
+    pub fn is_permanently_down(&self, node: NodeId) -> bool {
         match self.nodes.get(&node).map(|node| node.health) {
             None => true,
             Some(Health::Healthy | Health::Sick) => false,

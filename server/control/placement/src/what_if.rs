@@ -180,7 +180,7 @@ fn outlook(
         (zone.name.to_owned(), latency)
     });
     Outlook {
-        name: observation.wish.name.clone(),
+        name: observation.spec.name.clone(),
         leader_now: now,
         leader_then: then,
         quorum,
@@ -200,7 +200,7 @@ fn successor(
     left: &BTreeSet<NodeId>,
 ) -> Option<NodeId> {
     let auto_home = observation.found_home.as_deref();
-    let order = election_order(&observation.wish, auto_home, voters, keyspace);
+    let order = election_order(&observation.spec, auto_home, voters, keyspace);
     let policy = &index.cluster.policy;
     let order = order.into_iter().filter(|node| left.contains(node));
     order.min_by_key(|node| {

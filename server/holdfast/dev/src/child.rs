@@ -76,7 +76,7 @@ impl Process {
             .id()
             .ok_or_else(|| io::Error::other("the process ended while it was started"))?;
         let (signals, orders) = mpsc::channel(8);
-        tokio::spawn(monitor(child, orders, ended));
+        holdfast_host::task::spawn(monitor(child, orders, ended));
         Ok(Process {
             pid,
             signals,

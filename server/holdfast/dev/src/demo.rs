@@ -149,7 +149,7 @@ async fn perform(
     let writers = Writers::paced(&prefix, &clients, settings.rate, is_up);
     let ledger = writers.ledger().clone();
     let begun = Instant::now();
-    let live = tokio::spawn(live_lines(
+    let live = holdfast_host::task::spawn(live_lines(
         zones.clone(),
         ledger.clone(),
         status.clone(),

@@ -111,7 +111,7 @@ async fn supervise(args: &DevArgs, plan: Plan, screen: Screen) -> anyhow::Result
         let fault = args.fault;
         let settings = trials::Settings { trials, fault };
         let trials = trials::run(settings, nodes, data_dir, status, orders, screen);
-        let trials = tokio::spawn(trials);
+        let trials = holdfast_host::task::spawn(trials);
         running.await?;
         let report = trials.await.context("the trials were aborted")??;
         screen.plain(report.to_string());
@@ -122,7 +122,7 @@ async fn supervise(args: &DevArgs, plan: Plan, screen: Screen) -> anyhow::Result
         time: args.demo_time,
         restart_delay: args.restart_delay,
     };
-    let demo = tokio::spawn(demo::run(settings, nodes, status, orders, screen));
+    let demo = holdfast_host::task::spawn(demo::run(settings, nodes, status, orders, screen));
     running.await?;
     let report = demo.await.context("the demonstration was aborted")??;
     screen.plain(report.to_string());

@@ -254,7 +254,7 @@ impl Supervisor {
                 starts,
                 status,
             };
-            tokio::spawn(async move { sender.send(event).await });
+            holdfast_host::task::spawn(async move { sender.send(event).await });
         };
         let process = Process::spawn(&node.plan, &self.plan.nodes, &self.plan.node_flags, ended)
             .with_context(|| format!("cannot start {}", node.plan.name()))?;
@@ -267,7 +267,7 @@ impl Supervisor {
             starts,
             observation,
         };
-        node.watcher = Some(tokio::spawn(watcher::follow(
+        node.watcher = Some(holdfast_host::task::spawn(watcher::follow(
             id,
             channel,
             self.sender.clone(),

@@ -262,7 +262,7 @@ impl Group {
         });
         housekeeping::spawn(&group, retention);
         disk_space::spawn(&group);
-        tokio::spawn(leases::expiry::run(Arc::downgrade(&group)));
+        holdfast_host::task::spawn(leases::expiry::run(Arc::downgrade(&group)));
         group
     }
 
@@ -282,7 +282,7 @@ impl Group {
     }
 
     /// Counts a write that a client has sent to this node.
-    pub fn took_write(&self) {
+    pub fn count_write(&self) {
         self.writes.fetch_add(1, Ordering::Relaxed);
     }
 

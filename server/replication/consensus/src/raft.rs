@@ -78,7 +78,7 @@ use tokio::sync::watch;
 pub use holdfast_detector::Voters;
 
 pub use self::{
-    acked::{AckedStates, Broken, Reach, has_promised_nothing, reach_of},
+    acked::{AckedStates, Broken, Reach, has_acked_nothing, reach_of},
     codec::DecodeError,
     committed::CommittedLog,
     config_change::MemberChange,
@@ -239,13 +239,13 @@ pub struct Parts {
     /// The timeouts and replication limits.
     pub tuning: Tuning,
     /// The free disk space of this node and its peers.
-    pub room: Arc<DiskSpace>,
+    pub disk_space: Arc<DiskSpace>,
     /// The directory for the spool files of incoming snapshots.
     pub incoming_dir: PathBuf,
     /// The votes and entries that other nodes have acknowledged to this node.
-    pub promises: Arc<AckedStates>,
+    pub acked_states: Arc<AckedStates>,
     /// The cache of the newest version of recently written keys. All groups of the node share it.
-    pub newest: Arc<VersionCache>,
+    pub version_cache: Arc<VersionCache>,
     /// The state machine reports its activity to this monitor, which detects stalls.
     pub stall_monitor: Arc<StallMonitor>,
 }
@@ -261,10 +261,10 @@ impl RaftGroup {
                 store,
                 transport,
                 tuning,
-                room: disk_space,
+                disk_space,
                 incoming_dir,
-                promises: acked_states,
-                newest,
+                acked_states,
+                version_cache,
                 stall_monitor,
             } = parts;
             let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
@@ -292,7 +292,7 @@ impl RaftGroup {
             let config = Arc::new(config.validate().map_err(StartError::Config)?);
             reconcile::reconcile(&log, &store).await?;
             let machine =
-                GroupStateMachine::open(group_id, store, newest)?.watched_by(stall_monitor);
+                GroupStateMachine::open(group_id, store, version_cache)?.watched_by(stall_monitor);
             #[cfg(feature = "planted-bugs")]
             let machine = crate::planted::state::opened(machine, &log, node_id);
             let (heartbeat, lease) = (tuning.heartbeat_interval, tuning.election_timeout_max);
@@ -351,7 +351,7 @@ impl RaftGroup {
     }
 
     /// Returns the free disk space of this node and its peers.
-    pub fn room(&self) -> &DiskSpace {
+    pub fn disk_space(&self) -> &DiskSpace {
         &self.disk_space
     }
 
@@ -375,7 +375,7 @@ impl RaftGroup {
     }
 
     /// Returns the followers that have lost entries which they had acknowledged to this node.
-    pub fn broken_promises(&self) -> Vec<Broken> {
+    pub fn lost_acks(&self) -> Vec<Broken> {
         self.acked_states.broken(self.id)
     }
 

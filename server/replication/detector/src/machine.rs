@@ -378,7 +378,7 @@ impl Machine {
 
     /// Returns the suspicions and stalls that this node and its peers report. `start` is the detector's start time.
     pub fn suspicions(&self, start: Instant) -> Suspicions {
-        let mut suspicions = Suspicions::new(self.me).with_word(self.me, self.session);
+        let mut suspicions = Suspicions::new(self.me).with_report(self.me, self.session);
         let mine = self.peers.values().filter_map(|peer| peer.suspicion);
         for suspected in mine {
             let suspicion = suspicion(&suspected, start);
@@ -391,7 +391,7 @@ impl Machine {
             let (Some(session), Some(reported)) = (peer.session(), &peer.reported) else {
                 continue;
             };
-            suspicions = suspicions.with_word(peer.id, session);
+            suspicions = suspicions.with_report(peer.id, session);
             for suspected in &reported.suspicions {
                 let suspicion = suspicion(suspected, start);
                 suspicions = suspicions.with_suspicion(peer.id, suspected.subject, suspicion);

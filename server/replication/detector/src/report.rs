@@ -194,7 +194,7 @@ mod tests {
             part: Part::LogSync,
             since: ago(3),
         };
-        let sick = Suspicions::new(1).with_word(2, 7).with_stall(2, stall);
+        let sick = Suspicions::new(1).with_report(2, 7).with_stall(2, stall);
         assert_eq!(
             seen(sick.clone(), measured()),
             (State::Sick(Part::LogSync), Some(3))

@@ -1,7 +1,7 @@
 //! The thread that runs a [`Machine`]. It owns the sockets and the clock, and uses no async runtime.
 //!
 //! ```text
-//!   peer listener ── the detector's first byte ──▶ Doorway ─┐
+//!   peer listener ── the detector's first byte ──▶ ConnectionSender ─┐
 //!   sockets ── ready ──▶ poll ── woke, events, tick ────────┼─▶ Machine ─┬─▶ actions ──▶ sockets
 //!   StallMonitor ───────────────────────────────────────────┘            └─▶ Suspicions ──▶ watch
 //! ```
@@ -92,13 +92,13 @@ pub enum DetectorError {
 /// The running detector of this node.
 pub struct Detector {
     reporter: Reporter,
-    doorway: Doorway,
+    connection_sender: ConnectionSender,
     thread: Option<JoinHandle<()>>,
 }
 
 /// Passes accepted connections of other detectors to this detector.
 #[derive(Clone)]
-pub struct Doorway {
+pub struct ConnectionSender {
     accepted: SyncSender<(TcpStream, Option<Connection>)>,
     wakeup: Arc<Wakeup>,
 }
@@ -120,7 +120,7 @@ impl Wakeup {
     }
 }
 
-impl Doorway {
+impl ConnectionSender {
     /// Passes an accepted connection and its TLS session to the detector. The greeting must be unread. The connection
     /// is closed if the queue is full.
     pub fn enter(&self, stream: TcpStream, session: Option<Connection>) {
@@ -180,13 +180,13 @@ impl Detector {
             .spawn(move || shell.run())?;
         Ok(Self {
             reporter,
-            doorway: Doorway { accepted, wakeup },
+            connection_sender: ConnectionSender { accepted, wakeup },
             thread: Some(thread),
         })
     }
 
     /// Subscribes to the current suspicions and their changes.
-    pub fn views(&self) -> watch::Receiver<Arc<Suspicions>> {
+    pub fn suspicions(&self) -> watch::Receiver<Arc<Suspicions>> {
         self.reporter.suspicions.clone()
     }
 
@@ -196,18 +196,18 @@ impl Detector {
     }
 
     /// Returns a handle that takes the connections of other detectors.
-    pub fn doorway(&self) -> Doorway {
-        self.doorway.clone()
+    pub fn connection_sender(&self) -> ConnectionSender {
+        self.connection_sender.clone()
     }
 
     /// Returns a handle that changes the peers.
     pub fn peer_list(&self) -> PeerList {
-        PeerList(self.doorway.wakeup.clone())
+        PeerList(self.connection_sender.wakeup.clone())
     }
 
     /// Sends a goodbye to all peers and ends the thread. The peers then count this node as gone.
     pub fn stop(mut self) {
-        let wakeup = &self.doorway.wakeup;
+        let wakeup = &self.connection_sender.wakeup;
         wakeup.says_goodbye.store(true, Ordering::Release);
         wakeup.stops.store(true, Ordering::Release);
         wakeup.wake();
@@ -222,8 +222,8 @@ impl Detector {
 /// Stops the detector's thread, without sending a goodbye to the peers and without waiting.
 impl Drop for Detector {
     fn drop(&mut self) {
-        self.doorway.wakeup.stops.store(true, Ordering::Release);
-        self.doorway.wakeup.wake();
+        self.connection_sender.wakeup.stops.store(true, Ordering::Release);
+        self.connection_sender.wakeup.wake();
     }
 }
 

@@ -83,7 +83,7 @@ impl Suspicions {
 
     /// Adds an empty report of `observer`, which this node hears in `session`.
     #[must_use]
-    pub fn with_word(mut self, observer: NodeId, session: u64) -> Self {
+    pub fn with_report(mut self, observer: NodeId, session: u64) -> Self {
         self.reports.entry(observer).or_default().session = session;
         self
     }
@@ -256,7 +256,7 @@ mod tests {
             part: holdfast_host::Part::LogSync,
             since,
         };
-        let suspicions = Suspicions::new(1).with_word(2, 9).with_stall(2, stall);
+        let suspicions = Suspicions::new(1).with_report(2, 9).with_stall(2, stall);
         assert!(suspicions.stall(2).unwrap() >= Duration::from_secs(3));
         assert_eq!(
             (suspicions.session(2), suspicions.hears(2)),

@@ -48,7 +48,7 @@ pub use self::files::{read_json, write_json};
 pub use self::{
     contents::Contents,
     files::{FORMAT, Identity, IdentityError},
-    peers::{Contradiction, Memory, Recorded},
+    peers::{Contradiction, DataSummary, Recorded},
     session::{Session, Sessions},
     set_aside::replace_identity,
 };
@@ -69,7 +69,7 @@ const FOUNDING_FILES: [&str; 3] = ["groups.json", LOG, "state"];
 ///
 /// - While this value exists, no other process can open the directory.
 /// - The incarnations and sessions that [`Self::record_peer`] and [`Self::meet_peer`] return are on disk. The
-///   acknowledgements of peers reach the disk only with [`Self::save_promises`].
+///   acknowledgements of peers reach the disk only with [`Self::save_acked`].
 pub struct DataDir {
     path: PathBuf,
     /// Serializes the read-modify-write of a file. Lock it before `identity` and `peers`. Those two are never held
@@ -340,7 +340,7 @@ impl DataDir {
     }
 
     /// Returns the terms and log positions that peers are known to have acknowledged.
-    pub fn promises(&self) -> &Arc<AckedStates> {
+    pub fn acked(&self) -> &Arc<AckedStates> {
         &self.acked
     }
 }

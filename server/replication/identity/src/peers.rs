@@ -91,7 +91,7 @@ pub(super) fn read(path: &Path) -> Result<(BTreeMap<NodeId, Record>, AckedStates
 
 /// The description of its data that a node sends when it introduces itself to a peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Memory {
+pub struct DataSummary {
     /// The random id of the node's data directory.
     pub incarnation: u64,
     /// The node's recent starts. Empty if it has never had a log.
@@ -150,7 +150,7 @@ pub enum Contradiction {
     },
 }
 
-impl Memory {
+impl DataSummary {
     /// Returns how the node's data contradicts a peer's record, if it does. A group that the node does not list counts
     /// as empty, unless the node has dropped it.
     pub fn contradicts(&self, recorded: &Recorded) -> Option<Contradiction> {
@@ -242,7 +242,7 @@ impl DataDir {
     pub fn meet_peer(
         &self,
         peer: NodeId,
-        memory: &Memory,
+        memory: &DataSummary,
         takes_part: bool,
     ) -> Result<Recorded, IdentityError> {
         let incarnation = self.record_peer(peer, memory.incarnation)?;
@@ -311,10 +311,10 @@ impl DataDir {
             session: self.last_sessions().remove(&peer),
             promised: Vec::new(),
         };
-        let memory = Memory {
+        let memory = DataSummary {
             incarnation,
             sessions,
-            ..Memory::default()
+            ..DataSummary::default()
         };
         memory.contradicts(&recorded)
     }
@@ -334,7 +334,7 @@ impl DataDir {
     }
 
     /// Writes the latest known acknowledgements of peers to `peers.json`. Blocks on I/O.
-    pub fn save_promises(&self) -> Result<(), IdentityError> {
+    pub fn save_acked(&self) -> Result<(), IdentityError> {
         self.change_peers(|peers| {
             for (node, record) in peers {
                 record.promised = promised(&self.acked, *node);

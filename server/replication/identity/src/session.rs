@@ -37,7 +37,7 @@ pub struct Sessions {
 impl Sessions {
     /// Creates the chain that a peer has sent: the number of its last session, and its latest nonces. Returns `None` if
     /// they are inconsistent.
-    pub fn told(number: u64, nonces: Vec<u64>) -> Option<Self> {
+    pub fn from_parts(number: u64, nonces: Vec<u64>) -> Option<Self> {
         let count = u64::try_from(nonces.len()).ok()?;
         let fits =
             count <= number && nonces.len() <= SESSIONS_SENT_MAX && (count > 0 || number == 0);
@@ -132,10 +132,10 @@ mod tests {
 
     #[test]
     fn a_chain_that_does_not_fit_together_is_not_taken() {
-        assert!(Sessions::told(2, vec![1, 2]).is_some());
-        assert!(Sessions::told(0, Vec::new()).is_some());
-        assert!(Sessions::told(1, vec![1, 2]).is_none());
-        assert!(Sessions::told(5, Vec::new()).is_none());
-        assert!(Sessions::told(1 << 20, vec![0; SESSIONS_SENT_MAX + 1]).is_none());
+        assert!(Sessions::from_parts(2, vec![1, 2]).is_some());
+        assert!(Sessions::from_parts(0, Vec::new()).is_some());
+        assert!(Sessions::from_parts(1, vec![1, 2]).is_none());
+        assert!(Sessions::from_parts(5, Vec::new()).is_none());
+        assert!(Sessions::from_parts(1 << 20, vec![0; SESSIONS_SENT_MAX + 1]).is_none());
     }
 }

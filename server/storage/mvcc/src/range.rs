@@ -170,7 +170,7 @@ impl<'a, R: Reader> Selection<'a, R> {
     fn cut(&mut self, length: usize) {
         if self.kvs.len() > length {
             self.reader
-                .let_go(self.kvs[length..].iter().map(bytes).sum());
+                .release(self.kvs[length..].iter().map(bytes).sum());
             self.kvs.truncate(length);
         }
     }

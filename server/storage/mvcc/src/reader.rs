@@ -70,7 +70,7 @@ pub trait Reader {
     }
 
     /// Releases `bytes` of the memory that an unfinished response has reserved with [`Self::keep`].
-    fn let_go(&self, bytes: usize) {
+    fn release(&self, bytes: usize) {
         let _ = bytes;
     }
 }

@@ -167,7 +167,7 @@ async fn write_all(
         let index = store.applied_index() + 1;
         store.mark_applied(index, Bytes::from_static(b"mark"))?;
         let wait = Instant::now();
-        store.wait_for_room().await?;
+        store.wait_for_capacity().await?;
         waited += wait.elapsed();
         longest = longest.max(step.elapsed());
     }

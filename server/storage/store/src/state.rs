@@ -18,7 +18,7 @@
 //!   [`StateStore::durable_applied`].
 //! - [`StateStore::write`] and [`StateStore::mark_applied`] do no I/O.
 //! - All groups together use at most twice the table budget, plus one entry per caller. For this, callers must await
-//!   [`StateStore::wait_for_room`] between entries.
+//!   [`StateStore::wait_for_capacity`] between entries.
 //! - The first failed write of the engine stops the stores of all groups. A failed read stops the store of its group.
 //!   Every later call reports the failure, nothing more reaches the disk, and `durable_applied` no longer advances.
 //! - A store can be opened again after [`StateStore::close`]. The new store durably holds everything that was marked
@@ -267,7 +267,7 @@ impl StateStore {
     }
 
     /// Waits while the active memory tables are full and earlier tables are still being flushed.
-    pub async fn wait_for_room(&self) -> Result<(), StateError> {
+    pub async fn wait_for_capacity(&self) -> Result<(), StateError> {
         let database = &*self.group.database;
         tokio::select! {
             biased;
@@ -293,7 +293,7 @@ impl StateStore {
 
     /// Like [`StateStore::flush`], for a store that is no longer written. If writes followed the last
     /// [`Self::mark_applied`], it fails at once with [`StateError::Unfinished`] instead of waiting.
-    pub async fn flush_at_rest(&self) -> Result<u64, StateError> {
+    pub async fn flush_idle(&self) -> Result<u64, StateError> {
         if !self.group.writer.lock().clean {
             return Err(StateError::Unfinished);
         }
@@ -323,7 +323,7 @@ impl StateStore {
     }
 
     /// Stops the store because another disk write for its group failed with `error`.
-    pub fn give_up(&self, error: &StateError) {
+    pub fn fail(&self, error: &StateError) {
         self.group.health.poison(error);
         self.group.database.tick();
     }

@@ -353,7 +353,7 @@ impl Writer {
         let bytes = self.batch.seal(number, self.synced_through);
         let end = position + bytes.len() as u64;
         let (file, monitor) = (&self.tail.active.file, &self.shared.options.stall_monitor);
-        let written = monitor.while_the_log_works(|| file.write_all_at(bytes, position));
+        let written = monitor.track_log_io(|| file.write_all_at(bytes, position));
         written.map_err(failed("write a batch"))?;
         self.tail.active.bytes.fetch_max(end, Ordering::Relaxed);
         let counters = &self.shared.counters;
@@ -380,7 +380,7 @@ impl Writer {
     fn sync(&mut self) -> Result<(), Failure> {
         let (file, monitor) = (&self.tail.active.file, &self.shared.options.stall_monitor);
         let began = Instant::now();
-        let synced = monitor.while_the_log_syncs(|| file.sync());
+        let synced = monitor.track_log_sync(|| file.sync());
         self.shared.counters.sync_durations.record(began.elapsed());
         synced.map_err(|error| Failure::of_sync("sync a batch", &error))?;
         self.shared.counters.syncs.fetch_add(1, Ordering::Relaxed);

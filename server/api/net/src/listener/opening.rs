@@ -5,7 +5,7 @@
 //!               └─ plain, if allowed ────────┴─▶ the server of the port
 //! ```
 
-use holdfast_detector::Doorway;
+use holdfast_detector::ConnectionSender;
 use holdfast_tls::{Certificate, Credentials, DETECTOR_PROTOCOL, Either, Stream, explain, rustls};
 use tokio::net::TcpStream;
 
@@ -17,7 +17,7 @@ pub(super) async fn open(
     mut slot: Connection<()>,
     socket: TcpStream,
     tls: PortTls,
-    detector: Option<Doorway>,
+    detector: Option<ConnectionSender>,
 ) -> Option<Opened> {
     let from = socket.peer_addr().ok()?.ip();
     let opening = Opening {
@@ -42,7 +42,7 @@ pub(super) async fn open(
 
 struct Opening<'a> {
     admission: &'a Admission,
-    detector: Option<Doorway>,
+    detector: Option<ConnectionSender>,
 }
 
 impl Opening<'_> {

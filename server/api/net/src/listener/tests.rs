@@ -26,7 +26,7 @@ async fn settled(limiter: &Arc<ConnectionLimiter>) -> (Connection<DuplexStream>,
 }
 
 /// Returns a limiter with a short timeout, which is still long enough for a handshake.
-fn with_short_timeout(settles: Settles) -> ConnectionLimiter {
+fn with_short_timeout(settles: VerifiedBy) -> ConnectionLimiter {
     ConnectionLimiter {
         timeout: Duration::from_secs(2),
         ..ConnectionLimiter::new("test", 3, settles)
@@ -40,7 +40,7 @@ fn counts(limiter: &ConnectionLimiter) -> (usize, usize, usize) {
 
 #[tokio::test]
 async fn a_newcomer_takes_the_place_of_the_oldest_unverified_connection_only() {
-    let limiter = Arc::new(ConnectionLimiter::new("test", 3, Settles::ByHandshake));
+    let limiter = Arc::new(ConnectionLimiter::new("test", 3, VerifiedBy::ByHandshake));
     let _first = settled(&limiter).await;
     let (mut old, _old) = enter(&limiter).unwrap();
     let (young, _young) = enter(&limiter).unwrap();
@@ -54,8 +54,8 @@ async fn a_newcomer_takes_the_place_of_the_oldest_unverified_connection_only() {
     assert_eq!(counts(&limiter), (3, 0, 2));
 
     // Once all connections are verified, a new one is refused.
-    young.admission.settle();
-    newcomer.0.admission.settle();
+    young.admission.mark_verified();
+    newcomer.0.admission.mark_verified();
     assert!(enter(&limiter).is_none());
     drop(young);
     assert_eq!(counts(&limiter), (2, 0, 0));
@@ -64,7 +64,7 @@ async fn a_newcomer_takes_the_place_of_the_oldest_unverified_connection_only() {
 
 #[tokio::test]
 async fn evicted_connections_are_bounded_too() {
-    let limiter = Arc::new(ConnectionLimiter::new("test", 100, Settles::ByHandshake));
+    let limiter = Arc::new(ConnectionLimiter::new("test", 100, VerifiedBy::ByHandshake));
     let admitted: Vec<_> = (0..100).map(|_| enter(&limiter).unwrap()).collect();
     let more: Vec<_> = (0..100).filter_map(|_| enter(&limiter)).collect();
     assert_eq!(more.len(), limits::EVICTIONS_MAX);
@@ -75,7 +75,7 @@ async fn evicted_connections_are_bounded_too() {
 
 #[tokio::test]
 async fn an_unverified_connection_times_out_and_a_verified_one_stays() {
-    let limiter = Arc::new(with_short_timeout(Settles::ByHandshake));
+    let limiter = Arc::new(with_short_timeout(VerifiedBy::ByHandshake));
     let (mut verified, mut far) = settled(&limiter).await;
     let (mut silent, _silent) = enter(&limiter).unwrap();
     let (mut half, mut half_far) = enter(&limiter).unwrap();
@@ -92,13 +92,13 @@ async fn an_unverified_connection_times_out_and_a_verified_one_stays() {
 
 #[tokio::test]
 async fn a_handshake_does_not_verify_a_connection_that_needs_a_signature() {
-    let limiter = Arc::new(with_short_timeout(Settles::BySignature));
+    let limiter = Arc::new(with_short_timeout(VerifiedBy::BySignature));
     let (mut peer, mut far) = settled(&limiter).await;
     let (mut unverified, _far) = settled(&limiter).await;
     assert_eq!(counts(&limiter), (2, 0, 2));
     let beside_a_request = peer.connect_info();
-    beside_a_request.settle();
-    beside_a_request.settle();
+    beside_a_request.mark_verified();
+    beside_a_request.mark_verified();
     assert_eq!(counts(&limiter), (2, 0, 1));
     assert!(unverified.read_u8().await.is_err());
     far.write_u8(7).await.unwrap();
@@ -109,10 +109,10 @@ async fn a_handshake_does_not_verify_a_connection_that_needs_a_signature() {
 
 #[tokio::test]
 async fn a_connection_verified_after_its_eviction_closes_and_frees_one_slot() {
-    let limiter = Arc::new(ConnectionLimiter::new("test", 1, Settles::BySignature));
+    let limiter = Arc::new(ConnectionLimiter::new("test", 1, VerifiedBy::BySignature));
     let (mut first, _far) = enter(&limiter).unwrap();
     let second = enter(&limiter).unwrap();
-    first.admission.settle();
+    first.admission.mark_verified();
     assert_eq!(counts(&limiter), (2, 1, 1));
     assert!(first.read_u8().await.is_err());
     drop(first);

@@ -120,7 +120,7 @@ impl Record {
             && !observation.changing
             && observation.learners.is_empty()
             && observation.voters == self.target
-            && observation.wish == self.spec
+            && observation.spec == self.spec
             && self.auto.as_ref().is_none_or(|auto| now < auto.window_ends)
     }
 
@@ -166,8 +166,8 @@ impl Record {
         self.update_auto_home(keyspace, observation, index);
         let basis = &self.basis;
         let is_chosen = basis.changes.usable == changes.usable
-            && basis.home.as_deref() == self.home(&observation.wish)
-            && self.spec == observation.wish
+            && basis.home.as_deref() == self.home(&observation.spec)
+            && self.spec == observation.spec
             // After one voter is replaced, the next one may need a replacement too.
             && basis.voters == observation.voters
             && (self.target == observation.voters || basis.changes == changes);
@@ -179,15 +179,15 @@ impl Record {
             };
             let (target, swap) = self.choose(keyspace, observation, index, &load);
             self.swap = swap;
-            let seats = self.seats_of(&target, &observation.wish, index);
+            let seats = self.seats_of(&target, &observation.spec, index);
             self.retarget(target, seats, nodes);
             self.basis = Basis {
                 changes,
-                home: self.home(&observation.wish).map(str::to_owned),
+                home: self.home(&observation.spec).map(str::to_owned),
                 voters: observation.voters.clone(),
             };
-            if self.spec != observation.wish {
-                self.spec = observation.wish.clone();
+            if self.spec != observation.spec {
+                self.spec = observation.spec.clone();
             }
         }
         if self.target == observation.voters {
@@ -251,8 +251,8 @@ impl Record {
     ) -> ChoiceInput<'a> {
         ChoiceInput {
             keyspace,
-            spec: &observation.wish,
-            home: self.home(&observation.wish),
+            spec: &observation.spec,
+            home: self.home(&observation.spec),
             voters,
             learners: &observation.learners,
             leader: observation.leader,
@@ -269,7 +269,7 @@ impl Record {
         nodes: &BTreeMap<NodeId, NodeRecord>,
     ) -> Self {
         let known = known.cloned();
-        let mut record = known.unwrap_or_else(|| Self::new(observation.wish.clone()));
+        let mut record = known.unwrap_or_else(|| Self::new(observation.spec.clone()));
         if record.auto.is_none() {
             record.update_auto_home(keyspace, observation, index);
         }
@@ -286,7 +286,7 @@ impl Record {
     /// Returns the leader if it is a target voter and no voter is in a more preferred zone. Voters that are permanently
     /// down do not count.
     fn settled_leader(&self, observation: &Observation, index: &Index<'_>) -> Option<NodeId> {
-        let spec = &observation.wish;
+        let spec = &observation.spec;
         let home = self.home(spec);
         let rank = |node: NodeId| rank(spec, home, index.zone_of(node));
         let leader = observation.leader?;
@@ -304,7 +304,7 @@ impl Record {
     ) {
         let Cluster { now, policy, .. } = index.cluster;
         let writes = &observation.writes_by_zone;
-        if observation.wish.home != Home::Auto {
+        if observation.spec.home != Home::Auto {
             self.auto = None;
             return;
         }

@@ -291,7 +291,7 @@ impl Sim {
             let zones = observation.voters.iter();
             let zones = zones.map(|node| (*node, self.zone(*node).to_owned()));
             let auto = self.memory.auto_home(id);
-            let order = election_order(&observation.wish, auto, &zones.collect(), id);
+            let order = election_order(&observation.spec, auto, &zones.collect(), id);
             let lag = |node: NodeId| self.lag.get(&(id, node)).copied().unwrap_or(0);
             let order = order.into_iter().filter(|node| alive.contains(node));
             let winner = order
@@ -452,7 +452,7 @@ impl Sim {
     }
 
     pub fn home<'a>(&'a self, id: KeyspaceId, observation: &'a Observation) -> &'a str {
-        match &observation.wish.home {
+        match &observation.spec.home {
             Home::Zone(zone) => zone,
             Home::Auto => self.memory.auto_home(id).unwrap(),
         }

@@ -115,7 +115,7 @@ fn start(seed: u64, scale: &Scale) -> Sim {
         let leader = rng.random_range(0..voters.len());
         observation.leader = voters.iter().nth(leader).copied();
         observation.lag = voters.iter().map(|node| (*node, 0)).collect();
-        if observation.wish.home == Home::Auto {
+        if observation.spec.home == Home::Auto {
             let zones = observed.cluster.zones();
             observation.writes_by_zone = zones.iter().map(|zone| ((*zone).to_owned(), 0)).collect();
             writers.insert(id, format!("zone-{}", rng.random_range(0..scale.zones)));
@@ -238,7 +238,7 @@ fn check_end(sim: &Sim) {
         zones.for_each(|zone| *per_zone.entry(zone).or_default() += 1);
         let voters = observation.voters.len();
         assert_eq!(voters % 2, 1, "{}", context());
-        if observation.wish.survive == Survive::Zone {
+        if observation.spec.survive == Survive::Zone {
             let most = per_zone.values().max().unwrap();
             assert!(*most <= voters / 2, "a zone holds a quorum: {}", context());
             let nodes = sim.observed.cluster.nodes.values();
@@ -410,12 +410,12 @@ fn a_hundred_groups_come_home_within_a_minute_by_default() {
         let mut sim = start(seed, &scale);
         sim.fail_percent = 0;
         for observation in sim.observed.keyspaces.values_mut() {
-            observation.wish.home = Home::Zone("zone-0".to_owned());
-            observation.wish.failover.clear();
-            observation.wish.survive = Survive::Zone;
+            observation.spec.home = Home::Zone("zone-0".to_owned());
+            observation.spec.failover.clear();
+            observation.spec.survive = Survive::Zone;
             let none = BTreeMap::new();
             let cluster = &sim.observed.cluster;
-            let choice = choose_voters(1, &observation.wish, None, cluster, &none).unwrap();
+            let choice = choose_voters(1, &observation.spec, None, cluster, &none).unwrap();
             observation.voters = choice.nodes();
             let away = observation.voters.iter();
             let mut away = away.filter(|node| cluster.nodes[*node].zone != "zone-0");

@@ -60,7 +60,7 @@ fn txn_grows(txn: &TxnRequest) -> bool {
 impl Group {
     /// Returns the nodes that are known to be short of disk space.
     fn short_nodes(&self) -> BTreeSet<NodeId> {
-        let disk_space = self.raft.room();
+        let disk_space = self.raft.disk_space();
         let mut short = disk_space.short_peers();
         if disk_space.is_short() {
             short.insert(self.node_id);
@@ -81,7 +81,7 @@ impl Group {
         }
         self.leases.admit(|| is_grant(command.clone()))?;
         self.admit_bytes(command.len(), || grows(command.clone()))?;
-        self.raft.room().take(command.len());
+        self.raft.disk_space().take(command.len());
         Ok(())
     }
 
@@ -108,7 +108,7 @@ impl Group {
                 "leadership handed over, because the disk here is nearly full"
             ),
             // No voter with free disk space has caught up. The transfer is retried regularly, so this is no warning.
-            Err(error @ HandOverError::NobodyReady(_)) => {
+            Err(error @ HandOverError::NoVoterReady(_)) => {
                 tracing::debug!(group = self.id(), target, %error, "no voter with free disk space has caught up");
             }
             Err(error) => tracing::warn!(
@@ -122,14 +122,14 @@ impl Group {
 }
 
 pub(super) fn spawn(group: &Arc<Group>) {
-    tokio::spawn(leave_when_short(Arc::downgrade(group)));
+    holdfast_host::task::spawn(leave_when_short(Arc::downgrade(group)));
 }
 
 /// Transfers the leadership whenever the local disk is nearly full. The task sleeps while there is enough space.
 async fn leave_when_short(group: Weak<Group>) {
     let Some((mut short, mut leadership)) = group
         .upgrade()
-        .map(|group| (group.raft.room().watch(), group.leadership()))
+        .map(|group| (group.raft.disk_space().watch(), group.leadership()))
     else {
         return;
     };

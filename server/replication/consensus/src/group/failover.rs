@@ -150,7 +150,7 @@ impl Failover {
         self.wake.notify_one();
         let failover = Arc::downgrade(self);
         let mut leadership = group.leadership();
-        tokio::spawn(async move {
+        holdfast_host::task::spawn(async move {
             while leadership.changed().await.is_ok() {
                 let stopped = leadership.borrow_and_update().stopped.is_some();
                 let Some(failover) = failover.upgrade() else {
@@ -231,7 +231,7 @@ impl Failover {
 
     fn beat_all(&self) {
         for group in self.led() {
-            tokio::spawn(async move { group.raft().beat().await });
+            holdfast_host::task::spawn(async move { group.raft().beat().await });
         }
     }
 
@@ -305,7 +305,7 @@ impl Failover {
             next = next.min(at);
         }
         if !asked.is_empty() {
-            tokio::spawn(self.clone().poll(asked));
+            holdfast_host::task::spawn(self.clone().poll(asked));
         }
         next
     }
@@ -359,7 +359,7 @@ impl Failover {
         group.set_powerless(powerless);
         // Send a heartbeat: Raft's connections may still work while those of the failure detector are cut.
         let probed = group.clone();
-        tokio::spawn(async move { probed.raft().beat().await });
+        holdfast_host::task::spawn(async move { probed.raft().beat().await });
         (!powerless).then(|| now + limits::POWERLESS_AFTER / 2)
     }
 

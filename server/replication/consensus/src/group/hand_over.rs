@@ -23,7 +23,7 @@ pub enum HandOverError {
     NotAVoter(NodeId),
     /// No other voter has caught up with the leader's log.
     #[error("no other voter has caught up: {0}")]
-    NobodyReady(String),
+    NoVoterReady(String),
     /// No new leader was elected before the deadline.
     #[error("the leadership transfer timed out")]
     TimedOut,
@@ -65,7 +65,7 @@ impl Group {
             .collect();
         ready.sort_unstable();
         if ready.is_empty() {
-            return Err(HandOverError::NobodyReady(format!(
+            return Err(HandOverError::NoVoterReady(format!(
                 "last index {}, matched {:?}",
                 status.last_log_index, status.matched
             )));

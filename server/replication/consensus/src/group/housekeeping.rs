@@ -24,9 +24,9 @@ const SHORT_LOG_BYTES: u64 = 1024 * 1024;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn spawn(group: &Arc<Group>, retention: Retention) {
-    tokio::spawn(purge(Arc::downgrade(group), retention));
-    tokio::spawn(collect_garbage(Arc::downgrade(group)));
-    tokio::spawn(versions::raise(Arc::downgrade(group)));
+    holdfast_host::task::spawn(purge(Arc::downgrade(group), retention));
+    holdfast_host::task::spawn(collect_garbage(Arc::downgrade(group)));
+    holdfast_host::task::spawn(versions::raise(Arc::downgrade(group)));
 }
 
 /// Returns the index up to which to purge the log, if it exceeds `retention`. The entry limit has 10% of slack, so that
@@ -75,7 +75,7 @@ fn half_target(first: u64, applied: u64) -> Option<u64> {
 async fn purge(group: Weak<Group>, retention: Retention) {
     let Some((mut published, mut short)) = group
         .upgrade()
-        .map(|group| (group.raft.shared().watch(), group.raft.room().watch()))
+        .map(|group| (group.raft.shared().watch(), group.raft.disk_space().watch()))
     else {
         return;
     };
@@ -158,7 +158,7 @@ async fn collect_garbage(group: Weak<Group>) {
             let mut is_left = false;
             if compact > *group.collected.borrow() {
                 loop {
-                    if group.raft.shared().store().wait_for_room().await.is_err() {
+                    if group.raft.shared().store().wait_for_capacity().await.is_err() {
                         return;
                     }
                     match group.raft.gc_step(limits::GC_STEP_RECORDS_MAX).await {

@@ -263,7 +263,7 @@ mod tests {
             Cause::FullDisk => {
                 let applied = busy.read().0.index.unwrap();
                 busy.raft.checkpoint_and_purge(applied).await.unwrap();
-                disk.look(
+                disk.record_measurement(
                     &[Space {
                         free: 0,
                         total: 100,

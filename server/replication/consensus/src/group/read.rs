@@ -136,7 +136,7 @@ impl Group {
 
     /// Records that this node now polls the leader regularly. From then on, missing confirmations of a quorum count as
     /// a lost leader.
-    pub fn looked_at(&self) {
+    pub fn leader_polled(&self) {
         let mut confirmation = self.confirmation.lock();
         confirmation.polled_since.get_or_insert_with(Instant::now);
     }
@@ -208,7 +208,7 @@ impl Group {
                 biased;
                 done = &mut round => return done,
                 // Let the round finish in the background, because openraft logs an error for every abandoned request.
-                () = self.until_degraded() => drop(tokio::spawn(round)),
+                () = self.until_degraded() => drop(holdfast_host::task::spawn(round)),
             }
         }
         Err(GroupError::Stopped("its replica is degraded".into()))

@@ -77,7 +77,7 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
             }),
             arrived: Notify::new(),
         });
-        tokio::spawn(begin_rounds(queue.clone(), round));
+        holdfast_host::task::spawn(begin_rounds(queue.clone(), round));
         Self {
             waiting_max: waiting_max.max(1),
             queue,
@@ -261,7 +261,7 @@ where
             continue;
         }
         let (work, underway) = (round(), pace.begin());
-        tokio::spawn(async move {
+        holdfast_host::task::spawn(async move {
             let result = work.await;
             for caller in joined.into_values() {
                 // A caller that went away needs no answer.

@@ -103,7 +103,7 @@ impl std::fmt::Display for Broken {
 
 /// Returns whether this node has acknowledged nothing to other nodes in a group: it has voted for no other node, has
 /// won no election, and knows of no committed entry.
-pub fn has_promised_nothing(log: &GroupLog, me: NodeId) -> Result<bool, super::DecodeError> {
+pub fn has_acked_nothing(log: &GroupLog, me: NodeId) -> Result<bool, super::DecodeError> {
     let state = log.state();
     let vote = state
         .vote

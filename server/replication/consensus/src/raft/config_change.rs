@@ -79,7 +79,7 @@ impl RaftGroup {
         let raft = self.raft.clone();
         let replaced_voters_listen = !holdfast_planted::forgets_replaced_voters();
         // Use a separate task, so that a cancelled caller does not leave the group in joint consensus.
-        let changed = tokio::spawn(async move {
+        let changed = holdfast_host::task::spawn(async move {
             let changed = raft.change_membership_if(change, replaced_voters_listen, [seen]);
             changed.await
         });

@@ -438,7 +438,7 @@ impl RaftGroup {
 pub(super) fn follow_leadership(raft: &Raft, timing: Arc<Timing>) -> watch::Receiver<Leadership> {
     let (tx, rx) = watch::channel(Leadership::default());
     let (mut server, whole) = (raft.server_metrics(), raft.metrics());
-    tokio::spawn(async move {
+    holdfast_host::task::spawn(async move {
         loop {
             let now = {
                 let m = server.borrow_and_update();

@@ -145,7 +145,7 @@ impl RaftGroup {
         });
         if is_first {
             let group = self.clone();
-            tokio::spawn(async move { group.propose_waiting().await });
+            holdfast_host::task::spawn(async move { group.propose_waiting().await });
         }
         // The proposing task drops the sender without an answer only when the runtime shuts down.
         answered.await.unwrap_or(Err(ProposeError::Unknown))

@@ -76,7 +76,7 @@ impl AsyncRuntime for Runtime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        holdfast_host::task::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

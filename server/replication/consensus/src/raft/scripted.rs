@@ -240,10 +240,10 @@ pub(crate) async fn start(
         store,
         transport,
         tuning,
-        room: Arc::new(DiskSpace::new(0)),
+        disk_space: Arc::new(DiskSpace::new(0)),
         incoming_dir: incoming_dir.to_path_buf(),
-        promises: Arc::default(),
-        newest: Arc::default(),
+        acked_states: Arc::default(),
+        version_cache: Arc::default(),
         stall_monitor: Arc::default(),
     });
     started.await.unwrap()

@@ -276,7 +276,7 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         while let Some(chunk) = chunks.next().await {
             let mut chunk = chunk.into_iter();
             while chunk.len() > 0 {
-                let space = self.shared.store.wait_for_room().await;
+                let space = self.shared.store.wait_for_capacity().await;
                 space.map_err(io::Error::other)?;
                 self.apply_chunk(&mut chunk).await?;
             }

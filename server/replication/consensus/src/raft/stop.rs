@@ -28,7 +28,7 @@ impl RaftGroup {
     }
 
     /// Waits until no snapshot is being received. A shutdown of the group aborts a running transfer.
-    pub async fn receives_nothing(&self) {
+    pub async fn until_no_snapshot_is_received(&self) {
         drop(self.receiving.lock().await);
     }
 

@@ -63,7 +63,7 @@ impl Default for HistoryReads {
 /// Holds the permit of a history read for as long again as the read took. That halves the CPU time of history reads.
 fn pause(turn: OwnedSemaphorePermit, took: Duration) {
     if took >= limits::WATCH_PAUSE_MIN {
-        tokio::spawn(async move {
+        holdfast_host::task::spawn(async move {
             tokio::time::sleep(took).await;
             drop(turn);
         });

@@ -95,7 +95,7 @@ impl Hub {
             through,
             ..State::default()
         }));
-        let task = tokio::spawn(follow(shared.clone(), state.clone(), pin));
+        let task = holdfast_host::task::spawn(follow(shared.clone(), state.clone(), pin));
         Hub {
             shared,
             state,

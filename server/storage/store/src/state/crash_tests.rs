@@ -83,7 +83,7 @@ impl Run {
                 }
                 let (index, record) = self.next_mark(1);
                 store.mark_applied(index, record)?;
-                store.wait_for_room().await
+                store.wait_for_capacity().await
             }
         }
     }

@@ -230,7 +230,7 @@ impl Database {
     }
 
     /// Marks the database as damaged, so that the next opening moves it aside. Blocks on I/O.
-    pub fn start_over_next_time(&self, reason: &str) -> std::io::Result<()> {
+    pub fn mark_damaged(&self, reason: &str) -> std::io::Result<()> {
         mark_damaged(&self.inner.shared.dir, reason)
     }
 }

@@ -334,7 +334,7 @@ async fn a_failed_write_ends_all_groups_and_a_failed_read_one() {
     let stores: Vec<_> = (1..=3)
         .map(|group| database.group(group).unwrap())
         .collect();
-    stores[0].give_up(&StateError::Unmarked);
+    stores[0].fail(&StateError::Unmarked);
     assert!(stores[0].write(vec![put("a", "1")]).is_err());
     write(&stores[1], 1, "goes on");
     assert_eq!(stores[1].flush().await.unwrap(), 1);
@@ -357,7 +357,7 @@ async fn a_damaged_database_is_moved_aside_at_the_next_start() {
     write(&store, 1, "x");
     store.flush().await.unwrap();
     database
-        .start_over_next_time("a block of group 1 has a bad checksum")
+        .mark_damaged("a block of group 1 has a bad checksum")
         .unwrap();
     drop((store, database));
     let (database, moved) = Database::open(dir.path(), options(disk.clone())).unwrap();

@@ -21,7 +21,7 @@ pub struct StoreFailure {
     /// True if the database's contents are damaged and must be rebuilt.
     pub damaged: bool,
     /// Whether the whole database has failed, and with it the stores of all groups.
-    pub of_all: bool,
+    pub affects_all_groups: bool,
 }
 
 /// Records the first failure of a database or of one group's store. A group also reports its database's failure.
@@ -60,7 +60,7 @@ impl Health {
                 cause: error.into(),
                 // A panic does not prove damage, and the same panic may occur on every node.
                 damaged: matches!(error, StateError::Engine(EngineError::Corrupt { .. })),
-                of_all: self.parent.is_none(),
+                affects_all_groups: self.parent.is_none(),
             });
             first
         });

@@ -107,7 +107,7 @@ fn child() {
             store
                 .mark_applied(index, format!("record {index}").into())
                 .unwrap();
-            store.wait_for_room().await.unwrap();
+            store.wait_for_capacity().await.unwrap();
             if index % 150 == 0 {
                 // Install the current state as a snapshot.
                 let view = store.view();

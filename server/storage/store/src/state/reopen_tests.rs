@@ -67,7 +67,7 @@ async fn closing_a_failed_store_waits_for_its_flushes() {
     let gated = Gated::default();
     let database = open_database(dir.path(), &options(gated.clone()));
     let store = with_three_layers(&gated, &database).await;
-    store.give_up(&StateError::Unmarked);
+    store.fail(&StateError::Unmarked);
     let mut closing = closing(&store);
     until_closing(&store);
     let early = tokio::time::timeout(Duration::from_millis(50), &mut closing).await;
@@ -113,7 +113,7 @@ async fn a_store_closed_during_a_flush_reopens_with_all_applied_writes() {
     assert!(matches!(view.first(b"a", b"z"), Err(StateError::Closed)));
     let scanned: Vec<_> = view.scan(b"a", b"z").collect();
     assert!(matches!(scanned[..], [Err(StateError::Closed)]));
-    assert!(matches!(store.wait_for_room().await, Ok(())));
+    assert!(matches!(store.wait_for_capacity().await, Ok(())));
 
     let again = database.group(1).unwrap();
     assert_eq!(keys(&again), ["a", "b", "c"]);
@@ -391,7 +391,7 @@ async fn play(seed: u64, engine: Arc<dyn OpenEngine>) {
                 // The other groups keep writing while this one closes.
                 let closing = closing(&group.store);
                 for other in (0..3).filter(|other| *other != played) {
-                    groups[other].store.wait_for_room().await.unwrap();
+                    groups[other].store.wait_for_capacity().await.unwrap();
                     groups[other].write(&mut random);
                 }
                 closing.await.unwrap().unwrap();
@@ -418,7 +418,7 @@ async fn play(seed: u64, engine: Arc<dyn OpenEngine>) {
                 replaced.unwrap();
             }
             _ => {
-                group.store.wait_for_room().await.unwrap();
+                group.store.wait_for_capacity().await.unwrap();
                 group.write(&mut random);
             }
         }

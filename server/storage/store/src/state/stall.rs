@@ -60,7 +60,7 @@ mod tests {
             store.write(vec![put("k", &"x".repeat(1_000))]).unwrap();
             store.mark_applied(index, Bytes::new()).unwrap();
         }
-        let mut waiting = pin!(store.wait_for_room());
+        let mut waiting = pin!(store.wait_for_capacity());
         let stall = || monitor.worst(Instant::now());
         let poll = || tokio::time::sleep(Duration::from_millis(5));
         let observed = tokio::time::timeout(Duration::from_secs(20), async {

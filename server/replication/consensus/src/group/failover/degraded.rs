@@ -102,7 +102,7 @@ impl Failover {
         }
         watched.handed_over_at = Some(now);
         let (failover, group) = (self.clone(), group.clone());
-        tokio::spawn(async move {
+        holdfast_host::task::spawn(async move {
             let Ok(_place) = failover.hand_overs.acquire().await else {
                 return;
             };

@@ -115,7 +115,7 @@ impl Failover {
         }
         let election = self.conclude(asked, &mut polled);
         for group in election {
-            tokio::spawn(self.clone().run_campaign(group));
+            holdfast_host::task::spawn(self.clone().run_campaign(group));
         }
         self.wake.notify_one();
     }

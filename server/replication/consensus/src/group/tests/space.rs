@@ -13,7 +13,7 @@ async fn only_the_system_group_grows_when_the_disk_is_full() {
     for id in [SYSTEM_GROUP, SYSTEM_GROUP + 1] {
         let group = alone(id, &log, dir.path()).await;
         now(group.propose(put(""), late())).await.unwrap();
-        group.raft().room().look(&[full], 1);
+        group.raft().disk_space().record_measurement(&[full], 1);
         // The group `system` must accept writes, because dropping a keyspace to free space needs one.
         let proposed = now(group.propose(put(""), late())).await;
         refused.push(matches!(proposed, Err(GroupError::NoSpace)));

@@ -77,18 +77,18 @@ async fn only_a_follower_that_lost_acknowledged_entries_raises_an_alarm() {
         raft.status().matched.get(&FORGETFUL) == Some(&Some(last))
     })
     .await;
-    assert_eq!(raft.broken_promises(), [], "it was empty, and has all now");
+    assert_eq!(raft.lost_acks(), [], "it was empty, and has all now");
 
     *followers.known.lock() = None;
     let term = raft.status().leadership.term;
     // Ignore the result: with debug assertions, openraft stops when a follower's log shrinks.
     let _ = within_a_minute("answer", raft.propose(put())).await;
-    until("alarm", || !raft.broken_promises().is_empty()).await;
+    until("alarm", || !raft.lost_acks().is_empty()).await;
     let found = Broken {
         node: FORGETFUL,
         group: 1,
         acked: Reach { term, index: last },
         conflict: last,
     };
-    assert_eq!(raft.broken_promises(), [found]);
+    assert_eq!(raft.lost_acks(), [found]);
 }

@@ -396,13 +396,13 @@ async fn a_snapshot_does_not_fill_the_disk() {
     // First a disk that is already full. Then a disk with too little space for both the spool file and the loaded
     // state.
     for free in [0, limits::LOAD_BYTES_MAX] {
-        to.group().room().look(&[space(free)], 1);
+        to.group().disk_space().record_measurement(&[space(free)], 1);
         let (chunks, _sender_dir) = begun(2 * limits::LOAD_BYTES_MAX, usize::MAX).await;
         until_over(receive(to.group(), chunks)).await;
         assert!(!dir.path().join("group-1.spool").exists());
         assert_eq!(to.group().shared().snapshots_installed(), 0);
     }
-    to.group().room().look(&[space(0)], 1);
+    to.group().disk_space().record_measurement(&[space(0)], 1);
     let (chunks, _sender_dir) = begun(limits::SNAPSHOT_CHUNK_BYTES, usize::MAX).await;
     until_over(receive(to.group(), chunks)).await;
     let installed = to.group().shared().snapshots_installed();

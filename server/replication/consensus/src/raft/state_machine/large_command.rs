@@ -104,7 +104,7 @@ impl GroupStateMachine {
         while !deferred.is_done() {
             if is_first {
                 self.mark_applied().map_err(io::Error::other)?;
-                store.wait_for_room().await.map_err(io::Error::other)?;
+                store.wait_for_capacity().await.map_err(io::Error::other)?;
             }
             // A view keeps memory tables alive, so each step takes a new one.
             let view = store.view();

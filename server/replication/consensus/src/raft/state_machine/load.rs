@@ -70,7 +70,7 @@ impl SharedState {
         let cause = crate::cause_of(error);
         if cause != Cause::Other {
             let reason = format!("installing a snapshot at index {index}: {error}").into();
-            self.store.give_up(&StateError::Poisoned { reason, cause });
+            self.store.fail(&StateError::Poisoned { reason, cause });
         }
     }
 }

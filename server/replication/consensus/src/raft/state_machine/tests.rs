@@ -495,7 +495,7 @@ async fn a_long_garbage_collection_keeps_to_the_bound_of_the_tables() {
     store.flush().await.unwrap();
     let mut most = 0;
     loop {
-        let space = store.wait_for_room();
+        let space = store.wait_for_capacity();
         let space = tokio::time::timeout(std::time::Duration::from_secs(60), space);
         space.await.expect("the table is cut by itself").unwrap();
         let more = machine.gc_step(512).unwrap();

@@ -129,7 +129,7 @@ async fn unfinished_databases_are_removed_after_a_crash() {
     }
     let store = open(dir.path(), &options(disk.clone()));
     assert_eq!(text(store.view().get(b"a").unwrap()), "1");
-    for name in ["gen-0", "gen-2", "db-2.building", "db-3.building"] {
+    for name in ["db-2", "db-2.building", "db-3.building"] {
         assert!(!dir.path().join(name).exists(), "{name}");
     }
     drop(store);

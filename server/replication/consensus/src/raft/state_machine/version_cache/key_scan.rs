@@ -30,14 +30,14 @@ impl KeyScan {
     /// Starts the scan, within a tokio runtime. The caller must add every key that it writes from now on to the filter.
     pub(super) fn start(versions: Arc<VersionCache>, owner: u64, store: Arc<StateStore>) -> Self {
         let is_complete = Arc::new(AtomicBool::new(false));
-        let walk = tokio::spawn(walk(versions, owner, store, is_complete.clone()));
+        let walk = holdfast_host::task::spawn(walk(versions, owner, store, is_complete.clone()));
         KeyScan { is_complete, walk }
     }
 
     /// Creates a fake scan that reads nothing and is complete when `is_complete` is set. Needs a tokio runtime.
     #[cfg(test)]
     pub(super) fn of(is_complete: Arc<AtomicBool>) -> Self {
-        let walk = tokio::spawn(async {});
+        let walk = holdfast_host::task::spawn(async {});
         KeyScan { is_complete, walk }
     }
 
