@@ -46,7 +46,7 @@ const NOT_RUN: &[(&str, &str)] = &[
 
 /// Changes that make a command fit for a test. [`Terminal`] also replaces the ports.
 const REPLACED: &[(&str, &str)] = &[
-    ("cargo run --release --bin holdfast --", "holdfast"),
+    ("cargo run --bin holdfast --", "holdfast"),
     ("--time 60s", "--time 6s --interval 1s --hold 1s"),
 ];
 
