@@ -158,7 +158,7 @@ fn find_or_claim(fd: c_int, id: Id, epoch: u64) -> Result<Option<usize>, u64> {
     }
     let mut outsiders = locked(&OUTSIDERS);
     if let Some(at) = find(id, epoch) {
-        // An earlier process or a faster thread has assigned the slot.
+        // An earlier process or a faster thread has assigned the slot. This process may still need the journal lock.
         control::claim_journal().ok_or(BROKEN_PROCESSES)?;
         return Ok(Some(at));
     }

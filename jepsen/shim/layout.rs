@@ -44,7 +44,7 @@ pub struct Control {
     pub magic: AtomicU64,
     /// Microseconds that are added to every sync.
     pub sync_delay_us: AtomicU64,
-    /// 1: every sync fails with `EIO`.
+    /// While this is 1, every sync fails with `EIO`.
     pub sync_fails: AtomicU64,
     /// The number (epoch) of the active journal, or 0 if journalling is off. Slots of other epochs count as empty.
     pub journal: AtomicU64,

@@ -53,7 +53,7 @@ Exit codes:
   1  invalid: a checker found an anomaly
   2  unknown: the run proves nothing, or the harness failed";
 
-/// The examples are in the template because clap wraps all other text. A test runs them.
+/// The layout of `--help`. The examples are in it because clap wraps all other text. A test runs the examples.
 const HELP_TEMPLATE: &str = "\
 {about-with-newline}
 {usage-heading} {usage}

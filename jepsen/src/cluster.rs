@@ -80,6 +80,26 @@ pub struct Link {
     pub to: End,
 }
 
+/// A link without faults. It equals the default of [`LinkFault`].
+pub const HEALTHY: LinkFault = LinkFault {
+    cut: false,
+    delay: Duration::ZERO,
+    jitter: Duration::ZERO,
+    bytes_per_second: 0,
+    loss: 0.0,
+    reset: false,
+};
+/// A link that passes no bytes. Its connections stay open.
+pub const CUT: LinkFault = LinkFault {
+    cut: true,
+    ..HEALTHY
+};
+/// A link whose connections are reset.
+pub const RESET: LinkFault = LinkFault {
+    reset: true,
+    ..HEALTHY
+};
+
 /// A fault of the `fsync` calls of a node. The default is no fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SyncFault {
@@ -87,6 +107,13 @@ pub struct SyncFault {
     pub delay: Duration,
     /// Every `fsync` and `fdatasync` fails with `EIO`.
     pub fail: bool,
+}
+
+impl SyncFault {
+    /// Returns the fault that adds `delay` to every sync, and fails none.
+    pub fn slow(delay: Duration) -> Self {
+        Self { delay, fail: false }
+    }
 }
 
 /// A fault of the wall clock of a node. The default is no fault.

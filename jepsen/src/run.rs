@@ -62,7 +62,7 @@ const FINAL_TIMEOUT: Duration = Duration::from_secs(20);
 const FINAL_READS_WITHIN: Duration = Duration::from_secs(300);
 /// After healing, the time limit for all nodes to serve again, and also the limit for their states to converge.
 const RECOVERY_PATIENCE: Duration = Duration::from_secs(45);
-/// How often the final comparison of node states restarts because a replica has moved. Placement must settle.
+/// The most restarts of the final comparison of node states. It restarts whenever a replica has moved meanwhile.
 const MOVES_MAX: usize = 20;
 /// Interval of the checks during a run, with `--stop-when-invalid`.
 const JUDGE_EVERY: Duration = Duration::from_secs(2);

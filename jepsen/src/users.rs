@@ -14,7 +14,7 @@ use tonic::{Request, Status, metadata::AsciiMetadataValue, service::Interceptor}
 const ROOT: &str = "root";
 /// Name of the user that runs the load, and of its role.
 const LOAD: &str = "load";
-/// Much shorter than the lifetime of a token.
+/// Interval at which the harness renews its authentication token. It is much shorter than a token's lifetime.
 const TOKEN_RENEWED_AFTER: Duration = Duration::from_secs(60);
 
 static ARGS: OnceLock<UserArgs> = OnceLock::new();

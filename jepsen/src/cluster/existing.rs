@@ -24,7 +24,7 @@ use tokio::{net::TcpStream, time::timeout};
 
 pub(crate) use self::command::Command;
 pub use self::file::{File, FileError, NodeEntry};
-use super::{Cluster, Description, End, FaultError, Link, LinkFault, Node};
+use super::{CUT, Cluster, Description, End, FaultError, Link, LinkFault, Node};
 use crate::{
     history::NodeId,
     journal::{Journal, Remedy},
@@ -382,10 +382,6 @@ impl Cluster for ExistingCluster {
     }
 
     async fn set_links(&self, links: &[(Link, LinkFault)]) -> Result<(), FaultError> {
-        let whole_cut = LinkFault {
-            cut: true,
-            ..LinkFault::default()
-        };
         let mut cut = self.broken.lock().cut.clone();
         for (link, fault) in links {
             let ends = [link.from, link.to];
@@ -396,7 +392,7 @@ impl Cluster for ExistingCluster {
             }
             if *fault == LinkFault::default() {
                 cut.remove(link);
-            } else if *fault != whole_cut {
+            } else if *fault != CUT {
                 return Err(FaultError::unsupported(
                     "inject link faults other than cuts",
                 ));

@@ -106,7 +106,7 @@ pub struct LocalCluster {
     bin: PathBuf,
     version: String,
     plans: Vec<Plan>,
-    /// Nodes that are started with `--join`. The others are founders.
+    /// Nodes that are started with `--join`. All other nodes are initial members.
     joined: Mutex<BTreeSet<NodeId>>,
     machine: Machine,
     links: Arc<Links>,

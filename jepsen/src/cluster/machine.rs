@@ -127,7 +127,7 @@ pub(super) struct Machine {
     journal: Journal,
     noted: Mutex<BTreeMap<NodeId, u64>>,
     processes: Mutex<BTreeMap<NodeId, Arc<Process>>>,
-    /// Nodes whose output goes to a full device from their next start on.
+    /// Nodes whose log output goes to `/dev/full` from their next start on, so that every write of a log line fails.
     muted: Mutex<BTreeSet<NodeId>>,
 }
 
@@ -287,6 +287,11 @@ impl Machine {
             .iter()
             .filter_map(|(id, process)| Some((*id, process.exit_status()?)));
         ended.collect()
+    }
+
+    /// Returns the exit status of a node that exited by itself.
+    pub(super) fn ended_with(&self, node: NodeId) -> Option<ExitStatus> {
+        self.processes.lock().get(&node)?.exit_status()
     }
 
     /// Returns the last lines of each node's log, each under a heading.

@@ -55,8 +55,6 @@ use crate::history::NodeId;
 
 /// The environment variable that describes the network to the harness process in the hub namespace.
 pub const VARIABLE: &str = "HOLDFAST_JEPSEN_NETNS";
-/// Default size of a node's disk. It holds minutes of a workload, and can be filled in well under a second.
-pub const TMPFS_BYTES: u64 = 256 << 20;
 /// The client port of every node. Each node has its own namespace, so the port is always free.
 const CLIENT_PORT: u16 = 2379;
 /// The peer port of every node.
@@ -79,8 +77,8 @@ pub struct NetnsOptions {
     pub extra_args: Vec<String>,
     /// Additional environment variables for every node.
     pub env: Vec<(String, String)>,
-    /// Size of the tmpfs for each node's data, such as [`TMPFS_BYTES`]. With `None`, the data is stored directly in
-    /// `dir`, and disks cannot be filled.
+    /// Size of the tmpfs for each node's data. With `None`, the data is stored directly in `dir`, and disks cannot be
+    /// filled.
     pub tmpfs_bytes: Option<u64>,
     /// Limit on each node's open files. The default is the harness's own limit.
     pub nofile: Option<u64>,

@@ -240,7 +240,8 @@ impl<'a> Conductor<'a> {
         let peers = match observer.client.peers(fleet::address(&observer.entry)).await {
             Ok(answer) => answer.peers,
             Err(_) if broken.contains(&id) => {
-                // Even the observer is broken, so all nodes are. Its failure to answer confirms the faults.
+                // The drill has broken all nodes, including the one that it polls. That node's silence confirms the
+                // faults.
                 self.was_noticed.values_mut().for_each(|it| *it = true);
                 return Ok(());
             }

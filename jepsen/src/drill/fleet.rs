@@ -38,7 +38,7 @@ pub(super) struct Node {
     pub client: Client,
 }
 
-/// `cluster.json` of `holdfast dev`.
+/// The contents of `cluster.json`, in which `holdfast dev` lists its running nodes.
 #[derive(Deserialize)]
 struct DevFile {
     nodes: Vec<DevNode>,

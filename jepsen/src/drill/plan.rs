@@ -120,7 +120,7 @@ impl Default for Abort {
     }
 }
 
-/// - Exactly one of `zone`, `node` and `leader_of` is set.
+/// One fault of a drill's plan. Exactly one of `zone`, `node` and `leader_of` selects its target.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Fault {

@@ -25,10 +25,7 @@ pub(super) async fn slow_fsync(
     rng: &mut StdRng,
 ) -> Result<Injected, FaultError> {
     let nodes = active.choose(target, rng).await?;
-    let fault = SyncFault {
-        delay: Duration::from_millis(rng.random_range(10..=120)),
-        fail: false,
-    };
+    let fault = SyncFault::slow(Duration::from_millis(rng.random_range(10..=120)));
     for node in &nodes {
         active.cluster().set_syncs(*node, fault).await?;
     }
@@ -66,10 +63,7 @@ pub(super) async fn stall(
     rng: &mut StdRng,
 ) -> Result<Injected, FaultError> {
     let node = active.choose(target, rng).await?[0];
-    let stalled = SyncFault {
-        delay: STALLS_FOR,
-        fail: false,
-    };
+    let stalled = SyncFault::slow(STALLS_FOR);
     active.cluster().set_syncs(node, stalled).await?;
     sleep(STALLS_FOR).await;
     let whole = SyncFault::default();

@@ -267,7 +267,7 @@ impl Held {
         let (hit, others): (Vec<Node>, Vec<Node>) = nodes
             .into_iter()
             .partition(|node| injected.nodes.contains(&node.id));
-        // Only a cut by a user's command can be disproved. The harness knows that its own cuts are in place.
+        // Only a partition made by a command from the cluster file can be disproved. The harness trusts its own.
         let by_command = active.cluster().describe().kind == KIND;
         let mut checks: Vec<BoxFuture<'static, (NodeId, Effect)>> = Vec::new();
         for node in hit {

@@ -14,17 +14,8 @@ use super::{
     target::Target,
 };
 use crate::{
-    cluster::{End, FaultError, Link, LinkFault},
+    cluster::{CUT, End, FaultError, Link, LinkFault, RESET},
     history::NodeId,
-};
-
-pub(super) const CUT: LinkFault = LinkFault {
-    cut: true,
-    delay: Duration::ZERO,
-    jitter: Duration::ZERO,
-    bytes_per_second: 0,
-    loss: 0.0,
-    reset: false,
 };
 
 /// How long `lose-answers` holds responses back before it drops them. It is shorter than a follower's timeout for its
@@ -154,17 +145,11 @@ pub(super) async fn inject(
                 ),
             )
         }
-        Fault::Reset => {
-            let fault = LinkFault {
-                reset: true,
-                ..Default::default()
-            };
-            (
-                vec![node],
-                links(node, &with_clients, Direction::Both, fault),
-                format!("connections of node {node} reset"),
-            )
-        }
+        Fault::Reset => (
+            vec![node],
+            links(node, &with_clients, Direction::Both, RESET),
+            format!("connections of node {node} reset"),
+        ),
         _ => {
             return Err(FaultError::Failed(format!(
                 "{} is not a link fault",
@@ -204,12 +189,8 @@ pub(super) async fn lose_answers(
 /// direction.
 fn answers(leader: NodeId, node: NodeId) -> [(Link, LinkFault); 2] {
     let (leader, node) = (End::Node(leader), End::Node(node));
-    let reset = LinkFault {
-        reset: true,
-        ..Default::default()
-    };
     let link = |from, to| Link { from, to };
-    [(link(leader, node), CUT), (link(node, leader), reset)]
+    [(link(leader, node), CUT), (link(node, leader), RESET)]
 }
 
 /// Returns cuts between a node and all other nodes and the clients. Connections stay open.

@@ -203,8 +203,7 @@ impl Observer {
         Ok(())
     }
 
-    /// Returns the reason if a node reports that it stays out, which means that it neither votes nor serves. `None` for
-    /// etcd.
+    /// Returns the reason if a node reports that it neither votes nor serves ("stays out"). Always `None` for etcd.
     pub async fn stays_out(&self, node: NodeId) -> Option<String> {
         let node = self.nodes.iter().find(|n| n.id == node)?;
         let groups = self.client.groups(&node.direct).await.ok()?;

@@ -184,7 +184,7 @@ async fn kill_in_turn(
     tokio::time::sleep(FALL_BEHIND).await;
     let rest = match choose().await {
         Ok(rest) => rest,
-        // Other faults hold the remaining nodes, so only the first ones are killed.
+        // Other faults have stopped or paused the remaining nodes, so only the nodes in `first` are killed.
         Err(FaultError::Skipped(_)) => Vec::new(),
         Err(failed) => return Err(failed),
     };
@@ -216,10 +216,7 @@ pub(super) async fn cut_power_stalled(
     rng: &mut StdRng,
 ) -> Result<Injected, FaultError> {
     let nodes = active.choose(Target::All, rng).await?;
-    let stalled = SyncFault {
-        delay: STALL * 10,
-        fail: false,
-    };
+    let stalled = SyncFault::slow(STALL * 10);
     let cut = async {
         set_syncs(active, &nodes, stalled).await?;
         tokio::time::sleep(STALL).await;

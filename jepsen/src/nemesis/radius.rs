@@ -106,7 +106,8 @@ pub fn taken_by_name(name: &str, nodes: &[NodeId], count: u64) -> Vec<NodeId> {
     match fault {
         // These faults also take all other nodes down, until the files of one node are changed.
         Fault::LoseLog | Fault::OldCopyFollower => (1..=count).collect(),
-        // These keep a quorum: nodes restart one at a time, or each reaches a majority, or only clients are cut off.
+        // These faults keep a quorum: nodes restart one at a time, or each reaches a majority, or only clients are cut
+        // off.
         Fault::FullLog => Vec::new(),
         Fault::Restart(_) if nodes.len() > 1 => Vec::new(),
         Fault::PartitionRing | Fault::PartitionDirection | Fault::PartitionClients => Vec::new(),
@@ -115,9 +116,9 @@ pub fn taken_by_name(name: &str, nodes: &[NodeId], count: u64) -> Vec<NodeId> {
     }
 }
 
-/// For `lagging-candidate`, returns the paused nodes, and how long before the `Broken` event they and the leader were
-/// unavailable together. Histories do not name those nodes, so it picks the right number of others. For other faults,
-/// returns no nodes.
+/// For the fault `lagging-candidate`, returns the paused nodes, and how long before the `Broken` event they and the
+/// leader were both unavailable. A history does not name the paused nodes, so this picks the right number of followers.
+/// For other faults, returns no nodes.
 pub fn lagging_by_name(name: &str, nodes: &[NodeId], count: u64) -> (Vec<NodeId>, Duration) {
     if known(name) != Some(Fault::LaggingCandidate) {
         return (Vec::new(), Duration::ZERO);

@@ -16,9 +16,9 @@ use crate::{
     history::NodeId,
 };
 
-/// Time limit for a node with damaged files to serve again, or to report that it stays out.
+/// Time limit for a node with damaged files to serve again, or to report that it will neither vote nor serve.
 const SETTLES_WITHIN: Duration = Duration::from_secs(20);
-/// Time limit for a node that stays out to get a new member id. After that, it is lost for the run.
+/// Time limit for a node that has lost its data to get a new member id. After that, the run continues without it.
 const REJOINS_WITHIN: Duration = Duration::from_secs(30);
 /// Time limit for a node's new member id to replace its old one as a voter, counted from the node's start.
 const REPLACES_WITHIN: Duration = Duration::from_secs(120);
@@ -153,7 +153,7 @@ pub(super) async fn stays_out(
         }
         let served = active.wait_until_serving(node, POLL_INTERVAL).await;
         match served {
-            // A node that stays out may still forward requests.
+            // A read does not prove that the node is a working member, because it may only forward requests.
             Ok(()) => return Ok(active.observer().stays_out(node).await),
             Err(why) if Instant::now() >= deadline => return Ok(Some(why)),
             Err(_) => sleep(POLL_INTERVAL).await,

@@ -6,7 +6,7 @@ use crate::cluster::existing::{File, NodeEntry};
 /// The name of a field in the cluster file, and a function that checks whether a node has it.
 type Field = (&'static str, fn(&NodeEntry) -> bool);
 
-// `File::load` checks that each of these commands comes with the one that undoes it.
+// A fault needs only its own command here. `File::load` checks that the command that undoes it is present too.
 const KILL: Field = ("kill", |node| node.kill.is_some());
 const STOP: Field = ("stop", |node| node.stop.is_some());
 const PAUSE: Field = ("pause", |node| node.pause.is_some());
@@ -51,13 +51,13 @@ fn fields(fault: Fault) -> Option<&'static [Field]> {
         TearLog | TruncateLog | FlipBit | Wipe | LoseLog | OldCopyFollower => &[KILL, DATA_DIR],
         OldCopyLeader => &[KILL, PAUSE, DATA_DIR],
         Compact | MoveLeader | MoveHome | ChangeVoters | BusyMachine => &[],
-        // These need control of single links.
+        // These faults need control of single links, and a cluster file can only isolate a whole node.
         KillSilently | LaggingCandidate | IsolateOne | PartitionOneWay | PartitionDirection
         | PartitionClients | DirectionFollowers | DirectionFromLeader | DirectionToLeader
         | ZoneSlow | ZoneFlap | SlowLink | SlowBandwidth | Loss | Reset | LoseAnswers => {
             return None;
         }
-        // These need nodes that the harness has started itself.
+        // These faults need nodes that the harness has started itself.
         Power(_) | PowerStalled | ClockJump | ClockSkew | FullDisk(_) | SlowFsync(_)
         | FailFsync | StallDisk(_) | FullLog | IdleConnections | HangDisk | SlowInstall | Join
         | Remove => {

@@ -187,10 +187,7 @@ pub(super) async fn hang_disk(
             "no node is known to be a follower at the moment".into(),
         ));
     };
-    let hangs = SyncFault {
-        delay: HANGS_FOR,
-        fail: false,
-    };
+    let hangs = SyncFault::slow(HANGS_FOR);
     let hang = active.cluster().set_syncs(node, hangs);
     active.risking(node, hang).await?;
     let detail = format!("fsync of node {node} (follower) hangs");
@@ -239,8 +236,10 @@ pub(super) async fn slow_install(
 }
 
 async fn set_syncs(active: &ActiveFaults, node: NodeId, delay: Duration) -> Result<(), FaultError> {
-    let fault = SyncFault { delay, fail: false };
-    active.cluster().set_syncs(node, fault).await
+    active
+        .cluster()
+        .set_syncs(node, SyncFault::slow(delay))
+        .await
 }
 
 async fn until_installing(installs: &mut Installs) -> Result<(), FaultError> {

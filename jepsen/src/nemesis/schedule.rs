@@ -149,7 +149,7 @@ async fn strike(
         let mut place = None;
         if fault.takes_nodes() {
             let first = shared.queue.lock().await;
-            // A fault that had to wait keeps its place until it has taken its nodes. Otherwise it could starve.
+            // A fault that had to wait stays first in the queue until it is injected. Otherwise it could starve.
             place = active
                 .wait_for_capacity(CAPACITY_WITHIN)
                 .await

@@ -156,7 +156,7 @@ async fn forget_among_the_lagging(
     })
     .await;
     let done = match done {
-        // The running nodes have no quorum that could assign a new id, so the victim must stay out for now.
+        // The running nodes have no quorum that could assign a new id, so the victim must not vote or serve yet.
         Ok(done) => match stays_out(active, forgetful).await {
             Ok(Some(_)) => Ok(done),
             Ok(None) => Err(victim.has_kept_its_id(active, &done.to_string())),

@@ -15,7 +15,7 @@ use super::{
     target::Target,
 };
 use crate::{
-    cluster::{FaultError, Link, LinkFault, Node},
+    cluster::{CUT, FaultError, Link, LinkFault, Node},
     history::NodeId,
 };
 
@@ -30,7 +30,7 @@ pub(super) async fn cut(
     rng: &mut StdRng,
 ) -> Result<Injected, FaultError> {
     let (zone, nodes, others) = one_zone(active, rng).await?;
-    let cut = network::between(&nodes, &others, network::CUT);
+    let cut = network::between(&nodes, &others, CUT);
     active.break_links(id, cut).await?;
     let detail = format!(
         "{zone} ({}) cut off from the other zones, and not from its clients",
@@ -80,7 +80,7 @@ pub(super) async fn flap(
     }
     zones.shuffle(rng);
     let [(one, nodes), (other, others)] = [zones.remove(0), zones.remove(0)];
-    let cut = network::between(&nodes, &others, network::CUT);
+    let cut = network::between(&nodes, &others, CUT);
     active.break_links(id, cut.clone()).await?;
     let mut flapping = JoinSet::new();
     flapping.spawn(keep_flapping(

@@ -50,7 +50,7 @@ pub const RESTORED: &str = "restored";
 
 /// The server flag for the time between two base backups.
 const BASE_INTERVAL_FLAG: &str = "--backup-interval-ms";
-/// Short, so that base backups are written during faults. A restore still has to apply several sets of changes.
+/// Time between two base backups. It is short, so that some fall into faults, but a restore still replays changes.
 const BASE_INTERVAL_MS: u64 = 10_000;
 /// How long one call of `holdfastctl` may take.
 const COMMAND_WITHIN: Duration = Duration::from_secs(300);

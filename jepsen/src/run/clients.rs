@@ -29,7 +29,7 @@ use crate::{
     workload::{self, Generator, Settings, repeat::Repeater, store::Store},
 };
 
-/// What all clients of a run share.
+/// The nodes, options and recorder from which all clients of a run are created.
 pub(super) struct Clients<'a> {
     pub(super) options: &'a Options,
     pub(super) nodes: &'a [Node],

@@ -49,7 +49,7 @@ pub(super) type Tasks = JoinSet<Result<(), String>>;
 struct Caller {
     worker: Worker,
     services: Vec<(NodeId, Service)>,
-    /// Position in `services` of the node in use.
+    /// Index in `services` of the node that this client currently sends its requests to.
     at: usize,
     rng: StdRng,
     /// The last id that this client generated.
@@ -248,7 +248,7 @@ impl Caller {
         self.is_stopped() && self.stopped_at.is_some_and(|at| at.elapsed() > time)
     }
 
-    /// Returns true if the load stopped more than `FINISH_WITHIN` ago.
+    /// Returns whether the load stopped more than `FINISH_WITHIN` ago, so that this client must give up.
     fn is_late(&mut self) -> bool {
         self.is_stopped_for(FINISH_WITHIN)
     }

@@ -69,7 +69,7 @@ const BOUNDED_LOG: [&str; 3] = [
 const BOUNDED_LOG_MIB_MAX: u64 = 33;
 
 /// A disk size that holds two minutes of load several times over, so only the nemesis fills it. The disks are in RAM: a
-/// full one uses this much, and the others only the size of their data.
+/// full disk uses this much, and any other disk only the size of its data.
 const ROOMY_DISK_MIB: u64 = 1024;
 /// A disk size that the load alone almost fills.
 const TIGHT_DISK_MIB: u64 = 160;
@@ -391,7 +391,7 @@ const FULL_MORE: &[Line] = &[
     line(Stale, "zone,kill,partition")
         .nodes(5, "5-nodes")
         .keyspaces(),
-    // The long pause lets leaders move home, which happens after a zone has been healthy for ten seconds.
+    // Rest long between faults: leaders return to their home zone after it has been healthy for ten seconds.
     line(Register, "zone-loss")
         .held(100, 6)
         .resting(18)

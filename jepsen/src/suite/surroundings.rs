@@ -1,4 +1,4 @@
-//! Describes the machine and the build on which a suite ran. Its figures cannot be interpreted without this.
+//! Describes the machine and the build on which a suite ran, so that readers can interpret the suite's figures.
 
 use std::{fmt, fs, path::Path, process::Command, time::SystemTime};
 

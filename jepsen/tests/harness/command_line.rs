@@ -230,7 +230,7 @@ fn a_nemesis_without_its_command_is_refused_before_the_run() {
         ("zone-loss", "needs `isolate`"),
         ("wipe", "needs `data_dir`"),
         ("kill,clock", "clock is not possible"),
-        // These nemeses have all their commands, so the harness tries to connect.
+        // The cluster file has all commands that these nemeses need, so the harness goes on to connect.
         ("kill,compact", "not reachable"),
     ] {
         let args = [

@@ -85,8 +85,10 @@ async fn serve_through_a_leader_whose_syncs_take(delay: Duration) {
         assert_eq!(event.mod_revision, put.header.unwrap().revision);
     };
 
-    let fault = SyncFault { delay, fail: false };
-    cluster.set_syncs(leader, fault).await.unwrap();
+    cluster
+        .set_syncs(leader, SyncFault::slow(delay))
+        .await
+        .unwrap();
     until("another leader", async || {
         use_the_node().await;
         let now = leader_seen_by(others[0]).await;
@@ -122,7 +124,7 @@ async fn no_request_to_a_leader_with_a_stalled_disk_fails() {
     serve_through_a_leader_whose_syncs_take(PATIENCE).await;
 }
 
-/// No single sync takes long enough to count as a stall.
+/// Each sync is slow, but too short for the node to report its disk as stalled.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_to_a_leader_with_a_slow_disk_fails() {
     serve_through_a_leader_whose_syncs_take(Duration::from_millis(350)).await;

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use holdfast_jepsen::{
     checker::{
-        Finding, Verdict,
+        self, Finding, Verdict,
         simulator::{Bug, Simulation, Workload},
     },
     history::{ClientEvent, Event, History, Kind, What},
@@ -34,8 +34,20 @@ fn perfect(workload: Workload, seed: u64) -> History {
     simulation(workload, seed, Bug::None).strike().0
 }
 
+/// Runs the checker of a workload.
+fn check(workload: Workload, history: &History) -> Finding {
+    match workload {
+        Workload::Append => checker::append::check(history),
+        Workload::Bank => checker::bank::check(history),
+        Workload::Counter => checker::counter::check(history),
+        Workload::Set => checker::set::check(history),
+        Workload::Stale => checker::stale::check(history),
+        Workload::Register => unreachable!("these tests do not use the register workload"),
+    }
+}
+
 /// Asserts that a checker accepts the histories of a correct store for 300 seeds.
-fn accepts_perfect_stores(workload: Workload, check: fn(&History) -> Finding) {
+fn accepts_perfect_stores(workload: Workload) {
     for seed in 0..300 {
         let mut rng = StdRng::seed_from_u64(seed);
         let simulation = Simulation {
@@ -46,7 +58,7 @@ fn accepts_perfect_stores(workload: Workload, check: fn(&History) -> Finding) {
             ..simulation(workload, seed, Bug::None)
         };
         let (history, _) = simulation.strike();
-        let finding = check(&history);
+        let finding = check(workload, &history);
         assert_eq!(
             finding.verdict,
             Verdict::Valid,
@@ -61,7 +73,6 @@ fn accepts_perfect_stores(workload: Workload, check: fn(&History) -> Finding) {
 fn catches_bug(
     workload: Workload,
     bug: Bug,
-    check: fn(&History) -> Finding,
     allowed: &[&str],
     share: f64,
 ) -> BTreeMap<String, u64> {
@@ -69,7 +80,7 @@ fn catches_bug(
     let (mut struck, mut caught) = (0u32, 0u32);
     for seed in 0..100 {
         let (history, strikes) = simulation(workload, seed, bug).strike();
-        let finding = check(&history);
+        let finding = check(workload, &history);
         struck += u32::from(strikes > 0);
         caught += u32::from(finding.verdict == Verdict::Invalid);
         if strikes == 0 {
@@ -137,7 +148,6 @@ fn deny(event: &mut ClientEvent) {
 /// that at least 60 could be corrupted.
 fn catches_changes(
     workload: Workload,
-    check: fn(&History) -> Finding,
     name: &str,
     mut change: impl FnMut(&mut History, u64) -> bool,
 ) {
@@ -148,7 +158,7 @@ fn catches_changes(
             continue;
         }
         changed += 1;
-        let finding = check(&history);
+        let finding = check(workload, &history);
         assert!(has(&finding, name), "seed {seed}: not {name}: {finding:#?}");
         let last = history.events.len() as u64;
         for anomaly in &finding.anomalies {
@@ -165,6 +175,17 @@ fn catches_changes(
         changed >= 60,
         "{name}: only {changed} histories could be changed"
     );
+}
+
+/// Like [`catches_changes`], but corrupts one event per history: the first for which `change` returns true.
+fn catches_change(
+    workload: Workload,
+    name: &str,
+    mut change: impl FnMut(&mut ClientEvent) -> bool,
+) {
+    catches_changes(workload, name, |history, seed| {
+        change_one(history, seed, &mut change)
+    });
 }
 
 /// Inserts events at random positions, in their given order, and renumbers all events. Also returns the indices of the

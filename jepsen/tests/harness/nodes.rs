@@ -9,6 +9,7 @@ use std::{
 };
 
 use holdfast_client::Client;
+pub use holdfast_jepsen::cluster::{CUT, HEALTHY};
 use holdfast_jepsen::cluster::{
     Cluster, End, Link, LinkFault, Node,
     local::{LocalCluster, LocalOptions},
@@ -91,19 +92,6 @@ pub fn namespaces_of(owner: u32) -> Vec<String> {
         .filter(|name| name.starts_with(&format!("hf-{owner}-")))
         .collect()
 }
-
-pub const HEALTHY: LinkFault = LinkFault {
-    cut: false,
-    delay: Duration::ZERO,
-    jitter: Duration::ZERO,
-    bytes_per_second: 0,
-    loss: 0.0,
-    reset: false,
-};
-pub const CUT: LinkFault = LinkFault {
-    cut: true,
-    ..HEALTHY
-};
 
 /// Returns `fault` for both directions of a link.
 pub fn between(a: End, b: End, fault: LinkFault) -> [(Link, LinkFault); 2] {

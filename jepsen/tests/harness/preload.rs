@@ -83,7 +83,7 @@ impl Bench {
         self.command(part, seed).output().unwrap()
     }
 
-    /// Runs a part that ends by sending itself SIGKILL.
+    /// Runs the scenario `part` in a child process, which ends by sending itself SIGKILL.
     fn run_and_lose_power(&self, part: &str, seed: u64) {
         let output = self.run(part, seed);
         let signal = output.status.signal();

@@ -210,8 +210,9 @@ async fn lose_power(seed: u64, delay: Duration, keep_share: f64) -> TakenBack {
         let context = format!("seed {seed}, cut {cut}, {} acknowledged", {
             progress.acknowledged.load(Ordering::Relaxed)
         });
-        let fault = SyncFault { delay, fail: false };
-        node.preload.set_syncs(NODE, fault).unwrap();
+        node.preload
+            .set_syncs(NODE, SyncFault::slow(delay))
+            .unwrap();
         progress.stop.store(false, Ordering::Relaxed);
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
@@ -293,8 +294,9 @@ async fn lose_power_while_starting(seed: u64) -> TakenBack {
     let mut taken = TakenBack::default();
     // With slower syncs, a power cut is more likely to hit each state between two syncs.
     let delay = Duration::from_millis(rng.random_range(0..10));
-    let fault = SyncFault { delay, fail: false };
-    node.preload.set_syncs(NODE, fault).unwrap();
+    node.preload
+        .set_syncs(NODE, SyncFault::slow(delay))
+        .unwrap();
     for round in 0..8 {
         node.start();
         // A node that founds a cluster alone first waits for peers, and creates its log only then.
@@ -457,7 +459,7 @@ mod slow {
                 lost_while_slow += taken.writes;
             }
         }
-        // With slow syncs, a write is nearly always in flight.
+        // With slow syncs, a write is nearly always unsynced, so the power cuts must have undone some.
         assert!(lost_while_slow > 0, "nothing was ever unsynced");
     }
 }

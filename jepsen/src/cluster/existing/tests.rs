@@ -34,14 +34,10 @@ fn refusal(text: &str) -> String {
 }
 
 fn isolation(node: NodeId) -> Vec<(Link, LinkFault)> {
-    let cut = LinkFault {
-        cut: true,
-        ..LinkFault::default()
-    };
     let others = (1..=3).filter(|other| *other != node);
     let ends = others.map(|other| (End::Node(node), End::Node(other)));
     ends.flat_map(|(a, b)| [(a, b), (b, a)])
-        .map(|(from, to)| (Link { from, to }, cut))
+        .map(|(from, to)| (Link { from, to }, CUT))
         .collect()
 }
 

@@ -43,7 +43,7 @@ async fn the_data_of_another_cluster_is_left_alone() {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("node-1")).unwrap();
     let mut options = options(dir.path());
-    // Any program that answers `--version` will do.
+    // The harness accepts any program that answers `--version` as a server.
     options.bin = Some("/bin/bash".into());
     let text = refusal(options).await;
     assert!(text.contains("another directory"), "{text}");

@@ -86,10 +86,7 @@ async fn faults_that_do_not_reach_a_program_are_skipped() {
     let mut machine = machine(dir.path());
     machine.load_libraries(false).unwrap();
     start(&machine, "exec sleep 1000");
-    let slow = SyncFault {
-        delay: Duration::from_millis(50),
-        fail: false,
-    };
+    let slow = SyncFault::slow(Duration::from_millis(50));
     let wrong = ClockFault {
         offset_seconds: 60.0,
         drift: 0.0,

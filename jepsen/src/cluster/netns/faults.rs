@@ -77,9 +77,7 @@ impl Cluster for NetnsCluster {
     }
 
     async fn ended_with(&self, node: NodeId) -> Option<ExitStatus> {
-        let ended = self.machine.ended_by_themselves();
-        let mut statuses = ended.into_iter().filter(|(id, _)| *id == node);
-        statuses.next().map(|(_, status)| status)
+        self.machine.ended_with(node)
     }
 
     async fn set_links(&self, links: &[(Link, LinkFault)]) -> Result<(), FaultError> {

@@ -25,7 +25,7 @@ use super::{
     tools::{Tools, run},
     topology::{Topology, address, port},
 };
-use crate::cluster::{End, FaultError, Link, LinkFault};
+use crate::cluster::{CUT, End, FaultError, Link, LinkFault};
 
 /// Resolution of the loss rate: nftables draws a random number below this value for each packet.
 const LOSS_PARTS: u32 = 1_000_000;
@@ -170,11 +170,7 @@ pub(super) fn probe(tools: &Tools, hub: &str) -> Result<(), Refusal> {
         from: End::Node(1),
         to: End::Clients,
     };
-    let cut = LinkFault {
-        cut: true,
-        ..LinkFault::default()
-    };
-    nft(tools, hub, &ruleset(&Faults::from([(link, cut)])))?;
+    nft(tools, hub, &ruleset(&Faults::from([(link, CUT)])))?;
     nft(tools, hub, NO_RULES)
 }
 

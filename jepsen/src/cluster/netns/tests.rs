@@ -11,7 +11,7 @@ use std::{
 use parking_lot::MutexGuard;
 
 use super::{error::Refusal, *};
-use crate::cluster::{Link, LinkFault};
+use crate::cluster::{CUT, Link, LinkFault, RESET};
 
 /// Serializes the tests, because a process can have only one network at a time.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
@@ -93,14 +93,6 @@ fn arrives(mut from: &TcpStream, mut to: &TcpStream, text: &[u8; 5]) -> bool {
     }
 }
 
-const CUT: LinkFault = LinkFault {
-    cut: true,
-    delay: Duration::ZERO,
-    jitter: Duration::ZERO,
-    bytes_per_second: 0,
-    loss: 0.0,
-    reset: false,
-};
 const N1: End = End::Node(1);
 const N2: End = End::Node(2);
 
@@ -232,11 +224,7 @@ mod needs_netns {
         let net = network(2);
         let (one, two) = net.connect(N1, 2, topology::address(N2));
         let (bystander, other) = net.connect(End::Clients, 2, topology::address(N2));
-        let reset = LinkFault {
-            reset: true,
-            ..LinkFault::default()
-        };
-        net.set(N1, N2, reset).unwrap();
+        net.set(N1, N2, RESET).unwrap();
         (&one).write_all(b"hello").unwrap();
         let error = (&one).read(&mut [0; 1]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
@@ -295,7 +283,7 @@ mod needs_netns {
                 assert!(matches!(error, FaultError::Skipped(_)), "{error}");
                 assert!(error.to_string().contains("netem"), "{error}");
                 println!("{error}");
-                // The cut in the same call was skipped too.
+                // The delay was skipped, so the cut that was requested together with it is not applied either.
                 assert!(arrives(&two, &one, b"hello"));
             }
         }

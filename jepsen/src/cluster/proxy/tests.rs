@@ -6,7 +6,7 @@ use tokio::{
 };
 
 use super::*;
-use crate::cluster::{FaultError, Link, LinkFault};
+use crate::cluster::{CUT, FaultError, Link, LinkFault, RESET};
 
 /// Timeout for each step of a test. A working machine never reaches it.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -115,13 +115,6 @@ fn pattern(length: usize) -> Vec<u8> {
     (0..length).map(|_| rng.random()).collect()
 }
 
-fn cut() -> LinkFault {
-    LinkFault {
-        cut: true,
-        ..LinkFault::default()
-    }
-}
-
 #[tokio::test]
 async fn bytes_pass_both_ways_and_either_end_may_close_first() {
     let rig = Rig::new(Openers::Clients).await;
@@ -145,7 +138,7 @@ async fn a_cut_holds_one_direction_and_loses_nothing() {
     let (mut near, mut far) = rig.pair().await;
     send(&mut near, b"before").await;
     expect(&mut far, b"before").await;
-    rig.set(TO_NODE, cut());
+    rig.set(TO_NODE, CUT);
     let bytes = pattern(200_000);
     send(&mut near, &bytes).await;
     near.shutdown().await.unwrap();
@@ -161,7 +154,7 @@ async fn a_cut_holds_one_direction_and_loses_nothing() {
 async fn a_new_connection_waits_until_both_directions_are_healed() {
     let rig = Rig::new(Openers::Clients).await;
     for link in [TO_NODE, TO_CLIENTS] {
-        rig.set(link, cut());
+        rig.set(link, CUT);
         let mut gives_up = rig.open().await;
         send(&mut gives_up, b"gives up").await;
         drop(gives_up);
@@ -180,7 +173,7 @@ async fn a_new_connection_waits_until_both_directions_are_healed() {
 async fn what_is_under_way_in_a_cut_is_bounded() {
     let rig = Rig::new(Openers::Clients).await;
     let (mut near, mut far) = rig.pair().await;
-    rig.set(TO_NODE, cut());
+    rig.set(TO_NODE, CUT);
     let chunk = pattern(1 << 20);
     let mut sent = 0;
     // Write until TCP's flow control blocks the sender.
@@ -203,11 +196,7 @@ async fn a_delay_applies_to_all_bytes_and_is_pipelined() {
     let rig = Rig::new(Openers::Clients).await;
     let (mut near, mut far) = rig.pair().await;
     let delay = Duration::from_millis(150);
-    let fault = LinkFault {
-        delay,
-        ..LinkFault::default()
-    };
-    rig.set(TO_NODE, fault);
+    rig.set(TO_NODE, LinkFault::distance(delay));
     let sending = tokio::spawn(async move {
         let mut sent = Vec::new();
         for number in 0..50_u32 {
@@ -235,14 +224,12 @@ async fn a_delay_applies_to_all_bytes_and_is_pipelined() {
 async fn jitter_keeps_the_order() {
     let rig = Rig::new(Openers::Clients).await;
     let (mut near, mut far) = rig.pair().await;
-    rig.set(
-        TO_NODE,
-        LinkFault {
-            delay: Duration::from_millis(5),
-            jitter: Duration::from_millis(50),
-            ..LinkFault::default()
-        },
-    );
+    let fault = LinkFault {
+        delay: Duration::from_millis(5),
+        jitter: Duration::from_millis(50),
+        ..LinkFault::default()
+    };
+    rig.set(TO_NODE, fault);
     let bytes = pattern(300_000);
     let sent = bytes.clone();
     let sending = tokio::spawn(async move {
@@ -261,13 +248,11 @@ async fn a_rate_is_shared_by_the_connections_of_a_link() {
     let rig = Rig::new(Openers::Clients).await;
     let (mut near_a, mut far_a) = rig.pair().await;
     let (mut near_b, mut far_b) = rig.pair().await;
-    rig.set(
-        TO_NODE,
-        LinkFault {
-            bytes_per_second: 200_000,
-            ..LinkFault::default()
-        },
-    );
+    let fault = LinkFault {
+        bytes_per_second: 200_000,
+        ..LinkFault::default()
+    };
+    rig.set(TO_NODE, fault);
     let bytes = pattern(50_000);
     let begun = Instant::now();
     send(&mut near_a, &bytes).await;
@@ -286,13 +271,11 @@ async fn a_rate_is_shared_by_the_connections_of_a_link() {
 async fn loss_stalls_and_loses_nothing() {
     let rig = Rig::new(Openers::Clients).await;
     let (mut near, mut far) = rig.pair().await;
-    rig.set(
-        TO_NODE,
-        LinkFault {
-            loss: 0.2,
-            ..LinkFault::default()
-        },
-    );
+    let fault = LinkFault {
+        loss: 0.2,
+        ..LinkFault::default()
+    };
+    rig.set(TO_NODE, fault);
     let bytes = pattern(20_000);
     let begun = Instant::now();
     send(&mut near, &bytes).await;
@@ -301,14 +284,12 @@ async fn loss_stalls_and_loses_nothing() {
     // With this seed at least one of the 14 segments is lost.
     assert!(taken >= Duration::from_millis(200), "took {taken:?}");
     println!("14 segments at a loss of 20 % took {taken:?}");
-    // When everything is lost, nothing arrives.
-    rig.set(
-        TO_NODE,
-        LinkFault {
-            loss: 1.0,
-            ..LinkFault::default()
-        },
-    );
+    // With a loss rate of 100 %, no bytes arrive until the link is healed.
+    let fault = LinkFault {
+        loss: 1.0,
+        ..LinkFault::default()
+    };
+    rig.set(TO_NODE, fault);
     send(&mut near, b"lost").await;
     expect_silence(&mut far).await;
     rig.links.heal();
@@ -320,10 +301,7 @@ async fn healing_releases_delayed_bytes_at_once() {
     let rig = Rig::new(Openers::Clients).await;
     let (mut near, mut far) = rig.pair().await;
     for fault in [
-        LinkFault {
-            delay: PATIENCE * 10,
-            ..LinkFault::default()
-        },
+        LinkFault::distance(PATIENCE * 10),
         LinkFault {
             bytes_per_second: 1,
             ..LinkFault::default()
@@ -340,12 +318,8 @@ async fn healing_releases_delayed_bytes_at_once() {
 #[tokio::test]
 async fn a_reset_link_resets_now_and_later_until_it_is_healed() {
     let rig = Rig::new(Openers::Clients).await;
-    let fault = LinkFault {
-        reset: true,
-        ..LinkFault::default()
-    };
     let (mut near, mut far) = rig.pair().await;
-    rig.set(TO_CLIENTS, fault);
+    rig.set(TO_CLIENTS, RESET);
     expect_reset(&mut near).await;
     expect_reset(&mut far).await;
     let begun = Instant::now();
@@ -373,7 +347,7 @@ async fn a_reset_reaches_the_other_end() {
     let (mut near, mut far) = rig.pair().await;
     send(&mut near, b"established").await;
     expect(&mut far, b"established").await;
-    rig.set(TO_CLIENTS, cut());
+    rig.set(TO_CLIENTS, CUT);
     far.set_zero_linger().unwrap();
     drop(far);
     // The cut hides the reset until the link is healed.
@@ -435,11 +409,11 @@ async fn peers_are_identified_and_other_processes_refused() {
         from: End::Node(from),
         to: End::Node(2),
     };
-    rig.set(towards(3), cut());
-    rig.set(TO_NODE, cut());
+    rig.set(towards(3), CUT);
+    rig.set(TO_NODE, CUT);
     send(&mut near, b"one").await;
     expect(&mut far, b"one").await;
-    rig.set(towards(1), cut());
+    rig.set(towards(1), CUT);
     send(&mut near, b"two").await;
     expect_silence(&mut far).await;
     rig.links.heal();
@@ -488,13 +462,13 @@ fn faults_that_make_no_sense_are_refused_as_a_whole() {
         link(End::Node(1), End::Node(1)),
         link(End::Clients, End::Clients),
     ] {
-        let text = refuse(&[(good, cut()), (bad, cut())]);
+        let text = refuse(&[(good, CUT), (bad, CUT)]);
         assert!(text.contains("there is no"), "{text}");
     }
     let mut nonsense = LinkFault::default();
     for loss in [-0.1, 1.1, f64::NAN] {
         nonsense.loss = loss;
-        assert!(refuse(&[(good, cut()), (good, nonsense)]).contains("0 to 1"));
+        assert!(refuse(&[(good, CUT), (good, nonsense)]).contains("0 to 1"));
     }
     let state = links.state(good.from, good.to);
     assert_eq!(*state.watch().borrow(), LinkFault::default());

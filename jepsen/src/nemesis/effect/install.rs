@@ -150,7 +150,7 @@ mod tests {
             );
         };
         unseen(&[], "installed no snapshot");
-        // The install may have ended right after the previous read, so that time counts.
+        // The install may have ended right after the log was read at second 30, so it counts as ending then.
         unseen(&[(1, BEGUN), (30, GOES_ON), (90, DONE)], "within 29000 ms");
         unseen(&[(1, BEGUN), (90, GOES_ON)], "is not done");
     }

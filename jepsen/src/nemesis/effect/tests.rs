@@ -60,7 +60,7 @@ async fn silent_after(moment: Duration) -> Effect {
 async fn an_effect_may_take_a_moment_and_no_more() {
     for (ms, phase) in [
         (300, Phase::Seen),
-        // A busy machine could also explain a silence of this length.
+        // A silence of this length does not prove a fault, because a busy machine could cause it too.
         (750, Phase::Unseen),
         (1_500, Phase::Disproved),
     ] {

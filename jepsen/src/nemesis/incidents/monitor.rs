@@ -92,7 +92,7 @@ impl Watched {
         for (name, voters) in roster.voters() {
             let key = |id: u64| (name.to_owned(), id);
             self.have_voted.extend(voters.iter().map(|v| key(v.id)));
-            // Every member runs `system`, so its learners are not replacements.
+            // Every member has a replica of the keyspace `system`, so its learners do not replace any voter.
             if name == SYSTEM || roster.leaderless.iter().any(|other| other == name) {
                 continue;
             }

@@ -11,7 +11,7 @@ use super::{
     script::{Ended, Outcome, PLACED_WITHIN, Script},
 };
 use crate::{
-    cluster::LinkFault,
+    cluster::{CUT, RESET},
     history::{NodeId, keyspace_name},
     nemesis::{
         Fault,
@@ -19,7 +19,6 @@ use crate::{
         injected::{Healing, Injected},
         join_and_remove::ask_to_remove,
         member_list::SYSTEM,
-        network::CUT,
         target::Target,
     },
 };
@@ -220,11 +219,7 @@ pub(super) async fn quorum_lost(script: &mut Script<'_>) -> Outcome {
 /// a leader.
 pub(super) async fn faulty_switch(script: &mut Script<'_>) -> Outcome {
     let (terms, since) = (script.terms().await, Instant::now());
-    let reset = LinkFault {
-        reset: true,
-        ..Default::default()
-    };
-    for (fault, harm) in [(Fault::PartitionRing, CUT), (Fault::Reset, reset)] {
+    for (fault, harm) in [(Fault::PartitionRing, CUT), (Fault::Reset, RESET)] {
         let faulty = script.links(fault, (&[1], &[2]), harm).await?;
         sleep(SWITCH_FAILS_FOR).await;
         script.end(faulty).await?;

@@ -33,8 +33,8 @@ const REPORTED_AFTER: Duration = Duration::from_secs(2);
 /// The node whose disk hangs. It is the last one to be restarted.
 const SICK: NodeId = 3;
 
-/// Checks that a rolling restart stops while one of three nodes is sick, because restarting another would lose the
-/// quorum.
+/// Checks that a rolling restart stops while the disk of one of three nodes hangs. Restarting another node would lose
+/// the quorum.
 pub(super) async fn sick_upgrade(script: &mut Script<'_>) -> Outcome {
     let since = Instant::now();
     script.hang_disk(SICK).await?;

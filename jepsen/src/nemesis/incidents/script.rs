@@ -109,7 +109,7 @@ impl<'a> Script<'a> {
         self.settle().await
     }
 
-    /// Ends all faults. The cluster must return to full strength.
+    /// Ends all faults, and checks that every keyspace gets all its voters back.
     pub(super) async fn finish(&mut self) -> Outcome {
         let since = Instant::now();
         self.end_all().await?;
@@ -199,10 +199,7 @@ impl<'a> Script<'a> {
     }
 
     pub(super) async fn hang_disk(&mut self, node: NodeId) -> Outcome<Step> {
-        let hangs = SyncFault {
-            delay: HANGS_FOR,
-            fail: false,
-        };
+        let hangs = SyncFault::slow(HANGS_FOR);
         let detail = format!("fsync of node {node} hangs");
         let injected = Injected::new(vec![node], detail, Healing::Syncs(vec![node]));
         self.step(Fault::HangDisk, |active, _| async move {

@@ -448,7 +448,7 @@ async fn a_zone_is_killed_or_cut_off_as_a_whole_and_stays_whole_within() {
 async fn an_aborted_healing_of_links_is_completed_by_the_next_caller() {
     let (shared, _, links, _dir) = fake_of(3, 3, false);
     let nodes = shared.active.cluster().nodes().to_vec();
-    let cut = network::between(&[1], &[2], network::CUT);
+    let cut = network::between(&[1], &[2], crate::cluster::CUT);
     shared.active.break_links(1, cut).await.unwrap();
     tokio::select! {
         biased;

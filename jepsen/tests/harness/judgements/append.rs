@@ -10,8 +10,8 @@ use holdfast_jepsen::{
 };
 
 use super::{
-    accepts_perfect_stores, catches_bug, catches_changes, change_all, change_one, deny, has,
-    recorder::Recorder, simulation,
+    accepts_perfect_stores, catches_bug, catches_change, catches_changes, change_all, change_one,
+    deny, has, recorder::Recorder, simulation,
 };
 
 /// Returns every anomaly name that the checker can give to a cycle.
@@ -64,7 +64,7 @@ fn appends(event: &ClientEvent) -> Vec<(Key, i64)> {
 
 #[test]
 fn perfect_stores_are_valid() {
-    accepts_perfect_stores(Workload::Append, check);
+    accepts_perfect_stores(Workload::Append);
 }
 
 #[test]
@@ -72,7 +72,6 @@ fn stale_reads_are_cycles_with_time() {
     let names = catches_bug(
         Workload::Append,
         Bug::StaleReads,
-        check,
         &[
             "G-single-process",
             "G-single-realtime",
@@ -94,13 +93,13 @@ fn lost_writes_are_lost_appends() {
         &["lost-append", "lost-update", "incompatible-order"],
         &cycles,
     );
-    let names = catches_bug(Workload::Append, Bug::LostWrites, check, &allowed, 0.9);
+    let names = catches_bug(Workload::Append, Bug::LostWrites, &allowed, 0.9);
     assert!(names["lost-append"] > 80, "{names:?}");
 }
 
 #[test]
 fn writes_of_failed_transactions_are_aborted_reads() {
-    let names = catches_bug(Workload::Append, Bug::FailedWrites, check, &["G1a"], 0.7);
+    let names = catches_bug(Workload::Append, Bug::FailedWrites, &["G1a"], 0.7);
     assert!(names["G1a"] > 60, "{names:?}");
 }
 
@@ -116,7 +115,7 @@ fn blind_updates_are_lost_updates() {
         ],
         &cycles,
     );
-    let names = catches_bug(Workload::Append, Bug::BlindUpdates, check, &allowed, 0.9);
+    let names = catches_bug(Workload::Append, Bug::BlindUpdates, &allowed, 0.9);
     assert!(names["lost-update"] > 40, "{names:?}");
     assert!(names["incompatible-order"] > 50, "{names:?}");
 }
@@ -125,7 +124,7 @@ fn blind_updates_are_lost_updates() {
 fn snapshot_isolation_is_write_skew() {
     let cycles = cycles();
     let allowed = with_cycles(&[], &cycles);
-    let names = catches_bug(Workload::Append, Bug::Snapshots, check, &allowed, 0.5);
+    let names = catches_bug(Workload::Append, Bug::Snapshots, &allowed, 0.5);
     assert!(names["G2"] > 20, "{names:?}");
     // Snapshot isolation prevents conflicting writes and reads of uncommitted data.
     for name in ["G0", "G1c", "lost-update"] {
@@ -137,13 +136,7 @@ fn snapshot_isolation_is_write_skew() {
 fn half_transactions_are_not_isolated() {
     let cycles = cycles();
     let allowed = with_cycles(&["G1b", "internal", "lost-update"], &cycles);
-    let names = catches_bug(
-        Workload::Append,
-        Bug::HalfTransactions,
-        check,
-        &allowed,
-        0.9,
-    );
+    let names = catches_bug(Workload::Append, Bug::HalfTransactions, &allowed, 0.9);
     for name in ["G1b", "internal", "G0", "G1c", "G-single"] {
         assert!(names.contains_key(name), "{name}: {names:?}");
     }
@@ -151,7 +144,7 @@ fn half_transactions_are_not_isolated() {
 
 #[test]
 fn an_append_gone_from_every_read_is_lost() {
-    catches_changes(Workload::Append, check, "lost-append", |history, seed| {
+    catches_changes(Workload::Append, "lost-append", |history, seed| {
         let mut gone = None;
         let chosen = change_one(history, seed, |event| {
             gone = (event.kind == Kind::Ok)
@@ -170,7 +163,7 @@ fn an_append_gone_from_every_read_is_lost() {
 
 #[test]
 fn an_element_of_a_failed_transaction_is_an_aborted_read() {
-    catches_changes(Workload::Append, check, "G1a", |history, seed| {
+    catches_changes(Workload::Append, "G1a", |history, seed| {
         // Choose a transaction without reads. Otherwise it may be the only one that read its element.
         change_one(history, seed, |event| {
             let is_blind = reads(event).is_empty() && !appends(event).is_empty();
@@ -185,7 +178,7 @@ fn an_element_of_a_failed_transaction_is_an_aborted_read() {
 
 #[test]
 fn a_read_that_ends_within_a_transaction_is_intermediate() {
-    catches_changes(Workload::Append, check, "G1b", |history, seed| {
+    catches_changes(Workload::Append, "G1b", |history, seed| {
         let mut pair = None;
         let found = change_one(history, seed, |event| {
             let appends = appends(event);
@@ -218,75 +211,52 @@ fn a_read_that_ends_within_a_transaction_is_intermediate() {
 
 #[test]
 fn an_element_from_nowhere_is_a_phantom() {
-    catches_changes(
-        Workload::Append,
-        check,
-        "phantom-element",
-        |history, seed| {
-            change_one(history, seed, |event| {
-                event.last
-                    && reads(event).into_iter().any(|(_, list)| {
-                        list.push(1_000_000);
-                        true
-                    })
+    catches_change(Workload::Append, "phantom-element", |event| {
+        event.last
+            && reads(event).into_iter().any(|(_, list)| {
+                list.push(1_000_000);
+                true
             })
-        },
-    );
+    });
 }
 
 #[test]
 fn an_element_that_is_there_twice_is_a_duplicate() {
-    catches_changes(
-        Workload::Append,
-        check,
-        "duplicate-elements",
-        |history, seed| {
-            change_one(history, seed, |event| {
-                event.last
-                    && reads(event).into_iter().any(|(_, list)| {
-                        let first = list.first().copied();
-                        list.extend(first);
-                        first.is_some()
-                    })
+    catches_change(Workload::Append, "duplicate-elements", |event| {
+        event.last
+            && reads(event).into_iter().any(|(_, list)| {
+                let first = list.first().copied();
+                list.extend(first);
+                first.is_some()
             })
-        },
-    );
+    });
 }
 
 #[test]
 fn reads_in_different_orders_are_incompatible() {
-    catches_changes(
-        Workload::Append,
-        check,
-        "incompatible-order",
-        |history, seed| {
-            change_one(history, seed, |event| {
-                event.last
-                    && reads(event).into_iter().any(|(_, list)| {
-                        let long = list.len() > 3;
-                        if long {
-                            list.swap(0, 1);
-                        }
-                        long
-                    })
+    catches_change(Workload::Append, "incompatible-order", |event| {
+        event.last
+            && reads(event).into_iter().any(|(_, list)| {
+                let long = list.len() > 3;
+                if long {
+                    list.swap(0, 1);
+                }
+                long
             })
-        },
-    );
+    });
 }
 
 #[test]
 fn a_transaction_that_reads_less_than_it_appended_is_internally_wrong() {
-    catches_changes(Workload::Append, check, "internal", |history, seed| {
-        change_one(history, seed, |event| {
-            let own = appends(event);
-            reads(event).into_iter().any(|(key, list)| {
-                let last = list.last().copied();
-                let is_own = last.is_some_and(|last| own.contains(&(key, last)));
-                if is_own {
-                    list.pop();
-                }
-                is_own
-            })
+    catches_change(Workload::Append, "internal", |event| {
+        let own = appends(event);
+        reads(event).into_iter().any(|(key, list)| {
+            let last = list.last().copied();
+            let is_own = last.is_some_and(|last| own.contains(&(key, last)));
+            if is_own {
+                list.pop();
+            }
+            is_own
         })
     });
 }

@@ -11,7 +11,7 @@ use holdfast_jepsen::{
 };
 
 use super::{
-    accepts_perfect_stores, catches_bug, catches_changes, change_one, deny, has,
+    accepts_perfect_stores, catches_bug, catches_change, catches_changes, change_one, deny, has,
     recorder::{Recorder, version},
 };
 
@@ -34,23 +34,16 @@ fn shown(event: &mut ClientEvent) -> Option<&mut Reply> {
 
 #[test]
 fn perfect_stores_are_valid() {
-    accepts_perfect_stores(Workload::Stale, check);
+    accepts_perfect_stores(Workload::Stale);
 }
 
 #[test]
 fn nodes_that_go_back_are_reported() {
-    let names = catches_bug(
-        Workload::Stale,
-        Bug::NodesGoBack,
-        check,
-        &["went-back"],
-        0.8,
-    );
+    let names = catches_bug(Workload::Stale, Bug::NodesGoBack, &["went-back"], 0.8);
     assert!(names["went-back"] > 60, "{names:?}");
     let names = catches_bug(
         Workload::Stale,
         Bug::FailedWrites,
-        check,
         &["failed-write-seen"],
         0.2,
     );
@@ -59,47 +52,38 @@ fn nodes_that_go_back_are_reported() {
 
 #[test]
 fn impossible_values_are_reported() {
-    catches_changes(Workload::Stale, check, "future-value", |history, seed| {
+    catches_change(Workload::Stale, "future-value", |event| {
+        let Some(reply) = shown(event) else {
+            return false;
+        };
+        if let Data::Version(Some(version)) = &mut reply.data {
+            version.value = Value::Number(1_000_000);
+        }
+        true
+    });
+    catches_change(Workload::Stale, "future-value", |event| {
+        shown(event).map(|reply| reply.revision = 0).is_some()
+    });
+    catches_changes(Workload::Stale, "failed-write-seen", |history, seed| {
+        let mut value = None;
         change_one(history, seed, |event| {
-            let Some(reply) = shown(event) else {
+            let seen = shown(event).map(|reply| reply.data.clone());
+            if let Some(Data::Version(Some(version))) = seen {
+                value = Some(version.value);
+            }
+            value.is_some()
+        });
+        change_one(history, seed, |event| {
+            let Op::Write { value: written, .. } = event.op else {
                 return false;
             };
-            if let Data::Version(Some(version)) = &mut reply.data {
-                version.value = Value::Number(1_000_000);
+            let is_it = event.kind == Kind::Ok && value == Some(Value::Number(written));
+            if is_it {
+                deny(event);
             }
-            true
+            is_it
         })
     });
-    catches_changes(Workload::Stale, check, "future-value", |history, seed| {
-        change_one(history, seed, |event| {
-            shown(event).map(|reply| reply.revision = 0).is_some()
-        })
-    });
-    catches_changes(
-        Workload::Stale,
-        check,
-        "failed-write-seen",
-        |history, seed| {
-            let mut value = None;
-            change_one(history, seed, |event| {
-                let seen = shown(event).map(|reply| reply.data.clone());
-                if let Some(Data::Version(Some(version))) = seen {
-                    value = Some(version.value);
-                }
-                value.is_some()
-            });
-            change_one(history, seed, |event| {
-                let Op::Write { value: written, .. } = event.op else {
-                    return false;
-                };
-                let is_it = event.kind == Kind::Ok && value == Some(Value::Number(written));
-                if is_it {
-                    deny(event);
-                }
-                is_it
-            })
-        },
-    );
 }
 
 /// Records a serializable read on node 1 that returns this value, revision and version counter.
@@ -112,12 +96,25 @@ fn shows(recorder: &mut Recorder, value: i64, revision: i64, number: i64) {
     recorder.client(1, 1, Kind::Ok, &READ, Some(reply));
 }
 
-/// Checks a history in which node 1 goes back from revision 3 to 2. `between` adds events between the two reads.
-fn back(between: impl Fn(&mut Recorder)) -> holdfast_jepsen::checker::Finding {
+/// Starts a history that writes 7 at revision 2, and 8 at revision 3.
+fn two_writes() -> Recorder {
     let mut recorder = Recorder::default();
     for (value, revision) in [(7, 2), (8, 3)] {
         recorder.done(9, &Op::Write { key: 1, value }, revision, Data::None);
     }
+    recorder
+}
+
+/// Records a fault from its injection to its healing.
+fn fault(recorder: &mut Recorder, nemesis: &str, nodes: &[u64]) {
+    for phase in [Phase::Begin, Phase::Broken, Phase::Heal, Phase::Healed] {
+        recorder.fault(nemesis, 1, phase, nodes);
+    }
+}
+
+/// Checks a history in which node 1 goes back from revision 3 to 2. `between` adds events between the two reads.
+fn back(between: impl Fn(&mut Recorder)) -> holdfast_jepsen::checker::Finding {
+    let mut recorder = two_writes();
     shows(&mut recorder, 8, 3, 2);
     between(&mut recorder);
     shows(&mut recorder, 7, 2, 1);
@@ -126,11 +123,6 @@ fn back(between: impl Fn(&mut Recorder)) -> holdfast_jepsen::checker::Finding {
 
 #[test]
 fn only_a_restart_of_the_same_node_excuses_going_back() {
-    let fault = |recorder: &mut Recorder, nemesis: &str, nodes: &[u64]| {
-        for phase in [Phase::Begin, Phase::Broken, Phase::Heal, Phase::Healed] {
-            recorder.fault(nemesis, 1, phase, nodes);
-        }
-    };
     assert!(has(&back(|_| {}), "went-back"));
     for nemesis in [
         "partition-one",
@@ -171,11 +163,7 @@ fn only_a_restart_of_the_same_node_excuses_going_back() {
 #[test]
 fn a_fault_excuses_nodes_that_it_took_down_and_does_not_name() {
     for nemesis in ["lose-log", "old-copy-follower", "full-log"] {
-        let finding = back(|recorder| {
-            for phase in [Phase::Begin, Phase::Broken, Phase::Heal, Phase::Healed] {
-                recorder.fault(nemesis, 1, phase, &[2]);
-            }
-        });
+        let finding = back(|recorder| fault(recorder, nemesis, &[2]));
         assert_eq!(finding.verdict, Verdict::Valid, "{nemesis}: {finding:#?}");
     }
     // A fault that was aborted may already have restarted nodes.
@@ -191,13 +179,8 @@ fn a_fault_excuses_nodes_that_it_took_down_and_does_not_name() {
 #[test]
 fn nothing_is_compared_once_replicas_have_begun_to_move() {
     for (nemesis, may_go_back) in [("move-home", true), ("kill-one", false)] {
-        let mut recorder = Recorder::default();
-        for (value, revision) in [(7, 2), (8, 3)] {
-            recorder.done(9, &Op::Write { key: 1, value }, revision, Data::None);
-        }
-        for phase in [Phase::Begin, Phase::Broken, Phase::Heal, Phase::Healed] {
-            recorder.fault(nemesis, 1, phase, &[1]);
-        }
+        let mut recorder = two_writes();
+        fault(&mut recorder, nemesis, &[1]);
         shows(&mut recorder, 8, 3, 2);
         shows(&mut recorder, 7, 2, 1);
         let finding = check(&recorder.history());
@@ -220,19 +203,10 @@ fn reads_while_a_node_restarts_are_not_compared() {
     // The fault has not named its node yet, so it may affect any node.
     assert_eq!(finding.verdict, Verdict::Valid, "{finding:#?}");
 
-    let mut recorder = Recorder::default();
-    for (value, revision) in [(7, 2), (8, 3)] {
-        recorder.done(9, &Op::Write { key: 1, value }, revision, Data::None);
-    }
+    let mut recorder = two_writes();
     recorder.fault("restart", 1, Phase::Begin, &[]);
-    for (value, revision, number) in [(8, 3, 2), (7, 2, 1)] {
-        recorder.client(1, 1, Kind::Invoke, &READ, None);
-        let reply = Reply {
-            revision,
-            data: Data::Version(Some(version(value, 2, revision, number))),
-        };
-        recorder.client(1, 1, Kind::Ok, &READ, Some(reply));
-    }
+    shows(&mut recorder, 8, 3, 2);
+    shows(&mut recorder, 7, 2, 1);
     // The node is known only from a later event of the same fault.
     recorder.fault("restart", 1, Phase::Broken, &[1]);
     let finding = check(&recorder.history());
@@ -253,17 +227,20 @@ fn histories_without_serializable_reads_are_unknown() {
     assert!(finding.summary.contains("nothing to judge"), "{finding:?}");
 }
 
-#[test]
-fn nodes_converge_or_not() {
-    let check = |states: &[NodeState]| convergence::check(&History::default(), &[1, 2, 3], states);
-    let state = |node, revision, hash| NodeState {
+fn state(node: u64, revision: i64, hash: u32) -> NodeState {
+    NodeState {
         node,
         keyspace: 0,
         revision,
         hash,
         compact_revision: 0,
         error: None,
-    };
+    }
+}
+
+#[test]
+fn nodes_converge_or_not() {
+    let check = |states: &[NodeState]| convergence::check(&History::default(), &[1, 2, 3], states);
     assert_eq!(check(&[]).verdict, Verdict::Unknown);
     let mut states = vec![state(1, 9, 0xabc), state(2, 9, 0xabc), state(3, 9, 0xabc)];
     let finding = check(&states);
@@ -318,14 +295,7 @@ fn of_thirty_revisions() -> History {
 fn final_revisions_must_agree_with_the_history() {
     let history = of_thirty_revisions();
     let judge = |revision| {
-        let states = [1, 2, 3].map(|node| NodeState {
-            node,
-            keyspace: 0,
-            revision,
-            hash: 7,
-            compact_revision: 0,
-            error: None,
-        });
+        let states = [1, 2, 3].map(|node| state(node, revision, 7));
         convergence::check(&history, &[1, 2, 3], &states)
     };
     // Each of the three writes with an unknown outcome may have added a revision.
@@ -347,17 +317,9 @@ fn final_revisions_must_agree_with_the_history() {
 #[test]
 fn a_missing_node_state_is_unknown() {
     let history = of_thirty_revisions();
-    let state = |node, revision| NodeState {
-        node,
-        keyspace: 0,
-        revision,
-        hash: 7,
-        compact_revision: 0,
-        error: None,
-    };
     let finding = convergence::check(&history, &[1, 2, 3], &[]);
     assert_eq!(finding.verdict, Verdict::Unknown);
-    let two = [state(1, 30), state(3, 30)];
+    let two = [state(1, 30, 7), state(3, 30, 7)];
     let finding = convergence::check(&history, &[1, 2, 3], &two);
     assert_eq!(finding.verdict, Verdict::Unknown);
     assert!(
@@ -369,6 +331,6 @@ fn a_missing_node_state_is_unknown() {
     let finding = convergence::check(&history, &[1, 3], &two);
     assert_eq!(finding.verdict, Verdict::Valid);
     // A divergence between the other nodes is reported even if one node's state is missing.
-    let finding = convergence::check(&history, &[1, 2, 3], &[state(1, 30), state(3, 29)]);
+    let finding = convergence::check(&history, &[1, 2, 3], &[state(1, 30, 7), state(3, 29, 7)]);
     assert!(has(&finding, "diverged"), "{finding:#?}");
 }

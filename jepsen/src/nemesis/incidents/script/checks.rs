@@ -15,7 +15,7 @@ use crate::{
     workload::store::REFUSALS,
 };
 
-/// Extra time to wait after a healing's limit, to distinguish a late healing from none.
+/// Extra time to wait after the cluster's time limit for repairing itself, to tell a late repair from no repair.
 const LATE_BY_MAX: Duration = Duration::from_secs(30);
 /// The longest time without an answer that is allowed for a keyspace with a quorum: one failover plus one request
 /// timeout.
