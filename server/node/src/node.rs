@@ -106,7 +106,7 @@ struct Inner {
     versions: Arc<MemberVersions>,
     suspicions: watch::Receiver<Arc<Suspicions>>,
     failover: Arc<Failover>,
-    /// Open while the node may vote and acknowledge.
+    /// Decides whether the node may vote and acknowledge entries.
     gate: Arc<Gate>,
     /// Closed last at shutdown, because the groups write to it.
     log: Mutex<Option<Log>>,

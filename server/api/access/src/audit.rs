@@ -141,7 +141,8 @@ impl AuditLog {
         if used.mode == Mode::Write && entry.kind == AuditKind::Read {
             entry.kind = AuditKind::Write;
         }
-        // `matches` gets at least one element, so that it is empty only if no key was recorded.
+        // `matches` gets at least one element here. So an empty `matches` means that no key of the request was
+        // recorded.
         entry
             .matches
             .resize(self.rules.len().max(1), (false, false));

@@ -110,7 +110,8 @@ impl Change {
             }
             Self::RotateSecret => {
                 record.secret = new_secret();
-                // This also invalidates open streams, and tokens that were signed with the operator's key.
+                // Tokens that were issued before this change become invalid, also on open streams and if the operator's
+                // key signed them.
                 end_tokens_before(record, next);
             }
             Self::AddUser {

@@ -2,7 +2,7 @@
 
 use crate::limits;
 
-/// A refusal that does not depend on the node.
+/// An authentication or authorization error. It does not depend on which node handles the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs, reason = "the message says it")]
 pub enum Refusal {

@@ -5,5 +5,6 @@ pub mod limits;
 pub mod listener;
 mod serving;
 pub mod tls;
+mod writes;
 
 pub use self::serving::{ServeError, Serving, bind, run};

@@ -56,7 +56,7 @@ pub struct Access {
     pub(super) quotas: Quotas,
     /// The memory budget that all request bodies share.
     pub(super) bodies: Budget,
-    /// Limits how many reads and requests of unauthenticated connections proceed at a time.
+    /// Limits how many socket reads and requests of unauthenticated connections proceed at a time.
     pub(super) turns: Arc<Semaphore>,
 }
 

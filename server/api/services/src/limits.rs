@@ -131,7 +131,7 @@ pub const LEADER_PROOF_AGE_MAX: Duration = Duration::from_millis(160);
 /// How long a group must have no leader before a warning is logged.
 pub const LEADERLESS_LOGGED_AFTER: Duration = Duration::from_secs(5);
 
-// ---- connections and open files -----------------------------------------------------------------
+// ---- age of the build, and stalled clients ------------------------------------------------------
 
 /// Age of the commit from which this program was built. At the bound: a warning, because the build lacks recent fixes
 /// in its dependencies.

@@ -9,6 +9,8 @@
 //! A refusal whose outcome is certain has the metadata [`OUTCOME`]. These are the state machine's own answers, and
 //! refusals of writes that were not appended. A proxy between the node and the client never adds this metadata.
 
+pub(crate) mod observed;
+
 use std::{fmt::Display, time::Duration};
 
 use holdfast_access::{Exceeded, Refusal, limits::RATE_DELAY_MAX};
@@ -21,6 +23,9 @@ use holdfast_proto::{
 };
 use http::HeaderMap;
 use tonic::{Code, Status, metadata::MetadataValue};
+
+/// The result of a gRPC method.
+pub(crate) type Reply<T> = Result<tonic::Response<T>, Status>;
 
 /// The metadata key that tells a client how many milliseconds to wait before a retry (gRPC's retry design, A6).
 const RETRY_PUSHBACK: &str = "grpc-retry-pushback-ms";

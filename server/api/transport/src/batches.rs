@@ -14,10 +14,13 @@ use tonic::Status;
 use super::gate::UNSURE;
 use crate::limits;
 
+/// The result of a gRPC method.
+pub(super) type Reply<T> = Result<tonic::Response<T>, Status>;
+
 /// A stream of replies to a peer.
 pub(super) type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Passes a heartbeat to its group. Refuses it if the gate does not admit the sender.
+/// Passes a heartbeat to its Raft group. Refuses it if this node may not yet acknowledge the sender.
 pub(super) async fn answer_heartbeat(
     lets: bool,
     keyspaces: Arc<Keyspaces>,

@@ -43,7 +43,7 @@ pub struct PeerAddress {
 /// The gRPC connections to all peers. They are opened on demand, and reopened after a failure.
 pub struct GrpcTransport {
     peers: RwLock<BTreeMap<NodeId, Arc<PeerConnection>>>,
-    /// The addresses of `peers`.
+    /// The current address of each peer. Subscribers are notified when the peers change.
     pub(super) addresses: watch::Sender<Vec<PeerAddress>>,
     sender: Sender,
     connect_timeout: Duration,
@@ -109,7 +109,7 @@ impl GrpcTransport {
         Ok(())
     }
 
-    /// Introduces this node to a peer.
+    /// Sends the startup handshake, in which the peer checks that this node has lost no data.
     pub async fn hello(
         &self,
         to: NodeId,
@@ -311,7 +311,7 @@ impl PeerTransport for GrpcTransport {
         timeout: Duration,
     ) -> BoxFuture<Result<peer::SurveyMessage, TransportError>> {
         let has_confirmed = self.member(to).map(drop);
-        // A peer that stays out confirms no node's data. Its reply that it stays out must still be accepted.
+        // A peer that has withdrawn from the cluster confirms no node's data. Still accept its reply that says so.
         let asked = if self.gate.is_open() {
             self.peer(to)
         } else {

@@ -1,4 +1,4 @@
-//! Fuzzes the introductions that arrive at the peer port.
+//! Fuzzes the startup handshakes (`Hello` requests) that arrive at the peer port.
 
 use holdfast_proto::peer;
 use holdfast_testing::fuzz;

@@ -18,22 +18,12 @@ pub(super) const UNSURE: &str =
 
 /// Decides which peers may get votes and acknowledgements from this node. It is closed until the node has verified that
 /// it has lost no data.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Gate {
     open: watch::Sender<bool>,
     is_closed: AtomicBool,
     /// The members that have confirmed this node's data since the process started.
     pub(super) confirmed_by: RwLock<BTreeSet<NodeId>>,
-}
-
-impl Default for Gate {
-    fn default() -> Self {
-        Self {
-            open: watch::Sender::new(false),
-            is_closed: AtomicBool::new(false),
-            confirmed_by: RwLock::default(),
-        }
-    }
 }
 
 impl Gate {

@@ -50,7 +50,7 @@ use crate::limits;
 const ATTEMPT_EVERY: Duration = Duration::from_millis(100);
 /// Interval at which a confirmed node checks whether a conflicting cluster still keeps it from participating.
 const CHECK_RIVALS_EVERY: Duration = Duration::from_millis(20);
-/// Time between two introductions to a member that is not participating itself.
+/// Time between two startup handshakes with a member that does not itself participate in Raft yet.
 const ASK_AGAIN_EVERY: Duration = Duration::from_secs(1);
 /// Time between two log lines about members that do not answer.
 const REMIND_EVERY: Duration = Duration::from_secs(30);

@@ -49,7 +49,7 @@ pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 * MIB as u32;
 /// unread bytes use memory.
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 64 * PEER_STREAM_WINDOW_BYTES;
 
-/// Timeout of an introduction to a peer. After it the introduction is sent again.
+/// Timeout of the startup handshake with a peer. After it the handshake is sent again.
 pub const HELLO_WAIT_MAX: Duration = Duration::from_secs(2);
 /// After a quorum has confirmed a starting node's data, the node waits for objections from the other members until this
 /// much time has passed since its introduction began.

@@ -77,14 +77,14 @@ pub struct Recognition {
     pub committed: OnceLock<(Instant, ReadCommitted)>,
     /// The first index of each term, kept after the log entries are purged.
     pub term_starts: TermStarts,
-    /// Whether the node currently reports [`Self::conflict`] as its reason for not participating.
+    /// Whether the node currently refuses to vote and serve because of [`Self::conflict`].
     pub is_held: AtomicBool,
     /// The peer URL of another process that already runs with this node's member id.
     pub duplicate_of: watch::Sender<Option<String>>,
 }
 
 impl Recognition {
-    /// Describes this node.
+    /// Builds the self-description that this node sends to peers, so that they can verify that it is a member.
     pub(crate) fn presence(&self, history: Option<History>) -> Presence {
         let may_take_part = !self.gate.is_closed() && self.misplaced().is_none();
         let serves = self.serves();

@@ -22,7 +22,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    batches::{Replies, answer_forward, answer_heartbeat, forwarded_bytes, serve_batches},
+    batches::{Replies, Reply, answer_forward, answer_heartbeat, forwarded_bytes, serve_batches},
     gate::{Gate, UNSURE},
     hello, leader_poll,
     reachability::Heard,
@@ -80,7 +80,7 @@ impl PeerServer {
         }
     }
 
-    /// Continues the traces of forwarded writes.
+    /// Enables tracing of forwarded writes. Their spans continue the trace of the sending node.
     pub fn with_traces(self, traces: Traces) -> Self {
         Self { traces, ..self }
     }
@@ -155,7 +155,7 @@ impl PeerServer {
         }
     }
 
-    /// Returns the group for a vote or append. Fails if the gate does not admit the sender.
+    /// Returns the Raft group for a vote or append. Fails if this node may not vote for or acknowledge the sender.
     fn voting_group(&self, from: NodeId, id: GroupId) -> Result<Arc<Group>, Status> {
         if !self.participation.gate.lets(from) {
             return Err(Status::unavailable(UNSURE));
@@ -204,19 +204,13 @@ fn status(e: MessageError) -> Status {
 
 #[tonic::async_trait]
 impl Peer for PeerServer {
-    async fn hello(
-        &self,
-        request: Request<peer::HelloRequest>,
-    ) -> Result<Response<peer::HelloResponse>, Status> {
+    async fn hello(&self, request: Request<peer::HelloRequest>) -> Reply<peer::HelloResponse> {
         let from = self.check(&request)?;
         let answer = hello::answer(&self.gossip, &self.versions, from, request.into_inner());
         answer.await.map(Response::new)
     }
 
-    async fn vote(
-        &self,
-        request: Request<peer::VoteRequest>,
-    ) -> Result<Response<peer::VoteResponse>, Status> {
+    async fn vote(&self, request: Request<peer::VoteRequest>) -> Reply<peer::VoteResponse> {
         let from = self.check_process(&request)?;
         let request = request.into_inner();
         let group = self.voting_group(from, request.group_id)?;
@@ -224,10 +218,7 @@ impl Peer for PeerServer {
         Ok(Response::new(answer))
     }
 
-    async fn survey(
-        &self,
-        request: Request<peer::SurveyMessage>,
-    ) -> Result<Response<peer::SurveyMessage>, Status> {
+    async fn survey(&self, request: Request<peer::SurveyMessage>) -> Reply<peer::SurveyMessage> {
         let from = self.check_process(&request)?;
         if self.participation.stays_out.read().is_some() {
             return Ok(Response::new(peer::SurveyMessage {
@@ -246,7 +237,7 @@ impl Peer for PeerServer {
     async fn append(
         &self,
         request: Request<Streaming<peer::AppendRequest>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
+    ) -> Reply<Self::AppendStream> {
         let from = self.check_process(&request)?;
         let mut requests = request.into_inner();
         let Some(first) = requests.message().await? else {
@@ -268,7 +259,7 @@ impl Peer for PeerServer {
     async fn heartbeat(
         &self,
         request: Request<Streaming<peer::HeartbeatBatch>>,
-    ) -> Result<Response<Self::HeartbeatStream>, Status> {
+    ) -> Reply<Self::HeartbeatStream> {
         let from = self.check_incarnation(&request)?;
         // Accept the stream from any process: a node probes with an empty stream before it has introduced itself.
         let process_id = number(&request, metadata::PROCESS_ID);
@@ -305,7 +296,7 @@ impl Peer for PeerServer {
     async fn snapshot(
         &self,
         request: Request<Streaming<peer::SnapshotChunk>>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
+    ) -> Reply<Self::SnapshotStream> {
         let from = self.check_process(&request)?;
         let mut chunks = request.into_inner();
         let header = chunks
@@ -346,7 +337,7 @@ impl Peer for PeerServer {
     async fn fetch_snapshot(
         &self,
         request: Request<peer::FetchSnapshotRequest>,
-    ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
+    ) -> Reply<Self::FetchSnapshotStream> {
         self.check_incarnation(&request)?;
         let group = self.group(request.get_ref().group_id)?;
         let chunks = group.raft().stream_snapshot().await.map_err(status)?;
@@ -357,7 +348,7 @@ impl Peer for PeerServer {
     async fn transfer_leader(
         &self,
         request: Request<peer::TransferLeaderRequest>,
-    ) -> Result<Response<peer::TransferLeaderResponse>, Status> {
+    ) -> Reply<peer::TransferLeaderResponse> {
         let from = self.check_process(&request)?;
         let request = request.into_inner();
         let group = self.voting_group(from, request.group_id)?;
@@ -370,9 +361,9 @@ impl Peer for PeerServer {
     async fn leading(
         &self,
         request: Request<peer::LeadingRequest>,
-    ) -> Result<Response<peer::LeadingResponse>, Status> {
+    ) -> Reply<peer::LeadingResponse> {
         let from = self.check_incarnation(&request)?;
-        // Report no leaderships to a peer that the gate does not admit.
+        // Report no leaderships to a peer that has not confirmed that this node has lost no data.
         let answer = if self.participation.gate.lets(from) {
             leader_poll::led_here(&self.keyspaces)
         } else {
@@ -381,10 +372,7 @@ impl Peer for PeerServer {
         Ok(Response::new(answer))
     }
 
-    async fn placed(
-        &self,
-        request: Request<peer::PlacedRequest>,
-    ) -> Result<Response<peer::PlacedResponse>, Status> {
+    async fn placed(&self, request: Request<peer::PlacedRequest>) -> Reply<peer::PlacedResponse> {
         let from = self.check_incarnation(&request)?;
         let answer = if self.participation.gate.lets(from) {
             self.here.placed()
@@ -397,7 +385,7 @@ impl Peer for PeerServer {
     async fn explain(
         &self,
         request: Request<peer::ExplainRequest>,
-    ) -> Result<Response<peer::ExplainResponse>, Status> {
+    ) -> Reply<peer::ExplainResponse> {
         self.check_incarnation(&request)?;
         Ok(Response::new(self.here.explain(request.get_ref())))
     }
@@ -405,7 +393,7 @@ impl Peer for PeerServer {
     async fn hand_over(
         &self,
         request: Request<peer::HandOverRequest>,
-    ) -> Result<Response<peer::HandOverResponse>, Status> {
+    ) -> Reply<peer::HandOverResponse> {
         self.check_incarnation(&request)?;
         let answer = placement::hand_over_here(&self.keyspaces, request.into_inner()).await;
         Ok(Response::new(answer))
@@ -414,7 +402,7 @@ impl Peer for PeerServer {
     async fn change_members(
         &self,
         request: Request<peer::ChangeMembersRequest>,
-    ) -> Result<Response<peer::ChangeMembersResponse>, Status> {
+    ) -> Reply<peer::ChangeMembersResponse> {
         self.check_incarnation(&request)?;
         let answer = placement::change_members_here(&self.keyspaces, request.into_inner()).await;
         Ok(Response::new(answer))
@@ -423,7 +411,7 @@ impl Peer for PeerServer {
     async fn members(
         &self,
         request: Request<peer::MembersRequest>,
-    ) -> Result<Response<peer::MembersResponse>, Status> {
+    ) -> Reply<peer::MembersResponse> {
         self.check_incarnation(&request)?;
         let answer = placement::members_here(&self.keyspaces, request.into_inner()).await;
         Ok(Response::new(answer))
@@ -432,7 +420,7 @@ impl Peer for PeerServer {
     async fn dropped(
         &self,
         request: Request<peer::DroppedRequest>,
-    ) -> Result<Response<peer::DroppedResponse>, Status> {
+    ) -> Reply<peer::DroppedResponse> {
         self.check_incarnation(&request)?;
         let is_dropped = self.keyspaces.has_dropped(request.into_inner().group_id);
         Ok(Response::new(peer::DroppedResponse { is_dropped }))
@@ -443,7 +431,7 @@ impl Peer for PeerServer {
     async fn forward(
         &self,
         request: Request<Streaming<peer::ForwardBatch>>,
-    ) -> Result<Response<Self::ForwardStream>, Status> {
+    ) -> Reply<Self::ForwardStream> {
         let from = self.check_incarnation(&request)?;
         let (gate, keyspaces) = (self.participation.gate.clone(), self.keyspaces.clone());
         let traces = self.traces.clone();

@@ -1,7 +1,6 @@
 //! Tests that a stalled stream to a peer does not block the other streams.
 
 use std::{
-    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -10,7 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{StreamExt, stream};
 use holdfast_consensus::raft::{NodeId, PeerTransport};
 use holdfast_proto::peer::{
     self,
@@ -20,6 +19,7 @@ use tonic::{Request, Response, Status, Streaming, transport::server::TcpIncoming
 
 use super::{
     Gate,
+    batches::{Replies, Reply},
     client::{GrpcTransport, PeerAddress},
     signature::Sender,
 };
@@ -33,74 +33,48 @@ const LIVELY: u64 = 2;
 /// A peer that answers everything but the appends of one group.
 struct PartlyStalled;
 
-type Replies<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-fn unused<T>() -> Result<Response<T>, Status> {
+fn unused<T>() -> Reply<T> {
     Err(Status::unimplemented("not in this test"))
 }
 
 #[tonic::async_trait]
 impl Peer for PartlyStalled {
-    async fn placed(
-        &self,
-        _: Request<peer::PlacedRequest>,
-    ) -> Result<Response<peer::PlacedResponse>, Status> {
-        Err(Status::unimplemented("not used in this test"))
+    async fn placed(&self, _: Request<peer::PlacedRequest>) -> Reply<peer::PlacedResponse> {
+        unused()
     }
 
-    async fn explain(
-        &self,
-        _: Request<peer::ExplainRequest>,
-    ) -> Result<Response<peer::ExplainResponse>, Status> {
-        Err(Status::unimplemented("not used in this test"))
+    async fn explain(&self, _: Request<peer::ExplainRequest>) -> Reply<peer::ExplainResponse> {
+        unused()
     }
 
-    async fn hand_over(
-        &self,
-        _: Request<peer::HandOverRequest>,
-    ) -> Result<Response<peer::HandOverResponse>, Status> {
-        Err(Status::unimplemented("not used in this test"))
+    async fn hand_over(&self, _: Request<peer::HandOverRequest>) -> Reply<peer::HandOverResponse> {
+        unused()
     }
 
     async fn change_members(
         &self,
         _: Request<peer::ChangeMembersRequest>,
-    ) -> Result<Response<peer::ChangeMembersResponse>, Status> {
-        Err(Status::unimplemented("not used in this test"))
-    }
-
-    async fn members(
-        &self,
-        _: Request<peer::MembersRequest>,
-    ) -> Result<Response<peer::MembersResponse>, Status> {
-        Err(Status::unimplemented("not used in this test"))
-    }
-
-    async fn dropped(
-        &self,
-        _: Request<peer::DroppedRequest>,
-    ) -> Result<Response<peer::DroppedResponse>, Status> {
-        Err(Status::unimplemented("not used in this test"))
-    }
-
-    async fn leading(
-        &self,
-        _: Request<peer::LeadingRequest>,
-    ) -> Result<Response<peer::LeadingResponse>, Status> {
-        Ok(Response::new(peer::LeadingResponse::default()))
-    }
-
-    async fn hello(
-        &self,
-        _: Request<peer::HelloRequest>,
-    ) -> Result<Response<peer::HelloResponse>, Status> {
+    ) -> Reply<peer::ChangeMembersResponse> {
         unused()
     }
 
-    async fn vote(
-        &self,
-        _: Request<peer::VoteRequest>,
-    ) -> Result<Response<peer::VoteResponse>, Status> {
+    async fn members(&self, _: Request<peer::MembersRequest>) -> Reply<peer::MembersResponse> {
+        unused()
+    }
+
+    async fn dropped(&self, _: Request<peer::DroppedRequest>) -> Reply<peer::DroppedResponse> {
+        unused()
+    }
+
+    async fn leading(&self, _: Request<peer::LeadingRequest>) -> Reply<peer::LeadingResponse> {
+        Ok(Response::new(peer::LeadingResponse::default()))
+    }
+
+    async fn hello(&self, _: Request<peer::HelloRequest>) -> Reply<peer::HelloResponse> {
+        unused()
+    }
+
+    async fn vote(&self, _: Request<peer::VoteRequest>) -> Reply<peer::VoteResponse> {
         Ok(Response::new(peer::VoteResponse::default()))
     }
 
@@ -109,7 +83,7 @@ impl Peer for PartlyStalled {
     async fn append(
         &self,
         request: Request<Streaming<peer::AppendRequest>>,
-    ) -> Result<Response<Self::AppendStream>, Status> {
+    ) -> Reply<Self::AppendStream> {
         let mut requests = request.into_inner();
         let first = requests.message().await?.expect("a first request");
         if first.group_id == STUCK {
@@ -131,7 +105,7 @@ impl Peer for PartlyStalled {
     async fn heartbeat(
         &self,
         request: Request<Streaming<peer::HeartbeatBatch>>,
-    ) -> Result<Response<Self::HeartbeatStream>, Status> {
+    ) -> Reply<Self::HeartbeatStream> {
         let answers = request.into_inner().map(|batch| {
             let answer = |heartbeat: peer::Heartbeat| peer::HeartbeatResponse {
                 id: heartbeat.id,
@@ -149,7 +123,7 @@ impl Peer for PartlyStalled {
     async fn snapshot(
         &self,
         _: Request<Streaming<peer::SnapshotChunk>>,
-    ) -> Result<Response<Self::SnapshotStream>, Status> {
+    ) -> Reply<Self::SnapshotStream> {
         unused()
     }
 
@@ -158,21 +132,18 @@ impl Peer for PartlyStalled {
     async fn fetch_snapshot(
         &self,
         _: Request<peer::FetchSnapshotRequest>,
-    ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
+    ) -> Reply<Self::FetchSnapshotStream> {
         unused()
     }
 
     async fn transfer_leader(
         &self,
         _: Request<peer::TransferLeaderRequest>,
-    ) -> Result<Response<peer::TransferLeaderResponse>, Status> {
+    ) -> Reply<peer::TransferLeaderResponse> {
         unused()
     }
 
-    async fn survey(
-        &self,
-        _: Request<peer::SurveyMessage>,
-    ) -> Result<Response<peer::SurveyMessage>, Status> {
+    async fn survey(&self, _: Request<peer::SurveyMessage>) -> Reply<peer::SurveyMessage> {
         unused()
     }
 
@@ -181,7 +152,7 @@ impl Peer for PartlyStalled {
     async fn forward(
         &self,
         _: Request<Streaming<peer::ForwardBatch>>,
-    ) -> Result<Response<Self::ForwardStream>, Status> {
+    ) -> Reply<Self::ForwardStream> {
         unused()
     }
 }

@@ -2,51 +2,95 @@
 
 use std::{collections::BTreeMap, sync::OnceLock};
 
-/// A bug that can be planted to test the harness. `Bug::breaks` describes each one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "`Bug::breaks` describes each")]
-pub enum Bug {
-    AckBeforeFsync,
-    ApplySkippedOnRestart,
-    AuthorityFallsBack,
-    BackupLosesDelete,
-    BackupSkipsRevision,
-    CompareOnStaleState,
-    DeposedLeaderReads,
-    DuplicateOnForwardTimeout,
-    ElectionWithoutLogCheck,
-    EntrySkipped,
-    EventLostAtFailover,
-    EventRepeatedOnResume,
-    EventsOutOfOrder,
-    LeaderReturnedLagging,
-    LeaseEndsEarly,
-    LeaseEndsLate,
-    LeaseRevived,
-    LockWithTwoHolders,
-    LogPurgedPastDurable,
-    OldVotersGoOn,
-    OnlyFirstOperationChecked,
-    QuarantineIgnored,
-    ReadIndexNotAwaited,
-    RecoveryKeepsClusterId,
-    RestoreSetsRevisionsBack,
-    RetryTableLostOnSnapshot,
-    SerializableGoesBack,
-    SnapshotWithoutTombstones,
-    StaleAfterRejoin,
-    StaleCachedValue,
-    TornBatch,
-    TruncateIgnored,
-    TwoReplacementsAtOnce,
-    TxnNotAtomic,
-    UnknownClientTrusted,
-    UnknownOperationSkipped,
-    VoteNotPersisted,
-    VoteWithLostLog,
-    VoterBeforeCaughtUp,
-    WatchOutlivesPermission,
-    WipedVoterVotes,
+/// Defines [`Bug`] from a table of variants, names and descriptions.
+macro_rules! bugs {
+    ($($bug:ident = $name:literal: $breaks:literal,)*) => {
+        /// A bug that can be planted to test the harness.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Bug {
+            $(#[doc = $breaks] $bug,)*
+        }
+
+        impl Bug {
+            /// All bugs, sorted by name.
+            const ALL: [Bug; [$($name),*].len()] = [$(Bug::$bug),*];
+
+            /// Returns the name that selects this bug in `HOLDFAST_PLANTED_BUG`.
+            fn name(self) -> &'static str {
+                match self {
+                    $(Bug::$bug => $name,)*
+                }
+            }
+
+            /// Describes the wrong behaviour that this bug causes.
+            fn breaks(self) -> &'static str {
+                match self {
+                    $(Bug::$bug => $breaks,)*
+                }
+            }
+        }
+    };
+}
+
+bugs! {
+    AckBeforeFsync = "ack-before-fsync": "entries are acknowledged before they are synced",
+    ApplySkippedOnRestart = "apply-skipped-on-restart":
+        "the entry after the checkpoint is treated as applied after a restart",
+    AuthorityFallsBack = "authority-falls-back":
+        "a host that names a keyspace which does not run on this node reaches `default`",
+    BackupLosesDelete = "backup-loses-delete":
+        "a set of changes lacks the deletes that follow another event of their revision",
+    BackupSkipsRevision = "backup-skips-revision":
+        "a new leader continues the backup one revision after the end of the archive",
+    CompareOnStaleState = "compare-on-stale-state":
+        "comparisons of a transaction are decided on local state, before replication",
+    DeposedLeaderReads = "deposed-leader-reads":
+        "a node that believes it is the leader answers reads without asking a quorum",
+    DuplicateOnForwardTimeout = "duplicate-on-forward-timeout":
+        "a write of unknown outcome is proposed again without a retry id",
+    ElectionWithoutLogCheck = "election-without-log-check":
+        "votes are granted to candidates that lack committed entries",
+    EntrySkipped = "entry-skipped": "applying leaves out an entry between two reads of the log, and does not notice",
+    EventLostAtFailover = "event-lost-at-failover": "the first events after an election are not sent to one watch",
+    EventRepeatedOnResume = "event-repeated-on-resume": "a watch from a revision starts one revision early",
+    EventsOutOfOrder = "events-out-of-order": "revisions that are read together are sent newest first",
+    LeaderReturnedLagging = "leader-returned-lagging":
+        "leadership returns at once to a home node that lacks entries, and its log counts as complete",
+    LeaseEndsEarly = "lease-ends-early": "a new leader gives existing leases no time to live",
+    LeaseEndsLate = "lease-ends-late": "a new leader gives each lease half a minute",
+    LeaseRevived = "lease-revived": "a new leader renews leases that have ended, as if it had not loaded them yet",
+    LockWithTwoHolders = "lock-with-two-holders": "every waiter takes the lock when its holder leaves",
+    LogPurgedPastDurable = "log-purged-past-durable": "the log is purged up to what is applied, durable or not",
+    OldVotersGoOn = "old-voters-go-on": "replaced voters are not informed, and continue with the other old voters",
+    OnlyFirstOperationChecked = "only-first-operation-checked":
+        "only the first operation of a transaction needs a permission",
+    QuarantineIgnored = "quarantine-ignored": "a node that is told to quarantine its replica keeps serving it",
+    ReadIndexNotAwaited = "read-index-not-awaited": "reads do not wait until the read index is applied",
+    RecoveryKeepsClusterId = "recovery-keeps-cluster-id": "a recovered cluster keeps its former id",
+    RestoreSetsRevisionsBack = "restore-sets-revisions-back":
+        "a restored keyspace continues at the revision of its backup",
+    RetryTableLostOnSnapshot = "retry-table-lost-on-snapshot": "snapshots leave the retry table out",
+    SerializableGoesBack = "serializable-goes-back":
+        "serializable reads use a state that each thread keeps for a while",
+    SnapshotWithoutTombstones = "snapshot-without-tombstones": "snapshots leave deletions out",
+    StaleAfterRejoin = "stale-after-rejoin":
+        "reads use the read index of an earlier round when the leader does not answer",
+    StaleCachedValue = "stale-cached-value": "a deletion leaves the old value in the cache of latest values",
+    TornBatch = "torn-batch": "the applied position is written to the checkpoint before its data",
+    TruncateIgnored = "truncate-ignored": "a follower keeps entries that conflict with the leader's",
+    TwoReplacementsAtOnce = "two-replacements-at-once": "all lost voters of a keyspace are replaced at the same time",
+    TxnNotAtomic = "txn-not-atomic": "a compaction removes what a transaction wrote after its first write",
+    UnknownClientTrusted = "unknown-client-trusted":
+        "a request with an unknown client id is treated as a new client's request",
+    UnknownOperationSkipped = "unknown-operation-skipped":
+        "one node of three does not know the operations of version 2 and skips them",
+    VoteNotPersisted = "vote-not-persisted": "votes and terms are not on disk",
+    VoteWithLostLog = "vote-with-lost-log":
+        "a node votes and serves with any log, even one that lacks what it has acknowledged",
+    VoterBeforeCaughtUp = "voter-before-caught-up":
+        "a node that joins counts as caught up when only the beginning of the state has arrived",
+    WatchOutlivesPermission = "watch-outlives-permission": "a watch continues after its permission was revoked",
+    WipedVoterVotes = "wiped-voter-votes": "a node with an empty data directory votes under its former id",
 }
 
 /// The environment variable that names the active bug.
@@ -60,195 +104,6 @@ static ACTIVE: OnceLock<Bug> = OnceLock::new();
 pub struct UnknownBug(String);
 
 impl Bug {
-    /// All bugs, sorted by name.
-    const ALL: [Bug; 41] = [
-        Bug::AckBeforeFsync,
-        Bug::ApplySkippedOnRestart,
-        Bug::AuthorityFallsBack,
-        Bug::BackupLosesDelete,
-        Bug::BackupSkipsRevision,
-        Bug::CompareOnStaleState,
-        Bug::DeposedLeaderReads,
-        Bug::DuplicateOnForwardTimeout,
-        Bug::ElectionWithoutLogCheck,
-        Bug::EntrySkipped,
-        Bug::EventLostAtFailover,
-        Bug::EventRepeatedOnResume,
-        Bug::EventsOutOfOrder,
-        Bug::LeaderReturnedLagging,
-        Bug::LeaseEndsEarly,
-        Bug::LeaseEndsLate,
-        Bug::LeaseRevived,
-        Bug::LockWithTwoHolders,
-        Bug::LogPurgedPastDurable,
-        Bug::OldVotersGoOn,
-        Bug::OnlyFirstOperationChecked,
-        Bug::QuarantineIgnored,
-        Bug::ReadIndexNotAwaited,
-        Bug::RecoveryKeepsClusterId,
-        Bug::RestoreSetsRevisionsBack,
-        Bug::RetryTableLostOnSnapshot,
-        Bug::SerializableGoesBack,
-        Bug::SnapshotWithoutTombstones,
-        Bug::StaleAfterRejoin,
-        Bug::StaleCachedValue,
-        Bug::TornBatch,
-        Bug::TruncateIgnored,
-        Bug::TwoReplacementsAtOnce,
-        Bug::TxnNotAtomic,
-        Bug::UnknownClientTrusted,
-        Bug::UnknownOperationSkipped,
-        Bug::VoteNotPersisted,
-        Bug::VoteWithLostLog,
-        Bug::VoterBeforeCaughtUp,
-        Bug::WatchOutlivesPermission,
-        Bug::WipedVoterVotes,
-    ];
-
-    /// Returns the name that selects this bug in `HOLDFAST_PLANTED_BUG`.
-    fn name(self) -> &'static str {
-        match self {
-            Bug::AckBeforeFsync => "ack-before-fsync",
-            Bug::ApplySkippedOnRestart => "apply-skipped-on-restart",
-            Bug::AuthorityFallsBack => "authority-falls-back",
-            Bug::BackupLosesDelete => "backup-loses-delete",
-            Bug::BackupSkipsRevision => "backup-skips-revision",
-            Bug::CompareOnStaleState => "compare-on-stale-state",
-            Bug::DeposedLeaderReads => "deposed-leader-reads",
-            Bug::DuplicateOnForwardTimeout => "duplicate-on-forward-timeout",
-            Bug::ElectionWithoutLogCheck => "election-without-log-check",
-            Bug::EntrySkipped => "entry-skipped",
-            Bug::EventLostAtFailover => "event-lost-at-failover",
-            Bug::EventRepeatedOnResume => "event-repeated-on-resume",
-            Bug::EventsOutOfOrder => "events-out-of-order",
-            Bug::LeaderReturnedLagging => "leader-returned-lagging",
-            Bug::LeaseEndsEarly => "lease-ends-early",
-            Bug::LeaseEndsLate => "lease-ends-late",
-            Bug::LeaseRevived => "lease-revived",
-            Bug::LockWithTwoHolders => "lock-with-two-holders",
-            Bug::LogPurgedPastDurable => "log-purged-past-durable",
-            Bug::OldVotersGoOn => "old-voters-go-on",
-            Bug::OnlyFirstOperationChecked => "only-first-operation-checked",
-            Bug::QuarantineIgnored => "quarantine-ignored",
-            Bug::ReadIndexNotAwaited => "read-index-not-awaited",
-            Bug::RecoveryKeepsClusterId => "recovery-keeps-cluster-id",
-            Bug::RestoreSetsRevisionsBack => "restore-sets-revisions-back",
-            Bug::RetryTableLostOnSnapshot => "retry-table-lost-on-snapshot",
-            Bug::SerializableGoesBack => "serializable-goes-back",
-            Bug::SnapshotWithoutTombstones => "snapshot-without-tombstones",
-            Bug::StaleAfterRejoin => "stale-after-rejoin",
-            Bug::StaleCachedValue => "stale-cached-value",
-            Bug::TornBatch => "torn-batch",
-            Bug::TruncateIgnored => "truncate-ignored",
-            Bug::TwoReplacementsAtOnce => "two-replacements-at-once",
-            Bug::TxnNotAtomic => "txn-not-atomic",
-            Bug::UnknownClientTrusted => "unknown-client-trusted",
-            Bug::UnknownOperationSkipped => "unknown-operation-skipped",
-            Bug::VoteNotPersisted => "vote-not-persisted",
-            Bug::VoteWithLostLog => "vote-with-lost-log",
-            Bug::VoterBeforeCaughtUp => "voter-before-caught-up",
-            Bug::WatchOutlivesPermission => "watch-outlives-permission",
-            Bug::WipedVoterVotes => "wiped-voter-votes",
-        }
-    }
-
-    /// Describes the wrong behaviour that this bug causes.
-    fn breaks(self) -> &'static str {
-        match self {
-            Bug::AckBeforeFsync => "entries are acknowledged before they are synced",
-            Bug::ApplySkippedOnRestart => {
-                "the entry after the checkpoint is treated as applied after a restart"
-            }
-            Bug::AuthorityFallsBack => {
-                "a host that names a keyspace which does not run on this node reaches `default`"
-            }
-            Bug::BackupLosesDelete => {
-                "a set of changes lacks the deletes that follow another event of their revision"
-            }
-            Bug::BackupSkipsRevision => {
-                "a new leader continues the backup one revision after the end of the archive"
-            }
-            Bug::CompareOnStaleState => {
-                "comparisons of a transaction are decided on local state, before replication"
-            }
-            Bug::DeposedLeaderReads => {
-                "a node that believes it is the leader answers reads without asking a quorum"
-            }
-            Bug::DuplicateOnForwardTimeout => {
-                "a write of unknown outcome is proposed again without a retry id"
-            }
-            Bug::ElectionWithoutLogCheck => {
-                "votes are granted to candidates that lack committed entries"
-            }
-            Bug::EntrySkipped => {
-                "applying leaves out an entry between two reads of the log, and does not notice"
-            }
-            Bug::EventLostAtFailover => {
-                "the first events after an election are not sent to one watch"
-            }
-            Bug::EventRepeatedOnResume => "a watch from a revision starts one revision early",
-            Bug::EventsOutOfOrder => "revisions that are read together are sent newest first",
-            Bug::LeaderReturnedLagging => {
-                "leadership returns at once to a home node that lacks entries, and its log counts as complete"
-            }
-            Bug::LeaseEndsEarly => "a new leader gives existing leases no time to live",
-            Bug::LeaseEndsLate => "a new leader gives each lease half a minute",
-            Bug::LeaseRevived => {
-                "a new leader renews leases that have ended, as if it had not loaded them yet"
-            }
-            Bug::LockWithTwoHolders => "every waiter takes the lock when its holder leaves",
-            Bug::LogPurgedPastDurable => "the log is purged up to what is applied, durable or not",
-            Bug::OldVotersGoOn => {
-                "replaced voters are not informed, and continue with the other old voters"
-            }
-            Bug::QuarantineIgnored => {
-                "a node that is told to quarantine its replica keeps serving it"
-            }
-            Bug::ReadIndexNotAwaited => "reads do not wait until the read index is applied",
-            Bug::OnlyFirstOperationChecked => {
-                "only the first operation of a transaction needs a permission"
-            }
-            Bug::WatchOutlivesPermission => "a watch continues after its permission was revoked",
-            Bug::RecoveryKeepsClusterId => "a recovered cluster keeps its former id",
-            Bug::RestoreSetsRevisionsBack => {
-                "a restored keyspace continues at the revision of its backup"
-            }
-            Bug::RetryTableLostOnSnapshot => "snapshots leave the retry table out",
-            Bug::SerializableGoesBack => {
-                "serializable reads use a state that each thread keeps for a while"
-            }
-            Bug::SnapshotWithoutTombstones => "snapshots leave deletions out",
-            Bug::StaleAfterRejoin => {
-                "reads use the read index of an earlier round when the leader does not answer"
-            }
-            Bug::StaleCachedValue => {
-                "a deletion leaves the old value in the cache of latest values"
-            }
-            Bug::TornBatch => "the applied position is written to the checkpoint before its data",
-            Bug::TruncateIgnored => "a follower keeps entries that conflict with the leader's",
-            Bug::TwoReplacementsAtOnce => {
-                "all lost voters of a keyspace are replaced at the same time"
-            }
-            Bug::TxnNotAtomic => {
-                "a compaction removes what a transaction wrote after its first write"
-            }
-            Bug::UnknownClientTrusted => {
-                "a request with an unknown client id is treated as a new client's request"
-            }
-            Bug::UnknownOperationSkipped => {
-                "one node of three does not know the operations of version 2 and skips them"
-            }
-            Bug::VoteNotPersisted => "votes and terms are not on disk",
-            Bug::VoteWithLostLog => {
-                "a node votes and serves with any log, even one that lacks what it has acknowledged"
-            }
-            Bug::VoterBeforeCaughtUp => {
-                "a node that joins counts as caught up when only the beginning of the state has arrived"
-            }
-            Bug::WipedVoterVotes => "a node with an empty data directory votes under its former id",
-        }
-    }
-
     fn by_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|bug| bug.name() == name)
     }

@@ -53,7 +53,7 @@ pub fn expand_home(path: &Path) -> Expanded {
     Expanded { path, warning }
 }
 
-/// A file, or a directory that cannot be listed, counts as data.
+/// Returns whether `path` holds data. A file, or a directory that cannot be listed, counts as data.
 fn holds_data(path: &Path) -> bool {
     match path.read_dir() {
         Ok(mut entries) => entries.next().is_some(),

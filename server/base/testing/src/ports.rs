@@ -11,7 +11,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
-/// Below the range for outgoing connections, which could take the port of a stopped server.
+/// The ports to draw from. They are below the ephemeral range, so no outgoing connection takes a stopped server's port.
 const PORTS: Range<u16> = 10_000..32_000;
 
 /// Returns a free port.

@@ -26,7 +26,7 @@ fn address(config: &Config, member: &Member) -> PeerAddress {
         member.id,
         config.node.route(member.first_id, &member.peer_url),
     );
-    // A route leads to the same port, so it needs TLS if the member does.
+    // A configured route leads to the member's peer port, so it needs TLS if the member's own URL does.
     let url = match url.strip_prefix("http://") {
         Some(rest) if member.peer_url.starts_with("https://") => format!("https://{rest}"),
         _ => url.to_owned(),
@@ -77,7 +77,7 @@ impl Inner {
             if roster.node(config.node.id).is_none() {
                 self.stay_out_as_removed().await;
             }
-            // The sender lives in the registry.
+            // The wait cannot fail, because the registry owns the channel's sender.
             let _ = rosters.changed().await;
         }
     }

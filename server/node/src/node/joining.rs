@@ -21,7 +21,7 @@ const CLAIMED: &str = "its data directory is empty, but a running cluster knows 
      a new cluster instead, stop that one and start this node again, or choose another cluster.name";
 
 impl Inner {
-    /// Joins the cluster and runs the node's groups. On an error, the node stays out or stops.
+    /// Joins the cluster and runs the node's groups. On an error, the node stops, or neither votes nor serves.
     pub(super) async fn join(self: Arc<Self>) {
         if let Err(error) = self.clone().try_join().await {
             self.give_up(error).await;

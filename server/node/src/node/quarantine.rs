@@ -51,7 +51,7 @@ impl Inner {
                     }
                 });
             }
-            // The senders live in `self`.
+            // These waits cannot fail, because `self` owns the senders of the channels.
             tokio::select! {
                 _ = orders.changed() => {}
                 _ = running.changed() => {}

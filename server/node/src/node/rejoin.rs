@@ -25,7 +25,7 @@ use super::{
 use crate::limits;
 
 impl Inner {
-    /// Handles the error that ended the node's attempt to take part.
+    /// Handles the error that ended the node's attempt to join its cluster and run its Raft groups.
     pub(super) async fn give_up(&self, error: RunError) {
         match &error {
             RunError::StaysOut(why) => return self.stay_out_after_loss(why).await,
@@ -69,7 +69,7 @@ impl Inner {
     /// be a quorum of the former cluster, and must not serve clients.
     pub(super) async fn stay_out_if_superseded(&self) {
         let mut is_superseded = self.context.gossip.is_superseded.subscribe();
-        // The sender lives in `self`.
+        // The wait cannot fail, because `self` owns the channel's sender.
         let _ = is_superseded.wait_for(|is| *is).await;
         let why = "its cluster was recovered without this data directory";
         self.stay_out(why, why.to_owned()).await;
@@ -100,7 +100,7 @@ impl Inner {
         loop {
             let _ = tokio::time::timeout(pause, losses.changed()).await;
             if self.gate.is_open() {
-                // The sender lives in `self`.
+                // The wait cannot fail, because `self` owns the channel's sender.
                 let _ = losses.wait_for(Option::is_some).await;
             }
             let recognition = &context.gossip.recognition;

@@ -152,7 +152,7 @@ impl Inner {
     /// in a change must end then.
     async fn node_stops(&self) {
         let mut stopping = self.context.stopping.subscribe();
-        // The sender lives in `self`.
+        // The wait cannot fail, because `self` owns the channel's sender.
         let _ = stopping.wait_for(|stopping| *stopping).await;
     }
 

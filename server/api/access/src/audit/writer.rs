@@ -37,7 +37,7 @@ impl Writer {
         };
         let queue = Arc::new(LineQueue::new(Bounds {
             bytes_max: limits::AUDIT_QUEUE_BYTES_MAX,
-            // A cut line would not be JSON.
+            // Lines are never truncated, because a truncated line would not be valid JSON.
             line_bytes_max: usize::MAX,
             notice_interval: Duration::ZERO,
         }));

@@ -4,19 +4,13 @@
 //!   earlier is logged as `Canceled`.
 //! - A stream that ends with an error after its first message gets a second line.
 
-use std::{
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll, ready},
-};
+use std::sync::Arc;
 
-use bytes::Bytes;
 use holdfast_access::audit::{AuditLog, Entry};
-use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
-use tonic::{Code, Status, body::Body};
+use tonic::{Code, body::Body};
 
-use crate::status;
+use crate::status::{self, observed::Observed};
 
 /// The pending audit log line of one call.
 pub(super) struct Audited {
@@ -49,45 +43,14 @@ impl Audited {
     }
 
     /// Wraps the response body, so that the audit line gets its result from the body's first frame or trailers.
-    pub fn follow(self, body: Body) -> Body {
-        Body::new(Followed { body, line: self })
+    pub fn follow(mut self, body: Body) -> Body {
+        let on_frame = move |code: Option<Code>| self.record(code.unwrap_or(Code::Ok));
+        Body::new(Observed { body, on_frame })
     }
 }
 
 impl Drop for Audited {
     fn drop(&mut self) {
         self.record(Code::Cancelled);
-    }
-}
-
-struct Followed {
-    body: Body,
-    line: Audited,
-}
-
-impl http_body::Body for Followed {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        let result = match &frame {
-            Some(Ok(frame)) => frame.trailers_ref().and_then(status::code_in),
-            Some(Err(status)) => Some(status.code()),
-            None => None,
-        };
-        self.line.record(result.unwrap_or(Code::Ok));
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }

@@ -130,7 +130,7 @@ impl Access {
         // Refused requests count against the rate limits too, so that guessing credentials is also limited.
         let limited = self.limit(port, method, &caller).await;
         if closed.is_some() {
-            // One socket read can contain hundreds of requests, so each unauthenticated request also waits for a turn.
+            // One socket read can contain hundreds of requests, so each unauthenticated request is also throttled.
             valve::take_turn(&self.turns).await;
         }
         let response = match limited.and(admitted) {

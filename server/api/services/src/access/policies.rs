@@ -39,7 +39,7 @@ pub struct Policies {
     registry: Arc<Registry>,
     staleness_max: Duration,
     stored: watch::Sender<Stored>,
-    /// `stored` has all changes up to this revision of `system`.
+    /// The revision of the `system` keyspace up to which the local copy of the policy has all changes.
     read_at: AtomicI64,
     /// Whether the copy of the policy has been confirmed as current at least once since the node started.
     was_current: AtomicBool,

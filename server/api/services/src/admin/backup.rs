@@ -21,7 +21,7 @@ use crate::{
     access::Caller,
     context::{self, ServiceContext},
     etcd::version,
-    status,
+    status::{self, Reply},
 };
 
 /// Implements the gRPC service `Backups`, which mainly handles restores.
@@ -81,7 +81,7 @@ impl Backups for BackupsService {
     async fn accounts(
         &self,
         request: Request<holdfast_proto::v1::BackupAccountsRequest>,
-    ) -> Result<Response<holdfast_proto::v1::BackupAccounts>, Status> {
+    ) -> Reply<holdfast_proto::v1::BackupAccounts> {
         let policies = &self.0.access.policies;
         let deadline = context::deadline(request.metadata());
         policies.catch_up(deadline).await?;
@@ -97,7 +97,7 @@ impl Backups for BackupsService {
     async fn begin_restore(
         &self,
         request: Request<BeginRestoreRequest>,
-    ) -> Result<Response<BeginRestoreResponse>, Status> {
+    ) -> Reply<BeginRestoreResponse> {
         let request = request.map(|begin| RestoreRequest {
             begin: Some(begin),
             ..Default::default()
@@ -106,10 +106,7 @@ impl Backups for BackupsService {
         Ok(answer.map(|answer| answer.begun.unwrap_or_default()))
     }
 
-    async fn restore(
-        &self,
-        request: Request<RestoreRequest>,
-    ) -> Result<Response<RestoreResponse>, Status> {
+    async fn restore(&self, request: Request<RestoreRequest>) -> Reply<RestoreResponse> {
         let (context, asked) = (&self.0, request.get_ref());
         let name = context.named(request.metadata().as_ref(), request.extensions())?;
         let deadline = context::deadline(request.metadata());
@@ -154,7 +151,7 @@ impl Backups for BackupsService {
     async fn raise_revision(
         &self,
         request: Request<RaiseRevisionRequest>,
-    ) -> Result<Response<RaiseRevisionResponse>, Status> {
+    ) -> Reply<RaiseRevisionResponse> {
         let group = self.0.group(&request).await?;
         let (above, deadline) = (
             request.get_ref().above,
@@ -166,17 +163,14 @@ impl Backups for BackupsService {
         }))
     }
 
-    async fn archive_id(
-        &self,
-        request: Request<ArchiveIdRequest>,
-    ) -> Result<Response<ArchiveIdResponse>, Status> {
+    async fn archive_id(&self, request: Request<ArchiveIdRequest>) -> Reply<ArchiveIdResponse> {
         let deadline = context::deadline(request.metadata());
         let id = self.0.backups.archive_id(deadline).await;
         let id = id.map_err(status::registry)?;
         Ok(Response::new(ArchiveIdResponse { id }))
     }
 
-    async fn load(&self, request: Request<LoadRequest>) -> Result<Response<LoadResponse>, Status> {
+    async fn load(&self, request: Request<LoadRequest>) -> Reply<LoadResponse> {
         let (metadata, extensions, load) = request.into_parts();
         let name = self.0.named(metadata.as_ref(), &extensions)?;
         let deadline = context::deadline(&metadata);
@@ -185,10 +179,7 @@ impl Backups for BackupsService {
         Ok(Response::new(LoadResponse {}))
     }
 
-    async fn location(
-        &self,
-        _: Request<BackupLocationRequest>,
-    ) -> Result<Response<BackupLocationResponse>, Status> {
+    async fn location(&self, _: Request<BackupLocationRequest>) -> Reply<BackupLocationResponse> {
         let location = self.0.backups.location().unwrap_or_default();
         Ok(Response::new(BackupLocationResponse { location }))
     }

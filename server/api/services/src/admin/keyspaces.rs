@@ -1,4 +1,4 @@
-//! The Keyspaces service: lets operators read and change the registry.
+//! The Keyspaces service: lets operators read and change the replicated list of keyspaces (the registry).
 
 use std::{
     sync::Arc,
@@ -20,7 +20,7 @@ use crate::{
     access::Caller,
     context::{self, ServiceContext},
     etcd::kv::staleness,
-    status,
+    status::{self, Reply},
 };
 
 /// Implements the gRPC service `Keyspaces`, which creates, lists, alters and drops keyspaces.
@@ -139,7 +139,7 @@ impl Keyspaces for KeyspacesService {
     async fn create(
         &self,
         request: Request<CreateKeyspaceRequest>,
-    ) -> Result<Response<CreateKeyspaceResponse>, Status> {
+    ) -> Reply<CreateKeyspaceResponse> {
         Caller::of(request.extensions())
             .is_about(format_args!("keyspace {}", request.get_ref().name));
         let deadline = context::deadline(request.metadata());
@@ -173,10 +173,7 @@ impl Keyspaces for KeyspacesService {
         }))
     }
 
-    async fn list(
-        &self,
-        request: Request<ListKeyspacesRequest>,
-    ) -> Result<Response<ListKeyspacesResponse>, Status> {
+    async fn list(&self, request: Request<ListKeyspacesRequest>) -> Reply<ListKeyspacesResponse> {
         let deadline = context::deadline(request.metadata());
         let contents = self.context.registry.read(deadline).await;
         let contents = contents.map_err(status::registry)?;
@@ -188,7 +185,7 @@ impl Keyspaces for KeyspacesService {
     async fn describe(
         &self,
         request: Request<DescribeKeyspaceRequest>,
-    ) -> Result<Response<DescribeKeyspaceResponse>, Status> {
+    ) -> Reply<DescribeKeyspaceResponse> {
         let deadline = context::deadline(request.metadata());
         let name = request.into_inner().name;
         name::check(&name).map_err(invalid)?;
@@ -209,10 +206,7 @@ impl Keyspaces for KeyspacesService {
         }))
     }
 
-    async fn alter(
-        &self,
-        request: Request<AlterKeyspaceRequest>,
-    ) -> Result<Response<AlterKeyspaceResponse>, Status> {
+    async fn alter(&self, request: Request<AlterKeyspaceRequest>) -> Reply<AlterKeyspaceResponse> {
         Caller::of(request.extensions())
             .is_about(format_args!("keyspace {}", request.get_ref().name));
         let deadline = context::deadline(request.metadata());
@@ -240,10 +234,7 @@ impl Keyspaces for KeyspacesService {
         }))
     }
 
-    async fn drop(
-        &self,
-        request: Request<DropKeyspaceRequest>,
-    ) -> Result<Response<DropKeyspaceResponse>, Status> {
+    async fn drop(&self, request: Request<DropKeyspaceRequest>) -> Reply<DropKeyspaceResponse> {
         Caller::of(request.extensions())
             .is_about(format_args!("keyspace {}", request.get_ref().name));
         let deadline = context::deadline(request.metadata());
@@ -283,7 +274,7 @@ impl Keyspaces for KeyspacesService {
     async fn history(
         &self,
         request: Request<PlacementHistoryRequest>,
-    ) -> Result<Response<PlacementHistoryResponse>, Status> {
+    ) -> Reply<PlacementHistoryResponse> {
         let deadline = context::deadline(request.metadata());
         let keyspace = request.into_inner().keyspace;
         let keyspace = Some(keyspace.as_str()).filter(|name| !name.is_empty());

@@ -23,7 +23,7 @@ use crate::{
     access::Caller,
     context::{self, ServiceContext},
     etcd::version,
-    status,
+    status::{self, Reply},
 };
 
 pub(crate) struct MembershipService(pub(crate) Arc<ServiceContext>);
@@ -89,7 +89,7 @@ impl MembershipService {
 
 #[tonic::async_trait]
 impl Membership for MembershipService {
-    async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
+    async fn join(&self, request: Request<JoinRequest>) -> Reply<JoinResponse> {
         // Redirect to the peer port: only that port checks node certificates, and a joining node has no user.
         if self.0.tls.peers.is_required() || self.0.access.policies.may_be_enabled() {
             return Ok(Response::new(JoinResponse {
@@ -104,10 +104,7 @@ impl Membership for MembershipService {
             .map(Response::new)
     }
 
-    async fn list_members(
-        &self,
-        _: Request<ListMembersRequest>,
-    ) -> Result<Response<ListMembersResponse>, Status> {
+    async fn list_members(&self, _: Request<ListMembersRequest>) -> Reply<ListMembersResponse> {
         self.0
             .membership
             .list()
@@ -116,10 +113,7 @@ impl Membership for MembershipService {
             .map_err(refused)
     }
 
-    async fn add_member(
-        &self,
-        request: Request<AddMemberRequest>,
-    ) -> Result<Response<AddMemberResponse>, Status> {
+    async fn add_member(&self, request: Request<AddMemberRequest>) -> Reply<AddMemberResponse> {
         let deadline = context::deadline(request.metadata());
         let AddMemberRequest { name, peer_url } = request.get_ref();
         Caller::of(request.extensions()).is_about(peer_url);
@@ -148,7 +142,7 @@ impl Membership for MembershipService {
     async fn drain_member(
         &self,
         request: Request<DrainMemberRequest>,
-    ) -> Result<Response<DrainMemberResponse>, Status> {
+    ) -> Reply<DrainMemberResponse> {
         let deadline = context::deadline(request.metadata());
         let DrainMemberRequest { id, cancel, force } = *request.get_ref();
         Caller::of(request.extensions()).is_about(format_args!("member {id}"));
@@ -168,7 +162,7 @@ impl Membership for MembershipService {
     async fn remove_member(
         &self,
         request: Request<RemoveMemberRequest>,
-    ) -> Result<Response<RemoveMemberResponse>, Status> {
+    ) -> Reply<RemoveMemberResponse> {
         let deadline = context::deadline(request.metadata());
         let RemoveMemberRequest { id, force } = *request.get_ref();
         Caller::of(request.extensions()).is_about(format_args!("member {id}"));
@@ -185,10 +179,7 @@ impl Membership for MembershipService {
         Ok(Response::new(RemoveMemberResponse {}))
     }
 
-    async fn list_events(
-        &self,
-        request: Request<ListEventsRequest>,
-    ) -> Result<Response<ListEventsResponse>, Status> {
+    async fn list_events(&self, request: Request<ListEventsRequest>) -> Reply<ListEventsResponse> {
         let paused_for = self.0.registry.paused_for().unwrap_or_default();
         Ok(Response::new(ListEventsResponse {
             events: self
@@ -203,7 +194,7 @@ impl Membership for MembershipService {
     async fn pause_autopilot(
         &self,
         request: Request<PauseAutopilotRequest>,
-    ) -> Result<Response<PauseAutopilotResponse>, Status> {
+    ) -> Reply<PauseAutopilotResponse> {
         let time = Duration::from_millis(request.get_ref().for_ms);
         self.0
             .membership
@@ -213,10 +204,7 @@ impl Membership for MembershipService {
         Ok(Response::new(PauseAutopilotResponse {}))
     }
 
-    async fn list_features(
-        &self,
-        _: Request<ListFeaturesRequest>,
-    ) -> Result<Response<ListFeaturesResponse>, Status> {
+    async fn list_features(&self, _: Request<ListFeaturesRequest>) -> Reply<ListFeaturesResponse> {
         let roster = self.0.registry.members.now();
         let features = features::ALL.iter().map(|(name, description)| Feature {
             name: (*name).to_owned(),
@@ -234,7 +222,7 @@ impl Membership for MembershipService {
     async fn enable_feature(
         &self,
         request: Request<EnableFeatureRequest>,
-    ) -> Result<Response<EnableFeatureResponse>, Status> {
+    ) -> Reply<EnableFeatureResponse> {
         let (name, mut names) = (&request.get_ref().name, features::names());
         let Some(at) = names.iter().position(|known| known == name) else {
             return Err(keyspaces::invalid(format_args!(

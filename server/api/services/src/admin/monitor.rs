@@ -18,7 +18,7 @@ use crate::{
     access::Caller,
     context::{self, ServiceContext},
     etcd::{kv::large_reads, version},
-    status,
+    status::{self, Reply},
 };
 
 /// Implements the gRPC service `Monitor`: load, clients, sizes, error budgets, incidents and drills.
@@ -119,10 +119,7 @@ impl MonitorService {
 impl monitor_server::Monitor for MonitorService {
     type WatchPeersStream = BoxStream<'static, Result<PeersResponse, Status>>;
 
-    async fn watch_peers(
-        &self,
-        _: Request<v1::PeersRequest>,
-    ) -> Result<Response<Self::WatchPeersStream>, Status> {
+    async fn watch_peers(&self, _: Request<v1::PeersRequest>) -> Reply<Self::WatchPeersStream> {
         let (context, stopping) = (self.0.clone(), self.0.stopping.subscribe());
         let read = move || overview::peers(&context);
         let peers = peer_stream::changes(read, limits::PEERS_HEARTBEAT);
@@ -130,26 +127,17 @@ impl monitor_server::Monitor for MonitorService {
         Ok(Response::new(peers.map(Ok).boxed()))
     }
 
-    async fn activity(
-        &self,
-        _: Request<v1::ActivityRequest>,
-    ) -> Result<Response<v1::ActivityResponse>, Status> {
+    async fn activity(&self, _: Request<v1::ActivityRequest>) -> Reply<v1::ActivityResponse> {
         let nodes = self.activities(false).await;
         Ok(Response::new(self.0.monitor.cluster_activity(nodes)))
     }
 
-    async fn clients(
-        &self,
-        _: Request<v1::ClientsRequest>,
-    ) -> Result<Response<v1::ClientsResponse>, Status> {
+    async fn clients(&self, _: Request<v1::ClientsRequest>) -> Reply<v1::ClientsResponse> {
         let nodes = self.activities(true).await;
         Ok(Response::new(v1::ClientsResponse { nodes }))
     }
 
-    async fn sizes(
-        &self,
-        request: Request<v1::SizesRequest>,
-    ) -> Result<Response<v1::SizesResponse>, Status> {
+    async fn sizes(&self, request: Request<v1::SizesRequest>) -> Reply<v1::SizesResponse> {
         let (context, keys) = (&self.0, Below::new(&request.get_ref().prefix));
         let (group, caller) = (
             context.group(&request).await?,
@@ -174,33 +162,27 @@ impl monitor_server::Monitor for MonitorService {
         Ok(Response::new(sizes))
     }
 
-    async fn budgets(
-        &self,
-        _: Request<v1::BudgetsRequest>,
-    ) -> Result<Response<v1::BudgetsResponse>, Status> {
+    async fn budgets(&self, _: Request<v1::BudgetsRequest>) -> Reply<v1::BudgetsResponse> {
         self.read(Monitor::budgets).await.map(Response::new)
     }
 
     async fn list_incidents(
         &self,
         _: Request<v1::ListIncidentsRequest>,
-    ) -> Result<Response<v1::ListIncidentsResponse>, Status> {
+    ) -> Reply<v1::ListIncidentsResponse> {
         self.read(Monitor::list_incidents).await.map(Response::new)
     }
 
     async fn get_incident(
         &self,
         request: Request<v1::GetIncidentRequest>,
-    ) -> Result<Response<v1::GetIncidentResponse>, Status> {
+    ) -> Reply<v1::GetIncidentResponse> {
         let id = request.into_inner().id;
         let incident = Some(self.read(move |monitor| monitor.incident(&id)).await?);
         Ok(Response::new(v1::GetIncidentResponse { incident }))
     }
 
-    async fn add_note(
-        &self,
-        request: Request<v1::AddNoteRequest>,
-    ) -> Result<Response<v1::AddNoteResponse>, Status> {
+    async fn add_note(&self, request: Request<v1::AddNoteRequest>) -> Reply<v1::AddNoteResponse> {
         let (caller, v1::AddNoteRequest { id, text }) =
             (Caller::of(request.extensions()), request.get_ref());
         caller.is_about(format_args!("incident {id}"));
@@ -218,7 +200,7 @@ impl monitor_server::Monitor for MonitorService {
     async fn record_drill(
         &self,
         request: Request<v1::RecordDrillRequest>,
-    ) -> Result<Response<v1::RecordDrillResponse>, Status> {
+    ) -> Reply<v1::RecordDrillResponse> {
         let deadline = context::deadline(request.metadata());
         let drill = request.into_inner().drill.unwrap_or_default();
         self.0
@@ -232,7 +214,7 @@ impl monitor_server::Monitor for MonitorService {
     async fn list_drills(
         &self,
         _: Request<v1::ListDrillsRequest>,
-    ) -> Result<Response<v1::ListDrillsResponse>, Status> {
+    ) -> Reply<v1::ListDrillsResponse> {
         let drills = self.read(Monitor::drills).await?;
         Ok(Response::new(v1::ListDrillsResponse { drills }))
     }

@@ -1,4 +1,4 @@
-//! The administrative API: nodes, zones, groups.
+//! The Admin service: the status of nodes, zones and Raft groups, leader transfer, and debug calls.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -24,6 +24,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     context::{self, ServiceContext},
     etcd::maintenance,
+    status::Reply,
 };
 
 /// Time between two polls for new groups and leadership changes in `WatchGroups`.
@@ -161,7 +162,7 @@ fn peer(report: &Report) -> v1::Peer {
 
 #[tonic::async_trait]
 impl Admin for AdminService {
-    async fn nodes(&self, _: Request<NodesRequest>) -> Result<Response<NodesResponse>, Status> {
+    async fn nodes(&self, _: Request<NodesRequest>) -> Reply<NodesResponse> {
         let roster = self.context.registry.members.now();
         Ok(Response::new(NodesResponse {
             cluster_id: roster.cluster_id,
@@ -178,28 +179,22 @@ impl Admin for AdminService {
         }))
     }
 
-    async fn groups(&self, _: Request<GroupsRequest>) -> Result<Response<GroupsResponse>, Status> {
+    async fn groups(&self, _: Request<GroupsRequest>) -> Reply<GroupsResponse> {
         Ok(Response::new(groups(&self.context)))
     }
 
-    async fn peers(&self, _: Request<PeersRequest>) -> Result<Response<PeersResponse>, Status> {
+    async fn peers(&self, _: Request<PeersRequest>) -> Reply<PeersResponse> {
         Ok(Response::new(peers(&self.context)))
     }
 
-    async fn warnings(
-        &self,
-        _: Request<v1::WarningsRequest>,
-    ) -> Result<Response<v1::WarningsResponse>, Status> {
+    async fn warnings(&self, _: Request<v1::WarningsRequest>) -> Reply<v1::WarningsResponse> {
         let warnings = self.context.warnings();
         Ok(Response::new(v1::WarningsResponse { warnings }))
     }
 
     type WatchGroupsStream = Pin<Box<dyn Stream<Item = Result<GroupsResponse, Status>> + Send>>;
 
-    async fn watch_groups(
-        &self,
-        _: Request<WatchGroupsRequest>,
-    ) -> Result<Response<Self::WatchGroupsStream>, Status> {
+    async fn watch_groups(&self, _: Request<WatchGroupsRequest>) -> Reply<Self::WatchGroupsStream> {
         let context = self.context.clone();
         let (tx, rx) = mpsc::channel(4);
         let mut stopping = self.context.stopping.subscribe();
@@ -226,7 +221,7 @@ impl Admin for AdminService {
     async fn debug_create_groups(
         &self,
         request: Request<DebugCreateGroupsRequest>,
-    ) -> Result<Response<DebugCreateGroupsResponse>, Status> {
+    ) -> Reply<DebugCreateGroupsResponse> {
         let roster = self.context.registry.members.now();
         let groups = request.into_inner().groups.into_iter();
         let groups = groups.map(|group| Assignment {
@@ -247,7 +242,7 @@ impl Admin for AdminService {
     async fn debug_drop_groups(
         &self,
         request: Request<DebugDropGroupsRequest>,
-    ) -> Result<Response<DebugDropGroupsResponse>, Status> {
+    ) -> Reply<DebugDropGroupsResponse> {
         let dropped = self.lifecycle()?.drop_groups(request.into_inner().ids);
         dropped.await.map_err(lifecycle_failed)?;
         Ok(Response::new(DebugDropGroupsResponse {}))
@@ -256,7 +251,7 @@ impl Admin for AdminService {
     async fn debug_stop_groups(
         &self,
         request: Request<DebugStopGroupsRequest>,
-    ) -> Result<Response<DebugStopGroupsResponse>, Status> {
+    ) -> Reply<DebugStopGroupsResponse> {
         let stopped = self.lifecycle()?.stop(request.into_inner().ids);
         stopped.await.map_err(lifecycle_failed)?;
         Ok(Response::new(DebugStopGroupsResponse {}))
@@ -265,7 +260,7 @@ impl Admin for AdminService {
     async fn debug_start_groups(
         &self,
         request: Request<DebugStartGroupsRequest>,
-    ) -> Result<Response<DebugStartGroupsResponse>, Status> {
+    ) -> Reply<DebugStartGroupsResponse> {
         let started = self.lifecycle()?.start(request.into_inner().ids);
         started.await.map_err(lifecycle_failed)?;
         Ok(Response::new(DebugStartGroupsResponse {}))
@@ -274,7 +269,7 @@ impl Admin for AdminService {
     async fn transfer_leader(
         &self,
         request: Request<TransferLeaderRequest>,
-    ) -> Result<Response<TransferLeaderResponse>, Status> {
+    ) -> Reply<TransferLeaderResponse> {
         let deadline = context::deadline(request.metadata());
         let headers = request.metadata().clone().into_headers();
         let request = request.into_inner();

@@ -14,7 +14,7 @@ use super::keyspaces::invalid;
 use crate::limits;
 use crate::{
     context::{self, ServiceContext},
-    status,
+    status::{self, Reply},
 };
 
 /// Implements the gRPC service `Placement`: overview, explanations and what-if analysis.
@@ -41,18 +41,12 @@ fn unanswered(error: ReportError) -> Status {
 
 #[tonic::async_trait]
 impl Placement for PlacementService {
-    async fn overview(
-        &self,
-        _: Request<OverviewRequest>,
-    ) -> Result<Response<OverviewResponse>, Status> {
+    async fn overview(&self, _: Request<OverviewRequest>) -> Reply<OverviewResponse> {
         let overview = self.context.placement.overview().await;
         Ok(Response::new(overview.map_err(unanswered)?))
     }
 
-    async fn explain(
-        &self,
-        request: Request<ExplainRequest>,
-    ) -> Result<Response<ExplainResponse>, Status> {
+    async fn explain(&self, request: Request<ExplainRequest>) -> Reply<ExplainResponse> {
         let deadline = context::deadline(request.metadata());
         let name = request.into_inner().keyspace;
         name::check(&name).map_err(invalid)?;
@@ -62,10 +56,7 @@ impl Placement for PlacementService {
         }))
     }
 
-    async fn what_if(
-        &self,
-        request: Request<WhatIfRequest>,
-    ) -> Result<Response<WhatIfResponse>, Status> {
+    async fn what_if(&self, request: Request<WhatIfRequest>) -> Reply<WhatIfResponse> {
         let lost = request.into_inner().lost;
         if lost.len() > limits::WHAT_IF_LOST_MAX {
             let (names, most) = (lost.len(), limits::WHAT_IF_LOST_MAX);

@@ -12,7 +12,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     access::Caller,
     context::{self, ServiceContext},
-    status,
+    status::{self, Reply},
 };
 
 /// Implements the gRPC service `Sessions`, which issues client ids for retry-safe writes.
@@ -28,10 +28,7 @@ impl SessionsService {
 
 #[tonic::async_trait]
 impl Sessions for SessionsService {
-    async fn register(
-        &self,
-        request: Request<RegisterRequest>,
-    ) -> Result<Response<RegisterResponse>, Status> {
+    async fn register(&self, request: Request<RegisterRequest>) -> Reply<RegisterResponse> {
         let deadline = context::deadline(request.metadata());
         let group = self.context.group(&request).await?;
         if let Err(why) = group.raised_to(REGISTRATION, deadline).await {

@@ -20,10 +20,8 @@ use crate::{
     access::Caller,
     admin::membership::{self, MembershipService},
     context::{self, ServiceContext},
-    status,
+    status::{self, Reply},
 };
-
-type Answer<T> = Result<Response<T>, Status>;
 
 /// Serves etcd's Auth API.
 pub(crate) struct AuthService(pub(crate) Arc<ServiceContext>);
@@ -126,7 +124,7 @@ impl Tokens for AuthService {
     async fn rotate_secret(
         &self,
         request: Request<RotateSecretRequest>,
-    ) -> Answer<RotateSecretResponse> {
+    ) -> Reply<RotateSecretResponse> {
         self.change(&request, Change::RotateSecret).await?;
         Ok(Response::new(RotateSecretResponse {}))
     }
@@ -137,7 +135,7 @@ impl Auth for AuthService {
     async fn auth_enable(
         &self,
         request: Request<pb::AuthEnableRequest>,
-    ) -> Answer<pb::AuthEnableResponse> {
+    ) -> Reply<pb::AuthEnableResponse> {
         // Try the change on a copy first, so that a request that will fail does not enable the feature.
         let mut trial = self.current_policy(&request).await?.record().clone();
         Change::Enable.apply(&mut trial).map_err(status::refused)?;
@@ -150,7 +148,7 @@ impl Auth for AuthService {
     async fn auth_status(
         &self,
         request: Request<pb::AuthStatusRequest>,
-    ) -> Answer<pb::AuthStatusResponse> {
+    ) -> Reply<pb::AuthStatusResponse> {
         let policy = self.newest_or_known().await?;
         Ok(Response::new(pb::AuthStatusResponse {
             header: self.header(&request),
@@ -162,7 +160,7 @@ impl Auth for AuthService {
     async fn authenticate(
         &self,
         request: Request<pb::AuthenticateRequest>,
-    ) -> Answer<pb::AuthenticateResponse> {
+    ) -> Reply<pb::AuthenticateResponse> {
         let (access, pb::AuthenticateRequest { name, password }) =
             (&self.0.access, request.get_ref());
         Caller::of(request.extensions()).is_about(format_args!("user {name}"));
@@ -190,7 +188,7 @@ impl Auth for AuthService {
     async fn user_add(
         &self,
         request: Request<pb::AuthUserAddRequest>,
-    ) -> Answer<pb::AuthUserAddResponse> {
+    ) -> Reply<pb::AuthUserAddResponse> {
         let asked = request.get_ref();
         let password_hash = if asked.options.is_some_and(|options| options.no_password) {
             String::new()
@@ -218,7 +216,7 @@ impl Auth for AuthService {
     async fn user_change_password(
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
-    ) -> Answer<pb::AuthUserChangePasswordResponse> {
+    ) -> Reply<pb::AuthUserChangePasswordResponse> {
         let asked = request.get_ref();
         let hash = self
             .0
@@ -241,7 +239,7 @@ impl Auth for AuthService {
     async fn user_get(
         &self,
         request: Request<pb::AuthUserGetRequest>,
-    ) -> Answer<pb::AuthUserGetResponse> {
+    ) -> Reply<pb::AuthUserGetResponse> {
         let (policy, name) = (
             self.current_policy(&request).await?,
             &request.get_ref().name,
@@ -262,7 +260,7 @@ impl Auth for AuthService {
     async fn user_list(
         &self,
         request: Request<pb::AuthUserListRequest>,
-    ) -> Answer<pb::AuthUserListResponse> {
+    ) -> Reply<pb::AuthUserListResponse> {
         let users = self
             .current_policy(&request)
             .await?
@@ -278,7 +276,7 @@ impl Auth for AuthService {
     async fn role_get(
         &self,
         request: Request<pb::AuthRoleGetRequest>,
-    ) -> Answer<pb::AuthRoleGetResponse> {
+    ) -> Reply<pb::AuthRoleGetResponse> {
         let (policy, name) = (
             self.current_policy(&request).await?,
             &request.get_ref().role,
@@ -311,7 +309,7 @@ impl Auth for AuthService {
     async fn role_list(
         &self,
         request: Request<pb::AuthRoleListRequest>,
-    ) -> Answer<pb::AuthRoleListResponse> {
+    ) -> Reply<pb::AuthRoleListResponse> {
         let roles = self
             .current_policy(&request)
             .await?
@@ -327,7 +325,7 @@ impl Auth for AuthService {
     async fn role_grant_permission(
         &self,
         request: Request<pb::AuthRoleGrantPermissionRequest>,
-    ) -> Answer<pb::AuthRoleGrantPermissionResponse> {
+    ) -> Reply<pb::AuthRoleGrantPermissionResponse> {
         let (asked, keyspace) = (request.get_ref(), self.keyspace(&request)?);
         // Check only the syntax of the name, because the keyspace may be created later.
         holdfast_keyspace::name::check(keyspace).map_err(|why| {
@@ -350,7 +348,7 @@ impl Auth for AuthService {
     async fn role_revoke_permission(
         &self,
         request: Request<pb::AuthRoleRevokePermissionRequest>,
-    ) -> Answer<pb::AuthRoleRevokePermissionResponse> {
+    ) -> Reply<pb::AuthRoleRevokePermissionResponse> {
         let asked = request.get_ref();
         let change = Change::RevokePermission {
             role: asked.role.clone(),
@@ -367,7 +365,7 @@ impl Auth for AuthService {
     async fn auth_disable(
         &self,
         request: Request<pb::AuthDisableRequest>,
-    ) -> Answer<pb::AuthDisableResponse> {
+    ) -> Reply<pb::AuthDisableResponse> {
         let change = Change::Disable;
         let header = self.change(&request, change).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
@@ -376,7 +374,7 @@ impl Auth for AuthService {
     async fn user_delete(
         &self,
         request: Request<pb::AuthUserDeleteRequest>,
-    ) -> Answer<pb::AuthUserDeleteResponse> {
+    ) -> Reply<pb::AuthUserDeleteResponse> {
         let asked = request.get_ref();
         let change = Change::DeleteUser {
             user: asked.name.clone(),
@@ -388,7 +386,7 @@ impl Auth for AuthService {
     async fn user_grant_role(
         &self,
         request: Request<pb::AuthUserGrantRoleRequest>,
-    ) -> Answer<pb::AuthUserGrantRoleResponse> {
+    ) -> Reply<pb::AuthUserGrantRoleResponse> {
         let asked = request.get_ref();
         let change = Change::GrantRole {
             user: asked.user.clone(),
@@ -401,7 +399,7 @@ impl Auth for AuthService {
     async fn user_revoke_role(
         &self,
         request: Request<pb::AuthUserRevokeRoleRequest>,
-    ) -> Answer<pb::AuthUserRevokeRoleResponse> {
+    ) -> Reply<pb::AuthUserRevokeRoleResponse> {
         let asked = request.get_ref();
         let change = Change::RevokeRole {
             user: asked.name.clone(),
@@ -414,7 +412,7 @@ impl Auth for AuthService {
     async fn role_add(
         &self,
         request: Request<pb::AuthRoleAddRequest>,
-    ) -> Answer<pb::AuthRoleAddResponse> {
+    ) -> Reply<pb::AuthRoleAddResponse> {
         let asked = request.get_ref();
         let change = Change::AddRole {
             role: asked.name.clone(),
@@ -426,7 +424,7 @@ impl Auth for AuthService {
     async fn role_delete(
         &self,
         request: Request<pb::AuthRoleDeleteRequest>,
-    ) -> Answer<pb::AuthRoleDeleteResponse> {
+    ) -> Reply<pb::AuthRoleDeleteResponse> {
         let asked = request.get_ref();
         let change = Change::DeleteRole {
             role: asked.role.clone(),

@@ -20,7 +20,7 @@ use crate::{
     admin::membership,
     context::{self, ServiceContext},
     forward::no_replica::Elsewhere,
-    status,
+    status::{self, Reply},
 };
 
 /// Serves etcd's Cluster API.
@@ -63,10 +63,7 @@ impl ClusterService {
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
-    async fn member_list(
-        &self,
-        request: Request<MemberListRequest>,
-    ) -> Result<Response<MemberListResponse>, Status> {
+    async fn member_list(&self, request: Request<MemberListRequest>) -> Reply<MemberListResponse> {
         let linearizable = request.get_ref().linearizable;
         let term = match self.context.group(&request).await {
             Ok(group) => {
@@ -108,10 +105,7 @@ impl Cluster for ClusterService {
         }))
     }
 
-    async fn member_add(
-        &self,
-        request: Request<MemberAddRequest>,
-    ) -> Result<Response<MemberAddResponse>, Status> {
+    async fn member_add(&self, request: Request<MemberAddRequest>) -> Reply<MemberAddResponse> {
         Caller::of(request.extensions()).is_about(request.get_ref().peer_ur_ls.join(","));
         let deadline = context::deadline(request.metadata());
         let asked = request.get_ref();
@@ -135,7 +129,7 @@ impl Cluster for ClusterService {
     async fn member_remove(
         &self,
         request: Request<MemberRemoveRequest>,
-    ) -> Result<Response<MemberRemoveResponse>, Status> {
+    ) -> Reply<MemberRemoveResponse> {
         Caller::of(request.extensions()).is_about(format_args!("member {}", request.get_ref().id));
         let (id, deadline) = (request.get_ref().id, context::deadline(request.metadata()));
         let header = self.header(&request).await;
@@ -169,7 +163,7 @@ impl Cluster for ClusterService {
     async fn member_update(
         &self,
         request: Request<MemberUpdateRequest>,
-    ) -> Result<Response<MemberUpdateResponse>, Status> {
+    ) -> Reply<MemberUpdateResponse> {
         Caller::of(request.extensions()).is_about(format_args!("member {}", request.get_ref().id));
         let deadline = context::deadline(request.metadata());
         let url = only_url(&request.get_ref().peer_ur_ls)?;
@@ -188,7 +182,7 @@ impl Cluster for ClusterService {
     async fn member_promote(
         &self,
         request: Request<MemberPromoteRequest>,
-    ) -> Result<Response<MemberPromoteResponse>, Status> {
+    ) -> Reply<MemberPromoteResponse> {
         Caller::of(request.extensions()).is_about(format_args!("member {}", request.get_ref().id));
         let deadline = context::deadline(request.metadata());
         let promoted = self

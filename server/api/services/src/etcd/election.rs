@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status, codegen::BoxStream};
 
 use super::contenders::{self, Queues, created_at};
 use crate::context::ServiceContext;
+use crate::status::Reply;
 
 /// Serves etcd's Election API.
 pub(crate) struct ElectionService(pub Arc<ServiceContext>);
@@ -82,10 +83,7 @@ async fn observe(
 
 #[tonic::async_trait]
 impl Election for ElectionService {
-    async fn campaign(
-        &self,
-        request: Request<CampaignRequest>,
-    ) -> Result<Response<CampaignResponse>, Status> {
+    async fn campaign(&self, request: Request<CampaignRequest>) -> Reply<CampaignResponse> {
         let queues = Queues::of(&self.0, &request).await?;
         let CampaignRequest { name, lease, value } = request.into_inner();
         let holder = queues.acquire(name.clone(), lease, value).await?;
@@ -100,10 +98,7 @@ impl Election for ElectionService {
         }))
     }
 
-    async fn proclaim(
-        &self,
-        request: Request<ProclaimRequest>,
-    ) -> Result<Response<ProclaimResponse>, Status> {
+    async fn proclaim(&self, request: Request<ProclaimRequest>) -> Reply<ProclaimResponse> {
         let queues = Queues::of(&self.0, &request).await?;
         let ProclaimRequest { leader, value } = request.into_inner();
         let leader = required(leader)?;
@@ -122,10 +117,7 @@ impl Election for ElectionService {
         Ok(Response::new(ProclaimResponse { header }))
     }
 
-    async fn leader(
-        &self,
-        request: Request<LeaderRequest>,
-    ) -> Result<Response<LeaderResponse>, Status> {
+    async fn leader(&self, request: Request<LeaderRequest>) -> Reply<LeaderResponse> {
         let queues = Queues::of(&self.0, &request).await?;
         let answer = leader(&queues, &request.get_ref().name).await?;
         if answer.kv.is_none() {
@@ -156,10 +148,7 @@ impl Election for ElectionService {
         Ok(Response::new(Box::pin(leaders.chain(end))))
     }
 
-    async fn resign(
-        &self,
-        request: Request<ResignRequest>,
-    ) -> Result<Response<ResignResponse>, Status> {
+    async fn resign(&self, request: Request<ResignRequest>) -> Reply<ResignResponse> {
         let queues = Queues::of(&self.0, &request).await?;
         let leader = required(request.into_inner().leader)?;
         let leads = created_at(&leader.key, leader.rev);

@@ -38,7 +38,7 @@ use self::{
 use crate::{
     context::{self, ServiceContext},
     forward::degraded,
-    status,
+    status::{self, Reply},
 };
 
 /// Serves etcd's KV API.
@@ -204,7 +204,7 @@ impl KvService {
     pub(crate) async fn answer_range(
         &self,
         request: Request<RangeRequest>,
-    ) -> Result<Response<RangeResponse>, Status> {
+    ) -> Reply<RangeResponse> {
         validate::range(request.get_ref()).map_err(status::invalid)?;
         let shape = ReadShape::of_range(request.get_ref());
         let (mut answer, term, beside) = self
@@ -216,10 +216,7 @@ impl KvService {
         Ok(answered(answer, beside))
     }
 
-    pub(crate) async fn answer_put(
-        &self,
-        request: Request<PutRequest>,
-    ) -> Result<Response<PutResponse>, Status> {
+    pub(crate) async fn answer_put(&self, request: Request<PutRequest>) -> Reply<PutResponse> {
         validate::put(request.get_ref()).map_err(status::invalid)?;
         self.check_size(request.get_ref())?;
         match self.write(request, Op::Put).await? {
@@ -234,7 +231,7 @@ impl KvService {
     pub(crate) async fn answer_delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
+    ) -> Reply<DeleteRangeResponse> {
         validate::delete_range(request.get_ref()).map_err(status::invalid)?;
         self.check_size(request.get_ref())?;
         match self.write(request, Op::DeleteRange).await? {
@@ -246,10 +243,7 @@ impl KvService {
         }
     }
 
-    pub(crate) async fn answer_txn(
-        &self,
-        request: Request<TxnRequest>,
-    ) -> Result<Response<TxnResponse>, Status> {
+    pub(crate) async fn answer_txn(&self, request: Request<TxnRequest>) -> Reply<TxnResponse> {
         validate::txn(request.get_ref(), self.context.config.limits.txn_ops_max)
             .map_err(status::invalid)?;
         let (mut answer, term, beside) = if mvcc::is_read_only(request.get_ref()) {
@@ -277,7 +271,7 @@ impl KvService {
     async fn answer_compact(
         &self,
         request: Request<CompactionRequest>,
-    ) -> Result<Response<CompactionResponse>, Status> {
+    ) -> Reply<CompactionResponse> {
         let CompactionRequest { revision, physical } = *request.get_ref();
         let group = self.context.group(&request).await?;
         match self.write(request, Op::Compact).await? {
@@ -295,10 +289,7 @@ impl KvService {
 
 #[tonic::async_trait]
 impl Kv for KvService {
-    async fn range(
-        &self,
-        request: Request<RangeRequest>,
-    ) -> Result<Response<RangeResponse>, Status> {
+    async fn range(&self, request: Request<RangeRequest>) -> Reply<RangeResponse> {
         self.serve_range(request).await
     }
 
@@ -309,25 +300,22 @@ impl Kv for KvService {
         self.serve_range_stream(request).await
     }
 
-    async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+    async fn put(&self, request: Request<PutRequest>) -> Reply<PutResponse> {
         self.answer_put(request).await
     }
 
     async fn delete_range(
         &self,
         request: Request<DeleteRangeRequest>,
-    ) -> Result<Response<DeleteRangeResponse>, Status> {
+    ) -> Reply<DeleteRangeResponse> {
         self.answer_delete_range(request).await
     }
 
-    async fn txn(&self, request: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
+    async fn txn(&self, request: Request<TxnRequest>) -> Reply<TxnResponse> {
         self.answer_txn(request).await
     }
 
-    async fn compact(
-        &self,
-        request: Request<CompactionRequest>,
-    ) -> Result<Response<CompactionResponse>, Status> {
+    async fn compact(&self, request: Request<CompactionRequest>) -> Reply<CompactionResponse> {
         self.answer_compact(request).await
     }
 }

@@ -30,13 +30,13 @@ use super::kv::{
 use crate::{
     access::{Access, Caller},
     context::{self, ServiceContext},
-    status,
+    status::{self, Reply},
 };
 
 /// Serves etcd's Lease API.
 pub(crate) struct LeaseService {
     context: Arc<ServiceContext>,
-    /// Proposes writes.
+    /// The KV service, through which lease grants and revocations are proposed.
     kv: KvService,
 }
 
@@ -130,7 +130,7 @@ impl Lease for LeaseService {
     async fn lease_grant(
         &self,
         mut request: Request<LeaseGrantRequest>,
-    ) -> Result<Response<LeaseGrantResponse>, Status> {
+    ) -> Reply<LeaseGrantResponse> {
         if let Err(why) = self.has_leases(&request).await? {
             return Err(status::no_leases_yet(&why));
         }
@@ -150,7 +150,7 @@ impl Lease for LeaseService {
     async fn lease_revoke(
         &self,
         request: Request<LeaseRevokeRequest>,
-    ) -> Result<Response<LeaseRevokeResponse>, Status> {
+    ) -> Reply<LeaseRevokeResponse> {
         if let Err(why) = self.has_leases(&request).await? {
             return Err(status::no_leases_yet(&why));
         }
@@ -177,7 +177,7 @@ impl Lease for LeaseService {
     async fn lease_time_to_live(
         &self,
         request: Request<LeaseTimeToLiveRequest>,
-    ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
+    ) -> Reply<LeaseTimeToLiveResponse> {
         let (group, deadline) = self.admit(&request).await?;
         let LeaseTimeToLiveRequest { id, keys } = *request.get_ref();
         let (caller, keyspace) = (
@@ -225,7 +225,7 @@ impl Lease for LeaseService {
     async fn lease_leases(
         &self,
         request: Request<LeaseLeasesRequest>,
-    ) -> Result<Response<LeaseLeasesResponse>, Status> {
+    ) -> Reply<LeaseLeasesResponse> {
         self.permit(&request, Mode::Read, None).await?;
         let (group, deadline) = self.admit(&request).await?;
         let leadership = group.leadership();

@@ -28,7 +28,7 @@ use crate::{
     admin::backup,
     context::{self, ServiceContext},
     forward::no_replica::Elsewhere,
-    status,
+    status::{self, Reply},
 };
 
 /// Serves etcd's Maintenance API.
@@ -148,10 +148,7 @@ pub(crate) async fn hand_over(
 
 #[tonic::async_trait]
 impl Maintenance for MaintenanceService {
-    async fn alarm(
-        &self,
-        request: Request<AlarmRequest>,
-    ) -> Result<Response<AlarmResponse>, Status> {
+    async fn alarm(&self, request: Request<AlarmRequest>) -> Reply<AlarmResponse> {
         if request.get_ref().action() != AlarmAction::Get {
             let identity = &Caller::of(request.extensions()).identity;
             let decided = self
@@ -188,10 +185,7 @@ impl Maintenance for MaintenanceService {
         }))
     }
 
-    async fn status(
-        &self,
-        request: Request<StatusRequest>,
-    ) -> Result<Response<StatusResponse>, Status> {
+    async fn status(&self, request: Request<StatusRequest>) -> Reply<StatusResponse> {
         if let Some(why) = self.context.stays_out.read().clone() {
             return Ok(Response::new(StatusResponse {
                 header: Some(self.context.header(0, 0)),
@@ -250,17 +244,14 @@ impl Maintenance for MaintenanceService {
     }
 
     /// Does nothing: the storage engine frees space while it runs.
-    async fn defragment(
-        &self,
-        request: Request<DefragmentRequest>,
-    ) -> Result<Response<DefragmentResponse>, Status> {
+    async fn defragment(&self, request: Request<DefragmentRequest>) -> Reply<DefragmentResponse> {
         let replica = self.replica(&request).await?;
         Ok(Response::new(DefragmentResponse {
             header: self.header(&replica).await,
         }))
     }
 
-    async fn hash(&self, request: Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
+    async fn hash(&self, request: Request<HashRequest>) -> Reply<HashResponse> {
         let now = request.map(|_| HashKvRequest { revision: 0 });
         Ok(self.hash_kv(now).await?.map(|hashed| HashResponse {
             header: hashed.header,
@@ -268,10 +259,7 @@ impl Maintenance for MaintenanceService {
         }))
     }
 
-    async fn downgrade(
-        &self,
-        request: Request<DowngradeRequest>,
-    ) -> Result<Response<DowngradeResponse>, Status> {
+    async fn downgrade(&self, request: Request<DowngradeRequest>) -> Reply<DowngradeResponse> {
         let request = request.into_inner();
         Err(if request.action() == DowngradeAction::Cancel {
             Status::failed_precondition("etcdserver: no inflight downgrade job")
@@ -282,10 +270,7 @@ impl Maintenance for MaintenanceService {
         })
     }
 
-    async fn hash_kv(
-        &self,
-        request: Request<HashKvRequest>,
-    ) -> Result<Response<HashKvResponse>, Status> {
+    async fn hash_kv(&self, request: Request<HashKvRequest>) -> Reply<HashKvResponse> {
         let group = self.context.group(&request).await?;
         let at = request.get_ref().revision;
         let hashed = {
@@ -315,10 +300,7 @@ impl Maintenance for MaintenanceService {
         backup::snapshot(&self.context, request).await
     }
 
-    async fn move_leader(
-        &self,
-        request: Request<MoveLeaderRequest>,
-    ) -> Result<Response<MoveLeaderResponse>, Status> {
+    async fn move_leader(&self, request: Request<MoveLeaderRequest>) -> Reply<MoveLeaderResponse> {
         let replica = self.replica(&request).await?;
         // As in etcd, only the leader accepts this request.
         let group = replica.as_ref().map_err(|_| status::not_leader())?;

@@ -20,7 +20,7 @@ use tonic::codegen::StdError;
 
 use crate::limits;
 
-/// Runs each request as a task of its own.
+/// The executor for hyper, which runs each request in its own tokio task.
 #[derive(Clone)]
 struct Tasks;
 

@@ -11,7 +11,7 @@ use tonic::Status;
 use super::{dropped_from_wire, reaches_from_wire, reaches_to_wire};
 use crate::{limits, roster_exchange::Gossip};
 
-/// Answers the introduction of `from`, whose signature has been checked.
+/// Answers the startup handshake of the peer `from`. The caller has checked the ids in the request's metadata.
 pub(crate) async fn answer(
     gossip: &Gossip,
     versions: &MemberVersions,

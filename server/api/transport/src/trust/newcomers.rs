@@ -46,7 +46,7 @@ pub(super) struct Application<'a> {
 }
 
 impl Trust {
-    /// Refuses a request to join that authentication forbids.
+    /// With authentication on, refuses a join request whose sender has no right to become a member.
     pub(crate) async fn check_right_to_join(
         &self,
         request: &Request<JoinRequest>,
@@ -83,7 +83,7 @@ impl Trust {
         let Some((policy, _)) = policy.filter(|(policy, _)| policy.is_enabled) else {
             return Ok(());
         };
-        // The read has brought the roster up to date.
+        // The linearizable read has also updated the member list.
         judge(&self.members.now(), Some(&policy)).map_err(|why| {
             tracing::warn!(why, "a request to join was refused");
             Status::failed_precondition(why)

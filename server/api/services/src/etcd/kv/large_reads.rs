@@ -440,7 +440,7 @@ struct UntilSent {
 #[derive(Clone)]
 struct Instead(Arc<Mutex<Option<Body>>>);
 
-/// Makes [`paced`] send `body` instead of the message in `answer`.
+/// Attaches a streamed `body` to a response. [`paced`] later sends it instead of the response's message.
 pub(crate) fn send_instead<T>(answer: &mut tonic::Response<T>, body: Body) {
     let instead = Instead(Arc::new(Mutex::new(Some(body))));
     answer.extensions_mut().insert(instead);

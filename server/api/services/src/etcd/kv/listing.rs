@@ -54,7 +54,7 @@ struct Cursor {
     listing: Listing,
     reads: Arc<LargeReads>,
     group: Weak<Group>,
-    /// A separate task owns the pin, so that the pin expires even if the client stops reading.
+    /// Protects the revision from garbage collection. A separate task owns it, so it expires even if the client stalls.
     pin: Weak<Pin>,
     /// Dropping this sender ends the task that owns the pin.
     _unpin: oneshot::Sender<()>,
@@ -85,7 +85,7 @@ impl Cursor {
         Ok(cursor)
     }
 
-    /// Yields each chunk with the position after it.
+    /// Yields each chunk of key-value pairs, with the position from which the scan continues.
     fn chunks(self) -> impl Stream<Item = Result<(Vec<KeyValue>, Listing), Status>> + Send {
         stream::try_unfold(self, async |mut cursor| {
             if cursor.listing.is_done() {

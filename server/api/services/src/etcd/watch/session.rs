@@ -129,7 +129,7 @@ impl Session {
                 Interrupted::Lost => watches = source.into_watches(),
                 Interrupted::Fatal(status) => return status,
             }
-            // Sources that fail at once must not make this loop spin.
+            // Pause, so that this loop does not spin when each new source of events fails at once.
             tokio::time::sleep_until(opened + limits::PASSED_AGAIN_AFTER).await;
         }
     }
@@ -145,7 +145,7 @@ impl Session {
         let mut leader_checks = every(bounds::WATCH_LEADER_CHECK_INTERVAL);
         let mut was_leaderless = false;
         let mut policies = self.target.context.access.policies.changes();
-        // The policy may have changed while there was no source.
+        // The auth policy may have changed while the stream had no source of events.
         policies.mark_changed();
         let is_relay = matches!(source, Source::Relay(_));
         loop {

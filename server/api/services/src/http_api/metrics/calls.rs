@@ -4,21 +4,17 @@
 //! Unknown methods are not counted, so a client cannot create series.
 
 use std::{
-    pin::Pin,
     sync::{Arc, OnceLock},
-    task::{Context, Poll, ready},
     time::Instant,
 };
 
-use bytes::Bytes;
 use holdfast_monitor::traces::Span;
 use http::{Request, Response};
-use http_body::{Frame, SizeHint};
 use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, exponential_buckets,
 };
 use prost_reflect::DescriptorPool;
-use tonic::{Code, Status, body::Body};
+use tonic::{Code, body::Body};
 
 use super::{
     Metrics, VALID, register,
@@ -29,7 +25,7 @@ use crate::{
     context::ServiceContext,
     etcd::kv::fast_path::Answer,
     port::protocol::Served,
-    status::{CODES, code_in},
+    status::{CODES, code_in, observed::Observed},
 };
 
 /// The Prometheus counters of all gRPC methods.
@@ -150,7 +146,12 @@ impl Call {
             self.code = code;
             return response;
         }
-        response.map(|body| Answer::Library(Body::new(Counted { body, call: self })))
+        let on_frame = move |code: Option<Code>| self.update_code(code);
+        response.map(|body| Answer::Library(Body::new(Observed { body, on_frame })))
+    }
+
+    fn update_code(&mut self, code: Option<Code>) {
+        self.code = code.unwrap_or(self.code);
     }
 }
 
@@ -163,38 +164,5 @@ impl Drop for Call {
         let took = self.began.elapsed();
         seconds.observe(took.as_secs_f64());
         self.usage.end(self.code, took);
-    }
-}
-
-/// A response body that records the gRPC status from its trailers for the call metrics.
-struct Counted {
-    body: Answer,
-    call: Call,
-}
-
-impl http_body::Body for Counted {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
-        let code = match &frame {
-            Some(Ok(frame)) => frame.trailers_ref().and_then(code_in),
-            Some(Err(status)) => Some(status.code()),
-            None => None,
-        };
-        self.call.code = code.unwrap_or(self.call.code);
-        Poll::Ready(frame)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }

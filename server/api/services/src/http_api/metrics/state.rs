@@ -83,7 +83,7 @@ type Gauge = (
 const GAUGES: &[Gauge] = &[
     (
         "has_leader",
-        // `etcd_server_has_leader` needs no replica; see `collect`.
+        // `etcd_server_has_leader` is reported even without a local replica, so `collect` adds it.
         &[],
         "1 if a quorum follows a leader.",
         |r| Some(r.has_leader.into()),
