@@ -226,7 +226,7 @@ impl Core {
         Ok(None)
     }
 
-    /// Registers a new client id for a lane of retry ids. Returns false if the server does not support retry ids.
+    /// Registers a new client id for the retry ids of writes. Returns false if the server does not support retry ids.
     async fn register(
         self: Arc<Self>,
         scope: Arc<Scope>,

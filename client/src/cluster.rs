@@ -66,7 +66,7 @@ pub(crate) struct Cluster {
     cluster_id: AtomicU64,
     /// Notified whenever the first request to a configured endpoint has been answered or has failed.
     contacts: watch::Sender<()>,
-    /// Serialises [`Cluster::learn`] and [`Cluster::rank`].
+    /// Prevents concurrent updates of the endpoint list by [`Cluster::learn`] and [`Cluster::rank`].
     learning: Mutex<()>,
     /// The client's zone, as configured or as detected from round-trip times.
     zone: Mutex<Option<Arc<str>>>,

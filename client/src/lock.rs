@@ -73,7 +73,7 @@ impl Client {
 pub struct Lock {
     pub(crate) client: Client,
     lease: LeaseKeeper,
-    /// The prefix of the keys of all contenders.
+    /// The key prefix under which all contenders for this lock write their keys.
     queue: Bytes,
     key: Bytes,
     revision: i64,

@@ -41,7 +41,7 @@ pub(crate) struct Sessions {
     changed: Notify,
 }
 
-/// A client id that the cluster assigned, and the index of its lane.
+/// A client id that the cluster assigned, and its position (lane) in the client's list of ids.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Session {
     lane: usize,
@@ -183,7 +183,7 @@ impl Sessions {
         }
     }
 
-    /// Closes the lane of a client id that the cluster has forgotten.
+    /// Stops using a client id that the cluster has forgotten. A later write registers a new id in its place.
     pub(crate) fn forget(&self, session: &Session) {
         let mut lane = self.lanes[session.lane].lock();
         if matches!(&*lane, Lane::Open(window) if window.id == session.id) {

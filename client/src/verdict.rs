@@ -39,7 +39,7 @@ impl Verdict {
     }
 }
 
-/// What a failed attempt says about the health of the endpoint.
+/// What a failed attempt shows about the health of the endpoint, for its circuit breaker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// The endpoint works. The request itself caused the failure.
@@ -70,44 +70,31 @@ pub(crate) fn judge(status: &Status) -> Verdict {
     let said = status.metadata().get(OUTCOME).map(|value| value.as_bytes());
     let settled = said == Some(outcome::REFUSED.as_bytes());
     let not_appended = said == Some(outcome::NOT_APPENDED.as_bytes());
+    let verdict = |kind, effect, again, fault| Verdict {
+        kind,
+        code,
+        effect,
+        again,
+        settled: false,
+        fault,
+    };
     if said == Some(outcome::CLIENT_UNKNOWN.as_bytes()) {
-        return Verdict {
-            kind: ErrorKind::ClientForgotten(text.into()),
-            code,
-            effect: Effect::None,
-            again: false,
-            settled: false,
-            fault: Fault::None,
-        };
+        let kind = ErrorKind::ClientForgotten(text.into());
+        return verdict(kind, Effect::None, false, Fault::None);
     }
     let refused = |kind| Verdict {
-        kind,
-        code,
-        effect: Effect::None,
-        again: false,
         settled,
-        fault: Fault::None,
+        ..verdict(kind, Effect::None, false, Fault::None)
     };
-    let nothing_done = |kind, fault| Verdict {
-        kind,
-        code,
-        effect: Effect::None,
-        again: true,
-        settled: false,
-        fault,
-    };
-    let unknown = |kind, fault| Verdict {
-        kind,
-        code,
-        effect: if not_appended {
-            Effect::None
+    let nothing_done = |kind, fault| verdict(kind, Effect::None, true, fault);
+    let unknown = |kind, fault| {
+        if not_appended {
+            nothing_done(kind, fault)
         } else {
-            Effect::Unknown
-        },
-        again: true,
-        settled: false,
-        fault,
+            verdict(kind, Effect::Unknown, true, fault)
+        }
     };
+    let unknown_and_final = |kind, fault| verdict(kind, Effect::Unknown, false, fault);
     match (code, short) {
         (_, "key is not provided") => refused(ErrorKind::EmptyKey),
         (_, "key not found") => refused(ErrorKind::KeyNotFound),
@@ -154,14 +141,9 @@ pub(crate) fn judge(status: &Status) -> Verdict {
             nothing_done(ErrorKind::Overloaded(text.into()), fault)
         }
         // Holdfast uses `Aborted` only for a retry whose earlier outcome it no longer remembers.
-        (Code::Aborted, m) if m.starts_with("holdfast:") => Verdict {
-            kind: ErrorKind::RetryForgotten(text.into()),
-            code,
-            effect: Effect::Unknown,
-            again: false,
-            settled: false,
-            fault: Fault::None,
-        },
+        (Code::Aborted, m) if m.starts_with("holdfast:") => {
+            unknown_and_final(ErrorKind::RetryForgotten(text.into()), Fault::None)
+        }
         (Code::NotFound | Code::InvalidArgument, m) if m.contains("keyspace") => {
             refused(ErrorKind::KeyspaceNotFound(text.into()))
         }
@@ -183,25 +165,11 @@ pub(crate) fn judge(status: &Status) -> Verdict {
             code,
             message: text.into(),
         }),
-        (Code::DataLoss, _) => Verdict {
-            kind: ErrorKind::Corrupt(text.into()),
-            code,
-            effect: Effect::Unknown,
-            again: false,
-            settled: false,
-            fault: Fault::Unclear,
-        },
-        (Code::Ok | Code::Unknown | Code::Internal, _) => Verdict {
-            kind: ErrorKind::Server {
-                code,
-                message: text.into(),
-            },
-            code,
-            effect: Effect::Unknown,
-            again: false,
-            settled: false,
-            fault: Fault::Unclear,
-        },
+        (Code::DataLoss, _) => unknown_and_final(ErrorKind::Corrupt(text.into()), Fault::Unclear),
+        (Code::Ok | Code::Unknown | Code::Internal, _) => {
+            let message = text.into();
+            unknown_and_final(ErrorKind::Server { code, message }, Fault::Unclear)
+        }
     }
 }
 
@@ -223,21 +191,12 @@ fn judge_transport(status: &Status, source: &(dyn StdError + 'static)) -> Verdic
         next = cause.source();
     }
     let text = innermost.to_string();
-    if innermost.is::<tonic::TimeoutExpired>() {
-        let kind = ErrorKind::Interrupted(text);
-        return Verdict {
-            kind,
-            code,
-            effect: Effect::Unknown,
-            again: true,
-            settled: false,
-            fault: Fault::None,
-        };
-    }
-    let (kind, effect) = if never_sent {
-        (ErrorKind::Unreachable(text), Effect::None)
+    let (kind, effect, fault) = if innermost.is::<tonic::TimeoutExpired>() {
+        (ErrorKind::Interrupted(text), Effect::Unknown, Fault::None)
+    } else if never_sent {
+        (ErrorKind::Unreachable(text), Effect::None, Fault::Gone)
     } else {
-        (ErrorKind::Disconnected(text), Effect::Unknown)
+        (ErrorKind::Disconnected(text), Effect::Unknown, Fault::Gone)
     };
     Verdict {
         kind,
@@ -245,7 +204,7 @@ fn judge_transport(status: &Status, source: &(dyn StdError + 'static)) -> Verdic
         effect,
         again: true,
         settled: false,
-        fault: Fault::Gone,
+        fault,
     }
 }
 

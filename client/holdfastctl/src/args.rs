@@ -1,6 +1,6 @@
 //! Options, value parsers and help texts that the commands share, and the arguments of the simple commands.
 //!
-//! This module does not depend on any command. `cli` builds the command line from both.
+//! This module does not depend on `commands`. `cli` builds the command line from this module and `commands`.
 
 mod bench;
 pub mod examples;
@@ -18,6 +18,16 @@ pub use self::{
     values::{bytes, duration, id, lease_id, number},
 };
 use crate::{encoding::Encoding, exit::Failure};
+
+/// Applies command-line flags to a request builder.
+pub trait SetIf: Sized {
+    /// Calls the builder method `option` if `is_set` is true.
+    fn set_if(self, is_set: bool, option: impl FnOnce(Self) -> Self) -> Self {
+        if is_set { option(self) } else { self }
+    }
+}
+
+impl<T> SetIf for T {}
 
 #[derive(Clone, Debug, ClapArgs)]
 pub struct PutArgs {
@@ -58,20 +68,11 @@ impl PutArgs {
                 }
             }
         };
-        let mut put = Put::new(encoding.decode_arg(&self.key)?, value);
-        if self.lease != 0 {
-            put = put.lease(self.lease as i64);
-        }
-        if self.prev_kv {
-            put = put.prev_kv();
-        }
-        if self.ignore_value {
-            put = put.ignore_value();
-        }
-        if self.ignore_lease {
-            put = put.ignore_lease();
-        }
-        Ok(put)
+        let put = Put::new(encoding.decode_arg(&self.key)?, value).lease(self.lease as i64);
+        Ok(put
+            .set_if(self.prev_kv, Put::prev_kv)
+            .set_if(self.ignore_value, Put::ignore_value)
+            .set_if(self.ignore_lease, Put::ignore_lease))
     }
 }
 
@@ -180,22 +181,12 @@ impl GetArgs {
         if let Some(end) = &self.range_end {
             get = get.range_end(encoding.decode_arg(end)?);
         }
-        if self.prefix {
-            get = get.prefix();
-        }
-        if self.from_key {
-            get = get.from_key();
-        }
-        if self.keys_only {
-            get = get.keys_only();
-        }
-        if self.count_only {
-            get = get.count_only();
-        }
-        if self.consistency == Consistency::S {
-            get = get.serializable();
-        }
-        Ok(get)
+        Ok(get
+            .set_if(self.prefix, Get::prefix)
+            .set_if(self.from_key, Get::from_key)
+            .set_if(self.keys_only, Get::keys_only)
+            .set_if(self.count_only, Get::count_only)
+            .set_if(self.consistency == Consistency::S, Get::serializable))
     }
 }
 
@@ -223,16 +214,10 @@ impl DelArgs {
         if let Some(end) = &self.range_end {
             delete = delete.range_end(encoding.decode_arg(end)?);
         }
-        if self.prefix {
-            delete = delete.prefix();
-        }
-        if self.from_key {
-            delete = delete.from_key();
-        }
-        if self.prev_kv {
-            delete = delete.prev_kv();
-        }
-        Ok(delete)
+        Ok(delete
+            .set_if(self.prefix, Delete::prefix)
+            .set_if(self.from_key, Delete::from_key)
+            .set_if(self.prev_kv, Delete::prev_kv))
     }
 }
 

@@ -76,7 +76,7 @@ struct Progress {
     stop: AtomicBool,
     /// The next key that `fill` puts.
     next_key: AtomicU64,
-    /// The time of the last measured response, in microseconds since `begun`.
+    /// The time of the last measured response, in microseconds since the run began.
     last_us: AtomicU64,
     /// The longest time between two measured responses.
     stall_us: AtomicU64,
@@ -103,7 +103,7 @@ impl Progress {
         self.is_measured.store(true, Ordering::Relaxed);
     }
 
-    /// Records a response, or the end of the run, for the longest stall.
+    /// Updates the longest time without a response. Called for each response, and at the end of the run.
     fn answered(&self) {
         let now = self.now_us();
         let last = self.last_us.swap(now, Ordering::Relaxed);

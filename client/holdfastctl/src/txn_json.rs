@@ -3,7 +3,7 @@
 use holdfast_client::{Bytes, Compare, CompareResult, Delete, Get, Op, Put, Txn};
 use serde::Deserialize;
 
-use crate::{encoding::Encoding, exit::Failure};
+use crate::{args::SetIf, encoding::Encoding, exit::Failure};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -197,17 +197,12 @@ fn operation(op: JsonOp, encoding: Encoding) -> Result<Op, Failure> {
                 None if put.ignore_value => Bytes::new(),
                 None => return Err(Failure::usage("put needs a value or ignore_value")),
             };
-            let mut request = Put::new(put.key.decode(encoding)?, value).lease(put.lease);
-            if put.prev_kv {
-                request = request.prev_kv();
-            }
-            if put.ignore_value {
-                request = request.ignore_value();
-            }
-            if put.ignore_lease {
-                request = request.ignore_lease();
-            }
-            request.into()
+            let request = Put::new(put.key.decode(encoding)?, value).lease(put.lease);
+            request
+                .set_if(put.prev_kv, Put::prev_kv)
+                .set_if(put.ignore_value, Put::ignore_value)
+                .set_if(put.ignore_lease, Put::ignore_lease)
+                .into()
         }
         JsonOp::Get(range) => {
             if range.prev_kv.is_some() {
@@ -219,19 +214,11 @@ fn operation(op: JsonOp, encoding: Encoding) -> Result<Op, Failure> {
             if let Some(end) = range.range_end {
                 get = get.range_end(end.decode(encoding)?);
             }
-            if range.prefix {
-                get = get.prefix();
-            }
-            if range.from_key {
-                get = get.from_key();
-            }
-            if range.keys_only == Some(true) {
-                get = get.keys_only();
-            }
-            if range.count_only == Some(true) {
-                get = get.count_only();
-            }
-            get.into()
+            get.set_if(range.prefix, Get::prefix)
+                .set_if(range.from_key, Get::from_key)
+                .set_if(range.keys_only == Some(true), Get::keys_only)
+                .set_if(range.count_only == Some(true), Get::count_only)
+                .into()
         }
         JsonOp::Delete(range) => {
             let only_get = range.limit.is_some()
@@ -247,16 +234,11 @@ fn operation(op: JsonOp, encoding: Encoding) -> Result<Op, Failure> {
             if let Some(end) = range.range_end {
                 delete = delete.range_end(end.decode(encoding)?);
             }
-            if range.prefix {
-                delete = delete.prefix();
-            }
-            if range.from_key {
-                delete = delete.from_key();
-            }
-            if range.prev_kv == Some(true) {
-                delete = delete.prev_kv();
-            }
-            delete.into()
+            delete
+                .set_if(range.prefix, Delete::prefix)
+                .set_if(range.from_key, Delete::from_key)
+                .set_if(range.prev_kv == Some(true), Delete::prev_kv)
+                .into()
         }
         JsonOp::Txn(txn) => build(txn, encoding)?.into(),
     })
@@ -301,60 +283,46 @@ mod tests {
 
     #[test]
     fn what_is_not_understood_is_refused() {
-        for (text, reason) in [
-            ("", "object"),
-            ("[]", "object"),
-            ("{", "EOF"),
-            (
-                r#"{"compare": [{"mod": "k", "version": "k", "is": "=", "to": 1}]}"#,
-                "one of",
-            ),
-            (
-                r#"{"compare": [{"mod": "k", "value": "k", "is": "=", "to": "v"}]}"#,
-                "one of",
-            ),
-            (r#"{"compare": [{"is": "=", "to": 1}]}"#, "one of"),
-            (
-                r#"{"compare": [{"mod": "k", "is": "=", "to": 1, "x": 1}]}"#,
-                "unknown field",
-            ),
-            (r#"{"then": []}"#, "unknown field"),
-            (r#"{"success": [{"put": {"key": "k"}}]}"#, "needs a value"),
-            (
-                r#"{"success": [{"put": {"key": "k", "value": "v", "x": 1}}]}"#,
-                "unknown field",
-            ),
-            (
-                r#"{"success": [{"watch": {"key": "k"}}]}"#,
-                "unknown variant",
-            ),
-            (
-                r#"{"success": [{"get": {"key": "k", "prev_kv": true}}]}"#,
-                "prev_kv",
-            ),
-            (
-                r#"{"success": [{"delete": {"key": "k", "limit": 1}}]}"#,
-                "delete takes",
-            ),
-            (
-                r#"{"compare": [{"mod": "k", "is": "=", "to": "x"}]}"#,
-                "only a value",
-            ),
-            (
-                r#"{"compare": [{"value": "k", "is": "=", "to": 1}]}"#,
-                "to a string",
-            ),
-            (
-                r#"{"compare": [{"mod": "k", "is": "~", "to": 1}]}"#,
-                "variant",
-            ),
-            (
-                r#"{"success": [{"get": {"key": {"hex": "0"}}}]}"#,
-                "hexadecimal",
-            ),
-        ] {
+        let refused = |text: &str, reason: &str| {
             let error = parse(text, Encoding::Text).expect_err(text).to_string();
             assert!(error.contains(reason), "{text}: {error}");
+        };
+        refused("", "object");
+        refused("[]", "object");
+        refused("{", "EOF");
+        refused(r#"{"then": []}"#, "unknown field");
+        for (compare, reason) in [
+            (
+                r#"{"mod": "k", "version": "k", "is": "=", "to": 1}"#,
+                "one of",
+            ),
+            (
+                r#"{"mod": "k", "value": "k", "is": "=", "to": "v"}"#,
+                "one of",
+            ),
+            (r#"{"is": "=", "to": 1}"#, "one of"),
+            (
+                r#"{"mod": "k", "is": "=", "to": 1, "x": 1}"#,
+                "unknown field",
+            ),
+            (r#"{"mod": "k", "is": "=", "to": "x"}"#, "only a value"),
+            (r#"{"value": "k", "is": "=", "to": 1}"#, "to a string"),
+            (r#"{"mod": "k", "is": "~", "to": 1}"#, "variant"),
+        ] {
+            refused(&format!(r#"{{"compare": [{compare}]}}"#), reason);
+        }
+        for (op, reason) in [
+            (r#"{"put": {"key": "k"}}"#, "needs a value"),
+            (
+                r#"{"put": {"key": "k", "value": "v", "x": 1}}"#,
+                "unknown field",
+            ),
+            (r#"{"watch": {"key": "k"}}"#, "unknown variant"),
+            (r#"{"get": {"key": "k", "prev_kv": true}}"#, "prev_kv"),
+            (r#"{"delete": {"key": "k", "limit": 1}}"#, "delete takes"),
+            (r#"{"get": {"key": {"hex": "0"}}}"#, "hexadecimal"),
+        ] {
+            refused(&format!(r#"{{"success": [{op}]}}"#), reason);
         }
     }
 }

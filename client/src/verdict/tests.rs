@@ -9,179 +9,69 @@ fn verdict(code: Code, message: &str) -> Verdict {
 /// Checks the error kind, the effect and the retry decision for each error message of etcd.
 #[test]
 fn statuses_of_etcd() {
+    let check = |code, expected: (Effect, bool), cases: &[(&str, &str)]| {
+        for &(message, kind) in cases {
+            let verdict = verdict(code, &format!("etcdserver: {message}"));
+            let name = format!("{:?}", verdict.kind);
+            assert!(name.starts_with(kind), "{message}: {name}");
+            assert_eq!((verdict.effect, verdict.again), expected, "{message}");
+        }
+    };
+
+    let refused = (Effect::None, false);
     let cases = [
+        ("key is not provided", "EmptyKey"),
+        ("key not found", "KeyNotFound"),
+        ("value is provided", "ValueProvided"),
+        ("lease is provided", "LeaseProvided"),
+        ("too many operations in txn request", "TooManyOperations"),
+        ("duplicate key given in txn request", "DuplicateKey"),
+        ("invalid sort option", "InvalidSort"),
+        ("request is too large", "TooLarge"),
+    ];
+    check(Code::InvalidArgument, refused, &cases);
+    let cases = [("requested lease not found", "LeaseNotFound")];
+    check(Code::NotFound, refused, &cases);
+    let cases = [
+        ("mvcc: required revision has been compacted", "Compacted"),
         (
-            Code::InvalidArgument,
-            "key is not provided",
-            "EmptyKey",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::InvalidArgument,
-            "key not found",
-            "KeyNotFound",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::InvalidArgument,
-            "value is provided",
-            "ValueProvided",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::InvalidArgument,
-            "lease is provided",
-            "LeaseProvided",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::NotFound,
-            "requested lease not found",
-            "LeaseNotFound",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::InvalidArgument,
-            "too many operations in txn request",
-            "TooManyOperations",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::InvalidArgument,
-            "duplicate key given in txn request",
-            "DuplicateKey",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::InvalidArgument,
-            "invalid sort option",
-            "InvalidSort",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::InvalidArgument,
-            "request is too large",
-            "TooLarge",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::OutOfRange,
-            "mvcc: required revision has been compacted",
-            "Compacted",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::OutOfRange,
             "mvcc: required revision is a future revision",
             "FutureRevision",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::ResourceExhausted,
-            "mvcc: database space exceeded",
-            "NoSpace",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::ResourceExhausted,
-            "mvcc: database space exceeded: keyspace \"orders\" (owner: shop)",
-            "Refused",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::ResourceExhausted,
-            "too many requests",
-            "Overloaded",
-            Effect::None,
-            true,
-        ),
-        (
-            Code::Unavailable,
-            "no leader",
-            "NoLeader",
-            Effect::None,
-            true,
-        ),
-        (
-            Code::FailedPrecondition,
-            "not leader",
-            "NoLeader",
-            Effect::None,
-            true,
-        ),
-        (
-            Code::Unavailable,
-            "server stopped",
-            "Stopping",
-            Effect::Unknown,
-            true,
-        ),
-        (
-            Code::Unavailable,
-            "leader changed",
-            "Interrupted",
-            Effect::Unknown,
-            true,
-        ),
-        (
-            Code::Unavailable,
-            "request timed out",
-            "Interrupted",
-            Effect::Unknown,
-            true,
-        ),
-        (
-            Code::DeadlineExceeded,
-            "context deadline exceeded",
-            "Interrupted",
-            Effect::Unknown,
-            true,
-        ),
-        (
-            Code::PermissionDenied,
-            "permission denied",
-            "Denied",
-            Effect::None,
-            false,
-        ),
-        (
-            Code::DataLoss,
-            "corrupt cluster",
-            "Corrupt",
-            Effect::Unknown,
-            false,
-        ),
-        (
-            Code::FailedPrecondition,
-            "bad leader transferee",
-            "Refused",
-            Effect::None,
-            false,
         ),
     ];
-    for (code, message, kind, effect, again) in cases {
-        let verdict = verdict(code, &format!("etcdserver: {message}"));
-        let name = format!("{:?}", verdict.kind);
-        assert!(name.starts_with(kind), "{message}: {name}");
-        assert_eq!(
-            (verdict.effect, verdict.again),
-            (effect, again),
-            "{message}"
-        );
-    }
+    check(Code::OutOfRange, refused, &cases);
+    let cases = [
+        ("mvcc: database space exceeded", "NoSpace"),
+        (
+            "mvcc: database space exceeded: keyspace \"orders\" (owner: shop)",
+            "Refused",
+        ),
+    ];
+    check(Code::ResourceExhausted, refused, &cases);
+    let cases = [("permission denied", "Denied")];
+    check(Code::PermissionDenied, refused, &cases);
+    let cases = [("bad leader transferee", "Refused")];
+    check(Code::FailedPrecondition, refused, &cases);
+
+    let retried = (Effect::None, true);
+    let cases = [("too many requests", "Overloaded")];
+    check(Code::ResourceExhausted, retried, &cases);
+    check(Code::Unavailable, retried, &[("no leader", "NoLeader")]);
+    let cases = [("not leader", "NoLeader")];
+    check(Code::FailedPrecondition, retried, &cases);
+
+    let interrupted = (Effect::Unknown, true);
+    let cases = [
+        ("server stopped", "Stopping"),
+        ("leader changed", "Interrupted"),
+        ("request timed out", "Interrupted"),
+    ];
+    check(Code::Unavailable, interrupted, &cases);
+    let cases = [("context deadline exceeded", "Interrupted")];
+    check(Code::DeadlineExceeded, interrupted, &cases);
+
+    let fatal = (Effect::Unknown, false);
+    check(Code::DataLoss, fatal, &[("corrupt cluster", "Corrupt")]);
 }
 
 #[test]
@@ -272,22 +162,15 @@ fn only_the_outcome_metadata_proves_that_a_write_had_no_effect() {
         let verdict = judge(&status);
         (verdict.effect, verdict.settled)
     };
-    let stopped = "etcdserver: server stopped";
-    assert_eq!(
-        judged(Code::Unavailable, stopped, None),
-        (Effect::Unknown, false)
-    );
-    assert_eq!(
-        judged(Code::Unavailable, stopped, Some(outcome::NOT_APPENDED)),
-        (Effect::None, false)
-    );
+    let stopped = (Code::Unavailable, "etcdserver: server stopped");
     let compacted = "etcdserver: mvcc: required revision has been compacted";
-    assert_eq!(
-        judged(Code::OutOfRange, compacted, None),
-        (Effect::None, false)
-    );
-    assert_eq!(
-        judged(Code::OutOfRange, compacted, Some(outcome::REFUSED)),
-        (Effect::None, true)
-    );
+    let compacted = (Code::OutOfRange, compacted);
+    for ((code, message), said, expected) in [
+        (stopped, None, (Effect::Unknown, false)),
+        (stopped, Some(outcome::NOT_APPENDED), (Effect::None, false)),
+        (compacted, None, (Effect::None, false)),
+        (compacted, Some(outcome::REFUSED), (Effect::None, true)),
+    ] {
+        assert_eq!(judged(code, message, said), expected, "{message}: {said:?}");
+    }
 }

@@ -23,7 +23,7 @@ fn traits() {
     is_shareable::<(Get<Client>, Put<Client>, Delete<Client>, Txn<Client>)>();
     is_plain::<(Effect, ServerKind, SortOrder, SortTarget, CompareResult)>();
     let _: (ClientBuilder, Txn, Unbound) = Default::default();
-    // The futures are `Send`.
+    // `spawn` compiles only if the client's futures are `Send`.
     tokio::spawn(program());
 }
 

@@ -12,7 +12,7 @@ use crate::a6b908e::{self, TIME, is_plain, is_shareable};
 fn traits() {
     is_shareable::<(EndpointStatus, StaleGet, StaleRead)>();
     is_plain::<BreakerState>();
-    // The futures are `Send`.
+    // `spawn` compiles only if the client's futures are `Send`.
     tokio::spawn(program());
 }
 

@@ -4,13 +4,6 @@ use super::*;
 
 #[tonic::async_trait]
 impl Maintenance for Service {
-    async fn alarm(
-        &self,
-        _: Request<pb::AlarmRequest>,
-    ) -> Result<Response<pb::AlarmResponse>, Status> {
-        Err(Status::unimplemented("mock"))
-    }
-
     async fn status(
         &self,
         _: Request<pb::StatusRequest>,
@@ -34,12 +27,5 @@ impl Maintenance for Service {
             hash: 0xabc0 + revision as u32,
             ..Default::default()
         }))
-    }
-
-    async fn move_leader(
-        &self,
-        _: Request<pb::MoveLeaderRequest>,
-    ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        Err(Status::unimplemented("mock"))
     }
 }

@@ -152,13 +152,13 @@ impl World {
         *self.script.lock() = Some(Box::new(script));
     }
 
-    /// Gives the next writes these fates, in order. All later writes get the last one.
+    /// Sets how the mock handles the next writes, in order. The last entry also applies to all later writes.
     pub fn script_in_order<const N: usize>(&self, fates: [Fate; N]) {
         let sent = AtomicUsize::new(0);
         self.script(move |_| fates[sent.fetch_add(1, Ordering::Relaxed).min(N - 1)].clone());
     }
 
-    /// Gives each write that is marked as a retry the fate `retry`, and every other write the fate `first`.
+    /// Handles each write that is marked as a retry as `retry` says, and every other write as `first` says.
     pub fn script_attempts(&self, first: Fate, retry: Fate) {
         self.script(move |write| if write.retry { &retry } else { &first }.clone());
     }

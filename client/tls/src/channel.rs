@@ -28,8 +28,7 @@ impl Dialer {
                 let stream = dialer.secure(host, socket).await?;
                 let stream = match dialer {
                     Self::ToHost(_) => Prefaced::now(stream).await.map_err(failed)?,
-                    // Between nodes, skip the round trip that waits for a refusal, because the refusing node logs the
-                    // reason.
+                    // Between nodes, do not wait a round trip for a TLS refusal. The refusing node logs the reason.
                     _ => Prefaced::later(stream),
                 };
                 Ok::<_, StdError>(TokioIo::new(Gathering::new(stream)))

@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn this_process_can_be_read_and_one_that_is_not_there_cannot() {
         assert!(used(&[std::process::id()]).is_ok());
-        // Above the largest pid that Linux gives out (2^22).
+        // No process has this id, because Linux assigns pids only up to 2^22.
         assert!(used(&[u32::MAX]).is_err());
     }
 }

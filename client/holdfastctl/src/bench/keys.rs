@@ -71,9 +71,9 @@ impl Keys {
         let written = self.writes.load(Ordering::Relaxed).min(span);
         let batches = written.div_ceil(DELETE_BATCH_KEYS);
         let mut bounds: Vec<Bytes> = (0..batches).map(|n| self.key(span / batches * n)).collect();
-        // Numbers of more than ten digits do not sort by their value.
+        // Sort the bounds as bytes, because keys with more than ten digits are not in numeric order.
         bounds.sort();
-        // The colon follows the digits in ASCII.
+        // The colon follows the digits in ASCII, so this bound is above every numbered key.
         bounds.push(format!("{}:", self.prefix).into());
         bounds
     }

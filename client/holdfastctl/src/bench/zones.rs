@@ -98,7 +98,7 @@ pub async fn run(global: &Global, args: &ZonesArgs, screen: &mut Screen) -> Resu
     let measured = signals.race(measured).await;
     let mut failed = false;
     for (name, created) in names.iter().zip(&created) {
-        // If the creation was refused, the name may belong to a user's keyspace.
+        // Do not drop a keyspace whose creation was refused, because the name may belong to a user's keyspace.
         let is_refused = created.as_ref().is_err_and(|e| e.effect() == Effect::None);
         if !is_refused
             && let Err(error) = client.drop_keyspace(name, name, true).await

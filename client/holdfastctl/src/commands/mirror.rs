@@ -207,7 +207,7 @@ impl<'a> Mirror<'a> {
                 "the state key has revision {revision}, which the source has not reached; delete the key to start again"
             )));
         }
-        // While no mirror ran, leases may have ended in the destination.
+        // Copy again if there are leases, because their copies may have expired while no mirror was running.
         if revision == 0 || mirror.leases.are_needed().await? {
             mirror.copy_at(revision);
         }

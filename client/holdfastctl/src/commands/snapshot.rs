@@ -201,7 +201,7 @@ async fn save(
     mut recipients: Recipients,
 ) -> Result<Vec<Contents>, Failure> {
     let failed = |error: io::Error| of_file(path, error);
-    // The rename would replace a device or a pipe.
+    // Refuse a path that is not a regular file, because the final rename would replace a device or a pipe.
     if fs::metadata(path).is_ok_and(|present| !present.is_file()) {
         return Err(Failure::usage(format!(
             "{} is not a regular file",

@@ -12,12 +12,13 @@ use std::{
 
 use clap::{Args, Parser};
 use futures_util::{Stream, StreamExt, stream::SelectAll};
-use holdfast_client::{Client, Event, WatchResponse, WatchStream};
+use holdfast_client::{Client, Event, Watch, WatchResponse, WatchStream};
 use serde_json::{Value, json};
 use tokio::{process::Command, sync::mpsc};
 
 use super::kv;
 use crate::{
+    args::SetIf,
     encoding::Encoding,
     etcdctl,
     exit::{Code, Failure, warn},
@@ -113,7 +114,7 @@ pub async fn run(client: &Client, args: WatchArgs, screen: &mut Screen) -> Resul
     }
     let mut lines = args.interactive.then(read_lines);
     let mut events_left = args.count.unwrap_or(u64::MAX);
-    // The answers to the last `progress` command.
+    // The watches' responses to the last interactive `progress` command.
     let mut answers: Vec<WatchResponse> = Vec::new();
     while events_left > 0 {
         tokio::select! {
@@ -165,15 +166,10 @@ async fn start(
     if let Some(end) = &options.range_end {
         watch = watch.range_end(encoding.decode_arg(end)?);
     }
-    if options.prefix {
-        watch = watch.prefix();
-    }
-    if options.prev_kv {
-        watch = watch.prev_kv();
-    }
-    if options.progress_notify {
-        watch = watch.progress_notify();
-    }
+    let watch = watch
+        .set_if(options.prefix, Watch::prefix)
+        .set_if(options.prev_kv, Watch::prev_kv)
+        .set_if(options.progress_notify, Watch::progress_notify);
     Ok(Running {
         stream: watch.await?,
         command: options.command(),

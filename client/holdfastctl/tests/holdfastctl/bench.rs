@@ -1,4 +1,4 @@
-//! Benchmarks leave the data of a cluster as they found it.
+//! Tests that benchmarks leave the data of a cluster unchanged.
 
 use crate::cluster::{Cluster, THREE_ZONES};
 
@@ -12,11 +12,11 @@ fn no_workload_changes_or_leaves_a_key() {
     cluster.output("holdfastctl put bench/0000000001 mine");
     let before = cluster.output(ALL_KEYS);
     for workload in ["get", "put", "mixed", "txn", "fill"] {
-        // On a busy machine, a short run may end without an answer.
+        // Retry, because on a busy machine a short run may end before any request is answered.
         cluster.until_ok(&format!("holdfastctl bench {workload} {SHORT}"));
         assert_eq!(cluster.output(ALL_KEYS), before, "{workload}");
     }
-    // The first of these fails after it has written its keys.
+    // The first of these invalid benchmarks fails only after it has written its keys.
     for wrong in [
         "--pids 4294967295",
         "--prefix bench/",

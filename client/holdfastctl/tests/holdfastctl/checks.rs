@@ -19,7 +19,7 @@ fn a_voter_that_cannot_be_replicated_to_does_not_count() {
         });
         assert_eq!(status.code, 6);
         assert!(status.stdout.contains("\tnot replicating\t"), "{status:?}");
-        // A leader that has just taken over has not yet tried to replicate.
+        // Retry, because a newly elected leader has not yet tried to replicate to its followers.
         let ran = cluster.until(&format!("{what_if} {options}"), |ran| ran.code == 6);
         assert!(ran.stdout.contains("no quorum"), "{ran:?}");
     }
@@ -49,7 +49,7 @@ fn a_keyspace_over_its_quota_fails_the_check_until_it_has_space() {
     let put = "head -c 20000 /dev/zero | holdfastctl --keyspace small put k";
     cluster.until(put, |ran| ran.stderr.contains("space exceeded"));
     until_full();
-    // From here on, the check follows without any put.
+    // From here on, `status --check` must reflect each change of the quota without a further put.
     cluster.output("holdfastctl keyspace alter small --bytes-max 1MiB");
     cluster.until_ok(check);
     cluster.output("holdfastctl keyspace alter small --bytes-max 32KiB");

@@ -28,14 +28,14 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts one node for each entry, with ids from 1, and waits until nothing is at risk.
+    /// Starts one node per entry of `zones`, with ids from 1, and waits until no keyspace is at risk.
     pub fn start(zones: &[&str]) -> Self {
         Self::start_with_backup(zones, false)
     }
 
     /// Like [`Self::start`], with a continuous backup to a directory if `has_backup` is set.
     pub fn start_with_backup(zones: &[&str], has_backup: bool) -> Self {
-        // A test may start two clusters, so it may hold the lock already.
+        // Take the `MACHINE` lock recursively, because a test that starts two clusters already holds it.
         let (_shared, runtime) = (MACHINE.read_recursive(), Runtime::new().unwrap());
         let (mut rng, count) = (rand::make_rng(), zones.len() as u64);
         let servers = holdfast_launcher::Cluster::start_of(&mut rng, count, |config| {
@@ -96,7 +96,7 @@ impl Cluster {
         self.runtime.block_on(self.servers.node_mut(id).term());
     }
 
-    /// Starts a command that runs until the result is dropped.
+    /// Starts a command in the background. It runs until the returned `Process` is dropped.
     pub fn spawn(&self, command: &str) -> Process {
         Process(self.shell(&format!("exec {command}")).spawn().unwrap())
     }
@@ -153,7 +153,7 @@ impl Cluster {
         serde_json::from_str(&self.output(script)).unwrap()
     }
 
-    /// Repeats a script until its result is as wanted.
+    /// Repeats a script until `is_wanted` accepts its result.
     pub fn until(&self, script: &str, mut is_wanted: impl FnMut(&Ran) -> bool) -> Ran {
         until_blocking(script, PATIENCE, || {
             let ran = self.run(script);

@@ -1,4 +1,4 @@
-//! watch, lease, lock, elect and endpoint, as a script uses them.
+//! Tests of the commands `watch`, `lease`, `lock`, `elect` and `endpoint` in shell scripts.
 
 use holdfast_testing::ports::free_address;
 

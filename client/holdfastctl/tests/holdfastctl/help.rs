@@ -7,7 +7,7 @@ fn run_examples(cluster: &Cluster, command: &str) -> bool {
     let help = cluster.output(&format!("COLUMNS=40 {command} --help"));
     let examples = help.split_once("\nExamples:\n");
     if let Some((_, script)) = examples {
-        // Checks fail for a moment after an earlier example has moved a leader.
+        // Retry, because a health check fails briefly after an earlier example has moved a leader.
         let ran = cluster.until_ok(script);
         assert!(!ran.stderr.contains("warning"), "{script}: {ran:?}");
     }

@@ -1,4 +1,4 @@
-//! Input as people bring it: empty, cut off, from another editor, or written for etcdctl.
+//! Tests of unusual input: empty, truncated, saved by another editor, or written for etcdctl.
 
 use serde_json::json;
 
@@ -63,7 +63,7 @@ fn empty_variables_and_list_entries_count_as_not_set() {
     assert_eq!(found, "k\nv\n");
 }
 
-/// The expected forms are those of etcdctl 3.5.
+/// The expected output is that of etcdctl 3.5.
 #[test]
 fn commands_of_etcdctl_print_what_etcdctl_prints() {
     let cluster = Cluster::start(&["a"]);

@@ -72,7 +72,7 @@ async fn namespaces(root: &Client) {
     assert_eq!(events[1].prev_kv, events[0].kv);
 }
 
-/// Contenders share one lease. The second one gives up while it waits.
+/// Checks the order in which contenders with one shared lease get a lock. The second one cancels while it waits.
 async fn lock_order(client: Client) {
     let lease = lease(&client).await;
     let first = client.lock("l", &lease).await.unwrap();
@@ -89,7 +89,7 @@ async fn lock_order(client: Client) {
     waiters.remove(0).abort();
     until_keys(&client, "l/", 3).await;
 
-    // These give up while their keys are written. A key that stayed would block the last `try_lock`.
+    // Cancel contenders while their keys are being written. A leftover key would block the last `try_lock`.
     for micros in (0..5_000).step_by(500) {
         let limit = Duration::from_micros(micros);
         assert!(timeout(limit, client.lock("l", &lease)).await.is_err());

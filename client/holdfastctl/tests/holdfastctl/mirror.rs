@@ -4,7 +4,7 @@ use holdfast_launcher::Process;
 
 use crate::cluster::{Cluster, THREE_ZONES};
 
-/// Two stores, as the options that select them.
+/// The source and the destination of a mirror, as command-line options.
 pub struct Pair<'a> {
     pub cluster: &'a Cluster,
     /// Global options for the source.
@@ -16,7 +16,7 @@ pub struct Pair<'a> {
 }
 
 impl Pair<'_> {
-    /// Defines the shell functions `src`, `dst` and `mirror`.
+    /// Adds definitions of the shell functions `src`, `dst` and `mirror` to a script.
     fn script(&self, script: &str) -> String {
         let (source, destination, target) = (&self.source, &self.destination, &self.target);
         format!(
@@ -153,12 +153,12 @@ impl Pair<'_> {
             "{copied}"
         );
 
-        // The copy of the lease ends while no mirror runs.
+        // The destination's copy of the lease ends while no mirror is running.
         let options = "--prefix l/ --state-key lease-state";
         self.output(&format!("mirror {options} --once; dst lease revoke {id}"));
         let _mirror = self.spawn(options);
         self.until_equal("l/");
-        // It also ends while the mirror runs.
+        // The destination's copy of the lease ends again, this time while the mirror is running.
         self.output(&format!(
             "dst lease revoke {id}; src put l/second v --lease {id}"
         ));
@@ -215,7 +215,7 @@ fn a_watch_that_moves_to_the_destination_is_not_silent() {
     mirror("copy", "");
     assert_eq!(revision("copy"), raised, "one jump is enough");
 
-    // The history of other keys is compacted only on request.
+    // The mirror compacts a destination that also has other keys only if the user requests it.
     let ran = mirror("shared", "--prefix a/");
     assert!(ran.stderr.contains("--raise-revision always"), "{ran:?}");
     assert_eq!(revision("shared"), 3);

@@ -22,7 +22,7 @@ fn run(endpoints: &[String], args: &[&str], stdin: &[u8]) -> Output {
         .stderr(Stdio::piped())
         .spawn()
         .expect("the tool starts");
-    // The tool need not read it all.
+    // Ignore a write error, because holdfastctl may exit before it has read all input.
     let _ = child.stdin.take().expect("piped").write_all(stdin);
     child.wait_with_output().expect("the tool ends")
 }
@@ -131,10 +131,10 @@ fn exit_codes() {
     let _alone = MACHINE.write();
     let mut mock = Mock::holdfast(&["zone-a"]);
     let urls = mock.urls();
-    // 5: the key was not found. A count of zero is not a failure.
+    // Exit code 5: the key was not found. A count of zero is not a failure.
     expect(&run(&urls, &["get", "k"], b""), 5, "");
     expect(&run(&urls, &["get", "k", "--count-only"], b""), 0, "0\n");
-    // 2: a usage error. No request is sent.
+    // Exit code 2: a usage error. No request is sent.
     expect_error(&run(&urls, &["get"], b""), 2, "KEY");
     expect_error(
         &run(&urls, &["txn"], b"nonsense\n"),
@@ -156,22 +156,22 @@ fn exit_codes() {
         2,
         "visible ASCII",
     );
-    // 1: refused.
+    // Exit code 1: the server refused the request.
     let refuse =
         |message: &'static str| move |_: &_| Fate::Refused(Status::invalid_argument(message));
     mock.world
         .script(refuse("etcdserver: request is too large"));
     expect_error(&run(&urls, &["put", "k", "v"], b""), 1, "too large");
-    // 3: the outcome is unknown.
+    // Exit code 3: the outcome of a write is unknown.
     mock.world.script(|_| Fate::Silence);
     let args = ["put", "k", "v", "--timeout", "300ms"];
     expect_error(&run(&urls, &args, b""), 3, "effect unknown");
-    // 4: a read timed out.
+    // Exit code 4: a read timed out.
     mock.nodes[0].stall();
     let read = ["get", "k", "--timeout", "300ms"];
     expect_error(&run(&urls, &read, b""), 4, "300ms");
     mock.nodes[0].resume();
-    // 4: no node has a leader, or no node is reachable.
+    // Exit code 4: no node has a leader, or no node is reachable.
     mock.world
         .script(|_| Fate::Refused(Status::unavailable("etcdserver: no leader")));
     // On a slow machine, the timeout can expire before the refusal arrives. That gives exit code 3.
@@ -204,7 +204,7 @@ fn the_timeout_that_was_given_holds_at_first_contact() {
     mock.nodes[0].stall();
     std::thread::scope(|scope| {
         let patient = scope.spawn(|| run(&urls, &["put", "k", "v", "--timeout", "60s"], b""));
-        // This is longer than the client's default of two seconds.
+        // Wait longer than the client's default connect timeout of two seconds.
         std::thread::sleep(std::time::Duration::from_secs(3));
         mock.nodes[0].resume();
         expect(&patient.join().expect("the tool was run"), 0, "OK\n");

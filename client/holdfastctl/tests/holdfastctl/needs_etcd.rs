@@ -1,4 +1,4 @@
-//! The library and the tool against etcd, and beside etcdctl.
+//! Tests of the client library and holdfastctl that need an installed etcd or etcdctl.
 
 use holdfast_launcher::Process;
 use holdfast_testing::ports::free_address;

@@ -46,7 +46,7 @@ impl Mirror<'_> {
         Ok(())
     }
 
-    /// Asks the destination to raise its revision above `above`. Returns the reason if it sends no such request.
+    /// Asks the destination to raise its revision above `above`. If the request is skipped, returns the reason.
     async fn try_raise(&mut self, above: i64) -> holdfast_client::Result<Option<&'static str>> {
         if self.destination.client.server_kind() == ServerKind::Etcd {
             return Ok(Some("etcd does not support this"));

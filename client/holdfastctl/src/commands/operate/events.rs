@@ -85,7 +85,7 @@ fn row(event: &ClusterEvent) -> [String; 5] {
         event.kind.clone(),
         event.subject.clone(),
         seen_by.unwrap_or_default(),
-        // The text may quote an error of several lines.
+        // Keep each event on one line, even if its text quotes a multi-line error.
         event.text.replace(char::is_control, " "),
     ]
 }

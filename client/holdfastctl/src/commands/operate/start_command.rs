@@ -46,7 +46,7 @@ fn address(
     if address.parse::<SocketAddr>().is_ok() {
         return write!(f, " --{kind}-addr {}", quote(&address));
     }
-    // A node listens on an IP address, not on a host name.
+    // The listen URL needs an IP address, because a node cannot listen on a host name.
     let url = quote(&format!("http://{address}"));
     write!(
         f,

@@ -50,7 +50,7 @@ pub enum UpgradeCommand {
     },
 }
 
-/// Major, minor and patch number.
+/// A Holdfast version: its major, minor and patch number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version(u32, u32, u32);
 

@@ -119,7 +119,7 @@ pub struct Waiter {
     /// The exit code and the advice after a timeout.
     on_timeout: (Code, &'static str),
     meter: Meter,
-    /// The last line, and when it was shown.
+    /// The last progress line, and when it was shown.
     shown: Option<(String, Instant)>,
     is_terminal: bool,
 }

@@ -61,7 +61,7 @@ impl UserFlags {
 }
 
 impl Saved {
-    /// Builds the value from the users and roles of a backup.
+    /// Wraps the users and roles of a backup. `is_whole` is true if the restore covers all keyspaces.
     pub fn of(accounts: BackupAccounts, is_whole: bool) -> Self {
         let is_empty = accounts.users.is_empty() && accounts.roles.is_empty();
         Self {

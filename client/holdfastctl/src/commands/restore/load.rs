@@ -332,7 +332,7 @@ struct Loader<'a> {
     contents: &'a Contents,
     begun: BeginRestoreResponse,
     keep_leases: bool,
-    /// The records of the next request.
+    /// The records that are collected for the next load request.
     chunk: BackupRecords,
     chunk_bytes: usize,
     keys: u64,

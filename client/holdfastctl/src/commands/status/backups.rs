@@ -1,4 +1,4 @@
-//! The backups of the keyspaces, as their leaders report them. A cluster without backups gets no lines.
+//! Prints the backup state of each keyspace, as its leader reports it. Prints nothing for a cluster without backups.
 
 use std::{collections::BTreeMap, time::Duration};
 

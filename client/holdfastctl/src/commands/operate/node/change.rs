@@ -165,7 +165,7 @@ pub async fn drain(
     let waiter = waiter("draining", &node.label(), &target.wait);
     let list = until(client, waiter, |list| {
         let now = member_list::by_id(list, node.id())?;
-        // Without a leader, the replicas of a keyspace are listed as they were last recorded.
+        // Also wait until every keyspace has a leader, because the replica list of a leaderless one may be stale.
         let is_done = now.state() == "drained" && list.leaderless.is_empty();
         (!is_done).then(|| member_list::moving_off(list, now))
     })
