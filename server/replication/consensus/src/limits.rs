@@ -124,7 +124,7 @@ pub const HEARTBEATS_MISSED_MAX: u32 = 2;
 /// Delay of a heartbeat that is tolerated in addition to the missed ones.
 pub const HEARTBEAT_DELAY_MAX: Duration = Duration::from_millis(500);
 /// Time in which the winner of an election is expected to announce itself. Two round trips are added. Until then, no
-/// voter campaigns against it. At the bound: the election counts as failed.
+/// other voter campaigns. At the bound: the election counts as failed.
 pub const ELECTION_SETTLES_WITHIN: Duration = Duration::from_millis(120);
 /// Longest wait for a pending vote to reach the disk before this node campaigns. At the bound: it does not campaign.
 pub const CAMPAIGN_BEGINS_WITHIN: Duration = Duration::from_millis(200);

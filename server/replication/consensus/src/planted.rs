@@ -1,4 +1,4 @@
-//! The implementations of planted bugs that are too long to be inline in `planted!`.
+//! Deliberate bugs that the tests must detect. These are too long to be inline in `planted!`.
 
 pub(crate) mod elections;
 pub(crate) mod log;

@@ -41,7 +41,7 @@ pub mod transport;
 mod type_config;
 mod voters;
 
-/// The internals that the planted bugs use.
+/// The internals that planted bugs use. A planted bug is a deliberate fault that the tests must detect.
 #[cfg(feature = "planted-bugs")]
 pub(crate) mod planted {
     pub(crate) use super::{

@@ -255,7 +255,7 @@ impl Peer {
             self.proved_incoming_at = now;
             let others = self.connections().filter(|other| match other.session {
                 Some(other) => other != session,
-                // This attempt may have dialed the peer's previous process.
+                // The pending connection attempt may have dialed the peer's previous process.
                 None => true,
             });
             of_other_starts = others.map(|connection| connection.id).collect();

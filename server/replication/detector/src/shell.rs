@@ -195,12 +195,12 @@ impl Detector {
         self.reporter.clone()
     }
 
-    /// Returns a handle that takes the connections of other detectors.
+    /// Returns a handle through which the peer listener passes incoming connections to this detector.
     pub fn connection_sender(&self) -> ConnectionSender {
         self.connection_sender.clone()
     }
 
-    /// Returns a handle that changes the peers.
+    /// Returns a handle that changes the list of monitored peers.
     pub fn peer_list(&self) -> PeerList {
         PeerList(self.connection_sender.wakeup.clone())
     }

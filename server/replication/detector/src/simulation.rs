@@ -403,7 +403,7 @@ impl World {
                     closed: false,
                 };
                 self.wires.insert(self.next_wire, ends);
-                // A SYN that is lost is sent again after a second; by then the machine has given up.
+                // TCP resends a lost SYN after a second. By then, the detector has abandoned the dial.
                 if !self.is_cut(id, peer) && !self.is_cut(peer, id) {
                     self.carry(id, self.next_wire, Carried::Syn);
                 }

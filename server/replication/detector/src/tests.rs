@@ -27,13 +27,19 @@ const RACK: Latency = Latency {
 /// Creates a simulated cluster that has run for three seconds without faults.
 fn quiet(nodes: u64, latency: Latency) -> World {
     let mut world = World::new(1, nodes, |_| latency);
-    run(&mut world, ms(3_000));
-    world.is_calm().unwrap();
+    calm_after(&mut world, ms(3_000));
     world
 }
 
 fn run(world: &mut World, time: Duration) {
     world.run(world.now + time, |_, _| ());
+}
+
+/// Runs the simulation for `time`, and asserts that no node is suspected then.
+#[track_caller]
+fn calm_after(world: &mut World, time: Duration) {
+    run(world, time);
+    world.is_calm().unwrap();
 }
 
 /// Returns how long it takes until all `observers` see that a majority suspects `subject`.
@@ -119,8 +125,7 @@ fn the_next_cut_is_noticed_in_time_though_the_last_one_held_messages_up() {
         suspected_after(&mut world, &[2, 3], 1, ms(800));
         run(&mut world, ms(3_000));
         set_cut(&mut world, false);
-        run(&mut world, ms(2_000));
-        world.is_calm().unwrap();
+        calm_after(&mut world, ms(2_000));
     }
 }
 
@@ -134,8 +139,7 @@ fn behind_a_proxy_that_accepts_for_it_a_dead_process_is_silent() {
     assert_eq!(evidence(&world, 2, 1), Some(Evidence::Silent));
     world.proxied = false;
     world.start(1);
-    run(&mut world, ms(7_000));
-    world.is_calm().unwrap();
+    calm_after(&mut world, ms(7_000));
 }
 
 #[test]
@@ -151,8 +155,7 @@ fn a_one_way_cut_of_one_link_causes_no_majority_suspicion() {
     assert_eq!(evidence(&world, 1, 2), Some(Evidence::Silent));
     assert_eq!(evidence(&world, 3, 1), None);
     world.cut(1, 2, false);
-    run(&mut world, ms(200));
-    world.is_calm().unwrap();
+    calm_after(&mut world, ms(200));
 }
 
 #[test]
@@ -202,8 +205,7 @@ fn late_messages_of_an_earlier_session_are_ignored() {
     for _ in 0..20 {
         world.kill(1);
         world.start(1);
-        run(&mut world, ms(3_000));
-        world.is_calm().unwrap();
+        calm_after(&mut world, ms(3_000));
     }
 }
 
@@ -217,8 +219,7 @@ fn a_goodbye_is_as_good_as_a_death() {
     assert!(world.suspects(2, 1), "though it still answers");
     world.kill(1);
     world.start(1);
-    run(&mut world, ms(500));
-    world.is_calm().unwrap();
+    calm_after(&mut world, ms(500));
 }
 
 #[test]
@@ -309,8 +310,7 @@ fn with_any_seed_the_dead_are_found_in_time() {
     each_seed(|seed| {
         let nodes = [3, 5][seed as usize % 2];
         let mut world = World::new(seed, nodes, any_latency);
-        run(&mut world, ms(4_000));
-        world.is_calm().unwrap();
+        calm_after(&mut world, ms(4_000));
         let wait = world.rng.random_range(0..2_000);
         run(&mut world, ms(wait));
         let others: Vec<_> = (2..=nodes).collect();
@@ -411,8 +411,7 @@ mod slow {
         each_seed(|seed| {
             let nodes = [3, 5][seed as usize % 2];
             let mut world = World::new(seed, nodes, any_latency);
-            run(&mut world, ms(4_000));
-            world.is_calm().unwrap();
+            calm_after(&mut world, ms(4_000));
             let end = world.now + ms(12_000);
             while world.now < end {
                 let several = world.rng.random_range(0..3);
@@ -450,8 +449,7 @@ mod slow {
                     world.cut(id, other, false);
                 }
             }
-            run(&mut world, ms(4_000) + ms(10_000));
-            world.is_calm().unwrap();
+            calm_after(&mut world, ms(4_000) + ms(10_000));
         });
     }
 }

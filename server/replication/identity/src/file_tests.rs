@@ -1,4 +1,4 @@
-//! The JSON files of a data directory: checksums, newer formats, the cost of a write, and etcd's directory.
+//! Tests the JSON files of a data directory: checksums, newer formats, the cost of a write, and etcd's directory.
 
 use super::*;
 

@@ -235,7 +235,7 @@ impl DataDir {
         })
     }
 
-    /// Stores the roster for the next start. Blocks.
+    /// Stores the roster (the record of the cluster's members) for the next start. Blocks on I/O.
     pub fn set_roster(&self, roster: &Roster) -> Result<(), IdentityError> {
         let _changing = self.changing.lock();
         // Do not recreate a deleted `identity.json`, because that would hide the loss from `lost_file`.
@@ -248,7 +248,7 @@ impl DataDir {
         })
     }
 
-    /// Gives the directory another identity, from the next start on. Blocks.
+    /// Gives the directory another identity, from the next start on. Blocks on I/O.
     pub fn replace(&self, next: Identity) -> Result<(), IdentityError> {
         let _changing = self.changing.lock();
         replace_identity(&self.path, next)?;
@@ -258,7 +258,7 @@ impl DataDir {
 
     /// Writes the identity to disk, then updates the cached copy. The caller must hold the lock `changing`.
     fn set_identity(&self, mut identity: Identity) -> Result<(), IdentityError> {
-        // The file already holds the node's next identity.
+        // `identity.json` already holds the identity for the node's next start, and must not be overwritten.
         if identity.sets_aside {
             return Ok(());
         }

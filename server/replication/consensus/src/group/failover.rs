@@ -185,7 +185,8 @@ impl Failover {
                     () = self.wake.notified() => {}
                     () = tokio::time::sleep_until(next.into()) => {
                         if next.elapsed() > limits::FAILOVER_OVERSLEPT_MIN {
-                            // This node was paused, and other leaders may have been elected meanwhile.
+                            // The failover loop ran late, so this node was paused. Other leaders may have been elected
+                            // meanwhile.
                             self.beat_all();
                         }
                     }

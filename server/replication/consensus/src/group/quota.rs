@@ -83,7 +83,7 @@ struct Count {
     /// The term in which this leader counted. The count is invalid in later terms, because it lacks the writes of other
     /// leaders.
     term: u64,
-    /// The earliest time at which a refused write may trigger a new count.
+    /// The earliest time at which a refused write may trigger a new scan of the keyspace's size.
     again_at: Instant,
 }
 
@@ -91,9 +91,9 @@ struct Count {
 #[derive(Default)]
 struct Usage {
     counted: Option<Count>,
-    /// The bytes that were proposed since the last count.
+    /// The bytes that were proposed since the keyspace's size was last counted.
     since: u64,
-    /// The value of `since` when the running count began. `None` if no count is running.
+    /// The value of `since` when the running scan of the keyspace's size began. `None` if no scan is running.
     counting_from: Option<u64>,
 }
 
@@ -128,7 +128,7 @@ impl Usage {
                     count: !is_counting && now >= count.again_at,
                 }
             }
-            // The count is missing or stale. Accept the write, and count again.
+            // The measured size of the keyspace is missing or stale. Accept the write, and measure again.
             _ => Judged {
                 refused_at: None,
                 count: !is_counting,

@@ -53,7 +53,7 @@ struct Queue<T> {
     arrived: Notify,
 }
 
-/// - A caller is in `callers` from its arrival until its round begins or it gives up.
+/// The queued callers. Each is in `callers` from its arrival until its round begins or it gives up.
 struct Waiting<T> {
     callers: BTreeMap<u64, oneshot::Sender<T>>,
     /// The key that the next caller gets in `callers`.
@@ -430,7 +430,7 @@ mod tests {
         gated.batcher.begin_another();
         assert_eq!(gated.batcher.waiting(), 1);
         let caller = gated.join();
-        // The caller replaces the placeholder: it is not refused, and the queue does not grow.
+        // A real caller replaces the placeholder of a background round: it is not refused, and the queue does not grow.
         tokio::task::yield_now().await;
         assert_eq!(gated.batcher.waiting(), 1);
         assert_eq!(gated.batcher.join().await, Err(JoinError::Full));

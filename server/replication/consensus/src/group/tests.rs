@@ -19,19 +19,17 @@ use holdfast_proto::{
     etcdserverpb::PutRequest,
     peer::{self, forward_error::Kind, forward_reply::Reply},
 };
+use holdfast_wal::Log;
 use prost::Message;
 use tempfile::TempDir;
 
 use super::*;
-
-const SYSTEM_GROUP: crate::raft::GroupId = 1;
-use holdfast_wal::Log;
-
 use crate::raft::{
     TransportError, Voter,
     scripted::{self, Eventual, NEVER, Script},
 };
 
+const SYSTEM_GROUP: crate::raft::GroupId = 1;
 const OTHER: NodeId = 2;
 /// The time without a read index after which the leader counts as lost.
 const SILENCE: Duration = Duration::from_millis(500);
@@ -69,7 +67,8 @@ pub(super) async fn alone(id: GroupId, log: &Log, dir: &Path) -> Arc<Group> {
         log_bytes_max: u64::MAX,
     };
     let state = dir.join(format!("state-{id}"));
-    let group = group(id, log, &state, Arc::default(), retention).await;
+    let network = Arc::new(Network::default());
+    let group = group_with(id, log, &state, network, no_suspicions(), retention).await;
     let voters = BTreeMap::from([(1, Voter::default())]);
     group.raft().initialize(voters).await.unwrap();
     let mut leadership = group.leadership();
@@ -104,18 +103,11 @@ pub(super) fn voters() -> BTreeMap<NodeId, Voter> {
     [1, OTHER, 3].map(voter).into()
 }
 
-/// Starts a group whose Raft timers never fire.
-async fn group(
-    id: GroupId,
-    log: &Log,
-    state: &Path,
-    network: Arc<Network>,
-    retention: Retention,
-) -> Arc<Group> {
-    let suspicions = watch::Sender::new(Arc::new(Suspicions::new(1))).subscribe();
-    group_with(id, log, state, network, suspicions, retention).await
+fn no_suspicions() -> watch::Receiver<Arc<Suspicions>> {
+    watch::Sender::new(Arc::new(Suspicions::new(1))).subscribe()
 }
 
+/// Starts a group whose Raft timers never fire.
 async fn group_with(
     id: GroupId,
     log: &Log,
@@ -153,23 +145,11 @@ async fn group_with(
 /// Starts node 1 of a group whose Raft timers never fire. Its forwarded requests get `answers`.
 async fn node(answers: impl IntoIterator<Item = Result<Reply, TransportError>>) -> Node {
     let dir = tempfile::tempdir().unwrap();
-    let log = scripted::open_log(&dir.path().join("log"));
     let network = Arc::new(Network {
         answers: Mutex::new(answers.into_iter().collect()),
         forwarded: AtomicUsize::new(0),
     });
-    let retention = Retention {
-        log_entries_max: 1_000,
-        log_bytes_max: 1 << 20,
-    };
-    let group = group(
-        1,
-        &log,
-        &dir.path().join("state"),
-        network.clone(),
-        retention,
-    )
-    .await;
+    let group = among(network.clone(), no_suspicions(), dir.path()).await;
     Node {
         group,
         network,
@@ -181,12 +161,17 @@ async fn node(answers: impl IntoIterator<Item = Result<Reply, TransportError>>) 
 fn heartbeat() -> peer::AppendRequest {
     peer::AppendRequest {
         group_id: 1,
-        vote: Some(peer::Vote {
-            term: 1,
-            voted_for: OTHER,
-            committed: true,
-        }),
+        vote: Some(scripted::vote(OTHER, 1)),
         ..Default::default()
+    }
+}
+
+/// Returns a heartbeat that also delivers and commits the first membership.
+fn first_append() -> peer::AppendRequest {
+    peer::AppendRequest {
+        entries: vec![scripted::first_membership(voters())],
+        leader_commit: Some(peer::LogId { term: 0, index: 0 }),
+        ..heartbeat()
     }
 }
 
@@ -194,10 +179,7 @@ impl Node {
     async fn until_led_by(&self, leader: NodeId) {
         let mut leadership = self.group.leadership();
         let known = leadership.wait_for(|now| now.leader == Some(leader));
-        tokio::time::timeout(Duration::from_secs(60), known)
-            .await
-            .expect("a leader within a minute")
-            .unwrap();
+        scripted::within_a_minute("leader", known).await.unwrap();
     }
 
     /// Makes this node a follower of `OTHER`, with a single heartbeat.
@@ -248,9 +230,7 @@ pub(super) fn late() -> Instant {
 
 /// Awaits an answer that must not wait for the request's deadline. The timeout of a minute allows for a busy machine.
 async fn now<T>(answer: impl Future<Output = T>) -> T {
-    tokio::time::timeout(Duration::from_secs(60), answer)
-        .await
-        .expect("answered long before the deadline of the request")
+    scripted::within_a_minute("answer", answer).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -465,10 +445,7 @@ async fn a_forwarded_command_of_a_later_version_is_refused_before_it_is_appended
 async fn an_operation_that_the_state_was_not_raised_to_is_not_proposed() {
     let node = node([]).await;
     node.follow().await;
-    let register = Command {
-        op: Some(Op::Register(Default::default())),
-        ..Default::default()
-    };
+    let register = scripted::command(Op::Register(Default::default()));
     let refused = now(node.group.propose(register, late())).await;
     assert!(
         matches!(refused, Err(GroupError::Unsupported(_))),
@@ -507,10 +484,7 @@ async fn a_leader_raises_the_version_by_itself_and_then_new_operations_are_propo
     now(node.group.raised_to(holdfast_mvcc::REGISTRATION, late()))
         .await
         .unwrap();
-    let register = Command {
-        op: Some(Op::Register(Default::default())),
-        ..Default::default()
-    };
+    let register = scripted::command(Op::Register(Default::default()));
     let proposed = now(node.group.propose(register, late())).await.unwrap();
     let outcome = proposed.answer.result;
     assert!(matches!(outcome, Some(Outcome::Register(_))), "{outcome:?}");

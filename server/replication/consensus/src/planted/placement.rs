@@ -1,4 +1,4 @@
-//! Planted bugs in placement: a leadership returns home too soon, or voters are replaced incorrectly.
+//! Planted bugs in placement: a leadership transfer completes too soon, or voters are replaced incorrectly.
 
 use std::collections::BTreeMap;
 

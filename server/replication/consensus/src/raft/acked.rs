@@ -50,9 +50,6 @@ impl std::fmt::Display for Reach {
 ///
 /// `store` is `None` for a group that the node has left. The log alone then gives the result, because it remembers its
 /// last position after a purge.
-///
-/// Without a state, as of a group that the node has left, the log tells it alone: its end stays known when its
-/// entries go.
 pub fn reach_of(log: &GroupLog, store: Option<&StateStore>) -> std::io::Result<Reach> {
     let applied = match store.and_then(StateStore::applied_record) {
         Some(record) => decode_applied(&record)?.applied,
@@ -72,7 +69,7 @@ pub fn reach_of(log: &GroupLog, store: Option<&StateStore>) -> std::io::Result<R
     })
 }
 
-/// A follower's log conflicts at an index that the follower had confirmed to the same leader.
+/// Evidence of data loss: a follower's log conflicts at an index that it had acknowledged to the same leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Broken {
     /// The follower that has lost entries.

@@ -156,7 +156,7 @@ struct Flow {
 struct Waiting {
     /// The peer needs entries that must be purged, so the stream must end.
     is_left_behind: bool,
-    /// Requests that the transport took and that have no answer yet.
+    /// The number of requests that were passed to the transport and have no answer yet.
     unanswered: u64,
     /// When the current wait for an answer began: at the last answer, or at the first request after an idle period.
     since: Instant,

@@ -254,7 +254,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RangeInclusive<LogId>,
     ) -> Result<Vec<LogId>, io::Error> {
-        // The last log id of every term within the range.
+        // Collect the last log id of each term within the range.
         let (first, last) = range.into_inner();
         let mut ids = Vec::new();
         let mut term = first.leader_id.term;

@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn marks_follow_the_fastest_heartbeat() {
         let ms = Duration::from_millis;
-        // Other tests in this process also set the interval, so check only an upper bound.
+        // Other tests in this process also set the heartbeat interval, so check only an upper bound.
         set_heartbeat(ms(32));
         assert!(GRAIN.load(Ordering::Relaxed) <= 18_000_000);
         set_heartbeat(ms(3_200));

@@ -31,8 +31,12 @@ use super::{
 /// Longer than any test runs.
 pub(crate) const NEVER: Duration = Duration::from_secs(3_600);
 
+/// The requests of an append stream.
+pub(crate) type AppendRequests = BoxStream<peer::AppendRequest>;
 /// Answers to append requests, in their order.
 pub(crate) type AppendAnswers = BoxStream<Result<peer::AppendResponse, TransportError>>;
+/// The chunks of a snapshot transfer.
+pub(crate) type SnapshotChunks = BoxStream<peer::SnapshotChunk>;
 /// The acknowledgements of a snapshot transfer.
 pub(crate) type SnapshotAcks = BoxStream<Result<peer::SnapshotAck, TransportError>>;
 /// The future of a peer's answer to a message.
@@ -40,11 +44,7 @@ pub(crate) type Eventual<T> = BoxFuture<Result<T, TransportError>>;
 
 /// Defines how the peers answer in a test. By default, a request hangs.
 pub(crate) trait Script: Send + Sync + 'static {
-    fn append(
-        &self,
-        _to: NodeId,
-        _requests: BoxStream<peer::AppendRequest>,
-    ) -> Eventual<AppendAnswers> {
+    fn append(&self, _to: NodeId, _requests: AppendRequests) -> Eventual<AppendAnswers> {
         Box::pin(std::future::pending())
     }
 
@@ -56,11 +56,7 @@ pub(crate) trait Script: Send + Sync + 'static {
         Box::pin(std::future::pending())
     }
 
-    fn snapshot(
-        &self,
-        _to: NodeId,
-        _chunks: BoxStream<peer::SnapshotChunk>,
-    ) -> Eventual<SnapshotAcks> {
+    fn snapshot(&self, _to: NodeId, _chunks: SnapshotChunks) -> Eventual<SnapshotAcks> {
         Box::pin(std::future::pending())
     }
 
@@ -118,11 +114,7 @@ impl<S: Script> PeerTransport for S {
         Box::pin(std::future::pending())
     }
 
-    fn append(
-        &self,
-        to: NodeId,
-        requests: BoxStream<peer::AppendRequest>,
-    ) -> Eventual<AppendAnswers> {
+    fn append(&self, to: NodeId, requests: AppendRequests) -> Eventual<AppendAnswers> {
         Script::append(self, to, requests)
     }
 
@@ -134,11 +126,7 @@ impl<S: Script> PeerTransport for S {
         Script::heartbeat(self, to, request)
     }
 
-    fn snapshot(
-        &self,
-        to: NodeId,
-        chunks: BoxStream<peer::SnapshotChunk>,
-    ) -> Eventual<SnapshotAcks> {
+    fn snapshot(&self, to: NodeId, chunks: SnapshotChunks) -> Eventual<SnapshotAcks> {
         Script::snapshot(self, to, chunks)
     }
 
@@ -168,7 +156,7 @@ pub(crate) fn confirm(request: &peer::AppendRequest) -> peer::AppendResponse {
 
 /// Returns a stream that answers each append request at once.
 pub(crate) fn answered(
-    requests: BoxStream<peer::AppendRequest>,
+    requests: AppendRequests,
     answer: impl Fn(&peer::AppendRequest) -> peer::AppendResponse + Send + 'static,
 ) -> Eventual<AppendAnswers> {
     let answers: AppendAnswers = Box::pin(requests.map(move |request| Ok(answer(&request))));
@@ -289,6 +277,23 @@ pub(crate) fn first_membership(voters: BTreeMap<NodeId, Voter>) -> peer::Entry {
     }
 }
 
+/// Returns the committed vote for `leader` in `term`.
+pub(crate) fn vote(leader: NodeId, term: u64) -> peer::Vote {
+    peer::Vote {
+        term,
+        voted_for: leader,
+        committed: true,
+    }
+}
+
+/// Returns a command without a retry id.
+pub(crate) fn command(op: Op) -> Command {
+    Command {
+        op: Some(op),
+        ..Default::default()
+    }
+}
+
 /// Returns an encoded put with a value of 1,000 bytes.
 pub(crate) fn put() -> Bytes {
     let request = PutRequest {
@@ -296,9 +301,5 @@ pub(crate) fn put() -> Bytes {
         value: Bytes::from_static(&[0; 1_000]),
         ..Default::default()
     };
-    let command = Command {
-        op: Some(Op::Put(request)),
-        ..Default::default()
-    };
-    command.encode_to_vec().into()
+    command(Op::Put(request)).encode_to_vec().into()
 }

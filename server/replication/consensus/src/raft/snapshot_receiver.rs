@@ -74,7 +74,7 @@ impl RaftGroup {
         acks: mpsc::Sender<peer::SnapshotAck>,
     ) -> Result<(), ReceiveError> {
         let vote = vote_from_wire(header.vote)?;
-        // A bad header is refused before the transfer.
+        // Refuse an undecodable snapshot header before any chunk is transferred.
         decode_applied(&header.applied_record)?;
         let id = header.snapshot_id;
         // One transfer at a time: a sender that reconnects waits for its old stream to end.

@@ -138,7 +138,7 @@ impl GroupStateMachine {
         self.applied
     }
 
-    /// Moves the applied position without applying.
+    /// Sets the applied position without applying any entry.
     #[cfg(feature = "planted-bugs")]
     pub(crate) fn stand_at(&mut self, applied: LogId) {
         self.applied = Some(applied);

@@ -32,8 +32,8 @@ impl RaftGroup {
         drop(self.receiving.lock().await);
     }
 
-    /// Makes all further log reads of this instance fail, because a restarted instance may soon use the log. Call it
-    /// after the shutdown.
+    /// Makes all further log reads of this Raft instance fail, because a restarted instance may soon use the log. Call
+    /// it after the shutdown.
     pub fn leave_log(&self) {
         self.log_left.store(true, Ordering::Release);
     }

@@ -8,12 +8,8 @@ use std::{
 };
 
 use futures_util::{Stream, StreamExt, stream};
-use holdfast_store::{
-    memory_engine::MemoryDisk,
-    sled_engine::Sled,
-    state::{StateOptions, StateStore},
-};
-use holdfast_wal::{Log, LogOptions, files::DiskFiles};
+use holdfast_store::{engine::OpenEngine, memory_engine::MemoryDisk, sled_engine::Sled};
+use holdfast_wal::Log;
 use openraft::{
     LogState, OptionalSend, RaftLogReader,
     entry::RaftEntry,
@@ -27,6 +23,7 @@ use super::{
     LogStore,
     codec::log_id,
     log_store::bounds,
+    scripted,
     snapshot::SnapshotData,
     state_machine::{Checkpoint, GroupStateMachine},
     type_config::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig, Vote},
@@ -38,17 +35,11 @@ struct Kept {
     _dir: TempDir,
 }
 
-fn build(options: StateOptions) -> (Kept, LogStore, GroupStateMachine) {
+fn build(engine: impl OpenEngine + 'static) -> (Kept, LogStore, GroupStateMachine) {
     let dir = tempfile::tempdir().unwrap();
-    let log_options = LogOptions {
-        segment_bytes: 64 * 1024,
-        ..LogOptions::default()
-    };
-    let (log, _) = Log::open(&dir.path().join("log"), log_options, Arc::new(DiskFiles)).unwrap();
-    let store = StateStore::open(&dir.path().join("state"), options)
-        .unwrap()
-        .store;
-    let machine = GroupStateMachine::open(1, Arc::new(store), Arc::default()).unwrap();
+    let log = scripted::open_log(&dir.path().join("log"));
+    let store = scripted::open_state_on(&dir.path().join("state"), engine);
+    let machine = GroupStateMachine::open(1, store, Arc::default()).unwrap();
     let log_store = LogStore::new(log.group(1).unwrap());
     let kept = Kept {
         _log: log,
@@ -177,51 +168,32 @@ impl RaftLogStorage<TypeConfig> for UpToItsEnd {
 
 type Built = Result<(Kept, UpToItsEnd, Anywhere), openraft::StorageError<TypeConfig>>;
 
-fn build_for_suite(options: StateOptions) -> Built {
-    let (kept, log, machine) = build(options);
-    Ok((kept, UpToItsEnd(log), Anywhere(machine)))
-}
+/// Builds the stores for openraft's suite, each on a new engine from the given function.
+struct On<E>(fn() -> E);
 
-struct OnMemory;
-
-impl StoreBuilder<TypeConfig, UpToItsEnd, Anywhere, Kept> for OnMemory {
+impl<E: OpenEngine + 'static> StoreBuilder<TypeConfig, UpToItsEnd, Anywhere, Kept> for On<E> {
     async fn build(&self) -> Built {
-        build_for_suite(StateOptions {
-            engine: Arc::new(MemoryDisk::default()),
-            ..StateOptions::default()
-        })
-    }
-}
-
-struct OnSled;
-
-impl StoreBuilder<TypeConfig, UpToItsEnd, Anywhere, Kept> for OnSled {
-    async fn build(&self) -> Built {
-        build_for_suite(StateOptions {
-            engine: Arc::new(Sled {
-                cache_bytes: 4 << 20,
-            }),
-            ..StateOptions::default()
-        })
+        let (kept, log, machine) = build((self.0)());
+        Ok((kept, UpToItsEnd(log), Anywhere(machine)))
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openraft_suite_on_the_memory_engine() {
-    Suite::test_all(OnMemory).await.unwrap();
+    Suite::test_all(On(MemoryDisk::default)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn openraft_suite_on_sled() {
-    Suite::test_all(OnSled).await.unwrap();
+    let sled = || Sled {
+        cache_bytes: 4 << 20,
+    };
+    Suite::test_all(On(sled)).await.unwrap();
 }
 
 /// Returns a log with the entries from `first` to `last`. Earlier entries are purged.
 async fn log_with(first: u64, last: u64) -> (Kept, LogStore) {
-    let (kept, mut store, _) = build(StateOptions {
-        engine: Arc::new(MemoryDisk::default()),
-        ..StateOptions::default()
-    });
+    let (kept, mut store, _) = build(MemoryDisk::default());
     let entries = (0..=last).map(|index| Entry::new_blank(log_id(1, index)));
     store.append(entries, IOFlushed::noop()).await.unwrap();
     if let Some(purged) = first.checked_sub(1) {

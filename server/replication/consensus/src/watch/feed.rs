@@ -163,7 +163,8 @@ impl Feed {
         let through = self.read_ring(&mut updates).await;
         if !self.watches.lock().behind.is_empty()
             && let Err(error) = self.read_history(&mut updates).await
-            // Events from the ring must be delivered first. The next call meets the error again.
+            // Deliver the events from the ring before reporting a failed history read. The next call gets the error
+            // again.
             && updates.is_empty()
         {
             return Err(error);

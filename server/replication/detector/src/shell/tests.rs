@@ -343,7 +343,7 @@ fn connections_without_a_valid_greeting_are_closed() {
     let many: Vec<_> = (0..4 * limits::DETECTOR_UNVERIFIED_MAX)
         .map(|_| TcpStream::connect(node.address).unwrap())
         .collect();
-    // None of these connections counts as node 2, whose port accepts connections but never answers.
+    // The invalid connections above do not prove node 2 alive. Its port accepts connections but never answers.
     node.until("2 is silent", |suspicions| {
         evidence(suspicions, 2) == Some(Evidence::Silent)
     });

@@ -1,4 +1,4 @@
-//! Records of peers across restarts, copies and dropped groups.
+//! Tests the stored records of peers across restarts, old copies of a data directory, and dropped groups.
 
 use holdfast_testing::wait;
 

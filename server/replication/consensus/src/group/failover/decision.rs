@@ -151,6 +151,10 @@ mod tests {
 
     const LEADER: NodeId = 3;
 
+    fn stand(rank: usize) -> Decision {
+        Decision::Stand { rank }
+    }
+
     /// Returns the state of a follower of [`LEADER`] in term 5, whose log ends at `index`.
     fn follower(index: u64) -> ElectionState {
         ElectionState {
@@ -202,20 +206,11 @@ mod tests {
     #[test]
     fn the_longest_log_campaigns_first_and_a_hash_breaks_ties() {
         let answers = [(1, follower(7)), (2, follower(9))];
-        assert_eq!(
-            decision(2, &answers, &[LEADER]),
-            Decision::Stand { rank: 0 }
-        );
+        assert_eq!(decision(2, &answers, &[LEADER]), stand(0));
         assert_eq!(decision(1, &answers, &[LEADER]), Decision::Behind);
         let answers = [(1, follower(9)), (2, follower(9))];
-        assert_eq!(
-            decision(1, &answers, &[LEADER]),
-            Decision::Stand { rank: 0 }
-        );
-        assert_eq!(
-            decision(2, &answers, &[LEADER]),
-            Decision::Stand { rank: 1 }
-        );
+        assert_eq!(decision(1, &answers, &[LEADER]), stand(0));
+        assert_eq!(decision(2, &answers, &[LEADER]), stand(1));
     }
 
     #[test]
@@ -234,10 +229,10 @@ mod tests {
         };
         let equal = [(1, follower(9)), (2, follower(9)), (4, follower(9))];
         for (expected, node) in [4, 2, 1].into_iter().enumerate() {
-            assert_eq!(rank(node, &equal), Decision::Stand { rank: expected });
+            assert_eq!(rank(node, &equal), stand(expected));
         }
         let longer = [(1, follower(10)), (2, follower(9)), (4, follower(9))];
-        assert_eq!(rank(1, &longer), Decision::Stand { rank: 0 });
+        assert_eq!(rank(1, &longer), stand(0));
     }
 
     #[test]
@@ -259,7 +254,7 @@ mod tests {
                 answers.decision()
             };
             let first = voters.iter().filter(|node| **node != LEADER);
-            let first = first.filter(|node| rank(**node) == Decision::Stand { rank: 0 });
+            let first = first.filter(|node| rank(**node) == stand(0));
             let first: Vec<_> = first.collect();
             assert_eq!(first.len(), 1, "group {group}");
             firsts[usize::try_from(*first[0]).unwrap()] += 1;
@@ -278,8 +273,8 @@ mod tests {
             (5, follower(7)),
         ];
         let of = |me| decision_with(me, &[1, 2, 3, 4, 5], &answers, &[LEADER], &[]);
-        assert_eq!(of(4), Decision::Stand { rank: 0 });
-        assert_eq!(of(2), Decision::Stand { rank: 1 });
+        assert_eq!(of(4), stand(0));
+        assert_eq!(of(2), stand(1));
         assert_eq!(of(1), Decision::Behind, "two votes of five");
     }
 
@@ -295,17 +290,14 @@ mod tests {
         assert_eq!(decision(1, &answers, &[]), Decision::Led(LEADER));
         // The leader is stalled, but still answers the poll.
         let answers = [(1, follower(7)), (2, follower(7)), (LEADER, leads)];
-        assert_eq!(
-            decision(1, &answers, &[LEADER]),
-            Decision::Stand { rank: 0 }
-        );
+        assert_eq!(decision(1, &answers, &[LEADER]), stand(0));
     }
 
     #[test]
     fn a_leader_that_reports_that_it_does_not_lead_is_replaced() {
         let answers = [(1, follower(7)), (LEADER, follower(7))];
-        assert_eq!(decision(1, &answers, &[]), Decision::Stand { rank: 0 });
-        assert_eq!(decision(LEADER, &answers, &[]), Decision::Stand { rank: 1 });
+        assert_eq!(decision(1, &answers, &[]), stand(0));
+        assert_eq!(decision(LEADER, &answers, &[]), stand(1));
         // The leader's answer is from an earlier term than the one in which it was elected.
         let before = [(1, follower(7)), (LEADER, voted_for(1, 4, 7))];
         assert_eq!(decision(1, &before, &[]), Decision::Held(LEADER));
@@ -335,35 +327,25 @@ mod tests {
         let settled = [(1, follower(7)), (2, voted_for(2, 6, 7))];
         assert_eq!(
             decision(1, &settled, &[LEADER]),
-            Decision::Stand { rank: 1 },
+            stand(1),
             "node 2 has the later term"
         );
-        assert_eq!(
-            decision(2, &settled, &[LEADER]),
-            Decision::Stand { rank: 0 }
-        );
+        assert_eq!(decision(2, &settled, &[LEADER]), stand(0));
     }
 
     #[test]
     fn a_single_voter_campaigns_at_once() {
         let answers = [(1, voted_for(1, 0, 0))];
-        assert_eq!(
-            decision_with(1, &[1], &answers, &[], &[]),
-            Decision::Stand { rank: 0 }
-        );
+        assert_eq!(decision_with(1, &[1], &answers, &[], &[]), stand(0));
     }
 
     #[test]
     fn a_stalled_voter_campaigns_last() {
         let answers = [(1, follower(9)), (2, follower(9))];
         let of = |me, sick: &[NodeId]| decision_with(me, &[1, 2, 3], &answers, &[LEADER], sick);
-        assert_eq!(of(1, &[1]), Decision::Stand { rank: 1 });
-        assert_eq!(of(2, &[1]), Decision::Stand { rank: 0 });
-        assert_eq!(
-            of(1, &[1, 2]),
-            Decision::Stand { rank: 0 },
-            "all are stalled"
-        );
+        assert_eq!(of(1, &[1]), stand(1));
+        assert_eq!(of(2, &[1]), stand(0));
+        assert_eq!(of(1, &[1, 2]), stand(0), "all are stalled");
     }
 
     #[test]
@@ -382,7 +364,7 @@ mod tests {
             answers.decision()
         };
         let in_both = [(1, 7), (2, 7)];
-        assert_eq!(decision([1, 2, 4], &in_both), Decision::Stand { rank: 0 });
+        assert_eq!(decision([1, 2, 4], &in_both), stand(0));
         let only_new = [(1, 7), (4, 7), (5, 7)];
         assert_eq!(decision([1, 4, 5], &only_new), Decision::NoQuorum);
         let old_is_ahead = [(1, 7), (2, 9), (4, 7), (5, 7)];

@@ -39,7 +39,7 @@ struct PollAnswers {
     elections: BTreeMap<GroupId, BTreeMap<NodeId, ElectionState>>,
     /// For each node that answered: the nodes that it suspects.
     suspects: BTreeMap<NodeId, BTreeSet<NodeId>>,
-    /// The nodes that answered that they stay out of the cluster. They lead no group.
+    /// The nodes that answered that they run without voting or serving. They lead no group.
     out: BTreeSet<NodeId>,
 }
 

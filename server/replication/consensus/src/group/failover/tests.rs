@@ -22,7 +22,7 @@ use crate::{
     group::{GroupError, tests as group_tests},
     raft::{
         TransportError,
-        scripted::{self, Eventual, NEVER, Script},
+        scripted::{self, AppendAnswers, AppendRequests, Eventual, NEVER, Script, vote},
     },
 };
 
@@ -60,11 +60,7 @@ impl Script for Others {
         Box::pin(std::future::ready(answer))
     }
 
-    fn append(
-        &self,
-        _: NodeId,
-        requests: crate::raft::transport::BoxStream<peer::AppendRequest>,
-    ) -> Eventual<scripted::AppendAnswers> {
+    fn append(&self, _: NodeId, requests: AppendRequests) -> Eventual<AppendAnswers> {
         scripted::answered(requests, scripted::confirm)
     }
 
@@ -90,20 +86,24 @@ struct World {
     _dir: TempDir,
 }
 
-fn vote(leader: NodeId, term: u64) -> peer::Vote {
-    peer::Vote {
-        term,
-        voted_for: leader,
-        committed: true,
-    }
-}
-
 fn suspicion() -> Suspicion {
     Suspicion {
         evidence: Evidence::Gone,
         session: 0,
         since: Instant::now(),
     }
+}
+
+fn stalled(part: Part, age: Duration) -> Stall {
+    let since = Instant::now() - age;
+    Stall { part, since }
+}
+
+/// Returns the failure detector's view when both peers are heard and no node is suspected or stalled.
+fn all_well() -> Suspicions {
+    Suspicions::new(ME)
+        .with_report(LEADER, 2)
+        .with_report(THIRD, 3)
 }
 
 /// Returns a peer's answer to a poll: it has voted for `LEADER` in term 1.
@@ -168,12 +168,8 @@ impl World {
     /// Makes this node the leader, and starts failover.
     async fn leading() -> Self {
         let world = Self::new().await;
-        world
-            .group
-            .raft()
-            .initialize(group_tests::voters())
-            .await
-            .unwrap();
+        let raft = world.group.raft();
+        raft.initialize(group_tests::voters()).await.unwrap();
         world.until_led_by(ME).await;
         world.watch();
         world
@@ -192,13 +188,21 @@ impl World {
 
     /// Makes the failure detector report that `observers` suspect the leader.
     fn suspect(&self, observers: &[NodeId]) {
-        let suspicions = Suspicions::new(ME)
-            .with_report(THIRD, 3)
-            .with_report(LEADER, 2);
-        let suspicions = observers.iter().fold(suspicions, |suspicions, observer| {
+        let suspicions = observers.iter().fold(all_well(), |suspicions, observer| {
             suspicions.with_suspicion(*observer, LEADER, suspicion())
         });
+        self.report(suspicions);
+    }
+
+    fn report(&self, suspicions: Suspicions) {
         self.suspicions.send_replace(Arc::new(suspicions));
+    }
+
+    async fn write(&self) {
+        let done = self
+            .group
+            .propose(group_tests::put(""), group_tests::late());
+        done.await.unwrap();
     }
 
     fn say(&self, node: NodeId, message: peer::SurveyMessage) {
@@ -362,16 +366,12 @@ async fn a_write_that_must_not_be_sent_twice_waits_for_a_deposed_leader_that_liv
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_reaches_no_quorum_refuses_until_it_does_again() {
     let world = World::leading().await;
-    let done = world
-        .group
-        .propose(group_tests::put(""), group_tests::late())
-        .await;
-    done.unwrap();
+    world.write().await;
     // The failure detector suspects all peers, but they still answer Raft heartbeats.
     let all_suspected = Suspicions::new(ME)
         .with_suspicion(ME, LEADER, suspicion())
         .with_suspicion(ME, THIRD, suspicion());
-    world.suspicions.send_replace(Arc::new(all_suspected));
+    world.report(all_suspected);
     tokio::time::sleep(A_WHILE).await;
     assert!(!world.group.is_powerless());
     world.others.deaf.store(true, Ordering::Relaxed);
@@ -384,61 +384,44 @@ async fn a_leader_that_reaches_no_quorum_refuses_until_it_does_again() {
         assert!(matches!(refused, Err(GroupError::NoLeader)), "{refused:?}");
     }
     assert_eq!(world.group.status().last_log_index, last);
-    world.suspicions.send_replace(Arc::new(Suspicions::new(ME)));
+    world.report(Suspicions::new(ME));
     scripted::until("return of the quorum", || !world.group.is_powerless()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_log_does_not_sync_hands_over_to_one_that_is_well() {
     let world = World::leading().await;
-    let done = world
-        .group
-        .propose(group_tests::put(""), group_tests::late())
-        .await;
-    done.unwrap();
-    let since = Instant::now() - limits::SICK_AFTER;
-    let stall = Stall {
-        part: Part::LogSync,
-        since,
-    };
+    world.write().await;
+    let stall = stalled(Part::LogSync, limits::SICK_AFTER);
     let all = Suspicions::new(ME)
         .with_stall(ME, stall)
         .with_stall(LEADER, stall)
         .with_stall(THIRD, stall);
-    world.suspicions.send_replace(Arc::new(all));
+    world.report(all);
     tokio::time::sleep(A_WHILE).await;
     assert!(world.others.transfers.lock().is_empty(), "all are sick");
     let some = Suspicions::new(ME)
         .with_stall(ME, stall)
         .with_stall(LEADER, stall)
         .with_report(THIRD, 3);
-    world.suspicions.send_replace(Arc::new(some));
+    world.report(some);
     scripted::until("transfer", || *world.others.transfers.lock() == [THIRD]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_that_waits_for_others_is_dropped_when_its_reason_has_passed() {
-    let stall = Stall {
-        part: Part::EventLoop,
-        since: Instant::now() - limits::SICK_AFTER,
-    };
-    let well = Suspicions::new(ME)
-        .with_report(LEADER, 2)
-        .with_report(THIRD, 3);
-    let only_me = well.clone().with_stall(ME, stall);
+    let stall = stalled(Part::EventLoop, limits::SICK_AFTER);
+    let only_me = all_well().with_stall(ME, stall);
     let all = only_me.clone().with_stall(LEADER, stall);
-    for later in [well, all.with_stall(THIRD, stall)] {
+    for later in [all_well(), all.with_stall(THIRD, stall)] {
         let world = World::leading().await;
-        let done = world
-            .group
-            .propose(group_tests::put(""), group_tests::late());
-        done.await.unwrap();
+        world.write().await;
         let places = u32::try_from(limits::HAND_OVERS_MAX).unwrap();
         let taken = world.failover.hand_overs.acquire_many(places).await;
-        world.suspicions.send_replace(Arc::new(only_me.clone()));
+        world.report(only_me.clone());
         let waits = || world.failover.groups.lock()[&GROUP].handed_over_at;
         scripted::until("transfer that waits", || waits().is_some()).await;
-        world.suspicions.send_replace(Arc::new(later));
+        world.report(later);
         drop(taken);
         tokio::time::sleep(A_WHILE).await;
         assert!(world.others.transfers.lock().is_empty());
@@ -448,32 +431,21 @@ async fn a_transfer_that_waits_for_others_is_dropped_when_its_reason_has_passed(
 #[tokio::test(flavor = "multi_thread")]
 async fn the_last_node_to_recover_from_a_shared_stall_is_degraded_only_if_its_stall_goes_on() {
     let world = World::leading().await;
-    let stall = Stall {
-        part: Part::LogSync,
-        since: Instant::now() - limits::SICK_AFTER,
-    };
-    let only_me = Suspicions::new(ME)
-        .with_report(LEADER, 2)
-        .with_report(THIRD, 3);
-    let only_me = only_me.with_stall(ME, stall);
+    let stall = stalled(Part::LogSync, limits::SICK_AFTER);
+    let only_me = all_well().with_stall(ME, stall);
     let all = only_me.clone().with_stall(LEADER, stall);
-    world
-        .suspicions
-        .send_replace(Arc::new(all.with_stall(THIRD, stall)));
+    world.report(all.with_stall(THIRD, stall));
     tokio::time::sleep(A_WHILE).await;
     assert!(!world.group.is_degraded(), "no other node would do better");
 
     let recovered = Instant::now();
-    world.suspicions.send_replace(Arc::new(only_me));
+    world.report(only_me);
     world.group.until_degraded().await;
     assert!(recovered.elapsed() >= limits::STALL_REMEMBERED / 4);
     let read = world.group.linearizable(group_tests::late()).await;
     assert!(read.unwrap_err().to_string().contains("degraded"));
 
-    let well = Suspicions::new(ME)
-        .with_report(LEADER, 2)
-        .with_report(THIRD, 3);
-    world.suspicions.send_replace(Arc::new(well));
+    world.report(all_well());
     scripted::until("recovery", || !world.group.is_degraded()).await;
 }
 
@@ -498,10 +470,7 @@ fn a_leader_that_says_that_it_hears_no_majority_counts_as_dead() {
 
 #[test]
 fn a_sick_leader_that_did_not_hand_over_counts_as_dead_to_a_majority_that_is_well() {
-    let stall = |age| Stall {
-        part: Part::LogSync,
-        since: Instant::now() - age,
-    };
+    let stall = |age| stalled(Part::LogSync, age);
     let voters = Voters::new([ME, LEADER, THIRD]);
     let overdue = limits::SICK_OVERDUE_AFTER;
     let sick = Suspicions::new(ME)

@@ -264,7 +264,7 @@ impl Deadlines {
                 State::Expiring => time + TICK,
                 State::Running | State::Checkpointed => entry.due(),
             };
-            // The lease must not be due again in this batch.
+            // A lease that was just handled must not be due again in the same batch.
             debug_assert!(
                 entry.queued_at > time,
                 "lease {id} is queued again at {:?}, not after {time:?}",

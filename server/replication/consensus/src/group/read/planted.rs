@@ -1,4 +1,4 @@
-//! A planted bug that reuses an old read index.
+//! A planted bug (a deliberate fault that the tests must detect): reads reuse an old read index.
 
 use std::{collections::BTreeMap, time::Duration};
 

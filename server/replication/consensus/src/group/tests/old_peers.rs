@@ -33,12 +33,7 @@ async fn a_suspected_leader_that_answers_reads_is_not_lost() {
     let dir = tempfile::tempdir().unwrap();
     let suspicions = watch::Sender::new(all_suspected());
     let group = among(Arc::new(OldLeader), suspicions.subscribe(), dir.path()).await;
-    let heartbeat = peer::AppendRequest {
-        entries: vec![scripted::first_membership(voters())],
-        leader_commit: Some(peer::LogId { term: 0, index: 0 }),
-        ..heartbeat()
-    };
-    group.raft().handle_heartbeat(heartbeat).await.unwrap();
+    group.raft().handle_heartbeat(first_append()).await.unwrap();
     scripted::until("leader", || group.leadership().borrow().leader.is_some()).await;
     assert_eq!(group.proven_leader(), None);
 

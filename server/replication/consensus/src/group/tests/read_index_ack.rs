@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::atomic::AtomicBool};
 use futures_util::StreamExt;
 
 use super::*;
+use crate::raft::scripted::{AppendAnswers, AppendRequests};
 
 /// Scripted voters. Only those in `answering` answer.
 #[derive(Default)]
@@ -16,11 +17,7 @@ struct Voters {
 }
 
 impl Script for Voters {
-    fn append(
-        &self,
-        to: NodeId,
-        requests: crate::raft::transport::BoxStream<peer::AppendRequest>,
-    ) -> Eventual<scripted::AppendAnswers> {
+    fn append(&self, to: NodeId, requests: AppendRequests) -> Eventual<AppendAnswers> {
         let answering = self.answering.clone();
         let answers = requests.filter_map(move |request| {
             let answers = answering.lock().contains(&to);
@@ -70,8 +67,7 @@ impl Leader {
         let voters = Arc::new(Voters::default());
         voters.answering.lock().extend(1..=nodes);
         let dir = tempfile::tempdir().unwrap();
-        let suspicions = watch::Sender::new(Arc::new(Suspicions::new(1))).subscribe();
-        let group = among(voters.clone(), suspicions, dir.path()).await;
+        let group = among(voters.clone(), no_suspicions(), dir.path()).await;
         let all = (1..=nodes).map(|id| (id, Voter::default())).collect();
         group.raft().initialize(all).await.unwrap();
         now(async { while group.propose(put(""), late()).await.is_err() {} }).await;

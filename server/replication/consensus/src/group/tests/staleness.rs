@@ -5,13 +5,8 @@ use super::*;
 /// Starts node 1 as a follower that has applied all committed entries.
 async fn follower(answers: impl IntoIterator<Item = Result<Reply, TransportError>>) -> Node {
     let node = node(answers).await;
-    let heartbeat = peer::AppendRequest {
-        entries: vec![scripted::first_membership(voters())],
-        leader_commit: Some(peer::LogId { term: 0, index: 0 }),
-        ..heartbeat()
-    };
     let raft = node.group.raft();
-    raft.handle_heartbeat(heartbeat).await.unwrap();
+    raft.handle_heartbeat(first_append()).await.unwrap();
     node.until_led_by(OTHER).await;
     scripted::until("state", || raft.shared().applied_index() == Some(0)).await;
     node

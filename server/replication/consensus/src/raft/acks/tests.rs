@@ -10,8 +10,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 use super::*;
 use crate::raft::{
     ReadIndexError, TransportError,
-    scripted::{self, AppendAnswers, Eventual, Script},
-    transport::BoxStream,
+    scripted::{self, AppendAnswers, AppendRequests, Eventual, Script},
 };
 
 /// A request, and the stream for its answer.
@@ -31,11 +30,7 @@ fn answer((request, stream): Unanswered) {
 }
 
 impl Script for Delayed {
-    fn append(
-        &self,
-        to: NodeId,
-        mut requests: BoxStream<peer::AppendRequest>,
-    ) -> Eventual<AppendAnswers> {
+    fn append(&self, to: NodeId, mut requests: AppendRequests) -> Eventual<AppendAnswers> {
         let (stream, answers) = mpsc::unbounded_channel();
         let delayed = self.0.clone();
         tokio::spawn(async move {

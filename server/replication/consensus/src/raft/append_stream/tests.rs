@@ -9,7 +9,9 @@ use tokio::sync::Semaphore;
 use super::*;
 use crate::raft::{
     Tuning,
-    scripted::{self, AppendAnswers, Eventual, Script, SnapshotAcks, answered, confirm, put},
+    scripted::{
+        self, AppendAnswers, AppendRequests, Eventual, Script, SnapshotAcks, answered, confirm, put,
+    },
 };
 
 const SILENT: NodeId = 3;
@@ -36,11 +38,7 @@ impl Default for Peers {
 }
 
 impl Script for Peers {
-    fn append(
-        &self,
-        to: NodeId,
-        mut requests: BoxStream<peer::AppendRequest>,
-    ) -> Eventual<AppendAnswers> {
+    fn append(&self, to: NodeId, mut requests: AppendRequests) -> Eventual<AppendAnswers> {
         if to != SILENT {
             return answered(requests, confirm);
         }
@@ -75,7 +73,7 @@ impl Script for Peers {
 }
 
 /// Returns an endless stream of requests, and a counter of the requests that were read.
-fn endless() -> (BoxStream<peer::AppendRequest>, Arc<AtomicUsize>) {
+fn endless() -> (AppendRequests, Arc<AtomicUsize>) {
     let read = Arc::new(AtomicUsize::new(0));
     let counted = read.clone();
     let requests = stream::repeat_with(move || {
@@ -171,11 +169,7 @@ async fn a_peer_that_is_too_slow_is_left_behind_at_the_first_entry_that_must_be_
 async fn a_peer_that_never_opens_the_stream_is_given_up() {
     struct Shut;
     impl Script for Shut {
-        fn append(
-            &self,
-            _: NodeId,
-            requests: BoxStream<peer::AppendRequest>,
-        ) -> Eventual<AppendAnswers> {
+        fn append(&self, _: NodeId, requests: AppendRequests) -> Eventual<AppendAnswers> {
             Box::pin(async move {
                 let _kept = requests;
                 std::future::pending().await

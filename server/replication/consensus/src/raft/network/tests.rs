@@ -5,8 +5,7 @@ use holdfast_testing::{until, within_a_minute};
 use super::*;
 use crate::raft::{
     acked::Broken,
-    scripted::{self, AppendAnswers, Eventual, Script, answered, confirm, put},
-    transport::BoxStream,
+    scripted::{self, AppendAnswers, AppendRequests, Eventual, Script, answered, confirm, put},
 };
 
 /// The follower that loses its log.
@@ -37,11 +36,7 @@ fn conflict_or_confirm(
 }
 
 impl Script for Followers {
-    fn append(
-        &self,
-        to: NodeId,
-        requests: BoxStream<peer::AppendRequest>,
-    ) -> Eventual<AppendAnswers> {
+    fn append(&self, to: NodeId, requests: AppendRequests) -> Eventual<AppendAnswers> {
         let known = self.known.clone();
         answered(requests, move |request| match to {
             FORGETFUL => conflict_or_confirm(&mut known.lock(), request),

@@ -70,55 +70,40 @@ async fn reconciled(purged: LogPos, terms: &[u64], applied: LogPos) -> io::Resul
     Ok(open_log(&log_dir).group(1).unwrap().state())
 }
 
+/// Returns the purged and the last position of a log after [`reconciled`]. The log starts purged up to index 10.
+async fn bounds_after(terms: &[u64], applied: LogPos) -> (LogPos, LogPos) {
+    let after = reconciled(pos(1, 10), terms, applied).await.unwrap();
+    (after.purged.unwrap(), after.last.unwrap())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_after_the_applied_one_stay() {
-    let after = reconciled(pos(1, 10), &[1, 2, 2, 3], pos(2, 12))
-        .await
-        .unwrap();
-    assert_eq!(
-        (after.purged, after.last),
-        (Some(pos(1, 10)), Some(pos(3, 14)))
-    );
+    let after = bounds_after(&[1, 2, 2, 3], pos(2, 12)).await;
+    assert_eq!(after, (pos(1, 10), pos(3, 14)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_uncommitted_tail_that_reaches_past_the_state_is_cut_off() {
     // A former leader of term 2 sent 11 to 14; 13 was committed by the leader of term 3.
-    let after = reconciled(pos(1, 10), &[2, 2, 2, 2], pos(3, 13))
-        .await
-        .unwrap();
-    assert_eq!(
-        (after.purged, after.last),
-        (Some(pos(3, 13)), Some(pos(3, 13)))
-    );
-    // The same with an uncommitted tail of a higher term.
-    let after = reconciled(pos(1, 10), &[2, 5, 5, 5], pos(3, 13))
-        .await
-        .unwrap();
-    assert_eq!(
-        (after.purged, after.last),
-        (Some(pos(3, 13)), Some(pos(3, 13)))
-    );
+    let after = bounds_after(&[2, 2, 2, 2], pos(3, 13)).await;
+    assert_eq!(after, (pos(3, 13), pos(3, 13)));
+    // An uncommitted tail of a higher term than the state's is truncated too.
+    let after = bounds_after(&[2, 5, 5, 5], pos(3, 13)).await;
+    assert_eq!(after, (pos(3, 13), pos(3, 13)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_that_ends_before_the_state_continues_after_it() {
     for term in [1, 3, 7] {
-        let after = reconciled(pos(1, 10), &[term], pos(3, 13)).await.unwrap();
-        assert_eq!(
-            (after.purged, after.last),
-            (Some(pos(3, 13)), Some(pos(3, 13)))
-        );
+        let after = bounds_after(&[term], pos(3, 13)).await;
+        assert_eq!(after, (pos(3, 13), pos(3, 13)));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_log_whose_last_entry_is_the_states_stays_as_it_is() {
-    let after = reconciled(pos(1, 10), &[2, 2], pos(2, 12)).await.unwrap();
-    assert_eq!(
-        (after.purged, after.last),
-        (Some(pos(1, 10)), Some(pos(2, 12)))
-    );
+    let after = bounds_after(&[2, 2], pos(2, 12)).await;
+    assert_eq!(after, (pos(1, 10), pos(2, 12)));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -197,15 +182,8 @@ async fn consensus_starts_on_a_fetched_state_below_the_end_of_the_log() {
         let restored = restored.await;
         assert_eq!(restored.unwrap(), committed.index);
 
-        let raft = scripted::start(
-            1,
-            &log,
-            store,
-            Arc::new(SilentPeers),
-            scripted::quiet(),
-            dir.path(),
-        )
-        .await;
+        let peers = Arc::new(SilentPeers);
+        let raft = scripted::start(1, &log, store, peers, scripted::quiet(), dir.path()).await;
         assert_eq!(raft.shared().read().0, theirs, "nothing of the tail {tail}");
         raft.elect().await.unwrap();
         scripted::until_led(&raft, 4).await;

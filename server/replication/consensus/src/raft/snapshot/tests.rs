@@ -28,9 +28,8 @@ use super::*;
 use crate::raft::{
     RaftGroup, Tuning, Voter,
     codec::log_id,
-    scripted::{self, Eventual, Script, SnapshotAcks},
+    scripted::{self, Eventual, Script, SnapshotAcks, SnapshotChunks},
     state_machine::GroupStateMachine,
-    transport::BoxStream,
     type_config::{Entry, LeaderId, Proposal},
 };
 
@@ -108,10 +107,7 @@ impl ToGroup {
     }
 }
 
-fn receive(
-    group: &RaftGroup,
-    mut chunks: BoxStream<peer::SnapshotChunk>,
-) -> mpsc::Receiver<peer::SnapshotAck> {
+fn receive(group: &RaftGroup, mut chunks: SnapshotChunks) -> mpsc::Receiver<peer::SnapshotAck> {
     let (tx, acks) = mpsc::channel(limits::SNAPSHOT_WINDOW_CHUNKS_MAX);
     let group = group.clone();
     tokio::spawn(async move {
@@ -123,11 +119,7 @@ fn receive(
 }
 
 impl Script for ToGroup {
-    fn snapshot(
-        &self,
-        to: NodeId,
-        chunks: BoxStream<peer::SnapshotChunk>,
-    ) -> Eventual<SnapshotAcks> {
+    fn snapshot(&self, to: NodeId, chunks: SnapshotChunks) -> Eventual<SnapshotAcks> {
         let breaks = self.streams.fetch_add(1, Ordering::Relaxed) == 0 && self.breaks;
         let acks = ReceiverStream::new(receive(self.group(), chunks));
         let last = Mutex::new(None);
@@ -177,11 +169,7 @@ async fn sender(bytes: u64) -> (GroupStateMachine, TempDir) {
             value: vec![index as u8; VALUE_BYTES as usize].into(),
             ..Default::default()
         };
-        let command = Command {
-            op: Some(Op::Put(put)),
-            ..Default::default()
-        };
-        let proposal = Proposal(command.encode_to_vec().into());
+        let proposal = Proposal(scripted::command(Op::Put(put)).encode_to_vec().into());
         Ok((Entry::new_normal(log_id(1, index), proposal), None))
     });
     machine
@@ -189,6 +177,14 @@ async fn sender(bytes: u64) -> (GroupStateMachine, TempDir) {
         .await
         .unwrap();
     (machine, dir)
+}
+
+async fn live(machine: &mut GroupStateMachine) -> Box<LiveSnapshot> {
+    let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
+    let SnapshotData::Live(live) = snapshot.snapshot else {
+        panic!("a snapshot of a node's own state is live");
+    };
+    live
 }
 
 async fn transfer(to: &ToGroup) -> Result<Vote, SendError> {
@@ -258,9 +254,7 @@ async fn an_installation_that_hangs_gives_no_signs_of_life() {
     }
     slow.hangs.store(false, Ordering::Relaxed);
     let done = async { while !acks.recv().await.unwrap().done {} };
-    tokio::time::timeout(Duration::from_secs(60), done)
-        .await
-        .unwrap();
+    scripted::within_a_minute("end of the transfer", done).await;
 }
 
 /// The order lets the receiver write the records as one sorted run.
@@ -281,10 +275,7 @@ async fn a_snapshot_is_sent_in_the_order_of_its_keys() {
     let proposal = Proposal(retried.encode_to_vec().into());
     let entry = Ok((Entry::new_normal(log_id(1, index), proposal), None));
     machine.apply(stream::iter([entry])).await.unwrap();
-    let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
-    let SnapshotData::Live(live) = snapshot.snapshot else {
-        panic!("a snapshot of a node's own state is live");
-    };
+    let live = live(&mut machine).await;
     let unversioned = live.unversioned.clone();
     let mut chunks = read_chunks(live, Arc::new(SnapshotRate::new(u64::MAX)));
     let mut keys = Vec::new();
@@ -306,10 +297,7 @@ async fn all_transfers_of_a_node_share_one_rate() {
     let begun = Instant::now();
     let mut transfers = Vec::new();
     for _ in 0..3 {
-        let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
-        let SnapshotData::Live(live) = snapshot.snapshot else {
-            panic!("a snapshot of a node's own state is live");
-        };
+        let live = live(&mut machine).await;
         let mut chunks = read_chunks(live, rate.clone());
         transfers.push(tokio::spawn(async move {
             let mut bytes = 0;
@@ -335,19 +323,12 @@ async fn all_transfers_of_a_node_share_one_rate() {
 }
 
 /// Returns the stream of a snapshot of `bytes` bytes. It ends after at most `chunks` chunks.
-async fn begun(bytes: u64, chunks: usize) -> (BoxStream<peer::SnapshotChunk>, TempDir) {
+async fn begun(bytes: u64, chunks: usize) -> (SnapshotChunks, TempDir) {
     let (mut machine, dir) = sender(bytes).await;
-    let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
-    let SnapshotData::Live(live) = snapshot.snapshot else {
-        panic!("a snapshot of a node's own state is live");
-    };
+    let live = live(&mut machine).await;
     let header = peer::SnapshotHeader {
         group_id: 1,
-        vote: Some(peer::Vote {
-            term: 1,
-            voted_for: 2,
-            committed: true,
-        }),
+        vote: Some(scripted::vote(2, 1)),
         applied_record: live.applied_record.clone(),
         snapshot_id: "one".into(),
         ..Default::default()
@@ -364,9 +345,13 @@ async fn begun(bytes: u64, chunks: usize) -> (BoxStream<peer::SnapshotChunk>, Te
 
 async fn until_over(mut acks: mpsc::Receiver<peer::SnapshotAck>) {
     let over = async { while acks.recv().await.is_some() {} };
-    tokio::time::timeout(Duration::from_secs(60), over)
-        .await
-        .unwrap();
+    scripted::within_a_minute("end of the transfer", over).await;
+}
+
+/// Sends a whole snapshot of `bytes` bytes to `group`, and waits until the transfer ends.
+async fn deliver(group: &RaftGroup, bytes: u64) {
+    let (chunks, _sender_dir) = begun(bytes, usize::MAX).await;
+    until_over(receive(group, chunks)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -389,6 +374,7 @@ async fn an_incomplete_snapshot_is_removed_once_the_group_advances_without_it() 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_does_not_fill_the_disk() {
     let (to, dir) = receiver(Slow::default(), false).await;
+    let disk = to.group().disk_space();
     let space = |free| Space {
         free,
         total: 1 << 40,
@@ -396,15 +382,13 @@ async fn a_snapshot_does_not_fill_the_disk() {
     // First a disk that is already full. Then a disk with too little space for both the spool file and the loaded
     // state.
     for free in [0, limits::LOAD_BYTES_MAX] {
-        to.group().disk_space().record_measurement(&[space(free)], 1);
-        let (chunks, _sender_dir) = begun(2 * limits::LOAD_BYTES_MAX, usize::MAX).await;
-        until_over(receive(to.group(), chunks)).await;
+        disk.record_measurement(&[space(free)], 1);
+        deliver(to.group(), 2 * limits::LOAD_BYTES_MAX).await;
         assert!(!dir.path().join("group-1.spool").exists());
         assert_eq!(to.group().shared().snapshots_installed(), 0);
     }
-    to.group().disk_space().record_measurement(&[space(0)], 1);
-    let (chunks, _sender_dir) = begun(limits::SNAPSHOT_CHUNK_BYTES, usize::MAX).await;
-    until_over(receive(to.group(), chunks)).await;
+    disk.record_measurement(&[space(0)], 1);
+    deliver(to.group(), limits::SNAPSHOT_CHUNK_BYTES).await;
     let installed = to.group().shared().snapshots_installed();
     assert_eq!(installed, 1, "a small snapshot may use the reserve");
 }
@@ -452,11 +436,7 @@ async fn replicate(group: &RaftGroup, committed: Option<u64>) {
     });
     let append = group.handle_heartbeat(peer::AppendRequest {
         group_id: 1,
-        vote: Some(peer::Vote {
-            term: 1,
-            voted_for: 2,
-            committed: true,
-        }),
+        vote: Some(scripted::vote(2, 1)),
         entries: entries.collect(),
         leader_commit: committed.map(|index| peer::LogId { term: 1, index }),
         ..Default::default()
@@ -477,8 +457,7 @@ async fn entries_after_a_snapshot_are_applied_without_another_write() {
             until_over(acks).await;
         } else {
             replicate(group, None).await;
-            let (chunks, _sender_dir) = begun(4 * VALUE_BYTES, usize::MAX).await;
-            until_over(receive(group, chunks)).await;
+            deliver(group, 4 * VALUE_BYTES).await;
         }
         let applied = || group.shared().applied_index();
         scripted::until("state of the snapshot", || applied() == Some(3)).await;

@@ -124,7 +124,7 @@ impl GroupStateMachine {
         let revision = machine.revisions().current;
         if let Some(Op::DeleteRange(request)) = &command.op
             && let Some(Outcome::DeleteRange(response)) = &answer.result
-            // A repeated request gets its first answer and deletes nothing.
+            // A retried request gets its original answer and deletes nothing.
             && revision > self.machine.revisions().current
         {
             let keys = response.deleted as usize;

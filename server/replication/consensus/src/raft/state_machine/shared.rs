@@ -75,7 +75,7 @@ impl Following {
 /// What readers share with the state machine of a group.
 pub struct SharedState {
     pub(super) store: Arc<StateStore>,
-    /// Its lock is taken before those of the store.
+    /// The applied position that readers may see. Lock order: this channel first, then the locks of the store.
     pub(super) published: watch::Sender<Published>,
     /// The pinned revisions, each with its number of pins. Garbage collection keeps the versions that are visible at a
     /// pinned revision.
@@ -83,7 +83,7 @@ pub struct SharedState {
     pub(super) snapshots_installed: AtomicU64,
     /// Reports granted and ended leases to the lease table while this node is the leader.
     pub leases: LeaseObserver,
-    /// The revision that the state must reach before clients may see it; 0 once it has.
+    /// The revision at which a restore from a backup ends. Clients may not read the state before it. 0 once reached.
     restored_revision: AtomicI64,
 }
 

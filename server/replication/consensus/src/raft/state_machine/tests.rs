@@ -11,6 +11,7 @@ use holdfast_mvcc::range;
 use holdfast_proto::{
     command::{Command, command::Op},
     etcdserverpb::{CompactionRequest, PutRequest, RangeRequest},
+    mvccpb::KeyValue,
 };
 use holdfast_store::{
     engine::{Batch, Engine, EngineError, OpenEngine, Scan},
@@ -25,7 +26,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::raft::{
-    snapshot,
+    scripted, snapshot,
     snapshot_rate::SnapshotRate,
     type_config::{Entry, Proposal},
 };
@@ -140,15 +141,22 @@ impl Engine for GatedEngine {
 /// Opens a state machine on a new store.
 fn machine(engine: impl OpenEngine + 'static) -> (TempDir, GroupStateMachine) {
     let dir = tempfile::tempdir().unwrap();
+    let store = scripted::open_state_on(dir.path(), engine);
+    let machine = GroupStateMachine::open(1, store, Arc::default()).unwrap();
+    (dir, machine)
+}
+
+/// Opens a state machine on a new store whose memory tables have the given limit.
+fn with_tables_of(table_bytes_max: u64) -> (TempDir, Arc<StateStore>, GroupStateMachine) {
+    let dir = tempfile::tempdir().unwrap();
     let options = StateOptions {
-        engine: Arc::new(engine),
+        engine: Arc::new(MemoryDisk::default()),
+        table_bytes_max,
         ..StateOptions::default()
     };
-    let store = StateStore::open(dir.path(), options).unwrap().store;
-    (
-        dir,
-        GroupStateMachine::open(1, Arc::new(store), Arc::default()).unwrap(),
-    )
+    let store = Arc::new(StateStore::open(dir.path(), options).unwrap().store);
+    let machine = GroupStateMachine::open(1, store.clone(), Arc::default()).unwrap();
+    (dir, store, machine)
 }
 
 fn put(value: &str) -> Op {
@@ -176,11 +184,7 @@ pub(super) async fn apply(machine: &mut GroupStateMachine, ops: impl IntoIterato
 }
 
 fn entry(index: u64, op: Op) -> Entry {
-    let command = Command {
-        op: Some(op),
-        ..Default::default()
-    };
-    let proposal = Proposal(command.encode_to_vec().into());
+    let proposal = Proposal(scripted::command(op).encode_to_vec().into());
     Entry::new_normal(super::log_id(1, index), proposal)
 }
 
@@ -198,8 +202,7 @@ async fn apply_at(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_hole_between_applied_entries_stops_the_group() {
-    let disk = MemoryDisk::default();
-    let (_dir, mut fresh) = machine(disk);
+    let (_dir, mut fresh) = machine(MemoryDisk::default());
     let refused = apply_at(&mut fresh, [1]).await.unwrap_err().to_string();
     assert!(refused.contains("expected entry 0,"), "{refused}");
 
@@ -231,12 +234,8 @@ async fn a_hole_after_a_restart_and_after_a_snapshot_stops_the_group() {
     let disk = MemoryDisk::default();
     let dir = tempfile::tempdir().unwrap();
     let open = || {
-        let options = StateOptions {
-            engine: Arc::new(disk.clone()),
-            ..StateOptions::default()
-        };
-        let store = StateStore::open(dir.path(), options).unwrap().store;
-        GroupStateMachine::open(1, Arc::new(store), Arc::default()).unwrap()
+        let store = scripted::open_state_on(dir.path(), disk.clone());
+        GroupStateMachine::open(1, store, Arc::default()).unwrap()
     };
     let mut before = open();
     apply_at(&mut before, 0..10).await.unwrap();
@@ -295,18 +294,13 @@ async fn a_put_after_an_install_follows_the_version_that_was_installed() {
     installed.await.unwrap();
     for machine in [&mut ahead, &mut behind] {
         apply(machine, [put("next")]).await;
-        let (published, view) = machine.shared.read();
-        let request = RangeRequest {
-            key: "k".into(),
-            ..Default::default()
-        };
-        let kv = &range(&view, published.revisions, &request).unwrap().kvs[0];
+        let (_, kv) = get(&machine.shared);
         assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (2, 8, 7));
     }
 }
 
-/// Returns the current revision and the value of the key `k`, from one read.
-fn read(shared: &SharedState) -> (i64, String) {
+/// Returns the current revision and the key `k`, from one read.
+fn get(shared: &SharedState) -> (i64, KeyValue) {
     let (published, view) = shared.read();
     let request = RangeRequest {
         key: "k".into(),
@@ -319,8 +313,13 @@ fn read(shared: &SharedState) -> (i64, String) {
         "the key exists in every state; read at {:?}",
         published.revisions
     );
-    let value = String::from_utf8(answer.kvs[0].value.to_vec()).unwrap();
-    (published.revisions.current, value)
+    (published.revisions.current, answer.kvs[0].clone())
+}
+
+/// Returns the current revision and the value of the key `k`, from one read.
+fn read(shared: &SharedState) -> (i64, String) {
+    let (revision, kv) = get(shared);
+    (revision, String::from_utf8(kv.value.to_vec()).unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -444,12 +443,7 @@ async fn an_entry_sees_the_one_before_it_although_the_table_was_cut_meanwhile() 
     drop(held);
     applying.await.unwrap();
 
-    let (published, view) = shared.read();
-    let request = RangeRequest {
-        key: "k".into(),
-        ..Default::default()
-    };
-    let found = &range(&view, published.revisions, &request).unwrap().kvs[0];
+    let (_, found) = get(&shared);
     assert_eq!((found.create_revision, found.version), (2, 3));
 }
 
@@ -480,14 +474,7 @@ async fn a_long_garbage_collection_keeps_to_the_bound_of_the_tables() {
     const TABLE_BYTES: u64 = 64 * 1024;
     // Each of a step's 512 records deletes a version and an index entry, of about 300 bytes each with their overhead.
     const STEP_BYTES: u64 = 2 * 512 * 300;
-    let dir = tempfile::tempdir().unwrap();
-    let options = StateOptions {
-        engine: Arc::new(MemoryDisk::default()),
-        table_bytes_max: TABLE_BYTES,
-        ..StateOptions::default()
-    };
-    let store = Arc::new(StateStore::open(dir.path(), options).unwrap().store);
-    let mut machine = GroupStateMachine::open(1, store.clone(), Arc::default()).unwrap();
+    let (_dir, store, mut machine) = with_tables_of(TABLE_BYTES);
     for _ in 0..50 {
         apply(&mut machine, (0..200).map(|n| put(&n.to_string()))).await;
     }
@@ -530,10 +517,7 @@ async fn a_command_that_this_node_does_not_know_stops_the_group_and_is_never_ski
             let id = super::log_id(1, index);
             Ok((Entry::new_normal(id, Proposal(command.into())), None))
         };
-        let after = Command {
-            op: Some(put("after")),
-            ..Default::default()
-        };
+        let after = scripted::command(put("after"));
         let entries = [raw(1, command), raw(2, after.encode_to_vec())];
         let stopped = machine.apply(stream::iter(entries)).await.unwrap_err();
         assert!(stopped.to_string().contains(what), "{stopped}");
@@ -548,14 +532,7 @@ async fn a_command_that_this_node_does_not_know_stops_the_group_and_is_never_ski
 async fn a_chunk_of_large_entries_keeps_to_the_bound_of_the_tables() {
     const TABLE_BYTES: u64 = 2 * limits::APPLY_CHUNK_BYTES_MAX;
     const VALUE_BYTES: u64 = 256 * 1024;
-    let dir = tempfile::tempdir().unwrap();
-    let options = StateOptions {
-        engine: Arc::new(MemoryDisk::default()),
-        table_bytes_max: TABLE_BYTES,
-        ..StateOptions::default()
-    };
-    let store = Arc::new(StateStore::open(dir.path(), options).unwrap().store);
-    let mut machine = GroupStateMachine::open(1, store.clone(), Arc::default()).unwrap();
+    let (_dir, store, mut machine) = with_tables_of(TABLE_BYTES);
     let most = Arc::new(AtomicU64::new(0));
     let done = Arc::new(AtomicBool::new(false));
     let watching = {

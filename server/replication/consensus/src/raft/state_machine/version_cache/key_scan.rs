@@ -74,7 +74,7 @@ async fn walk(
         match piece.await {
             Ok(Ok(None)) => break,
             Ok(Ok(Some(next))) => from = next,
-            // The scan just ends. The store reports its failure to its other users itself.
+            // End the key scan after an error. The store itself reports its failure to its other users.
             Ok(Err(_)) | Err(_) => return,
         }
         records += limits::KEY_SCAN_STEP_RECORDS_MAX;

@@ -10,7 +10,6 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     thread,
-    time::Duration,
 };
 
 use holdfast_mvcc::{GcCursor, Limits, Revision, StateMachine, collect_garbage, versions_span};
@@ -283,13 +282,7 @@ async fn keys_that_were_never_written_are_known_once_all_others_were_learned() {
     assert_eq!(never(&cache, keys), None, "nothing was learned");
     for _ in 0..2 {
         cache.learn(&store);
-        let learned = async {
-            while !cache.is_complete() {
-                tokio::time::sleep(limits::KEY_SCAN_PAUSE).await;
-            }
-        };
-        let learned = tokio::time::timeout(Duration::from_secs(60), learned).await;
-        learned.expect("the walk over the state does not end");
+        holdfast_testing::until("end of the key scan", || cache.is_complete()).await;
         let known = (keys..2 * keys).filter(|&number| never(&cache, number).is_some());
         // The filter has few false positives.
         assert!(known.count() > keys * 9 / 10);

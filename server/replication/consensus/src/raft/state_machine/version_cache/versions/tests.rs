@@ -155,7 +155,7 @@ fn a_million_keys_of_sixteen_bytes_fit_and_more_stay_within_the_memory() {
 fn many_keys_stay_cached_when_more_keys_than_fit_are_written_in_a_cycle() {
     let versions = VersionCache::of_bytes(SHARDS * 10 * CHUNK_BYTES);
     let mut next = 0;
-    // Find out how many keys fit.
+    // Find out how many keys fit into the cache.
     while versions.bytes() + SHARDS * CHUNK_BYTES < SHARDS * 10 * CHUNK_BYTES {
         versions.remember(0, &key(next), counted(1));
         next += 1;
