@@ -20,7 +20,7 @@ const SEPARATORS: [u8; 2] = [b'/', b':'];
 const DEPTH_MAX: usize = 4;
 /// The most bytes that a reported prefix may add to the requested prefix.
 const PREFIX_BYTES_MAX: usize = 256;
-/// The most completely counted prefixes in one response. The largest are kept.
+/// The most prefixes with a complete count that one response reports. The largest prefixes are kept.
 const PREFIXES_MAX: usize = 100;
 /// The fixed cost of reading one record, in bytes, which is added to its size.
 const RECORD_COST: usize = 512;

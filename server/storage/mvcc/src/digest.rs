@@ -223,7 +223,7 @@ struct Seen {
     key: Bytes,
     /// The bytes to hash. `None` if the record is not part of the hash.
     content: Option<Bytes>,
-    /// Whether a hashed range may start at this record. It may not at a version that a compaction has made garbage.
+    /// Whether a hashed range may start at this record. False for a version that a compaction has made garbage.
     may_begin_range: bool,
 }
 
@@ -263,7 +263,8 @@ fn walk<R: Reader>(
                         None
                     } else {
                         settled = key.slice(..length);
-                        // A damaged record is hashed too, so that the replicas differ.
+                        // A version that cannot be decoded is hashed too, so that the damaged replica's hash differs
+                        // from the others.
                         let is_deleted = record::is_tombstone(&key, &value).unwrap_or(false);
                         (!is_deleted).then_some(value)
                     }
@@ -311,7 +312,7 @@ fn is_attached<R: Reader>(
     point: Point,
 ) -> Result<bool, StateError<R::Error>> {
     let Some((prefix, user_key)) = attachment.split_at_checked(LEASE_PREFIX_BYTES) else {
-        // A damaged record is hashed too, so that the replicas differ.
+        // A record that cannot be decoded is hashed too, so that the damaged replica's hash differs from the others.
         return Ok(true);
     };
     let live = live::counters(reader, &key::prefix(user_key), point.published)?;

@@ -156,7 +156,7 @@ impl<E> From<Fail<E>> for ReadError<E> {
             Fail::Refused(Refusal::FutureRevision { requested, current }) => {
                 ReadError::FutureRevision { requested, current }
             }
-            // Only writes can cause the other refusals.
+            // A read is refused for any other reason only if the request contains a write.
             Fail::Refused(_) => ReadError::NotReadOnly,
             Fail::State(error) => ReadError::State(error),
         }

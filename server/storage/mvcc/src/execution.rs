@@ -55,7 +55,7 @@ pub(crate) struct Execution<'a, R> {
 /// The branches that a transaction takes, decided before it runs.
 struct Path {
     succeeded: bool,
-    /// One for each nested transaction in the branch, in order.
+    /// The branches of each transaction that is nested in the chosen branch, in order.
     nested: Vec<Path>,
 }
 
@@ -352,7 +352,7 @@ impl<'a, R: Reader> Execution<'a, R> {
         let now = self.now();
         let at = range::resolve(request.revision, now, self.begin)?;
         let pending = self.pending.as_ref().filter(|_| at > self.begin.current);
-        // After a crash the store can hold a part of this command's own revision. It must not be read.
+        // After a crash, the store can hold a part of this command's own writes. Read only earlier revisions.
         let at = at.min(self.begin.current);
         range::select(self.reader, request, at, now, pending)
     }

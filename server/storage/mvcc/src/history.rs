@@ -21,7 +21,7 @@ pub struct Change {
     pub key: Bytes,
 }
 
-/// Consecutive revisions, as a range of the revision index.
+/// A range of consecutive revisions whose changes can be read in order.
 #[derive(Clone, Debug)]
 pub struct History {
     start: Bytes,

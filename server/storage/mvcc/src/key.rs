@@ -29,7 +29,7 @@ pub struct Revision {
     pub sub: u64,
 }
 
-/// Returns the key range of a record family, with an exclusive end.
+/// Returns the key range of a record family: all records whose key starts with `byte`. The end is exclusive.
 pub(crate) fn family(byte: u8) -> (&'static [u8], &'static [u8]) {
     match byte {
         META => (&[META], &[META + 1]),
@@ -106,7 +106,7 @@ pub(crate) fn prefix_of(version: &[u8]) -> &[u8] {
     &version[..version.len() - REVISION_BYTES]
 }
 
-/// Copies a prefix into a buffer with spare capacity for a revision.
+/// Copies the record key prefix of a user key into a buffer with spare capacity for a revision.
 pub(crate) fn copied(prefix: &[u8]) -> BytesMut {
     let mut out = BytesMut::with_capacity(prefix.len() + REVISION_BYTES);
     out.put_slice(prefix);
@@ -220,7 +220,7 @@ pub(crate) fn client(client_id: &[u8]) -> BytesMut {
 /// The reserved slot number of a client's registration record in the retry table.
 pub(crate) const REGISTERED: u8 = 0xFF;
 
-/// Returns the record key of one slot of a client in the retry table.
+/// Returns the key of the retry table record that stores one answer (slot) of a client.
 pub(crate) fn slot(client_id: &[u8], slot: u8) -> Bytes {
     let mut out = client(client_id);
     out.put_u8(slot);

@@ -35,18 +35,18 @@ const STEP_BYTES: usize = 4096;
 
 /// A key that exists at the revision being read. It is decoded only on demand, so counting keys is cheap.
 pub(crate) enum Live<'a> {
-    /// A record of the store.
+    /// A key whose visible version is a record in the store.
     Stored {
         /// The record key: the prefix of the user key, then the revision.
         key: &'a Bytes,
-        /// Length of the prefix in `key`.
+        /// The length of `key` without its revision suffix.
         length: usize,
         /// The revision that is encoded in `key`.
         revision: Revision,
         /// The encoded version. It is never a tombstone.
         record: &'a Bytes,
     },
-    /// A write of the running transaction.
+    /// A key whose visible version was written by the running transaction.
     Pending {
         prefix: &'a Bytes,
         version: &'a Version,

@@ -41,7 +41,7 @@ pub struct StateMachine {
     /// The state machine version that the state was upgraded to. It is 1 for a state without settings.
     version: u32,
     retries: RetryTable,
-    /// The revision at which an unfinished restore will continue.
+    /// Set during a restore from a backup: the revision at which the keyspace will continue afterwards.
     restoring: Option<i64>,
 }
 

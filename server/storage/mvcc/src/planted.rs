@@ -1,4 +1,4 @@
-//! The planted bugs of the state machine. Each function returns `false` without the feature `planted-bugs`.
+//! Switches for deliberate bugs, which tests must detect. Each returns `false` without the feature `planted-bugs`.
 
 use holdfast_planted::planted;
 

@@ -54,7 +54,7 @@ use crate::{
     key, meta, planted,
 };
 
-/// Answers kept for one client: the slot of a request is `seq % SLOTS_PER_CLIENT`.
+/// The number of answers that the retry table keeps per client. Request `seq` uses the slot `seq % SLOTS_PER_CLIENT`.
 pub const SLOTS_PER_CLIENT: u64 = 128;
 /// The longest encoded answer that the retry table keeps, in bytes. For a longer answer, it records only that the
 /// request took effect.
@@ -124,7 +124,7 @@ struct Client {
     seq_highest: u64,
     /// Requests up to this sequence number may have been applied before the client was evicted.
     uncertain_through: u64,
-    /// The length of the client's registration record, including its key. 0 for a client of version 1.
+    /// The length of the client's registration record, including its key. 0 if the client never registered.
     registration_bytes: u32,
     /// The length of the record in each slot, including its key. 0 for an empty slot.
     record_bytes: Box<[u32; SLOTS_PER_CLIENT as usize]>,
@@ -285,7 +285,7 @@ impl RetryTable {
     pub fn register(&mut self, index: u64, nonce: u64, writes: &mut Vec<Write>) -> Bytes {
         let evictions_before = self.evictions;
         let id = Bytes::from(format!("{index:016x}{nonce:016x}"));
-        // A client of version 1 chose its own id, which may equal this one.
+        // In state machine version 1, clients chose their own ids. Such an id may equal the new one.
         if let Some(client) = self.clients.get(&id) {
             self.oldest.remove(&(client.last_index, id.clone()));
             self.evict(&id, writes);
@@ -388,7 +388,7 @@ impl RetryTable {
         self.bytes -= u64::from(*held);
         *held = record_bytes(&record.0, &record.1);
         self.bytes += u64::from(*held);
-        // This client is not in `oldest` now, so it cannot be evicted.
+        // The client whose answer is being stored is not in the eviction order (`oldest`) now, so it stays.
         while self.bytes > self.bytes_max && !self.oldest.is_empty() {
             self.evict_oldest(writes);
         }

@@ -197,7 +197,7 @@ fn written(ops: &[RequestOp]) -> Result<Written, Invalid> {
     for op in ops {
         if let Some(Request::RequestTxn(request)) = &op.request {
             let (then, otherwise) = (written(&request.success)?, written(&request.failure)?);
-            // Only one of the branches runs: they may write the same keys.
+            // Only one branch of a nested transaction runs, so its two branches may write the same keys.
             let either: BTreeSet<_> = then.puts.into_iter().chain(otherwise.puts).collect();
             either.into_iter().try_for_each(|key| all.put(key))?;
             all.deletes.absorb(then.deletes);

@@ -39,7 +39,7 @@ pub trait Engine: Send + Sync {
     /// Returns the records of `[start, end)` in ascending order. The scan is empty if `start >= end`.
     fn scan<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a>;
 
-    /// Like [`Engine::scan`], for a range in which every key is `stem` followed by a revision.
+    /// Like [`Engine::scan`], for the versions of one key: every key in the range is `stem` followed by a revision.
     ///
     /// An engine may skip the files that hold no key with this stem.
     fn scan_stem<'a>(&'a self, _stem: &[u8], start: &[u8], end: &[u8]) -> Scan<'a> {

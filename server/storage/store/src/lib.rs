@@ -18,3 +18,5 @@ mod retry;
 pub mod sled_engine;
 pub mod snapshot_file;
 pub mod state;
+#[cfg(test)]
+mod test_support;

@@ -27,8 +27,8 @@ pub const SNAPSHOT_CHUNK_BYTES_MAX: usize =
     (SNAPSHOT_CHUNK_BYTES + REQUEST_BYTES_CEILING + REQUEST_OVERHEAD_BYTES_MAX) as usize;
 /// Bytes of the id of a snapshot. A longer one is refused.
 pub const SNAPSHOT_ID_BYTES_MAX: usize = 1024;
-/// Runs of ascending records of a received snapshot that are streamed to the engine. At the bound: the rest is
-/// collected into batches.
+/// The most sorted sequences of a received snapshot's records that are streamed to the engine. At the bound: the
+/// remaining records are collected into batches.
 pub const LOAD_RUNS_MAX: u32 = 8;
 /// Bytes of a received snapshot that are collected into one batch, unless one chunk is larger. At the bound: the
 /// batch goes to the engine.
@@ -82,7 +82,7 @@ pub const SAMPLE_KEY_BYTES_MAX: usize = 512;
 
 // ---- LSM merges ---------------------------------------------------------------------------------
 
-/// Unmerged runs in an LSM tree. Every read checks each of them. At the bound: a batch is delayed.
+/// The most sorted runs in level 0 of an LSM tree. Every read checks each run. At the bound: a batch is delayed.
 pub const LSM_RUNS_MAX: usize = 12;
 /// Delay of a batch for each unmerged run from [`LSM_RUNS_MAX`] on.
 pub const LSM_BATCH_DELAY_STEP: Duration = Duration::from_millis(250);

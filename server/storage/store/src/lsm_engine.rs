@@ -210,7 +210,7 @@ impl Engine for LsmEngine {
     }
 
     fn scan_stem<'a>(&'a self, stem: &[u8], start: &[u8], end: &[u8]) -> Scan<'a> {
-        // A long key is stored under a different key, so the stem filters do not cover it.
+        // A long key is stored in an encoded form, which the Bloom filters of key prefixes (stems) do not cover.
         if stem.len() + holdfast_mvcc::REVISION_BYTES >= long_keys::HEAD_BYTES {
             return self.scan(start, end);
         }
@@ -234,7 +234,7 @@ impl Engine for LsmEngine {
 
     fn release(&self, start: &[u8], end: &[u8]) -> Result<(), EngineError> {
         guarded(&self.dir, || self.tree.release(start, end))?;
-        // A merge may have been waiting for this space.
+        // Wake the merge thread, because a merge may be waiting for the disk space that was just freed.
         self.compactor.wake();
         Ok(())
     }

@@ -155,7 +155,7 @@ impl SledEngine {
         }
         let written = writer.redo.number()?;
         if written > due {
-            // A batch enters the redo file only after the previous batch is durable. So sled has lost durable data.
+            // A batch enters the redo file only after the previous one is durable. So sled has lost durable data.
             let done = writer.done;
             return Err(damaged(format!(
                 "ends at batch {done}, but {} was durable",

@@ -143,7 +143,7 @@ impl GroupLog {
 
     /// Drops every entry up to `pos`. If `pos` is past the last entry, the log continues after `pos`.
     ///
-    /// A position before the current purge mark changes nothing. Disk space is freed in whole segments.
+    /// A position that is already purged changes nothing. Disk space is freed in whole segments.
     pub async fn purge(&self, pos: LogPos, done: Done) -> io::Result<()> {
         self.submit(0, done, move |shared, view| {
             shared

@@ -42,7 +42,7 @@ struct Recent {
 /// The in-memory state of one group, shared by its handles and the writer thread.
 pub(super) struct Group {
     pub id: u64,
-    /// Held only briefly, and never during I/O. It is locked before the queue.
+    /// The group's state for readers. The lock is taken before the queue's, held briefly, and never held during I/O.
     pub view: Mutex<GroupView>,
 }
 

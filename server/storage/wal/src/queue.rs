@@ -85,7 +85,7 @@ struct State {
 }
 
 pub(super) struct Queue {
-    /// Locked after a group's lock, and held only briefly.
+    /// The queued work. This lock is taken after a group's lock, and is held only briefly.
     state: Mutex<State>,
     ready: Condvar,
     items: Semaphore,

@@ -171,7 +171,7 @@ fn read(dir: &Path, options: &LogOptions, files: Arc<dyn Files>) -> Result<Verif
     if let Some((last, _, walk, ends)) = &last {
         for found in mem::take(&mut found) {
             let Some(end) = ends.iter().find(|end| end.sequence == found.place.segment) else {
-                // This segment was freed before the last segment began, but the crash undid its removal.
+                // This segment was freed before the last segment began, but a crash undid the removal of its file.
                 unneeded.push(found);
                 continue;
             };

@@ -180,7 +180,7 @@ struct State {
 /// The pool of prepared and free segment files, shared by the writer and the thread that prepares segments.
 pub(super) struct SegmentPool {
     directory: Directory,
-    /// Never held across I/O.
+    /// The lock on the pool's state is never held during I/O.
     state: Mutex<State>,
     changed: Condvar,
     /// Bytes of the free files and of the prepared segment.

@@ -34,6 +34,12 @@ fn open(files: &FaultFiles) -> (Log, Recovery) {
     Log::open(Path::new(DIR), options(), Arc::new(files.mount())).unwrap()
 }
 
+fn new_log() -> (FaultFiles, Log) {
+    let files = FaultFiles::memory(1);
+    let (log, _) = open(&files);
+    (files, log)
+}
+
 fn done() -> (Done, oneshot::Receiver<io::Result<()>>) {
     let (tx, rx) = oneshot::channel();
     (Box::new(move |result| drop(tx.send(result))), rx)

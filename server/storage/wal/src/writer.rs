@@ -106,7 +106,7 @@ impl Writer {
             unsynced: false,
             synced_through,
             checkpoint_records: 0,
-            // Recovery has synced all batches, but no later batch records that yet.
+            // Recovery has synced all batches, but no later batch header records that sync yet.
             attested: synced_through == 0,
         }
     }

@@ -153,7 +153,7 @@ fn every_version_index_entry_lease_and_attachment_counts() {
         let mut state = replica.state.clone();
         state.write([Write::delete(key.clone())]);
         assert_ne!(hash(&state, point, &all), whole, "without {key:?}");
-        // The value of an attachment is only a hint for garbage collection.
+        // Skip lease index entries (attachments): their value is only a hint for garbage collection.
         if key[0] != key::ATTACHMENTS {
             state.write([Write::put(key.clone(), [value, &b"x"[..]].concat().into())]);
             assert_ne!(hash(&state, point, &all), whole, "with another {key:?}");

@@ -12,7 +12,7 @@ use crate::{
     record,
 };
 
-/// The most buckets for counting the keys of one range. At the bound, neighbouring buckets are merged.
+/// The most buckets (sub-ranges with a cached key count) for one range. At the bound, neighbours are merged.
 const BUCKETS_MAX: usize = 4096;
 /// The longest key, in bytes, that may be a boundary between two buckets.
 const BOUNDARY_BYTES_MAX: usize = 512;

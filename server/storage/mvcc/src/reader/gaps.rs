@@ -23,7 +23,7 @@ use crate::{
 const KEYS_MIN: usize = 256;
 /// The most cached runs of deleted keys for one keyspace. At the bound, the least recently used one is evicted.
 const GAPS_MAX: usize = 64;
-/// The most bytes of a gap's start key and end key together. A gap with longer keys is not cached.
+/// The most bytes of the start and end keys of a cached run of deleted keys. A run with longer keys is not cached.
 const ENDS_BYTES_MAX: usize = 2048;
 
 /// A run of deleted keys: no key in `start..end` exists at the revisions `since..=through`.

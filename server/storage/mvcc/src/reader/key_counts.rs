@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use crate::key::Span;
 
-/// The number of keys per bucket of a cached count. Very large ranges use larger buckets.
+/// The number of keys per bucket, a sub-range whose key count is cached. Very large ranges use larger buckets.
 const BUCKET_KEYS: i64 = 32;
 /// The most revisions at which the counts of one range are cached. Concurrent listings each use their own revision.
 const REVISIONS_MAX: usize = 4;
@@ -91,7 +91,7 @@ impl KeyCounts {
             .cloned()
     }
 
-    /// Adds a range that was just walked. It replaces narrower ones, such as those of the later pages of a listing.
+    /// Caches a range that was just counted. It replaces narrower ranges, such as those of a listing's later pages.
     pub(crate) fn insert_walked(&self, new: Counted) {
         self.lock()
             .retain(|old| !new.contains(old.start(), old.end()));

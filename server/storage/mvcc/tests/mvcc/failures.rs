@@ -151,16 +151,12 @@ fn reads_pass_a_failure_on() {
         left: Cell::new(left),
     };
     for left in [0, 1] {
-        let error = range(&reader(left), revisions, &all()).unwrap_err();
-        assert!(
-            matches!(error, ReadError::State(StateError::Read(OnFire))),
-            "{error}"
-        );
-        let error = hash(&reader(left), revisions, 0).unwrap_err();
-        assert!(
-            matches!(error, ReadError::State(StateError::Read(OnFire))),
-            "{error}"
-        );
+        let ranged = range(&reader(left), revisions, &all()).unwrap_err();
+        let hashed = hash(&reader(left), revisions, 0).unwrap_err();
+        for error in [ranged, hashed] {
+            let is_read_failure = matches!(error, ReadError::State(StateError::Read(OnFire)));
+            assert!(is_read_failure, "{error}");
+        }
         let error = StateMachine::load(&reader(left), LIMITS).unwrap_err();
         assert!(matches!(error, StateError::Read(OnFire)), "{error}");
         let error = collect_garbage(&reader(left), GcCursor::default(), 4, 9).unwrap_err();

@@ -125,7 +125,7 @@ impl Compactor {
         loop {
             shared.check(&state)?;
             let is_idle = !state.wanted && !state.working;
-            // The merge thread is idle if no merge fits on the disk. `Output::add_as_run` then bounds the runs.
+            // The merge thread is idle if no merge fits on the disk. `Output::add_as_run` then limits the level 0 runs.
             if is_idle {
                 return Ok(());
             }
@@ -243,7 +243,8 @@ fn run(shared: &Shared) {
 struct Schedule {
     /// When a merge last ran out of disk space, and the bytes that were available to merges at that time.
     out_of_space: Option<(Instant, u64)>,
-    /// A token bucket for [`plan::by_tombstone_count`]. It bounds the extra writes of those merges.
+    /// A token bucket that limits the bytes written by merges that only remove tombstones
+    /// ([`plan::by_tombstone_count`]).
     cleanup_bytes: f64,
     refilled: Instant,
 }

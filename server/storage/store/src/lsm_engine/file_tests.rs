@@ -10,9 +10,10 @@ use holdfast_host::Cause;
 use lsm_tree::{AbstractTree as _, AnyTree, Config, SeqNo, SequenceNumberCounter};
 
 use super::{
-    tests::{noise, open, put},
+    tests::{noise, open},
     *,
 };
+use crate::test_support::{assert_mentions, put};
 
 /// Creates and closes a tree with one table. Returns its directory and the path of its list of tables.
 fn small_tree() -> (tempfile::TempDir, PathBuf) {
@@ -42,10 +43,7 @@ fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn refusal(dir: &Path, path: &Path) -> EngineError {
     let before = files(dir);
     let error = open(dir).err().expect("the tree is refused");
-    assert!(
-        error.to_string().contains(path.to_str().unwrap()),
-        "{error}"
-    );
+    assert_mentions(&error, path.to_str().unwrap());
     assert!(files(dir) == before, "files changed after: {error}");
     error
 }
@@ -112,12 +110,7 @@ fn a_newer_list_is_refused_with_both_formats() {
     fs::write(list::table_path(dir.path(), 99), "unlisted").unwrap();
     let error = refusal(dir.path(), &list);
     assert!(!error.is_damage());
-    assert!(
-        error
-            .to_string()
-            .contains("format 4, this version reads format 3"),
-        "{error}"
-    );
+    assert_mentions(&error, "format 4, this version reads format 3");
 }
 
 fn open_with_the_crate(dir: &Path) -> AnyTree {
@@ -178,6 +171,6 @@ fn a_clock_before_1970_is_named_and_the_disk_is_not_blamed() {
     drop(engine);
     for error in [while_open, refusal(dir.path(), dir.path())] {
         assert_eq!(Cause::from(&error), Cause::Other);
-        assert!(error.to_string().contains("set the clock"), "{error}");
+        assert_mentions(&error, "set the clock");
     }
 }

@@ -26,9 +26,9 @@ pub(super) const TABLES: &str = "tables";
 /// The number of levels, level 0 included.
 pub(super) const LEVELS: usize = 7;
 const FORMAT: u8 = 3;
-/// The release of lsm-tree that defines the layout of the file.
+/// The release of lsm-tree that defines the file layout of the list of tables.
 const LAYOUT_OF: &str = "3.1.10";
-/// The end of an archive: magic 4, versions 2, then checksum 16, offset 8 and length 8 of its table of contents.
+/// The size of an sfa archive's trailer: magic 4, versions 2, then checksum 16, offset 8 and length 8 of its contents.
 const TRAILER_BYTES: usize = 38;
 
 /// One table's entry in the list of tables.

@@ -35,7 +35,7 @@ pub(super) fn run(tree: &Tree, pace: &Pace, job: Job) -> Result<u64, EngineError
 
 fn gather(tree: &Tree, runs: &[Run]) -> Result<u64, EngineError> {
     let mut output = Output::new(tree);
-    // The runs may be many. Reading through the cache bounds the open files.
+    // A merge may have many input runs. Reading them through the cache bounds the number of open files.
     let sources = runs
         .iter()
         .map(|run| levels::read_range(run, &(Unbounded, Unbounded)));

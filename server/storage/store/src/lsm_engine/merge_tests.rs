@@ -5,10 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_host::Cause;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use super::{
-    tests::{delete, noise, put},
-    *,
-};
+use super::{tests::noise, *};
+use crate::test_support::{delete, put};
 
 const KIB: u64 = 1024;
 

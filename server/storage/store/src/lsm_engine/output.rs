@@ -23,7 +23,7 @@ pub(super) struct Output<'a> {
     tree: &'a Tree,
     /// The id of each file and, once it is finished, its checksum and its filter.
     files: Vec<(u64, u128, Filter)>,
-    /// Writes the last of `files`.
+    /// The writer of the table that is being written, which is the last one in `files`.
     writer: Option<Writer>,
     /// An upper estimate of the size of the file that is being written.
     table_bytes: u64,

@@ -66,7 +66,7 @@ impl Pace {
 /// and `quiet` is the time since the last batch.
 fn pause_duration(worked: Duration, runs: usize, quiet: Duration) -> Duration {
     let merged_at = usize::from(LSM_TABLES_MERGED_AT);
-    // With one more run than this, the next batch is delayed.
+    // `last` is the highest number of unmerged runs at which a batch is not delayed.
     let last = LSM_RUNS_MAX - 1;
     if quiet > LSM_MERGE_PAUSE_WINDOW || runs >= last {
         return Duration::ZERO;

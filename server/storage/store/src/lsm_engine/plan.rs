@@ -19,7 +19,7 @@ use crate::limits;
 
 /// One unit of work for the merge thread.
 pub(super) enum Job {
-    /// Merges runs into a deeper level. They are one table, or the oldest tables of level 0.
+    /// Merges the runs `upper` into a deeper level. `upper` is one table, or the oldest tables of level 0.
     Merge { upper: Vec<Run>, level: usize },
     /// Moves a run to a deeper level. No older run down to that level has a record in its key range.
     Move { run: Run, level: usize },

@@ -18,7 +18,7 @@ use parking_lot::RwLock;
 
 use super::levels::{BOTTOM, Levels, read_table};
 
-/// Gives a false-positive rate of about 1%.
+/// Bloom filter bits per key (without its revision). Ten bits give a false-positive rate of about 1%.
 const BITS_PER_STEM: f32 = 10.0;
 
 pub(super) fn hash(stem: &[u8]) -> u64 {

@@ -5,13 +5,16 @@ use holdfast_testing::wait;
 use proptest::prelude::*;
 
 use super::*;
+use crate::test_support::{delete, put};
 
 pub(super) fn open(dir: &Path) -> Result<LsmEngine, EngineError> {
     LsmEngine::open(dir, &Lsm::new(8 << 20, 32))
 }
 
-pub(super) fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> (Bytes, Option<Bytes>) {
-    (Bytes::from(key.into()), Some(Bytes::from(value.into())))
+fn new_engine() -> (tempfile::TempDir, LsmEngine) {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
+    (dir, engine)
 }
 
 /// Returns an incompressible value.
@@ -24,10 +27,6 @@ pub(super) fn noise(seed: u64, bytes: usize) -> Vec<u8> {
         (state >> 56) as u8
     };
     std::iter::repeat_with(next).take(bytes).collect()
-}
-
-pub(super) fn delete(key: impl Into<Vec<u8>>) -> (Bytes, Option<Bytes>) {
-    (Bytes::from(key.into()), None)
 }
 
 /// Generates short keys and keys near the length threshold for long keys. Several long keys share their first 32 KiB.
@@ -100,18 +99,8 @@ proptest! {
 /// Merges remove overwritten records and delete the files that held them.
 #[test]
 fn overwritten_records_free_their_space() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
-    let value = |n: u32| {
-        let mut state = u64::from(n) + 1;
-        let bytes = std::iter::repeat_with(move || {
-            state = state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
-            (state >> 33) as u8
-        });
-        bytes.take(1_000).collect::<Vec<u8>>()
-    };
+    let (_dir, engine) = new_engine();
+    let value = |n: u32| noise(u64::from(n) + 1, 1_000);
     let rounds = 20;
     for round in 0..rounds {
         let batch = (0u32..2_000).map(|n| put(n.to_be_bytes(), value(n + round)));
@@ -143,8 +132,7 @@ fn a_full_disk_error_is_not_damage() {
 /// No write follows the deletions, so the tombstones alone must trigger the merge.
 #[test]
 fn deleted_records_free_their_space() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
+    let (_dir, engine) = new_engine();
     let all = 0u32..4_000;
     let batch = all
         .clone()
@@ -169,8 +157,7 @@ fn deleted_records_free_their_space() {
 /// A scan returns the data from the time of its start, although batches and merges run meanwhile.
 #[test]
 fn a_scan_does_not_see_later_batches() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
+    let (_dir, engine) = new_engine();
     let batch = |value: &'static str| (0u32..500).map(move |n| put(n.to_be_bytes(), value));
     engine.apply_batch(batch("old").collect()).unwrap();
     let mut scan = engine.scan(&[], &[0xff; 8]);
@@ -189,18 +176,12 @@ fn a_scan_does_not_see_later_batches() {
 /// A damaged table makes the open or the read fail. A read never returns a wrong value.
 #[test]
 fn a_damaged_table_gives_an_error() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
+    let (dir, engine) = new_engine();
     let value = |n: u32| noise(n.into(), 300);
     let batch = (0u32..500).map(|n| put(n.to_be_bytes(), value(n)));
     engine.apply_batch(batch.collect()).unwrap();
     drop(engine);
-    let table = std::fs::read_dir(dir.path().join("tables"))
-        .unwrap()
-        .next()
-        .unwrap()
-        .unwrap()
-        .path();
+    let table = list::table_path(dir.path(), 0);
     let whole = std::fs::read(&table).unwrap();
     let mut noticed = 0;
     let steps = 64;
@@ -238,23 +219,14 @@ fn a_damaged_table_gives_an_error() {
 #[test]
 fn a_list_of_tables_that_is_cut_or_changed_is_damage() {
     for damage in ["cut", "changed", "missing"] {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = open(dir.path()).unwrap();
+        let (dir, engine) = new_engine();
         engine
             .apply_batch(vec![put("a", "1"), put("b", "2")])
             .unwrap();
         engine.apply_batch(vec![delete("a")]).unwrap();
         drop(engine);
-        let newest = std::fs::read_dir(dir.path())
-            .unwrap()
-            .map(|entry| entry.unwrap().path())
-            .filter(|path| path.file_name().unwrap().to_str().unwrap().starts_with('v'))
-            .max_by_key(|path| {
-                path.file_name().unwrap().to_str().unwrap()[1..]
-                    .parse::<u64>()
-                    .unwrap()
-            })
-            .unwrap();
+        let numbers = list::numbered(dir.path(), "v").unwrap();
+        let newest = list::path(dir.path(), numbers.into_iter().max().unwrap());
         let mut bytes = std::fs::read(&newest).unwrap();
         match damage {
             "cut" => bytes.truncate(bytes.len() / 2),
@@ -297,8 +269,7 @@ fn closing_ends_a_compaction() {
 /// Readers are not blocked if the disk stalls while the list of tables is replaced.
 #[test]
 fn readers_wait_for_no_writer() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
+    let (_dir, engine) = new_engine();
     engine
         .apply_batch(vec![put("a", "1"), put("b", "1")])
         .unwrap();
@@ -323,8 +294,7 @@ fn readers_wait_for_no_writer() {
 /// The files of a released range are deleted, even if no write follows.
 #[test]
 fn a_released_range_gives_its_files_back() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
+    let (_dir, engine) = new_engine();
     let large = |first: u8| {
         let batch = (0u32..2_000).map(move |n| {
             put(
@@ -353,8 +323,7 @@ fn record(group: u8, n: u32, bytes: usize) -> (Bytes, Option<Bytes>) {
 
 #[test]
 fn a_load_is_visible_when_finished_and_does_not_block_batches() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
+    let (dir, engine) = new_engine();
     let tables = || {
         std::fs::read_dir(dir.path().join("tables"))
             .unwrap()
@@ -396,8 +365,7 @@ fn a_load_is_visible_when_finished_and_does_not_block_batches() {
 
 #[test]
 fn range_bytes_estimates_the_share_of_each_range() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
+    let (_dir, engine) = new_engine();
     let of = |group: u8| engine.range_bytes(&[group], &[group + 1]).unwrap();
     assert_eq!(of(1), 0);
     // Every batch has many records of groups 1 and 5 and a few of group 3. The other groups have none.

@@ -37,11 +37,11 @@ pub(super) struct Tree {
     pub(super) sequence: Mutex<u64>,
     /// The numbers of the list files on disk, ascending. Held during a commit.
     lists: Mutex<Vec<u64>>,
-    /// Never held during I/O, so a stalled write does not stall readers.
+    /// The current tables. The lock is never held during I/O, so a stalled write does not stall readers.
     levels: RwLock<Arc<Levels>>,
     pub(super) stem_filters: StemFilters,
     next_table: AtomicU64,
-    /// Separates this tree from others in the shared caches.
+    /// The id that distinguishes this tree from other trees in the shared caches.
     cache_id: u64,
     options: Lsm,
 }
@@ -180,7 +180,7 @@ impl Tree {
             // If this fails, the next start removes the file.
             let _ = fs::remove_file(list::path(&self.dir, old));
         }
-        // Dropping `before` deletes large files. A batch must not wait for that.
+        // Unlock first: dropping the old set of tables deletes large files, and a batch must not wait for that.
         drop(lists);
         Ok(())
     }

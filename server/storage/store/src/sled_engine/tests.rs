@@ -1,4 +1,5 @@
 use super::*;
+use crate::test_support::{assert_mentions, delete, put};
 
 fn open(dir: &Path) -> Result<SledEngine, EngineError> {
     SledEngine::open(
@@ -9,12 +10,10 @@ fn open(dir: &Path) -> Result<SledEngine, EngineError> {
     )
 }
 
-fn put(key: impl Into<Vec<u8>>, value: impl Into<Vec<u8>>) -> (Bytes, Option<Bytes>) {
-    (Bytes::from(key.into()), Some(Bytes::from(value.into())))
-}
-
-fn delete(key: impl Into<Vec<u8>>) -> (Bytes, Option<Bytes>) {
-    (Bytes::from(key.into()), None)
+fn new_engine() -> (tempfile::TempDir, SledEngine) {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = open(dir.path()).unwrap();
+    (dir, engine)
 }
 
 fn contents(engine: &SledEngine) -> Vec<(Bytes, Bytes)> {
@@ -34,8 +33,7 @@ fn cut_short(engine: &SledEngine, batch: &Batch, inserted: usize) {
 
 #[test]
 fn scans_are_ordered_and_bounded() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
+    let (_dir, engine) = new_engine();
     engine
         .apply_batch(vec![put("a", "1"), put("b", "2"), put("c", "3")])
         .unwrap();
@@ -66,8 +64,7 @@ fn a_batch_cut_short_anywhere_is_completed_on_opening() {
         put("d", vec![7; 1_500_000]),
     ];
     for inserted in 0..=batch.len() {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = open(dir.path()).unwrap();
+        let (dir, engine) = new_engine();
         engine
             .apply_batch(vec![put("a", "old"), put("b", "old"), put("e", "old")])
             .unwrap();
@@ -99,8 +96,7 @@ fn a_batch_cut_short_anywhere_is_completed_on_opening() {
 #[test]
 fn an_unstarted_batch_is_replayed_only_if_its_redo_file_is_complete() {
     for (cut, expected) in [(0, "new"), (1, "old")] {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = open(dir.path()).unwrap();
+        let (dir, engine) = new_engine();
         engine.apply_batch(vec![put("a", "old")]).unwrap();
         engine.sync().unwrap();
         engine
@@ -126,8 +122,7 @@ fn an_unstarted_batch_is_replayed_only_if_its_redo_file_is_complete() {
 
 #[test]
 fn a_database_that_lost_durable_batches_is_damaged() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
+    let (dir, engine) = new_engine();
     for n in 0..5 {
         engine.apply_batch(vec![put("a", [n])]).unwrap();
         engine.sync().unwrap();
@@ -148,8 +143,7 @@ fn a_database_that_lost_durable_batches_is_damaged() {
 #[test]
 fn a_missing_or_damaged_redo_file_of_a_begun_batch_is_damage() {
     for damage in ["missing", "cut", "changed"] {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = open(dir.path()).unwrap();
+        let (dir, engine) = new_engine();
         cut_short(&engine, &vec![put("a", "1"), put("b", "2")], 1);
         drop(engine);
         let path = dir.path().join("redo");
@@ -164,14 +158,13 @@ fn a_missing_or_damaged_redo_file_of_a_begun_batch_is_damage() {
         }
         let error = open(dir.path()).err().unwrap();
         assert!(error.is_damage(), "{damage}: {error}");
-        assert!(error.to_string().contains("redo"), "{error}");
+        assert_mentions(&error, "redo");
     }
 }
 
 #[test]
 fn large_values_survive_in_files_that_are_synced() {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
+    let (dir, engine) = new_engine();
     let value = |n: u8| vec![n; 1_572_864];
     for n in 0..12 {
         engine
@@ -223,11 +216,8 @@ fn a_clock_before_1970_is_refused_and_is_no_damage() {
     clock::FAKE.set(Some(epoch - Duration::from_secs(7)));
     let refused = Sled::default().open(dir.path()).err().unwrap();
     assert!(!refused.is_damage(), "{refused}");
-    let text = refused.to_string();
-    assert!(
-        text.contains("7 s before 1970") && text.contains("set the clock"),
-        "{text}"
-    );
+    assert_mentions(&refused, "7 s before 1970");
+    assert_mentions(&refused, "set the clock");
     clock::FAKE.set(Some(epoch));
     Sled::default().open(dir.path()).unwrap();
 }

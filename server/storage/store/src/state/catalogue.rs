@@ -61,7 +61,7 @@ pub(super) fn read_format(dir: &Path, engine: &dyn Engine) -> Result<u32, Engine
     }
 }
 
-/// Returns the record that names the current generation of a group.
+/// Returns the record that names a group's current generation, which is the key range that holds its state.
 pub(super) fn current(group: u64, generation: u32) -> Record {
     let value = Bytes::copy_from_slice(&generation.to_be_bytes());
     (key(CURRENT, group, &[]), Some(value))

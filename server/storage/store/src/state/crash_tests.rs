@@ -60,15 +60,12 @@ impl Run {
             0 => {
                 // Install a snapshot of a later state.
                 self.model.retain(|_, value| value[0] % 2 == 0);
-                let writes = self.some_writes();
-                let mut records: Vec<Write> = Vec::new();
-                for (key, value) in &self.model {
-                    records.push(Write {
-                        key: key.clone(),
-                        value: Some(value.clone()),
-                    });
-                }
-                drop(writes);
+                self.some_writes();
+                let records = self.model.clone().into_iter();
+                let records = records.map(|(key, value)| Write {
+                    key,
+                    value: Some(value),
+                });
                 let (index, record) = self.next_mark(100);
                 store.replace::<StateError>(|loader| {
                     loader.mark_applied(index, record);

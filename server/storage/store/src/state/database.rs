@@ -55,7 +55,7 @@ pub(super) struct Inner {
     pub(super) shared: Arc<Shared>,
     flusher: Option<JoinHandle<()>>,
     gc: Option<JoinHandle<()>>,
-    /// The file that names the database. It stays open so that a replaced directory is noticed.
+    /// The open `CURRENT` file, which names the database in use. It stays open so that a replaced directory is noticed.
     current: File,
     /// The open groups, by id.
     groups: Mutex<HashMap<u64, Weak<group::Shared>>>,

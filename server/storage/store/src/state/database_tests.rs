@@ -3,10 +3,14 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures_util::future::join_all;
+use tokio::task::JoinHandle;
 
 use super::{
     generation::{self, Prefix},
-    tests::{Gated, Seeded, contents, open_database, options, put, records_of, wait_until},
+    tests::{
+        Gated, Model, SLED, Seeded, contents, new_database, open_database, options, put,
+        records_of, spawn_flush, wait_until, wait_until_durable, wait_until_removed,
+    },
     *,
 };
 use crate::{
@@ -14,7 +18,7 @@ use crate::{
     fault_engine::{Fault, FaultDisk},
     lsm_engine::Lsm,
     memory_engine::MemoryDisk,
-    sled_engine::Sled,
+    test_support::assert_mentions,
 };
 
 /// Writes one record and marks `index` as applied.
@@ -25,18 +29,33 @@ fn write(store: &StateStore, index: u64, value: &str) {
         .unwrap();
 }
 
+fn open_groups(database: &Database, count: u64) -> Vec<StateStore> {
+    let open = |group| database.group(group).unwrap();
+    (1..=count).map(open).collect()
+}
+
+/// Replaces the state with a snapshot at index 2, in which "key" has the value "new".
+fn install_snapshot(store: &StateStore) -> Result<(), StateError> {
+    store.replace(|loader| {
+        loader.mark_applied(2, Bytes::new());
+        loader.write([put("key", "new")])
+    })
+}
+
+fn spawn_drop(database: &Database, store: &StateStore) -> JoinHandle<Result<(), StateError>> {
+    let (database, store) = (database.clone(), store.clone());
+    tokio::task::spawn_blocking(move || database.drop_group(store))
+}
+
 fn value(store: &StateStore) -> Option<Bytes> {
     contents(&store.view()).get(&b"key"[..]).cloned()
 }
 
 #[tokio::test]
 async fn groups_do_not_share_data() {
-    let dir = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
-    let database = open_database(dir.path(), &options(disk.clone()));
-    let stores: Vec<_> = (1..=3)
-        .map(|group| database.group(group).unwrap())
-        .collect();
+    let (dir, database) = new_database(disk.clone());
+    let stores = open_groups(&database, 3);
     for (n, store) in stores.iter().enumerate() {
         write(store, 10 + n as u64, &format!("of {n}"));
     }
@@ -54,27 +73,20 @@ async fn groups_do_not_share_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tables_that_are_ready_together_share_one_batch() {
-    let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     gated.set_open(true);
-    let database = open_database(dir.path(), &options(gated.clone()));
-    let stores: Vec<_> = (1..=30)
-        .map(|group| database.group(group).unwrap())
-        .collect();
+    let (_dir, database) = new_database(gated.clone());
+    let stores = open_groups(&database, 30);
     gated.set_open(false);
     let before = gated.batches();
-    let first = {
-        let store = stores[0].clone();
-        write(&store, 1, "x");
-        tokio::spawn(async move { store.flush().await })
-    };
+    write(&stores[0], 1, "x");
+    let first = spawn_flush(&stores[0]);
     wait_until("the first batch is at the gate", || gated.waiting() == 1);
     let others: Vec<_> = stores[1..]
         .iter()
         .map(|store| {
             write(store, 1, "x");
-            let store = store.clone();
-            tokio::spawn(async move { store.flush().await })
+            spawn_flush(store)
         })
         .collect();
     wait_until("all tables are frozen", || {
@@ -104,20 +116,14 @@ async fn tables_share_one_budget() {
     write(&busy, 1, &"x".repeat(2_000));
     // The write to `busy` exceeds the shared budget. Both are flushed, because `silent` holds most of the memory.
     for store in [&silent, &busy] {
-        let mut durable = store.durable_applied();
-        let wait = durable.wait_for(|&index| index == 1);
-        tokio::time::timeout(Duration::from_secs(10), wait)
-            .await
-            .unwrap()
-            .unwrap();
+        wait_until_durable(store, 1).await;
     }
     wait_until("the tables are empty", || database.table_bytes() == 0);
 }
 
 #[tokio::test]
 async fn the_memory_budget_is_exact_after_a_replacement_and_a_drop() {
-    let dir = tempfile::tempdir().unwrap();
-    let database = open_database(dir.path(), &options(MemoryDisk::default()));
+    let (_dir, database) = new_database(MemoryDisk::default());
     let store = database.group(1).unwrap();
     write(&store, 1, "some value");
     write(&store, 2, "less");
@@ -137,9 +143,8 @@ async fn the_memory_budget_is_exact_after_a_replacement_and_a_drop() {
 
 #[tokio::test]
 async fn a_dropped_group_leaves_nothing() {
-    let dir = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
-    let database = open_database(dir.path(), &options(disk.clone()));
+    let (dir, database) = new_database(disk.clone());
     let (kept, dropped) = (database.group(1).unwrap(), database.group(2).unwrap());
     for store in [&kept, &dropped] {
         write(store, 1, "flushed");
@@ -156,9 +161,7 @@ async fn a_dropped_group_leaves_nothing() {
         "still being read"
     );
     drop(view);
-    wait_until("the records are removed", || {
-        records_of(&kept, 2, generation::FIRST) == 0
-    });
+    wait_until_removed(&kept, 2, generation::FIRST);
     assert_eq!(kept.flush().await.unwrap(), 2);
     let again = database.group(2).unwrap();
     assert_eq!((again.applied_record(), value(&again)), (None, None));
@@ -168,10 +171,9 @@ async fn a_dropped_group_leaves_nothing() {
 
 #[tokio::test]
 async fn an_unflushed_group_is_dropped_without_the_engine() {
-    let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     gated.set_open(true);
-    let database = open_database(dir.path(), &options(gated.clone()));
+    let (_dir, database) = new_database(gated.clone());
     let (kept, dropped) = (database.group(1).unwrap(), database.group(2).unwrap());
     write(&dropped, 1, "x");
     let before = gated.batches();
@@ -186,76 +188,54 @@ async fn an_unflushed_group_is_dropped_without_the_engine() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_first_table_of_a_dropped_group_does_not_bring_it_back() {
-    let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
-    let database = open_database(dir.path(), &options(gated.clone()));
+    let (_dir, database) = new_database(gated.clone());
     let (other, dropped) = (database.group(1).unwrap(), database.group(2).unwrap());
     write(&dropped, 1, "x");
-    let flushed = tokio::spawn({
-        let dropped = dropped.clone();
-        async move { dropped.flush().await }
-    });
+    let flushed = spawn_flush(&dropped);
     wait_until("its first batch is at the gate", || gated.waiting() == 1);
-    let dropping = tokio::task::spawn_blocking({
-        let (database, dropped) = (database.clone(), dropped.clone());
-        move || database.drop_group(dropped)
-    });
+    let dropping = spawn_drop(&database, &dropped);
     wait_until("the group is being dropped", || dropped.is_closed());
     gated.set_open(true);
     dropping.await.unwrap().unwrap();
     let _ = flushed.await.unwrap();
     drop(dropped);
-    wait_until("nothing is left of it", || {
-        records_of(&other, 2, generation::FIRST) == 0
-    });
+    wait_until_removed(&other, 2, generation::FIRST);
     assert_eq!(database.groups(), [1]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pending_flush_does_not_bring_a_dropped_group_back() {
-    let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     gated.set_open(true);
-    let database = open_database(dir.path(), &options(gated.clone()));
+    let (_dir, database) = new_database(gated.clone());
     let (other, dropped) = (database.group(1).unwrap(), database.group(2).unwrap());
     write(&dropped, 1, "x");
     dropped.flush().await.unwrap();
     gated.set_open(false);
     write(&other, 1, "x");
-    let first = tokio::spawn({
-        let other = other.clone();
-        async move { other.flush().await }
-    });
+    let first = spawn_flush(&other);
     wait_until("the first batch is at the gate", || gated.waiting() == 1);
     write(&dropped, 2, "y");
-    let second = tokio::spawn({
-        let dropped = dropped.clone();
-        async move { dropped.flush().await }
-    });
+    let second = spawn_flush(&dropped);
     wait_until("the table is frozen", || dropped.view().0.frozen.is_some());
     second.abort();
-    let dropping = tokio::task::spawn_blocking({
-        let (database, dropped) = (database.clone(), dropped.clone());
-        move || database.drop_group(dropped)
-    });
+    let dropping = spawn_drop(&database, &dropped);
     gated.set_open(true);
     first.await.unwrap().unwrap();
     dropping.await.unwrap().unwrap();
     drop(dropped);
     write(&other, 2, "x");
     other.flush().await.unwrap();
-    wait_until("nothing is left of it", || {
-        records_of(&other, 2, generation::FIRST) == 0
-    });
+    wait_until_removed(&other, 2, generation::FIRST);
     assert_eq!(database.groups(), [1]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_committed_during_a_drop_is_deleted_too() {
-    let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     gated.set_open(true);
-    let database = open_database(dir.path(), &options(gated.clone()));
+    let (_dir, database) = new_database(gated.clone());
     let (other, dropped) = (database.group(1).unwrap(), database.group(2).unwrap());
     write(&dropped, 1, "old");
     dropped.flush().await.unwrap();
@@ -271,19 +251,14 @@ async fn a_replacement_committed_during_a_drop_is_deleted_too() {
         }
     });
     wait_until("it is being committed", || gated.waiting() == 1);
-    let dropping = tokio::task::spawn_blocking({
-        let (database, dropped) = (database.clone(), dropped.clone());
-        move || database.drop_group(dropped)
-    });
+    let dropping = spawn_drop(&database, &dropped);
     wait_until("the group is being dropped", || dropped.is_closed());
     gated.set_open(true);
     replacing.await.unwrap().unwrap();
     dropping.await.unwrap().unwrap();
     drop(dropped);
     for generation in [generation::FIRST, generation::FIRST + 1] {
-        wait_until("nothing is left of it", || {
-            records_of(&other, 2, generation) == 0
-        });
+        wait_until_removed(&other, 2, generation);
     }
 }
 
@@ -314,26 +289,16 @@ async fn a_partly_loaded_state_is_removed_after_a_crash() {
     let database = open_database(dir.path(), &options);
     let store = database.group(1).unwrap();
     assert_eq!(value(&store).unwrap(), "old");
-    wait_until("the partly loaded state is removed", || {
-        records_of(&store, 1, generation::FIRST + 1) == 0
-    });
-    store
-        .replace::<StateError>(|loader| {
-            loader.mark_applied(2, Bytes::new());
-            loader.write([put("key", "new")])
-        })
-        .unwrap();
+    wait_until_removed(&store, 1, generation::FIRST + 1);
+    install_snapshot(&store).unwrap();
     assert_eq!(value(&store).unwrap(), "new");
 }
 
 #[tokio::test]
 async fn a_failed_write_ends_all_groups_and_a_failed_read_one() {
-    let dir = tempfile::tempdir().unwrap();
     let disk = FaultDisk::default();
-    let database = open_database(dir.path(), &options(disk.clone()));
-    let stores: Vec<_> = (1..=3)
-        .map(|group| database.group(group).unwrap())
-        .collect();
+    let (_dir, database) = new_database(disk.clone());
+    let stores = open_groups(&database, 3);
     stores[0].fail(&StateError::Unmarked);
     assert!(stores[0].write(vec![put("a", "1")]).is_err());
     write(&stores[1], 1, "goes on");
@@ -350,9 +315,8 @@ async fn a_failed_write_ends_all_groups_and_a_failed_read_one() {
 
 #[tokio::test]
 async fn a_damaged_database_is_moved_aside_at_the_next_start() {
-    let dir = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
-    let database = open_database(dir.path(), &options(disk.clone()));
+    let (dir, database) = new_database(disk.clone());
     let store = database.group(1).unwrap();
     write(&store, 1, "x");
     store.flush().await.unwrap();
@@ -402,8 +366,7 @@ impl Engine for Panics {
 
 #[tokio::test]
 async fn a_panic_of_the_flusher_ends_the_database_and_is_no_damage() {
-    let dir = tempfile::tempdir().unwrap();
-    let database = open_database(dir.path(), &options(Panics));
+    let (_dir, database) = new_database(Panics);
     let store = database.group(1).unwrap();
     write(&store, 1, "x");
     let flushed = tokio::time::timeout(Duration::from_secs(10), store.flush());
@@ -418,15 +381,11 @@ async fn a_panic_of_the_flusher_ends_the_database_and_is_no_damage() {
 async fn a_failed_load_ends_the_database() {
     // The first two operations write and sync the garbage marker of the new generation.
     for operation in 0..4 {
-        let dir = tempfile::tempdir().unwrap();
         let disk = FaultDisk::default();
-        let database = open_database(dir.path(), &options(disk.clone()));
+        let (_dir, database) = new_database(disk.clone());
         let (loading, other) = (database.group(1).unwrap(), database.group(2).unwrap());
         disk.plan(Fault::FailAt(operation));
-        let result = loading.replace::<StateError>(|loader| {
-            loader.mark_applied(2, Bytes::new());
-            loader.write([put("key", "new")])
-        });
+        let result = install_snapshot(&loading);
         assert!(result.is_err(), "operation {operation}");
         let operations = disk.operations();
         assert!(
@@ -442,35 +401,23 @@ async fn a_failed_load_ends_the_database() {
     }
 }
 
-/// The expected contents of one group's state.
-#[derive(Default)]
-struct Model(std::collections::BTreeMap<Bytes, Bytes>);
-
-impl Model {
-    fn fill(&mut self, store: &StateStore) {
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        for _ in 0..200 {
-            let n = NEXT.fetch_add(1, Ordering::Relaxed);
-            let write = put(&format!("key {}", n % 150), &format!("value {n}"));
-            self.0
-                .insert(write.key.clone(), write.value.clone().unwrap());
-            store.write(vec![write]).unwrap();
-        }
-        store
-            .mark_applied(store.applied_index() + 1, "mark".into())
-            .unwrap();
+/// Applies one entry with 200 writes to `store`, and records them in `model`.
+fn fill(model: &mut Model, store: &StateStore) {
+    static NEXT: AtomicU64 = AtomicU64::new(0);
+    for _ in 0..200 {
+        let n = NEXT.fetch_add(1, Ordering::Relaxed);
+        let write = put(&format!("key {}", n % 150), &format!("value {n}"));
+        model.insert(write.key.clone(), write.value.clone().unwrap());
+        store.write(vec![write]).unwrap();
     }
+    let index = store.applied_index() + 1;
+    store.mark_applied(index, "mark".into()).unwrap();
 }
 
 #[tokio::test]
 async fn a_state_is_converted_to_another_engine_and_back() {
     let dir = tempfile::tempdir().unwrap();
-    let engines: [Arc<dyn OpenEngine>; 2] = [
-        Arc::new(Sled {
-            cache_bytes: 8 << 20,
-        }),
-        Arc::new(Lsm::new(8 << 20, 32)),
-    ];
+    let engines: [Arc<dyn OpenEngine>; 2] = [Arc::new(SLED), Arc::new(Lsm::new(8 << 20, 32))];
     let mut models = [Model::default(), Model::default()];
     for round in 0..4 {
         let options = StateOptions {
@@ -480,9 +427,9 @@ async fn a_state_is_converted_to_another_engine_and_back() {
         let database = open_database(dir.path(), &options);
         for (n, model) in models.iter_mut().enumerate() {
             let store = database.group(n as u64 + 1).unwrap();
-            assert_eq!(contents(&store.view()), model.0, "round {round}");
+            assert_eq!(contents(&store.view()), *model, "round {round}");
             assert_eq!(store.applied_index(), round as u64);
-            model.fill(&store);
+            fill(model, &store);
             store.flush().await.unwrap();
         }
     }
@@ -502,12 +449,7 @@ async fn a_state_of_an_unknown_engine_is_refused_and_left_alone() {
     let error = Database::open(dir.path(), options(MemoryDisk::default()))
         .err()
         .unwrap();
-    assert!(
-        error
-            .to_string()
-            .contains("made by the engine \"tomorrow\""),
-        "{error}"
-    );
+    assert_mentions(&error, "made by the engine \"tomorrow\"");
     assert!(dir.path().join("db-1").exists());
     assert_eq!(std::fs::read_to_string(current).unwrap(), "db-1 tomorrow\n");
 }
@@ -516,14 +458,11 @@ async fn a_state_of_an_unknown_engine_is_refused_and_left_alone() {
 #[tokio::test]
 async fn a_state_of_the_older_layout_is_imported() {
     let dir = tempfile::tempdir().unwrap();
-    let sled = Sled {
-        cache_bytes: 8 << 20,
-    };
     for group in [1u64, 2] {
         let home = dir.path().join(format!("group-{group}"));
         std::fs::create_dir_all(home.join("gen-3")).unwrap();
         std::fs::write(home.join("CURRENT"), "gen-3\n").unwrap();
-        let engine = sled.open(&home.join("gen-3")).unwrap();
+        let engine = SLED.open(&home.join("gen-3")).unwrap();
         let mark = Mark {
             index: 40 + group,
             record: "mark".into(),

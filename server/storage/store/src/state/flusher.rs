@@ -37,7 +37,7 @@ pub(super) fn run(shared: &Shared) {
         for ((group, frozen), written) in tables.iter().zip(written) {
             records += frozen.table.len();
             bytes += frozen.table.bytes();
-            // Keep the table of a replaced generation: readers use it until the new generation becomes visible.
+            // Keep the table if a snapshot replaced the group's state: readers use it until the new state is visible.
             if written {
                 group.flushed(frozen);
             }

@@ -1,7 +1,7 @@
 //! Tests that a database in an unreadable format is never deleted.
 
 use super::{tests::options, *};
-use crate::sled_engine::Sled;
+use crate::{sled_engine::Sled, test_support::assert_mentions};
 
 #[test]
 fn a_newer_catalogue_is_neither_moved_aside_nor_converted() {
@@ -12,16 +12,9 @@ fn a_newer_catalogue_is_neither_moved_aside_nor_converted() {
     engine.apply_batch(vec![catalogue::format(newer)]).unwrap();
     drop(engine);
     for options in [options(Lsm::default()), options(Sled::default())] {
-        let error = Database::open(dir.path(), options)
-            .err()
-            .unwrap()
-            .to_string();
-        assert!(
-            error.contains(&format!(
-                "format {newer}, this version reads format {supported}"
-            )),
-            "{error}"
-        );
+        let error = Database::open(dir.path(), options).err().unwrap();
+        let expected = format!("format {newer}, this version reads format {supported}");
+        assert_mentions(&error, &expected);
         let entries = std::fs::read_dir(dir.path()).unwrap();
         let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
         names.sort();

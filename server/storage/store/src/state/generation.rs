@@ -66,7 +66,7 @@ impl Prefix {
     }
 }
 
-/// One generation of a group's state in the node's database.
+/// One copy of a group's state: a key range in the node's database. Installing a snapshot creates a new generation.
 pub(super) struct Generation {
     engine: Arc<dyn Engine>,
     prefix: Prefix,

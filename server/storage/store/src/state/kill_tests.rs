@@ -12,8 +12,10 @@ use std::{
 
 use holdfast_mvcc::Reader as _;
 
-use super::{tests::Seeded, *};
-use crate::sled_engine::Sled;
+use super::{
+    tests::{SLED, Seeded},
+    *,
+};
 
 const DIR: &str = "HOLDFAST_STATE_KILL_DIR";
 const ENGINE: &str = "HOLDFAST_STATE_KILL_ENGINE";
@@ -65,9 +67,7 @@ fn value(len: usize, seed: u64) -> Bytes {
 
 fn options(engine: &str) -> StateOptions {
     let engine: Arc<dyn OpenEngine> = match engine {
-        "sled" => Arc::new(Sled {
-            cache_bytes: 8 << 20,
-        }),
+        "sled" => Arc::new(SLED),
         _ => Arc::new(Lsm::new(8 << 20, 32)),
     };
     StateOptions {

@@ -10,7 +10,9 @@ use rand::{
 
 use super::{
     generation,
-    tests::{Model, Seeded, contents, open_database, options, put, records_of, wait_until},
+    tests::{
+        Model, Seeded, contents, new_database, open_database, options, put, wait_until_removed,
+    },
     *,
 };
 use crate::{
@@ -184,9 +186,8 @@ async fn a_sorted_snapshot_loads_as_one_run_and_an_unsorted_one_loads_correctly(
 
 #[tokio::test]
 async fn an_abandoned_load_leaves_nothing() {
-    let dir = tempfile::tempdir().unwrap();
     let engine = Counted::new();
-    let database = open_database(dir.path(), &options(engine.clone()));
+    let (_dir, database) = new_database(engine.clone());
     let store = database.group(1).unwrap();
     replace(&store, &[put("key", "old")]);
     engine.runs_and_batches();
@@ -202,14 +203,13 @@ async fn an_abandoned_load_leaves_nothing() {
     );
     assert_eq!(contents(&store.view()).len(), 1);
     for number in [generation::FIRST, generation::FIRST + 2] {
-        wait_until("the rest is removed", || records_of(&store, 1, number) == 0);
+        wait_until_removed(&store, 1, number);
     }
 }
 
 #[tokio::test]
 async fn each_group_reports_its_own_size() {
-    let dir = tempfile::tempdir().unwrap();
-    let database = open_database(dir.path(), &options(Lsm::new(8 << 20, 32)));
+    let (_dir, database) = new_database(Lsm::new(8 << 20, 32));
     let [small, large, empty] = [1, 2, 3].map(|group| database.group(group).unwrap());
     let write = |store: &StateStore, records: u32| {
         // Random values, so that compression does not change the sizes.

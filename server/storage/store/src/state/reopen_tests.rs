@@ -6,15 +6,19 @@ use std::{
 };
 
 use holdfast_mvcc::Reader as _;
+use tempfile::TempDir;
 use tokio::task::JoinHandle;
 
 use super::{
     generation,
-    tests::{Gated, Model, Seeded, contents, open_database, options, put, records_of, wait_until},
+    tests::{
+        BeforeBatch, Gated, Model, Seeded, contents, new_database, open_database, options, put,
+        spawn_flush, wait_until, wait_until_removed,
+    },
     *,
 };
 use crate::{
-    engine::{Batch, Engine, OpenEngine, Scan},
+    engine::{Batch, Engine, OpenEngine},
     fault_engine::{Fault, FaultDisk},
     lsm_engine::Lsm,
     memory_engine::MemoryDisk,
@@ -46,27 +50,25 @@ fn until_closing(store: &StateStore) {
 }
 
 /// Returns a store with `a` in the engine, `b` in a frozen table whose flush is blocked, and `c` in the active table.
-async fn with_three_layers(gated: &Gated, database: &Database) -> StateStore {
+async fn with_three_layers() -> (TempDir, Gated, Database, StateStore) {
+    let gated = Gated::default();
+    let (dir, database) = new_database(gated.clone());
     gated.set_open(true);
     let store = database.group(1).unwrap();
     write(&store, 1, "a");
     store.flush().await.unwrap();
     gated.set_open(false);
     write(&store, 2, "b");
-    let flushed = store.clone();
-    tokio::spawn(async move { flushed.flush().await });
+    spawn_flush(&store);
     wait_until("a table at the gate", || gated.waiting() == 1);
     write(&store, 3, "c");
     assert!(store.view().0.frozen.is_some());
-    store
+    (dir, gated, database, store)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closing_a_failed_store_waits_for_its_flushes() {
-    let dir = tempfile::tempdir().unwrap();
-    let gated = Gated::default();
-    let database = open_database(dir.path(), &options(gated.clone()));
-    let store = with_three_layers(&gated, &database).await;
+    let (_dir, gated, database, store) = with_three_layers().await;
     store.fail(&StateError::Unmarked);
     let mut closing = closing(&store);
     until_closing(&store);
@@ -87,10 +89,7 @@ async fn closing_a_failed_store_waits_for_its_flushes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_store_closed_during_a_flush_reopens_with_all_applied_writes() {
-    let dir = tempfile::tempdir().unwrap();
-    let gated = Gated::default();
-    let database = open_database(dir.path(), &options(gated.clone()));
-    let store = with_three_layers(&gated, &database).await;
+    let (_dir, gated, database, store) = with_three_layers().await;
     let view = store.view();
     let closing = closing(&store);
     until_closing(&store);
@@ -129,13 +128,9 @@ async fn a_store_closed_during_a_flush_reopens_with_all_applied_writes() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closing_discards_unmarked_writes_and_fails_a_waiting_flush() {
-    let dir = tempfile::tempdir().unwrap();
-    let gated = Gated::default();
-    let database = open_database(dir.path(), &options(gated.clone()));
-    let store = with_three_layers(&gated, &database).await;
+    let (_dir, gated, database, store) = with_three_layers().await;
     store.write(vec![put("unmarked", "x")]).unwrap();
-    let waiting = store.clone();
-    let waiting = tokio::spawn(async move { waiting.flush().await });
+    let waiting = spawn_flush(&store);
     let closing = closing(&store);
     gated.set_open(true);
     closing.await.unwrap().unwrap();
@@ -149,10 +144,7 @@ async fn closing_discards_unmarked_writes_and_fails_a_waiting_flush() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closing_can_be_cancelled_and_retried() {
-    let dir = tempfile::tempdir().unwrap();
-    let gated = Gated::default();
-    let database = open_database(dir.path(), &options(gated.clone()));
-    let store = with_three_layers(&gated, &database).await;
+    let (_dir, gated, database, store) = with_three_layers().await;
     let late = tokio::time::timeout(Duration::from_millis(20), store.close()).await;
     assert!(late.is_err() && !store.is_closed());
     assert!(store.write(vec![put("d", "4")]).is_err());
@@ -165,9 +157,8 @@ async fn closing_can_be_cancelled_and_retried() {
 
 #[tokio::test]
 async fn a_failure_ends_the_closing_and_nothing_is_opened_after_it() {
-    let dir = tempfile::tempdir().unwrap();
     let disk = FaultDisk::default();
-    let database = open_database(dir.path(), &options(disk.clone()));
+    let (_dir, database) = new_database(disk.clone());
     let store = database.group(1).unwrap();
     write(&store, 1, "a");
     disk.plan(Fault::FailAt(0));
@@ -185,9 +176,8 @@ async fn a_failure_ends_the_closing_and_nothing_is_opened_after_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_under_way_ends_before_the_state_is_closed_and_is_not_seen_after_it() {
-    let dir = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
-    let database = open_database(dir.path(), &options(disk.clone()));
+    let (_dir, database) = new_database(disk.clone());
     let store = database.group(1).unwrap();
     write(&store, 1, "old");
     store.close().await.unwrap();
@@ -233,17 +223,14 @@ async fn a_replacement_under_way_ends_before_the_state_is_closed_and_is_not_seen
             (again.applied_index(), keys(&again)),
             (1, vec!["old".into()])
         );
-        wait_until("the abandoned state is removed", || {
-            records_of(&again, 1, generation::FIRST + 1) == 0
-        });
+        wait_until_removed(&again, 1, generation::FIRST + 1);
         again.close().await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dropped_group_is_not_brought_back_by_a_replacement_under_way() {
-    let dir = tempfile::tempdir().unwrap();
-    let database = open_database(dir.path(), &options(MemoryDisk::default()));
+    let (_dir, database) = new_database(MemoryDisk::default());
     let (store, other) = (database.group(1).unwrap(), database.group(2).unwrap());
     write(&store, 1, "old");
     store.flush().await.unwrap();
@@ -273,9 +260,7 @@ async fn a_dropped_group_is_not_brought_back_by_a_replacement_under_way() {
     drop(store);
     assert_eq!(database.groups(), [2]);
     for number in [generation::FIRST, generation::FIRST + 1] {
-        wait_until("nothing is left of it", || {
-            records_of(&other, 1, number) == 0
-        });
+        wait_until_removed(&other, 1, number);
     }
 }
 
@@ -283,40 +268,15 @@ async fn a_dropped_group_is_not_brought_back_by_a_replacement_under_way() {
 #[derive(Clone)]
 struct Sluggish(Arc<dyn OpenEngine>);
 
-struct SluggishEngine(Box<dyn Engine>);
-
 impl OpenEngine for Sluggish {
     fn name(&self) -> &'static str {
         self.0.name()
     }
 
     fn open(&self, dir: &Path) -> Result<Box<dyn Engine>, EngineError> {
-        Ok(Box::new(SluggishEngine(self.0.open(dir)?)))
-    }
-}
-
-impl Engine for SluggishEngine {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        self.0.get(key)
-    }
-    fn scan<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a> {
-        self.0.scan(start, end)
-    }
-    fn apply_batch(&self, batch: Batch) -> Result<(), EngineError> {
-        thread::sleep(Duration::from_micros(300 * (batch.len() as u64 % 7)));
-        self.0.apply_batch(batch)
-    }
-    fn load(&self, batch: Batch) -> Result<(), EngineError> {
-        self.0.load(batch)
-    }
-    fn release(&self, start: &[u8], end: &[u8]) -> Result<(), EngineError> {
-        self.0.release(start, end)
-    }
-    fn sync(&self) -> Result<(), EngineError> {
-        self.0.sync()
-    }
-    fn disk_bytes(&self) -> Result<u64, EngineError> {
-        self.0.disk_bytes()
+        let delay =
+            |batch: &Batch| thread::sleep(Duration::from_micros(300 * (batch.len() as u64 % 7)));
+        Ok(Box::new(BeforeBatch(self.0.open(dir)?, delay)))
     }
 }
 
@@ -400,8 +360,7 @@ async fn play(seed: u64, engine: Arc<dyn OpenEngine>) {
                 group.check(seed);
             }
             2 if group.unmarked.is_empty() => {
-                let flushed = group.store.clone();
-                tokio::spawn(async move { flushed.flush().await });
+                spawn_flush(&group.store);
             }
             3 if group.unmarked.is_empty() && random.below(4) == 0 => {
                 group.index += 1;

@@ -68,7 +68,7 @@ mod tests {
             while stall() < sick {
                 poll().await;
             }
-            // A merge writes files while the flush still waits.
+            // Simulate progress: a merge writes files while the flush still waits.
             while stall() >= sick {
                 disk.grow();
                 poll().await;

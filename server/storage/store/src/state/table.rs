@@ -165,7 +165,7 @@ pub(super) struct Table {
 impl Table {
     /// Writes records. They are readable when the call returns.
     pub(super) fn put(&self, writes: Vec<Write>) {
-        // Only the writer changes `bytes`, so load and store need not be one operation.
+        // Only the one writer changes `bytes`, so a separate load and store are safe.
         let mut bytes = self.bytes.load(Ordering::Relaxed);
         // Free the replaced values after the lock is released, so that readers do not wait for that.
         let mut replaced = Vec::new();

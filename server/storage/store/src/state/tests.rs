@@ -8,6 +8,8 @@ use std::{
 use holdfast_mvcc::Reader as _;
 use holdfast_testing::wait;
 use parking_lot::{Condvar, Mutex};
+use tempfile::TempDir;
+use tokio::task::JoinHandle;
 
 use super::*;
 use crate::{
@@ -33,6 +35,10 @@ impl Seeded {
         self.next() % n
     }
 }
+
+pub(super) const SLED: Sled = Sled {
+    cache_bytes: 8 << 20,
+};
 
 pub(super) type Model = BTreeMap<Bytes, Bytes>;
 
@@ -72,6 +78,57 @@ fn open(dir: &Path, options: &StateOptions) -> StateStore {
     let opened = StateStore::open(dir, options.clone()).unwrap();
     assert_eq!(opened.moved_aside, None);
     opened.store
+}
+
+pub(super) fn new_database(engine: impl OpenEngine + 'static) -> (TempDir, Database) {
+    let dir = tempfile::tempdir().unwrap();
+    let database = open_database(dir.path(), &options(engine));
+    (dir, database)
+}
+
+fn new_store(engine: impl OpenEngine + 'static) -> (TempDir, StateStore) {
+    store_with_budget(engine, StateOptions::default().table_bytes_max)
+}
+
+fn store_with_budget(engine: impl OpenEngine + 'static, bytes: u64) -> (TempDir, StateStore) {
+    let dir = tempfile::tempdir().unwrap();
+    let mut options = options(engine);
+    options.table_bytes_max = bytes;
+    let store = open(dir.path(), &options);
+    (dir, store)
+}
+
+/// Writes the records of one log entry, and marks its `index` as applied.
+fn apply(store: &StateStore, index: u64, writes: Vec<Write>) {
+    store.write(writes).unwrap();
+    store.mark_applied(index, Bytes::new()).unwrap();
+}
+
+fn read(store: &StateStore, key: &str) -> String {
+    text(store.view().get(key.as_bytes()).unwrap())
+}
+
+/// Returns the applied index and the record that was stored with it.
+fn position(store: &StateStore) -> (u64, String) {
+    (store.applied_index(), text(store.applied_record()))
+}
+
+pub(super) fn spawn_flush(store: &StateStore) -> JoinHandle<Result<u64, StateError>> {
+    let store = store.clone();
+    tokio::spawn(async move { store.flush().await })
+}
+
+pub(super) async fn wait_until_durable(store: &StateStore, index: u64) {
+    let mut durable = store.durable_applied();
+    let wait = durable.wait_for(|&durable| durable == index);
+    let waited = tokio::time::timeout(Duration::from_secs(10), wait).await;
+    waited.unwrap().unwrap();
+}
+
+/// Waits until garbage collection has removed all records of one generation of a group.
+pub(super) fn wait_until_removed(store: &StateStore, group: u64, number: u32) {
+    let what = format!("generation {number} of group {group} is removed");
+    wait_until(&what, || records_of(store, group, number) == 0);
 }
 
 /// Counts the engine's records of one generation of a group, including the record of the applied position.
@@ -114,9 +171,15 @@ impl Gated {
         *self.gate.0.lock() = open;
         self.gate.1.notify_all();
     }
-}
 
-struct GatedEngine(Box<dyn Engine>, Gated);
+    fn pass(&self) {
+        self.arrived.fetch_add(1, Ordering::SeqCst);
+        self.gate
+            .1
+            .wait_while(&mut self.gate.0.lock(), |open| !*open);
+        self.passed.fetch_add(1, Ordering::SeqCst);
+    }
+}
 
 impl OpenEngine for Gated {
     fn name(&self) -> &'static str {
@@ -124,11 +187,16 @@ impl OpenEngine for Gated {
     }
 
     fn open(&self, dir: &Path) -> Result<Box<dyn Engine>, EngineError> {
-        Ok(Box::new(GatedEngine(self.disk.open(dir)?, self.clone())))
+        let gated = self.clone();
+        let wait_at_gate = move |_: &Batch| gated.pass();
+        Ok(Box::new(BeforeBatch(self.disk.open(dir)?, wait_at_gate)))
     }
 }
 
-impl Engine for GatedEngine {
+/// An engine that calls a function before each batch, and otherwise forwards to the wrapped engine.
+pub(super) struct BeforeBatch<F>(pub(super) Box<dyn Engine>, pub(super) F);
+
+impl<F: Fn(&Batch) + Send + Sync> Engine for BeforeBatch<F> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         self.0.get(key)
     }
@@ -136,17 +204,14 @@ impl Engine for GatedEngine {
         self.0.scan(start, end)
     }
     fn apply_batch(&self, batch: Batch) -> Result<(), EngineError> {
-        self.1.arrived.fetch_add(1, Ordering::SeqCst);
-        let mut open = self.1.gate.0.lock();
-        while !*open {
-            self.1.gate.1.wait(&mut open);
-        }
-        drop(open);
-        self.1.passed.fetch_add(1, Ordering::SeqCst);
+        (self.1)(&batch);
         self.0.apply_batch(batch)
     }
     fn load(&self, batch: Batch) -> Result<(), EngineError> {
         self.0.load(batch)
+    }
+    fn release(&self, start: &[u8], end: &[u8]) -> Result<(), EngineError> {
+        self.0.release(start, end)
     }
     fn sync(&self) -> Result<(), EngineError> {
         self.0.sync()
@@ -158,31 +223,15 @@ impl Engine for GatedEngine {
 
 #[tokio::test]
 async fn the_newest_layer_decides_and_deletions_hide() {
-    let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
-    let store = open(
-        dir.path(),
-        &StateOptions {
-            table_bytes_max: 1,
-            ..options(gated.clone())
-        },
-    );
+    let (_dir, store) = store_with_budget(gated.clone(), 1);
     gated.set_open(true);
-    store
-        .write(vec![
-            put("a", "e"),
-            put("b", "e"),
-            put("c", "e"),
-            put("d", "e"),
-        ])
-        .unwrap();
-    store.mark_applied(1, Bytes::new()).unwrap();
+    let writes = vec![put("a", "e"), put("b", "e"), put("c", "e"), put("d", "e")];
+    apply(&store, 1, writes);
     store.flush().await.unwrap();
     gated.set_open(false);
-    store
-        .write(vec![delete("a"), put("b", "f"), put("e", "f"), delete("f")])
-        .unwrap();
-    store.mark_applied(2, Bytes::new()).unwrap();
+    let writes = vec![delete("a"), put("b", "f"), put("e", "f"), delete("f")];
+    apply(&store, 2, writes);
     store
         .write(vec![put("a", "t"), delete("b"), delete("e"), put("f", "t")])
         .unwrap();
@@ -279,12 +328,8 @@ async fn reads_agree_with_a_map_whatever_is_flushed() {
 
 #[tokio::test]
 async fn a_view_keeps_showing_what_it_showed() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path(), &options(MemoryDisk::default()));
-    store
-        .write(vec![put("a1", "old"), put("a2", "old")])
-        .unwrap();
-    store.mark_applied(1, Bytes::new()).unwrap();
+    let (_dir, store) = new_store(MemoryDisk::default());
+    apply(&store, 1, vec![put("a1", "old"), put("a2", "old")]);
     let view = store.view();
     let before = contents(&view);
     store.flush().await.unwrap();
@@ -295,19 +340,12 @@ async fn a_view_keeps_showing_what_it_showed() {
     assert_eq!(contents(&view), before);
     store.write(vec![put("b", "new")]).unwrap();
     assert_eq!(contents(&view), before, "later tables do not show");
-    assert_eq!(text(store.view().get(b"b").unwrap()), "new");
+    assert_eq!(read(&store, "b"), "new");
 }
 
 #[test]
 fn readers_never_miss_a_record_that_is_overwritten_or_flushed() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = open(
-        dir.path(),
-        &StateOptions {
-            table_bytes_max: 2_000,
-            ..options(MemoryDisk::default())
-        },
-    );
+    let (_dir, store) = store_with_budget(MemoryDisk::default(), 2_000);
     store
         .write(vec![put("counter", &format!("{:09}", 0)), put("gone", "x")])
         .unwrap();
@@ -319,7 +357,7 @@ fn readers_never_miss_a_record_that_is_overwritten_or_flushed() {
             scope.spawn(move || {
                 let mut last = String::new();
                 while !done.load(Ordering::Relaxed) {
-                    let now = text(store.view().get(b"counter").unwrap());
+                    let now = read(store, "counter");
                     assert!(now != "-" && now >= last, "{now} after {last}");
                     last = now;
                     let view = store.view();
@@ -335,10 +373,8 @@ fn readers_never_miss_a_record_that_is_overwritten_or_flushed() {
             store
                 .write(vec![put("counter", &format!("{index:09}"))])
                 .unwrap();
-            store
-                .write(vec![put(&format!("x{}", index % 50), "filler")])
-                .unwrap();
-            store.mark_applied(index, Bytes::new()).unwrap();
+            let writes = vec![put(&format!("x{}", index % 50), "filler")];
+            apply(&store, index, writes);
             if index >= 20_000 && all_read() {
                 break;
             }
@@ -354,8 +390,7 @@ fn readers_never_miss_a_record_that_is_overwritten_or_flushed() {
 
 #[tokio::test]
 async fn the_table_counts_what_it_holds() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path(), &options(MemoryDisk::default()));
+    let (_dir, store) = new_store(MemoryDisk::default());
     store.write(vec![put("key", "12345")]).unwrap();
     let one = store.table_bytes();
     store.write(vec![put("key", "123456789")]).unwrap();
@@ -369,20 +404,11 @@ async fn the_table_counts_what_it_holds() {
 
 #[tokio::test]
 async fn full_tables_hold_the_writer_back_until_the_engine_has_caught_up() {
-    let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
-    let store = open(
-        dir.path(),
-        &StateOptions {
-            table_bytes_max: 1_000,
-            ..options(gated.clone())
-        },
-    );
+    let (_dir, store) = store_with_budget(gated.clone(), 1_000);
     let fill = |index: u64| {
-        store
-            .write(vec![put(&format!("{index}"), &"x".repeat(1_000))])
-            .unwrap();
-        store.mark_applied(index, Bytes::new()).unwrap();
+        let writes = vec![put(&format!("{index}"), &"x".repeat(1_000))];
+        apply(&store, index, writes);
     };
     fill(1);
     store.wait_for_capacity().await.unwrap();
@@ -399,15 +425,8 @@ async fn full_tables_hold_the_writer_back_until_the_engine_has_caught_up() {
 
 #[tokio::test]
 async fn a_table_is_frozen_only_at_a_mark() {
-    let dir = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
-    let store = open(
-        dir.path(),
-        &StateOptions {
-            table_bytes_max: 1,
-            ..options(disk.clone())
-        },
-    );
+    let (dir, store) = store_with_budget(disk.clone(), 1);
     store.write(vec![put("a", "1")]).unwrap();
     store.mark_applied(1, "one".into()).unwrap();
     assert_eq!(store.flush().await.unwrap(), 1);
@@ -416,11 +435,8 @@ async fn a_table_is_frozen_only_at_a_mark() {
     assert_eq!(store.flush().await.unwrap(), 1);
     drop(store);
     let store = open(dir.path(), &options(disk));
-    assert_eq!(text(store.view().get(b"a").unwrap()), "1");
-    assert_eq!(
-        (store.applied_index(), text(store.applied_record())),
-        (1, "one".into())
-    );
+    assert_eq!(read(&store, "a"), "1");
+    assert_eq!(position(&store), (1, "one".into()));
 }
 
 #[tokio::test]
@@ -432,21 +448,14 @@ async fn a_silent_group_becomes_durable_after_the_interval() {
         ..options(MemoryDisk::default())
     };
     let store = open(dir.path(), &options);
-    let mut durable = store.durable_applied();
-    store.write(vec![put("a", "1")]).unwrap();
-    store.mark_applied(7, Bytes::new()).unwrap();
-    let wait = durable.wait_for(|&index| index == 7);
-    tokio::time::timeout(Duration::from_secs(10), wait)
-        .await
-        .unwrap()
-        .unwrap();
+    apply(&store, 7, vec![put("a", "1")]);
+    wait_until_durable(&store, 7).await;
 }
 
 #[tokio::test]
 async fn an_index_without_writes_becomes_durable_too() {
-    let dir = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
-    let store = open(dir.path(), &options(disk.clone()));
+    let (dir, store) = new_store(disk.clone());
     assert_eq!(store.flush().await.unwrap(), 0);
     assert_eq!(store.applied_record(), None);
     store.mark_applied(3, "blank".into()).unwrap();
@@ -461,15 +470,12 @@ async fn an_index_without_writes_becomes_durable_too() {
 #[tokio::test]
 async fn the_first_failure_ends_the_store() {
     for operation in [0, 1] {
-        let dir = tempfile::tempdir().unwrap();
         let disk = FaultDisk::default();
-        let store = open(dir.path(), &options(disk.clone()));
-        store.write(vec![put("a", "1")]).unwrap();
-        store.mark_applied(1, Bytes::new()).unwrap();
+        let (_dir, store) = new_store(disk.clone());
+        apply(&store, 1, vec![put("a", "1")]);
         store.flush().await.unwrap();
         disk.plan(Fault::FailAt(operation));
-        store.write(vec![put("a", "2")]).unwrap();
-        store.mark_applied(2, Bytes::new()).unwrap();
+        apply(&store, 2, vec![put("a", "2")]);
         let error = store.flush().await.unwrap_err();
         assert!(error.to_string().contains("injected fault"), "{error}");
         let operations = disk.operations();
@@ -489,16 +495,14 @@ async fn the_first_failure_ends_the_store() {
             "nothing more reaches the disk"
         );
         // The data in memory is still readable after the failure.
-        assert_eq!(text(store.view().get(b"a").unwrap()), "2");
+        assert_eq!(read(&store, "a"), "2");
     }
 }
 
 #[tokio::test]
 async fn a_store_at_rest_does_not_wait_for_a_mark_that_never_comes() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = open(dir.path(), &options(MemoryDisk::default()));
-    store.write(vec![put("a", "1")]).unwrap();
-    store.mark_applied(1, Bytes::new()).unwrap();
+    let (_dir, store) = new_store(MemoryDisk::default());
+    apply(&store, 1, vec![put("a", "1")]);
     assert_eq!(store.flush_idle().await.unwrap(), 1);
     store.write(vec![put("a", "2")]).unwrap();
     assert!(matches!(

@@ -26,7 +26,7 @@ use crate::limits;
 const STRIPES: usize = 32;
 /// Memory used by a cache entry in addition to its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 192;
-/// The expected size of an entry, for the cache's bookkeeping.
+/// The expected size of a cache entry, from which the cache estimates its number of entries.
 const TYPICAL_ENTRY_BYTES: u64 = 512;
 
 /// Key and record of a version. `None` if the key has no version.

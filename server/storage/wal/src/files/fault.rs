@@ -61,9 +61,9 @@ pub struct FaultCounts {
 /// A file layer that injects faults. A test keeps this value, and gives the log the result of [`FaultFiles::mount`].
 pub struct FaultFiles {
     inner: Arc<dyn Files>,
-    /// Held during every operation.
+    /// The state of the simulated disk. The lock is held during every file operation.
     core: Arc<Mutex<Core>>,
-    /// The power cycle in which this handle is valid. `None` means that it survives crashes.
+    /// The number of the simulated process run, between two crashes, in which this handle is valid. `None`: in all.
     generation: Option<u64>,
 }
 

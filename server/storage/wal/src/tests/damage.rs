@@ -48,20 +48,22 @@ fn reopen(image: &Image) -> Result<(Log, Recovery), OpenError> {
     Log::open(Path::new(DIR), options(), restore(image))
 }
 
+/// Asserts that the log does not open, and that the error contains `text`.
+fn assert_refused(image: &Image, text: &str) {
+    let error = reopen(image).map(drop).unwrap_err().to_string();
+    assert!(error.contains(text), "{error}");
+}
+
 fn contents(log: &Log) -> Vec<(GroupState, Vec<Entry>)> {
-    log.groups()
-        .into_iter()
-        .map(|id| {
-            (
-                log.group(id).unwrap().state(),
-                read_all(&log.group(id).unwrap()),
-            )
-        })
+    let groups = log.groups().into_iter().map(|id| log.group(id).unwrap());
+    groups
+        .map(|group| (group.state(), read_all(&group)))
         .collect()
 }
 
-/// Writes three groups over several segments, and drops a fourth. The last batch holds a single entry of group 2.
-fn fill(log: &Log) {
+/// Creates a log with three groups over several segments, and a dropped fourth. The last batch is one entry of group 2.
+fn filled_log() -> (FaultFiles, Log) {
+    let (files, log) = new_log();
     append(&log.group(1).unwrap(), vec![entry(1, 0, 400)]).unwrap();
     append(&log.group(4).unwrap(), vec![entry(1, 0, 400)]).unwrap();
     block_on(log.drop_group(4)).unwrap();
@@ -74,13 +76,12 @@ fn fill(log: &Log) {
     truncate(&log.group(1).unwrap(), Some(10)).unwrap();
     append(&log.group(2).unwrap(), vec![entry(5, 0, 40)]).unwrap();
     append(&log.group(2).unwrap(), vec![entry(5, 1, 40)]).unwrap();
+    (files, log)
 }
 
 #[test]
 fn a_flipped_bit_in_a_closed_log_is_an_error_or_changes_nothing() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
-    fill(&log);
+    let (files, log) = filled_log();
     let expected = contents(&log);
     log.close();
     let whole = image(&files);
@@ -121,9 +122,7 @@ fn a_flipped_bit_in_a_closed_log_is_an_error_or_changes_nothing() {
 
 #[test]
 fn damage_to_the_last_unattested_batch_is_cut_and_reported() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
-    fill(&log);
+    let (files, log) = filled_log();
     let full = contents(&log);
     let mut without_last = full.clone();
     without_last[1].1.pop();
@@ -179,36 +178,24 @@ fn an_idle_log_attests_its_last_batch() {
     assert_eq!(syncs, 1, "attesting costs no sync");
     let mut damaged = image(&files);
     damaged[0].1[150] ^= 1;
-    let error = reopen(&damaged).map(|_| ()).unwrap_err().to_string();
-    assert!(
-        error.contains("00000000000000000001.log at byte 64"),
-        "{error}"
-    );
-    assert!(error.contains("batch 1, which was synced"), "{error}");
+    assert_refused(&damaged, "00000000000000000001.log at byte 64");
+    assert_refused(&damaged, "batch 1, which was synced");
 }
 
 #[test]
 fn a_missing_last_segment_is_named() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
-    fill(&log);
+    let (files, log) = filled_log();
     // Wait until the next segment is prepared.
     log.shared.segment_pool.take(0).unwrap();
     log.close();
     let mut damaged = image(&files);
     damaged.remove(damaged.len() - 2);
-    let error = reopen(&damaged).map(|_| ()).unwrap_err().to_string();
-    assert!(
-        error.contains(&format!("{:020}.log at", damaged.len())),
-        "{error}"
-    );
+    assert_refused(&damaged, &format!("{:020}.log at", damaged.len()));
 }
 
 #[test]
 fn a_missing_or_short_segment_is_an_error() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
-    fill(&log);
+    let (files, log) = filled_log();
     log.close();
     let whole = image(&files);
     let used: Vec<usize> = (0..whole.len())
@@ -217,17 +204,12 @@ fn a_missing_or_short_segment_is_an_error() {
     for &at in &used[..used.len() - 1] {
         let mut damaged = whole.clone();
         damaged.remove(at);
-        let error = reopen(&damaged).map(|_| ()).unwrap_err().to_string();
-        assert!(error.contains("a segment file is missing"), "{error}");
+        assert_refused(&damaged, "a segment file is missing");
     }
     for &at in &used {
         let mut damaged = whole.clone();
         damaged[at].1.truncate(1000);
-        let error = reopen(&damaged).map(|_| ()).unwrap_err().to_string();
-        assert!(
-            error.contains("at byte 1000: expected a file of 4096 bytes"),
-            "{error}"
-        );
+        assert_refused(&damaged, "at byte 1000: expected a file of 4096 bytes");
     }
 }
 
@@ -263,8 +245,7 @@ fn damage_under_a_running_log_is_found_by_the_reader() {
 #[test]
 fn a_failed_sync_is_final() {
     for fail_write in [false, true] {
-        let files = FaultFiles::memory(1);
-        let (log, _) = open(&files);
+        let (files, log) = new_log();
         let (group, other) = (log.group(1).unwrap(), log.group(2).unwrap());
         append(&group, vec![entry(1, 0, 10)]).unwrap();
         assert!(log.failure().is_none());
@@ -290,20 +271,18 @@ fn a_failed_sync_is_final() {
         let called = Arc::new(AtomicBool::new(false));
         let flag = called.clone();
         let done: Done = Box::new(move |result| flag.store(result.is_err(), Ordering::SeqCst));
-        assert_eq!(
-            block_on(other.append(vec![entry(1, 0, 1)], done))
-                .unwrap_err()
-                .to_string(),
-            first
-        );
+        let appended = block_on(other.append(vec![entry(1, 0, 1)], done));
         assert!(called.load(Ordering::SeqCst));
-        assert_eq!(vote(&other, "v").unwrap_err().to_string(), first);
-        assert_eq!(
-            other.save_committed(Bytes::new()).unwrap_err().to_string(),
-            first
-        );
-        assert_eq!(truncate(&group, Some(0)).unwrap_err().to_string(), first);
-        assert_eq!(purge(&group, pos(1, 0)).unwrap_err().to_string(), first);
+        let refused = [
+            appended,
+            vote(&other, "v"),
+            other.save_committed(Bytes::new()),
+            truncate(&group, Some(0)),
+            purge(&group, pos(1, 0)),
+        ];
+        for result in refused {
+            assert_eq!(result.unwrap_err().to_string(), first);
+        }
         log.close();
         assert_eq!(files.counts().writes, writes);
     }
@@ -312,9 +291,7 @@ fn a_failed_sync_is_final() {
 /// A crash undoes the rename of a freed segment, so the file returns under its old name.
 #[test]
 fn a_segment_that_was_freed_and_came_back_is_no_torn_tail() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
-    fill(&log);
+    let (files, log) = filled_log();
     let before = image(&files);
     purge(&log.group(1).unwrap(), pos(1, 10)).unwrap();
     purge(&log.group(3).unwrap(), pos(2, 12)).unwrap();

@@ -22,8 +22,7 @@ fn ids(log: &Log) -> (Vec<u64>, Vec<(u64, u64)>) {
 
 #[test]
 fn the_segments_of_a_dropped_group_are_free_at_once() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
+    let (_files, log) = new_log();
     let (kept, gone) = (log.group(1).unwrap(), log.group(2).unwrap());
     append(&kept, vec![entry(1, 0, 10)]).unwrap();
     for index in 0..60 {
@@ -38,8 +37,7 @@ fn the_segments_of_a_dropped_group_are_free_at_once() {
 
 #[test]
 fn a_dropped_group_takes_nothing_and_its_id_never_comes_back() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
+    let (files, log) = new_log();
     let gone = log.group(7).unwrap();
     append(&gone, vec![entry(1, 0, 10)]).unwrap();
     gone.save_committed(Bytes::from_static(b"mark")).unwrap();
@@ -88,13 +86,8 @@ fn a_dropped_group_takes_nothing_and_its_id_never_comes_back() {
 /// The segment with the drop record is freed, while an older segment with entries of the dropped group remains.
 #[test]
 fn a_drop_applies_to_older_segments_after_its_segment_is_freed() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
-    let (old, gone, busy) = (
-        log.group(1).unwrap(),
-        log.group(2).unwrap(),
-        log.group(3).unwrap(),
-    );
+    let (files, log) = new_log();
+    let [old, gone, busy] = [1, 2, 3].map(|id| log.group(id).unwrap());
     // The first segment gets entries of both groups. The group `old` keeps it in use.
     append(&old, vec![entry(1, 0, 100)]).unwrap();
     append(&gone, vec![entry(1, 0, 100)]).unwrap();

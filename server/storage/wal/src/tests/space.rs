@@ -1,8 +1,13 @@
 //! Tests of batching, of the log's limits, and of the disk space that purging frees.
 
-use std::sync::mpsc;
+use std::{ops::Range, sync::mpsc};
 
 use super::*;
+
+/// Returns consecutive entries of term 1, each with a payload of `len` bytes.
+fn run_of(indexes: Range<u64>, len: usize) -> Vec<Entry> {
+    indexes.map(|index| entry(1, index, len)).collect()
+}
 
 /// Blocks the writer in a callback of `group`, until the returned sender sends.
 fn hold_writer(log: &Log, group: u64) -> mpsc::Sender<()> {
@@ -20,8 +25,7 @@ fn hold_writer(log: &Log, group: u64) -> mpsc::Sender<()> {
 
 #[test]
 fn groups_share_a_sync() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
+    let (_files, log) = new_log();
     append(&log.group(1).unwrap(), vec![entry(1, 0, 10)]).unwrap();
     // Block the writer in a callback, so that the commands of the other groups accumulate in the queue.
     let release = hold_writer(&log, 1);
@@ -51,19 +55,14 @@ fn groups_share_a_sync() {
         .flat_map(|group| [(group, 0, true), (group, 1, true)])
         .collect();
     assert_eq!(answers, expected, "answered in order");
-    let after = log.stats();
+    let syncs = log.stats().syncs - before.syncs;
     // 78 records of 84 bytes span two segments of 4 KiB, or three.
-    assert!(
-        after.syncs - before.syncs <= 3,
-        "{} syncs",
-        after.syncs - before.syncs
-    );
+    assert!(syncs <= 3, "{syncs} syncs");
 }
 
 #[test]
 fn purging_frees_segments_and_their_files_are_used_again() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
+    let (files, log) = new_log();
     let (busy, quiet) = (log.group(1).unwrap(), log.group(2).unwrap());
     append(&quiet, vec![entry(1, 0, 30)]).unwrap();
     vote(&quiet, "quiet").unwrap();
@@ -85,22 +84,16 @@ fn purging_frees_segments_and_their_files_are_used_again() {
     log.close();
     let (log, recovery) = open(&files);
     assert!(recovery.segments <= 3, "{recovery:?}");
-    assert_eq!(
-        read_all(&log.group(1).unwrap()),
-        (195..200).map(|i| entry(1, i, 500)).collect::<Vec<_>>()
-    );
+    assert_eq!(read_all(&log.group(1).unwrap()), run_of(195..200, 500));
     assert_eq!(read_all(&log.group(2).unwrap()), vec![]);
-    assert_eq!(
-        log.group(2).unwrap().state().vote.as_deref(),
-        Some(&b"quiet"[..])
-    );
-    assert_eq!(log.group(2).unwrap().state().last, Some(pos(1, 0)));
+    let state = log.group(2).unwrap().state();
+    assert_eq!(state.vote.as_deref(), Some(&b"quiet"[..]));
+    assert_eq!(state.last, Some(pos(1, 0)));
 }
 
 #[test]
 fn a_file_used_again_never_revives_old_records() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
+    let (files, log) = new_log();
     // Write equal batches until files are reused. Then an intact old batch lies wherever a new batch could start.
     for index in 0..120 {
         append(&log.group(1).unwrap(), vec![entry(1, index, 900)]).unwrap();
@@ -120,22 +113,15 @@ fn a_file_used_again_never_revives_old_records() {
 
 #[test]
 fn reads_come_from_memory_and_disk_and_respect_the_limit() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
+    let (_files, log) = new_log();
     let (a, b) = (log.group(1).unwrap(), log.group(2).unwrap());
     for index in 0..60 {
         append(&a, vec![entry(1, index, 100)]).unwrap();
         append(&b, vec![entry(1, index, 10)]).unwrap();
     }
     assert!(log.stats().cached_bytes <= 2 << 10);
-    assert_eq!(
-        read_all(&a),
-        (0..60).map(|i| entry(1, i, 100)).collect::<Vec<_>>()
-    );
-    assert_eq!(
-        a.read(10..20, usize::MAX).unwrap(),
-        (10..20).map(|i| entry(1, i, 100)).collect::<Vec<_>>()
-    );
+    assert_eq!(read_all(&a), run_of(0..60, 100));
+    assert_eq!(a.read(10..20, usize::MAX).unwrap(), run_of(10..20, 100));
     assert_eq!(a.read(10..60, 350).unwrap().len(), 3);
     assert_eq!(a.read(10..60, 0).unwrap(), vec![entry(1, 10, 100)]);
     assert_eq!(a.read(60..70, 1000).unwrap(), vec![]);
@@ -148,8 +134,7 @@ fn reads_come_from_memory_and_disk_and_respect_the_limit() {
 
 #[test]
 fn a_record_larger_than_a_segment_makes_a_longer_one() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
+    let (files, log) = new_log();
     let entries = vec![
         entry(1, 0, 10),
         entry(1, 1, 50_000),
@@ -162,11 +147,7 @@ fn a_record_larger_than_a_segment_makes_a_longer_one() {
     assert_eq!(read_all(&log.group(1).unwrap()), entries);
     assert!(log.stats().disk_bytes > 70_000);
     purge(&log.group(1).unwrap(), pos(1, 3)).unwrap();
-    append(
-        &log.group(1).unwrap(),
-        (4..20).map(|i| entry(1, i, 500)).collect(),
-    )
-    .unwrap();
+    append(&log.group(1).unwrap(), run_of(4..20, 500)).unwrap();
     wait_until("long segments are deleted", || {
         log.stats().disk_bytes < 50_000
     });
@@ -174,8 +155,7 @@ fn a_record_larger_than_a_segment_makes_a_longer_one() {
 
 #[test]
 fn invalid_appends_and_truncations_are_refused_and_change_nothing() {
-    let files = FaultFiles::memory(1);
-    let (log, _) = open(&files);
+    let (files, log) = new_log();
     let group = log.group(1).unwrap();
     append(&group, vec![entry(3, 1, 1), entry(3, 2, 1)]).unwrap();
     purge(&group, pos(3, 1)).unwrap();
@@ -264,7 +244,7 @@ fn quiet_among_busy(log: &Log) -> (Vec<Entry>, Vec<Entry>) {
             purge(&busy, pos(1, index - 5)).unwrap();
         }
     }
-    (kept, (195..200).map(|i| entry(1, i, 60_000)).collect())
+    (kept, run_of(195..200, 60_000))
 }
 
 fn block_on_relocating(log: &Log, live_bytes_max: u64) -> usize {

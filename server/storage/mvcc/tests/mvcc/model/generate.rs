@@ -76,7 +76,7 @@ fn lease_id() -> impl Strategy<Value = i64> {
 
 fn lease_op() -> impl Strategy<Value = Op> {
     let ttl = select(vec![-1, 0, 5, 60, 9_000_000_000, 9_000_000_001]);
-    // The first steps of a history grant leases, at these indexes.
+    // The first steps of a generated history grant leases, at the log indexes 1 to 3.
     let granted_at = || 1u64..4;
     prop_oneof![
         5 => (prop_oneof![9 => lease_id(), 1 => Just(0)], ttl)

@@ -14,8 +14,7 @@ async fn a_replacement_replaces_the_whole_state() {
     store.write(vec![put("a", "old"), put("b", "old")]).unwrap();
     store.mark_applied(1, "one".into()).unwrap();
     store.flush().await.unwrap();
-    store.write(vec![put("c", "unflushed")]).unwrap();
-    store.mark_applied(2, Bytes::new()).unwrap();
+    apply(&store, 2, vec![put("c", "unflushed")]);
     let old = store.view();
     let before = contents(&old);
 
@@ -33,10 +32,7 @@ async fn a_replacement_replaces_the_whole_state() {
         .collect();
     assert_eq!(contents(&store.view()), expected);
     assert_eq!(contents(&old), before, "earlier views are unchanged");
-    assert_eq!(
-        (store.applied_index(), text(store.applied_record())),
-        (9, "nine".into())
-    );
+    assert_eq!(position(&store), (9, "nine".into()));
     assert_eq!(*store.durable_applied().borrow(), 9);
     let first = |store: &StateStore| records_of(store, 1, generation::FIRST);
     assert_eq!(
@@ -46,8 +42,7 @@ async fn a_replacement_replaces_the_whole_state() {
     );
     drop(old);
     wait_until("the old generation is removed", || first(&store) == 0);
-    store.write(vec![put("later", "1")]).unwrap();
-    store.mark_applied(10, Bytes::new()).unwrap();
+    apply(&store, 10, vec![put("later", "1")]);
     assert_eq!(store.flush().await.unwrap(), 10);
     let now = contents(&store.view());
     drop(store);
@@ -56,9 +51,8 @@ async fn a_replacement_replaces_the_whole_state() {
 
 #[tokio::test]
 async fn a_replacement_that_fails_changes_nothing() {
-    let dir = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
-    let store = open(dir.path(), &options(disk.clone()));
+    let (dir, store) = new_store(disk.clone());
     store.write(vec![put("a", "old")]).unwrap();
     store.mark_applied(1, "one".into()).unwrap();
 
@@ -70,32 +64,21 @@ async fn a_replacement_that_fails_changes_nothing() {
         anyhow::bail!("the sender went away")
     });
     assert_eq!(result.unwrap_err().to_string(), "the sender went away");
-    assert_eq!(
-        (store.applied_index(), text(store.applied_record())),
-        (1, "one".into())
-    );
-    assert_eq!(text(store.view().get(b"a").unwrap()), "old");
+    assert_eq!(position(&store), (1, "one".into()));
+    assert_eq!(read(&store, "a"), "old");
     store.flush().await.unwrap();
     drop(store);
     let store = open(dir.path(), &options(disk));
-    assert_eq!(text(store.view().get(b"a").unwrap()), "old");
+    assert_eq!(read(&store, "a"), "old");
 }
 
 #[tokio::test]
 async fn a_replacement_overtakes_a_flush_of_the_old_state() {
-    let dir = tempfile::tempdir().unwrap();
     let gated = Gated::default();
     gated.set_open(true);
-    let store = open(
-        dir.path(),
-        &StateOptions {
-            table_bytes_max: 1,
-            ..options(gated.clone())
-        },
-    );
+    let (_dir, store) = store_with_budget(gated.clone(), 1);
     gated.set_open(false);
-    store.write(vec![put("a", "old")]).unwrap();
-    store.mark_applied(1, Bytes::new()).unwrap();
+    apply(&store, 1, vec![put("a", "old")]);
     let replacing = store.clone();
     let replaced = tokio::task::spawn_blocking(move || {
         replacing.replace::<StateError>(|loader| {
@@ -107,16 +90,14 @@ async fn a_replacement_overtakes_a_flush_of_the_old_state() {
     replaced.await.unwrap().unwrap();
     store.mark_applied(6, Bytes::new()).unwrap();
     assert_eq!(store.flush().await.unwrap(), 6);
-    assert_eq!(text(store.view().get(b"a").unwrap()), "new");
+    assert_eq!(read(&store, "a"), "new");
 }
 
 #[tokio::test]
 async fn unfinished_databases_are_removed_after_a_crash() {
-    let dir = tempfile::tempdir().unwrap();
     let disk = MemoryDisk::default();
-    let store = open(dir.path(), &options(disk.clone()));
-    store.write(vec![put("a", "1")]).unwrap();
-    store.mark_applied(1, Bytes::new()).unwrap();
+    let (dir, store) = new_store(disk.clone());
+    apply(&store, 1, vec![put("a", "1")]);
     store.flush().await.unwrap();
     drop(store);
     // Simulate leftovers: a half-built database, a marker without a database, and an old database not yet removed.
@@ -128,7 +109,7 @@ async fn unfinished_databases_are_removed_after_a_crash() {
         std::fs::write(dir.path().join(name).join("db"), "x").unwrap();
     }
     let store = open(dir.path(), &options(disk.clone()));
-    assert_eq!(text(store.view().get(b"a").unwrap()), "1");
+    assert_eq!(read(&store, "a"), "1");
     for name in ["db-2", "db-2.building", "db-3.building"] {
         assert!(!dir.path().join(name).exists(), "{name}");
     }
@@ -147,8 +128,7 @@ async fn an_unusable_database_is_moved_aside_and_reported() {
         let disk = FaultDisk::default();
         let options = options(disk.clone());
         let store = open(dir.path(), &options);
-        store.write(vec![put("a", "1")]).unwrap();
-        store.mark_applied(1, Bytes::new()).unwrap();
+        apply(&store, 1, vec![put("a", "1")]);
         store.flush().await.unwrap();
         drop(store);
         std::fs::write(dir.path().join("db-1/evidence"), "keep me").unwrap();
@@ -168,12 +148,11 @@ async fn an_unusable_database_is_moved_aside_and_reported() {
         assert_eq!(evidence, b"keep me", "{kind}");
         assert_eq!(opened.store.applied_record(), None);
         assert!(contents(&opened.store.view()).is_empty());
-        opened.store.write(vec![put("b", "2")]).unwrap();
-        opened.store.mark_applied(2, Bytes::new()).unwrap();
+        apply(&opened.store, 2, vec![put("b", "2")]);
         opened.store.flush().await.unwrap();
         drop(opened);
         let store = open(dir.path(), &options);
-        assert_eq!(text(store.view().get(b"b").unwrap()), "2", "{kind}");
+        assert_eq!(read(&store, "b"), "2", "{kind}");
     }
 }
 
@@ -183,31 +162,23 @@ async fn a_temporary_failure_to_open_moves_nothing() {
     let disk = FaultDisk::default();
     let options = options(disk.clone());
     let store = open(dir.path(), &options);
-    store.write(vec![put("a", "1")]).unwrap();
-    store.mark_applied(1, Bytes::new()).unwrap();
+    apply(&store, 1, vec![put("a", "1")]);
     store.flush().await.unwrap();
     drop(store);
     disk.refuse_next_open(EngineErrorKind::Io);
     assert!(StateStore::open(dir.path(), options.clone()).is_err());
     assert!(!dir.path().join("broken-1").exists());
-    assert_eq!(
-        text(open(dir.path(), &options).view().get(b"a").unwrap()),
-        "1"
-    );
+    assert_eq!(read(&open(dir.path(), &options), "a"), "1");
 }
 
 #[tokio::test]
 async fn a_damaged_sled_database_is_moved_aside_or_read_right() {
-    let options = options(Sled {
-        cache_bytes: 8 << 20,
-    });
+    let options = options(SLED);
     let good = tempfile::tempdir().unwrap();
     let store = open(good.path(), &options);
     for index in 1..=20 {
-        store
-            .write(vec![put(&format!("k{index:02}"), &"v".repeat(2_000))])
-            .unwrap();
-        store.mark_applied(index, Bytes::new()).unwrap();
+        let writes = vec![put(&format!("k{index:02}"), &"v".repeat(2_000))];
+        apply(&store, index, writes);
         store.flush().await.unwrap();
     }
     let whole = contents(&store.view());

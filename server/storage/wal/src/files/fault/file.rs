@@ -10,7 +10,7 @@ use crate::files::File;
 pub(super) struct FaultFile {
     pub(super) core: Arc<Mutex<Core>>,
     pub(super) node: Arc<Mutex<Node>>,
-    /// The power cycle in which the file was opened.
+    /// The number of the simulated process run in which the file was opened. A crash ends the run.
     pub(super) generation: u64,
 }
 
