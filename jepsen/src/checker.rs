@@ -22,7 +22,7 @@ pub mod set;
 pub mod simulator;
 pub mod stale;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use serde::{Deserialize, Serialize};
 
@@ -63,6 +63,38 @@ pub struct Anomaly {
     /// The edges of a cycle, or of the violated order. May be empty.
     #[serde(default)]
     pub edges: Vec<Edge>,
+}
+
+impl Anomaly {
+    /// Creates an anomaly without edges. `events` prove it, and are kept in the given order.
+    pub fn new(name: &str, explanation: String, events: Vec<u64>) -> Self {
+        Self {
+            name: name.to_owned(),
+            explanation,
+            events,
+            edges: Vec::new(),
+        }
+    }
+}
+
+/// Builds an anomaly from the events that prove it. Sorts the events and removes duplicates.
+fn proof(name: &str, explanation: String, events: impl IntoIterator<Item = u64>) -> Anomaly {
+    let events: BTreeSet<u64> = events.into_iter().collect();
+    Anomaly::new(name, explanation, Vec::from_iter(events))
+}
+
+/// Keeps at most [`ANOMALIES_MAX`] anomalies. The first anomaly of each name comes before the second of any name.
+fn most_varied(anomalies: Vec<Anomaly>) -> Vec<Anomaly> {
+    let mut seen: HashMap<String, usize> = HashMap::new();
+    let mut ranked: Vec<(usize, Anomaly)> = Vec::with_capacity(anomalies.len());
+    for anomaly in anomalies {
+        let rank = seen.entry(anomaly.name.clone()).or_default();
+        *rank += 1;
+        ranked.push((*rank, anomaly));
+    }
+    ranked.sort_by_key(|(rank, _)| *rank);
+    ranked.truncate(ANOMALIES_MAX);
+    ranked.into_iter().map(|(_, anomaly)| anomaly).collect()
 }
 
 /// The result of one checker for one keyspace.
@@ -108,18 +140,7 @@ impl Finding {
         let anomalies_found = anomalies.len() as u64;
         anomalies.sort_by_key(|anomaly| anomaly.events.len());
         if anomalies.len() > ANOMALIES_MAX {
-            let mut seen: HashMap<String, usize> = HashMap::new();
-            let mut ranked: Vec<(usize, Anomaly)> = anomalies
-                .into_iter()
-                .map(|anomaly| {
-                    let rank = seen.entry(anomaly.name.clone()).or_default();
-                    *rank += 1;
-                    (*rank, anomaly)
-                })
-                .collect();
-            ranked.sort_by_key(|(rank, _)| *rank);
-            ranked.truncate(ANOMALIES_MAX);
-            anomalies = ranked.into_iter().map(|(_, anomaly)| anomaly).collect();
+            anomalies = most_varied(anomalies);
             anomalies.sort_by_key(|anomaly| anomaly.events.len());
         }
         Self {

@@ -14,6 +14,8 @@ pub mod backup;
 pub mod call;
 pub mod edn;
 pub mod jsonl;
+#[cfg(test)]
+mod sample;
 
 use std::collections::{BTreeSet, HashMap};
 

@@ -174,7 +174,8 @@ impl<'a> Pump<'a> {
             if self.fault.is_cut() {
                 return Ok(Ok(Wait::Events));
             }
-            // Read the clock only for delayed entries. On a healthy link, it would be the largest cost.
+            // Read the clock only for delayed entries. On a healthy link, reading it would be the largest cost of the
+            // pump.
             if entry.due > entry.arrived && entry.due > Instant::now() {
                 return Ok(Ok(Wait::Until(entry.due)));
             }

@@ -91,8 +91,8 @@ fn contents(method: &str, answer: Bytes) -> Result<String> {
     })
 }
 
-/// Returns whether etcd returned the inner form of Holdfast's error. Some methods of etcd 3.5 pass an inner error on
-/// with the code `Unknown`, where Holdfast returns the usual form.
+/// Returns whether etcd returned an untranslated internal error for the same failure as Holdfast. Some methods of etcd
+/// 3.5 pass such an error on with the code `Unknown`, where Holdfast returns the usual gRPC error.
 fn is_untranslated(call: &Call, etcd: &Outcome, holdfast: &Outcome) -> bool {
     let (Err(etcd), Err(holdfast)) = (etcd, holdfast) else {
         return false;

@@ -86,7 +86,7 @@ enum Load {
 /// The named results of one round.
 type Figures = Vec<(&'static str, f64)>;
 
-/// Returns whether Holdfast delivered every event.
+/// Runs the watch and lease benchmarks. Returns whether Holdfast delivered every event.
 pub async fn run(options: &Options) -> Result<bool> {
     let programs = options.programs.identify()?;
     let [etcd, holdfast] = &programs;
@@ -109,7 +109,7 @@ pub async fn run(options: &Options) -> Result<bool> {
         for (at, (figure, _)) in rounds[0][0].iter().enumerate() {
             let [etcd, holdfast] = rounds.each_ref().map(|rounds| {
                 let values = rounds.iter().map(|figures| figures[at].1);
-                // A median would hide a loss in one round.
+                // Treat lost events separately, because a median would hide a loss in a single round.
                 if *figure == LOST {
                     values.sum()
                 } else {
@@ -141,7 +141,7 @@ async fn measure(
         let (etcd, holdfast) = try_join(stalled(0), stalled(1)).await?;
         return Ok([vec![etcd], vec![holdfast]]);
     }
-    // Granting takes longer than all rounds, so the clusters of `keep-alive` are kept.
+    // Granting the leases takes longer than all rounds, so the clusters of the `keep-alive` load are reused.
     let mut kept = Vec::new();
     if load == Load::KeepAlive {
         for side in 0..2 {

@@ -72,7 +72,7 @@ struct Run<'a> {
     failures: RefCell<Vec<(u64, Failure)>>,
 }
 
-/// Returns whether every difference was explained.
+/// Sends random request sequences to both servers. Returns whether all differences were accepted ones.
 pub async fn run(options: &Options) -> Result<bool> {
     let run = Run {
         options,

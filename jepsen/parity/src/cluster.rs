@@ -39,7 +39,7 @@ const SHARED_MEMORY_BYTES_MIN: u128 = 6 << 30;
 enum Kind {
     Etcd,
     Holdfast,
-    /// The server of `ceiling.rs`. Its nodes do not know each other.
+    /// The server that stores nothing and shows the limit of gRPC (`ceiling.rs`). Its nodes are independent.
     Ceiling,
 }
 
@@ -166,9 +166,9 @@ pub fn local_options(program: &Path, dir: &Path, flags: &str) -> LocalOptions {
 /// The purpose of a cluster, which decides how it stores data.
 #[derive(Clone, Copy, PartialEq)]
 pub enum Purpose {
-    /// Only answers matter. Data stays in memory if possible, and etcd is tuned to save CPU.
+    /// The cluster is used to compare responses. Data stays in memory if possible, and etcd is tuned to save CPU.
     Answers,
-    /// Speed matters. Data is synced to the temporary directory.
+    /// The cluster is used for benchmarks. Data is synced to the temporary directory.
     Measurement,
 }
 

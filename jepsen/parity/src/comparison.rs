@@ -28,7 +28,7 @@ pub struct Settling {
 }
 
 impl Settling {
-    /// Returns false if the cluster did not settle in time.
+    /// Waits until the cluster has finished its background work. Returns false on timeout.
     async fn wait(&self, cluster: &Cluster) -> Result<bool> {
         let step = self.quiet_for.min(Duration::from_secs(1));
         let (began, mut quiet_since) = (Instant::now(), Instant::now());

@@ -112,7 +112,7 @@ struct Trial<'a> {
     cluster: &'a LocalCluster,
     program: &'a Path,
     victim: u64,
-    /// The data directory of the victim.
+    /// The data directory of the node that the failure hits.
     dir: PathBuf,
     is_mounted: bool,
     /// The nodes that must work at the end.
@@ -121,7 +121,7 @@ struct Trial<'a> {
 
 impl Drop for Trial<'_> {
     fn drop(&mut self) {
-        // After a signal, the node still runs. A lazy unmount does not wait for it.
+        // If this program was interrupted by a signal, the node still runs. A lazy unmount does not wait for it.
         if self.is_mounted
             && let Err(error) = execute(Command::new("umount").arg("-l").arg(&self.dir))
         {
@@ -321,7 +321,7 @@ impl<'a> Trial<'a> {
             .header
             .context("no header")?;
         for node in &self.working {
-            // The range has every key, so a damaged or altered record shows.
+            // Read all keys, so that any damaged or altered record is detected.
             let read = self.client(*node)?.get("key-").prefix().serializable();
             let read = read.revision(written.revision - 1).await?;
             let is_intact = read.kvs.iter().all(|kv| kv.value[..] == [7; 256]);

@@ -28,9 +28,9 @@ use crate::{
 };
 
 const VALUE_BYTES: usize = 256;
-/// The most operations that a transaction may have by default.
+/// Puts per transaction while a cluster is filled. This is the server's default limit.
 const FILL_PUTS: u64 = 128;
-/// Enough transactions at a time to keep a node busy while it syncs.
+/// Concurrent transactions while a cluster is filled. They keep a node busy while it syncs.
 const FILL_WRITERS: usize = 8;
 const CONNECTIONS: usize = 48;
 const WRITERS: usize = 256;

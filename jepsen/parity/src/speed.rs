@@ -94,7 +94,7 @@ pub async fn run(options: &Options) -> Result<()> {
             cluster.restart().await.with_context(|| name.clone())?;
             cluster.print_pids(name);
         }
-        // Puts would fill the caches before the gets.
+        // Run the gets first, because puts would warm the caches.
         loads.sort_by_key(|load| load.put_percent());
         let results = measure(&contenders, &loads, options).await?;
         print!("\nAfter a restart of all nodes:\n\n{}", results.table());

@@ -40,7 +40,7 @@ pub async fn run(options: &Options) -> Result<bool> {
     sleep(SETTLE).await;
     let before = terms(&cluster).await?;
 
-    // The threads run while this value exists.
+    // The threads that load the CPU and the disk run until this value is dropped.
     let running = Arc::new(());
     for _ in 0..4 {
         let running = Arc::downgrade(&running);

@@ -76,7 +76,7 @@ fn allocated_bytes(path: &Path) -> io::Result<u64> {
     if metadata.is_dir() {
         for entry in fs::read_dir(path)? {
             bytes += match allocated_bytes(&entry?.path()) {
-                // A running node deletes files.
+                // A running node may delete a file during the scan.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
                 other => other?,
             };

@@ -1,4 +1,4 @@
-//! Runs the program with etcd on both sides. A changed flag of one etcd is the planted difference.
+//! Tests the parity program with etcd as both servers. Changing a flag of one etcd creates a known difference.
 
 #![allow(
     clippy::unwrap_used,
@@ -7,7 +7,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt, process::Command};
 
-/// Returns the exit code and all output.
+/// Runs the parity program. Returns its exit code and all its output.
 fn parity(arguments: &str) -> (i32, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_holdfast-parity"))
         .args(arguments.split_whitespace())

@@ -32,15 +32,14 @@ pub fn check(history: &History) -> Finding {
 }
 
 fn anomaly(event: &Event, client: &ClientEvent) -> Anomaly {
-    Anomaly {
-        name: "unreadable-answer".to_owned(),
-        explanation: format!(
+    Anomaly::new(
+        "unreadable-answer",
+        format!(
             "Node {} sent a response in event {} that no correct store can send: {}.",
             client.node,
             event.index,
             client.error.as_deref().unwrap_or_default()
         ),
-        events: vec![event.index],
-        edges: Vec::new(),
-    }
+        vec![event.index],
+    )
 }

@@ -41,12 +41,7 @@ use crate::history::{
 pub const NAME: &str = "backup";
 
 fn anomaly(name: &str, explanation: String) -> Anomaly {
-    Anomaly {
-        name: name.to_owned(),
-        explanation,
-        events: Vec::new(),
-        edges: Vec::new(),
-    }
+    Anomaly::new(name, explanation, Vec::new())
 }
 
 /// Checks the backup of one keyspace against the history of that keyspace.
@@ -112,10 +107,8 @@ fn compare(timelines: &Timelines<'_>, restored: &Restored) -> Vec<Anomaly> {
             let proof = wrong.operation.map(|at| &timelines.operations[at]);
             let by = proof.map(|operation| format!(": {}", describe(operation)));
             let text = format!("{heading}, {name} {}{}.", wrong.why, by.unwrap_or_default());
-            anomalies.push(Anomaly {
-                events: proof.iter().map(|operation| operation.invoked).collect(),
-                ..anomaly(wrong.name, text)
-            });
+            let events = proof.iter().map(|operation| operation.invoked).collect();
+            anomalies.push(Anomaly::new(wrong.name, text, events));
         } else if let Some(entry) = entry.filter(|entry| entry.lease != name.lease()) {
             let (found, right) = (entry.lease, name.lease());
             let text = format!("{heading}, {name} has lease {found} instead of {right}.");

@@ -13,7 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Anomaly, Finding};
+use super::{Anomaly, Finding, proof};
 use crate::history::{Data, History, Key, Op, Operation, Outcome, Value, Version};
 
 const NAME: &str = "bank";
@@ -112,40 +112,33 @@ pub fn check(history: &History) -> Finding {
     for reading in &readings {
         complete(reading, accounts.iter().copied(), "read", &mut anomalies);
         if let Some((account, balance)) = reading.of.iter().find(|(_, balance)| **balance < 0) {
-            anomalies.push(Anomaly {
-                name: "negative-balance".to_owned(),
-                explanation: format!(
+            anomalies.push(Anomaly::new(
+                "negative-balance",
+                format!(
                     "The read completed in event {} shows account {account} at {balance}; no \
                      transfer may overdraw an account. It shows {}.",
                     reading.event(),
                     reading.show(),
                 ),
-                events: vec![reading.event()],
-                edges: Vec::new(),
-            });
+                vec![reading.event()],
+            ));
         }
         if let Some(reference) = reference
             && reading.of.len() == accounts.len()
             && reading.sum() != reference.sum()
         {
-            // Reads are sorted by invocation, so their completions may be out of order.
-            let mut events = vec![reference.event(), reading.event()];
-            events.sort_unstable();
-            anomalies.push(Anomaly {
-                name: "wrong-total".to_owned(),
-                explanation: format!(
-                    "The read completed in event {} has the total {} ({}), but that of event {} has {} \
+            let explanation = format!(
+                "The read completed in event {} has the total {} ({}), but that of event {} has {} \
                      ({}). Transfers do not change the total.",
-                    reading.event(),
-                    reading.sum(),
-                    reading.show(),
-                    reference.event(),
-                    reference.sum(),
-                    reference.show(),
-                ),
-                events,
-                edges: Vec::new(),
-            });
+                reading.event(),
+                reading.sum(),
+                reading.show(),
+                reference.event(),
+                reference.sum(),
+                reference.show(),
+            );
+            let events = [reference.event(), reading.event()];
+            anomalies.push(proof("wrong-total", explanation, events));
         }
     }
     for transfer in &transfers {
@@ -187,18 +180,17 @@ fn complete(
         .map(|account| account.to_string())
         .collect();
     if !missing.is_empty() {
-        anomalies.push(Anomaly {
-            name: "missing-account".to_owned(),
-            explanation: format!(
+        anomalies.push(Anomaly::new(
+            "missing-account",
+            format!(
                 "The {what} completed in event {} does not show account {}, which exists for the \
                  whole run. It shows {}.",
                 balances.event(),
                 missing.join(", "),
                 balances.show(),
             ),
-            events: vec![balances.event()],
-            edges: Vec::new(),
-        });
+            vec![balances.event()],
+        ));
     }
 }
 
@@ -218,15 +210,14 @@ fn judge_transfer(
     };
     let event = transfer.event();
     if *payer < i128::from(amount) || *paid < 0 {
-        anomalies.push(Anomaly {
-            name: "negative-balance".to_owned(),
-            explanation: format!(
+        anomalies.push(Anomaly::new(
+            "negative-balance",
+            format!(
                 "The transfer acknowledged in event {event} moved {amount} from account {from}, \
                  which held {payer}, to account {to}, which held {paid}."
             ),
-            events: vec![event],
-            edges: Vec::new(),
-        });
+            vec![event],
+        ));
         return;
     }
     let Some(reference) = reference else {
@@ -239,21 +230,16 @@ fn judge_transfer(
         both > total
     };
     if from != to && impossible {
-        anomalies.push(Anomaly {
-            name: "wrong-total".to_owned(),
-            explanation: format!(
+        anomalies.push(proof(
+            "wrong-total",
+            format!(
                 "The transfer acknowledged in event {event} found {payer} in account {from} and \
                  {paid} in account {to}, {both} together. The read completed in event {} sums \
                  up to {total} over all {accounts} accounts ({}), none of which is below zero.",
                 reference.event(),
                 reference.show(),
             ),
-            events: {
-                let mut events = vec![event, reference.event()];
-                events.sort_unstable();
-                events
-            },
-            edges: Vec::new(),
-        });
+            [event, reference.event()],
+        ));
     }
 }

@@ -46,19 +46,11 @@ pub struct NodeState {
 /// anomaly quotes the nodes' states. If a state contradicts the history, it also names one event.
 pub fn check(history: &History, nodes: &[NodeId], states: &[NodeState]) -> Finding {
     let checked = states.len() as u64;
-    let anomaly = |name: &str, explanation: String| Anomaly {
-        name: name.to_owned(),
-        explanation,
-        events: Vec::new(),
-        edges: Vec::new(),
-    };
     let mut anomalies = Vec::new();
     for state in states {
         if let Some(error) = &state.error {
-            anomalies.push(anomaly(
-                "no-recovery",
-                format!("Node {} did not recover: {error}", state.node),
-            ));
+            let explanation = format!("Node {} did not recover: {error}", state.node);
+            anomalies.push(Anomaly::new("no-recovery", explanation, Vec::new()));
         }
     }
     let answered: Vec<&NodeState> = states
@@ -69,7 +61,7 @@ pub fn check(history: &History, nodes: &[NodeId], states: &[NodeState]) -> Findi
         .windows(2)
         .all(|pair| fingerprint(pair[0]) == fingerprint(pair[1]));
     if !same {
-        anomalies.push(anomaly("diverged", table(&answered)));
+        anomalies.push(Anomaly::new("diverged", table(&answered), Vec::new()));
     }
     let bounds = Bounds::of(history);
     for state in &answered {
@@ -178,12 +170,7 @@ impl Bounds {
         } else {
             return None;
         };
-        Some(Anomaly {
-            name: name.to_owned(),
-            explanation,
-            events,
-            edges: Vec::new(),
-        })
+        Some(Anomaly::new(name, explanation, events))
     }
 }
 

@@ -112,13 +112,5 @@ fn seconds(nanoseconds: u64) -> String {
 }
 
 fn anomaly(name: &str, explanation: String, proof: &[&Asked<'_>]) -> Anomaly {
-    let mut events: Vec<u64> = proof.iter().map(|asked| asked.invoked).collect();
-    events.sort_unstable();
-    events.dedup();
-    Anomaly {
-        name: name.to_owned(),
-        explanation,
-        events,
-        edges: Vec::new(),
-    }
+    super::proof(name, explanation, proof.iter().map(|asked| asked.invoked))
 }

@@ -22,7 +22,7 @@ mod chain;
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::{Anomaly, Finding};
+use super::{Anomaly, Finding, proof};
 use crate::history::{Data, History, Key, Op, Operation, Outcome, Version};
 
 const NAME: &str = "counter";
@@ -159,19 +159,6 @@ impl<'a> Counter<'a> {
             }
         }
         Ok(())
-    }
-}
-
-/// Builds an anomaly that these events prove.
-fn proof(name: &str, explanation: String, events: impl IntoIterator<Item = u64>) -> Anomaly {
-    let mut events: Vec<u64> = events.into_iter().collect();
-    events.sort_unstable();
-    events.dedup();
-    Anomaly {
-        name: name.to_owned(),
-        explanation,
-        events,
-        edges: Vec::new(),
     }
 }
 

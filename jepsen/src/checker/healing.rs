@@ -52,12 +52,7 @@ impl HealingLog {
 
     /// Records a rule violation. Duplicates are dropped, because polling finds the same violation many times.
     pub fn violated(&mut self, name: &str, explanation: String) {
-        let anomaly = Anomaly {
-            name: name.to_owned(),
-            explanation,
-            events: Vec::new(),
-            edges: Vec::new(),
-        };
+        let anomaly = Anomaly::new(name, explanation, Vec::new());
         if !self.anomalies.contains(&anomaly) {
             self.anomalies.push(anomaly);
         }

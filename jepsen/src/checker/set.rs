@@ -14,7 +14,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use super::{Anomaly, Finding};
+use super::{Anomaly, Finding, proof};
 use crate::history::{Data, History, Key, Op, Operation, Outcome, Value, Version};
 
 const NAME: &str = "set";
@@ -222,17 +222,16 @@ impl<'r, 'a> OneSet<'r, 'a> {
             };
             let set = self.set;
             if in_last.binary_search(&add).is_err() {
-                anomalies.push(Anomaly {
-                    name: "lost".to_owned(),
-                    explanation: format!(
+                anomalies.push(Anomaly::new(
+                    "lost",
+                    format!(
                         "Element {element} of set {set} was certainly present: {known}. The last \
                          read of the set (invoked in event {}, completed in event {}) does not \
                          show it.",
                         last.operation.invoked, last.operation.completed,
                     ),
-                    events: vec![since, last.operation.completed],
-                    edges: Vec::new(),
-                });
+                    vec![since, last.operation.completed],
+                ));
                 continue;
             }
             let stale = &self.reads[at].operation;
@@ -241,19 +240,16 @@ impl<'r, 'a> OneSet<'r, 'a> {
                 .map_or(last.operation.completed, |later| {
                     self.reads[later].operation.completed
                 });
-            let mut events = vec![since, stale.completed, back];
-            events.sort_unstable();
-            anomalies.push(Anomaly {
-                name: "stale".to_owned(),
-                explanation: format!(
+            anomalies.push(proof(
+                "stale",
+                format!(
                     "Element {element} of set {set} was certainly present: {known}. The read \
                      invoked in event {} and completed in event {} does not show it, though the \
                      read completed in event {back} does.",
                     stale.invoked, stale.completed,
                 ),
-                events,
-                edges: Vec::new(),
-            });
+                [since, stale.completed, back],
+            ));
         }
     }
 
@@ -285,16 +281,10 @@ fn problem(
 ) -> Result<usize, Anomaly> {
     let reader = read.operation.completed;
     let anomaly = |name: &str, why: String, cause: Option<u64>| {
-        let mut events: Vec<u64> = cause.into_iter().chain([reader]).collect();
-        events.sort_unstable();
-        Anomaly {
-            name: name.to_owned(),
-            explanation: format!(
-                "The read of set {set} completed in event {reader} shows element {element}, {why}."
-            ),
-            events,
-            edges: Vec::new(),
-        }
+        let explanation = format!(
+            "The read of set {set} completed in event {reader} shows element {element}, {why}."
+        );
+        proof(name, explanation, cause.into_iter().chain([reader]))
     };
     let Some(at) = index.get(&element).copied() else {
         return Err(anomaly(

@@ -22,7 +22,7 @@ mod watermark;
 
 use std::collections::{HashMap, HashSet};
 
-use super::{Anomaly, Finding};
+use super::{Anomaly, Finding, proof};
 use crate::history::{Data, History, Key, NodeId, Op, Operation, Outcome, Value, Version};
 
 const NAME: &str = "stale";
@@ -187,16 +187,5 @@ impl Writes {
             );
             proof("future-value", explanation, [written.invoked, reader])
         })
-    }
-}
-
-fn proof(name: &str, explanation: String, events: impl IntoIterator<Item = u64>) -> Anomaly {
-    let mut events: Vec<u64> = events.into_iter().collect();
-    events.sort_unstable();
-    Anomaly {
-        name: name.to_owned(),
-        explanation,
-        events,
-        edges: Vec::new(),
     }
 }

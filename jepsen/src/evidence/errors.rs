@@ -83,22 +83,13 @@ mod tests {
 
     /// Returns the events of a compare-and-set that fails with the given error.
     fn failed(process: u64, error: &str) -> [Event; 2] {
+        let (key, old, new) = (1, 1, 2);
         let event = |index, kind, error: Option<&str>| Event {
             index,
             time: index,
             what: What::Client(ClientEvent {
-                process,
-                node: 1,
-                keyspace: 0,
-                kind,
-                op: Op::Cas {
-                    key: 1,
-                    old: 1,
-                    new: 2,
-                },
-                reply: None,
                 error: error.map(str::to_owned),
-                last: false,
+                ..ClientEvent::new(process, kind, Op::Cas { key, old, new }, None)
             }),
         };
         [

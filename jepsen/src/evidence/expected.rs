@@ -178,18 +178,17 @@ impl Election<'_> {
                 some.join(", ")
             ),
         };
-        Anomaly {
-            name: "deposed".to_owned(),
-            explanation: format!(
+        Anomaly::new(
+            "deposed",
+            format!(
                 "Group {group} went from term {} to term {}, led by {by}, as observed {:.3} s into the run. \
                  The previous leader ({whom}) was not hit by a fault. {there}",
                 self.before.led.term,
                 led.term,
                 led.at_ns as f64 / 1e9,
             ),
-            events: Vec::new(),
-            edges: Vec::new(),
-        }
+            Vec::new(),
+        )
     }
 }
 
@@ -204,16 +203,15 @@ fn replaced_late(fault: &FaultReport, bound_ms: u64) -> Anomaly {
         Some(ns) => format!("{} ms after it", ns / 1_000_000),
         None => "never".to_owned(),
     };
-    Anomaly {
-        name: "replaced-late".to_owned(),
-        explanation: format!(
+    Anomaly::new(
+        "replaced-late",
+        format!(
             "Fault {} ({}) took down nodes {:?} and left a majority. The first write that started after it \
              succeeded {after}; the limit is {bound_ms} ms.",
             fault.fault, fault.nemesis, fault.nodes
         ),
-        events: Vec::new(),
-        edges: Vec::new(),
-    }
+        Vec::new(),
+    )
 }
 
 fn has_failed(span: &Span<'_>) -> bool {
@@ -222,21 +220,17 @@ fn has_failed(span: &Span<'_>) -> bool {
 
 fn unanswered(span: &Span<'_>) -> Anomaly {
     let error = span.completion.and_then(|event| event.error.as_deref());
-    Anomaly {
-        name: "unanswered".to_owned(),
-        explanation: format!(
+    Anomaly::new(
+        "unanswered",
+        format!(
             "A {} through node {} ended as {}: {}",
             name(span.op()),
             span.invoke.node,
             span.outcome(),
             error.unwrap_or("no response")
         ),
-        events: [Some(span.invoked), span.completed]
-            .into_iter()
-            .flatten()
-            .collect(),
-        edges: Vec::new(),
-    }
+        span.events(),
+    )
 }
 
 #[cfg(test)]

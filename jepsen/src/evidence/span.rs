@@ -55,6 +55,11 @@ impl Span<'_> {
         !self.invoke.last && !matches!(self.op(), Op::Coordinate(_))
     }
 
+    /// Returns the positions of the invocation and, if there is one, of the completion.
+    pub fn events(&self) -> Vec<u64> {
+        [self.invoked].into_iter().chain(self.completed).collect()
+    }
+
     /// Returns the operation that the client requested.
     pub fn op(&self) -> &Op {
         &self.invoke.op

@@ -18,7 +18,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use holdfast_client::{
     Client, Compare, Effect, Error, ErrorKind, Get, Put,
-    proto::{etcdserverpb::TxnResponse, mvccpb::KeyValue},
+    proto::{
+        etcdserverpb::{PutResponse, ResponseHeader, TxnResponse},
+        mvccpb::KeyValue,
+    },
 };
 
 use tokio::sync::Mutex;
@@ -115,6 +118,12 @@ impl Completion {
             unavailable: false,
         }
     }
+}
+
+/// Builds the completion of a successful operation, with the revision of the response header.
+fn replied(header: Option<ResponseHeader>, data: Data) -> Result<Completion, Unreadable> {
+    let revision = revision(header)?;
+    Ok(Completion::ok(Reply { revision, data }))
 }
 
 /// A defect in a response that a correct store would not send.
@@ -243,10 +252,7 @@ impl Store {
 
     async fn put(&self, key: String, value: i64) -> Result<Completion, Unreadable> {
         match self.client.put(key, self.number(value)).await {
-            Ok(answer) => Ok(Completion::ok(Reply {
-                revision: revision(answer.header)?,
-                data: Data::None,
-            })),
+            Ok(answer) => replied(answer.header, Data::None),
             Err(e) => Ok(Completion::write_failed(&e)),
         }
     }
@@ -256,16 +262,7 @@ impl Store {
             let request = Put::new(key, self.number(id)).prev_kv().into_request();
             let mut repeater = repeater.lock().await;
             return match repeater.put(request).await {
-                Ok(answer) => Ok(Completion::ok(Reply {
-                    revision: revision(answer.header)?,
-                    data: Data::Version(
-                        answer
-                            .prev_kv
-                            .as_ref()
-                            .map(|kv| self.numbered(kv))
-                            .transpose()?,
-                    ),
-                })),
+                Ok(answer) => self.incremented(&answer),
                 Err(status) => Ok(Completion {
                     kind: Kind::Info,
                     reply: None,
@@ -275,26 +272,21 @@ impl Store {
             };
         }
         match self.client.put(key, self.number(id)).prev_kv().await {
-            Ok(answer) => Ok(Completion::ok(Reply {
-                revision: revision(answer.header)?,
-                data: Data::Version(
-                    answer
-                        .prev_kv
-                        .as_ref()
-                        .map(|kv| self.numbered(kv))
-                        .transpose()?,
-                ),
-            })),
+            Ok(answer) => self.incremented(&answer),
             Err(e) => Ok(Completion::write_failed(&e)),
         }
     }
 
+    fn incremented(&self, answer: &PutResponse) -> Result<Completion, Unreadable> {
+        let revision = revision(answer.header)?;
+        let before = answer.prev_kv.as_ref().map(|kv| self.numbered(kv));
+        let data = Data::Version(before.transpose()?);
+        Ok(Completion::ok(Reply { revision, data }))
+    }
+
     async fn delete(&self, key: String) -> Result<Completion, Unreadable> {
         match self.client.delete(key).await {
-            Ok(answer) => Ok(Completion::ok(Reply {
-                revision: revision(answer.header)?,
-                data: Data::Count(answer.deleted),
-            })),
+            Ok(answer) => replied(answer.header, Data::Count(answer.deleted)),
             Err(e) => Ok(Completion::write_failed(&e)),
         }
     }
@@ -344,10 +336,7 @@ impl Store {
     async fn open(&self, accounts: u64, balance: i64) -> Result<Completion, Unreadable> {
         let puts = (0..accounts).map(|n| Put::new(self.account(n), self.number(balance)));
         match self.client.txn().and_then(puts).await {
-            Ok(answer) => Ok(Completion::ok(Reply {
-                revision: revision(answer.header)?,
-                data: Data::None,
-            })),
+            Ok(answer) => replied(answer.header, Data::None),
             Err(e) => Ok(Completion::write_failed(&e)),
         }
     }
@@ -389,8 +378,7 @@ impl Store {
         }
         let data = Data::Steps(seen);
         if !written.contains(&true) {
-            let revision = revision(read.header)?;
-            return Ok(Completion::ok(Reply { revision, data }));
+            return replied(read.header, data);
         }
         let unchanged = keys.iter().zip(&revisions);
         let unchanged =
@@ -443,10 +431,7 @@ impl Store {
         data: Data,
     ) -> Result<Completion, Unreadable> {
         match self.client.txn().when(unchanged).and_then(puts).await {
-            Ok(answer) if answer.succeeded => {
-                let revision = revision(answer.header)?;
-                Ok(Completion::ok(Reply { revision, data }))
-            }
+            Ok(answer) if answer.succeeded => replied(answer.header, data),
             Ok(_) => Ok(Completion::refused(CONFLICT, None)),
             Err(e) => Ok(Completion::write_failed(&e)),
         }

@@ -15,7 +15,7 @@ use super::AUTHENTICATE;
 use crate::wire::{self, Method};
 
 const ROOT: &str = "root";
-/// The empty name never signs in, so it is the caller without a token.
+/// User names. The empty name never signs in, so it stands for a caller without a token.
 const USERS: [&str; 6] = [ROOT, "ann", "ann", "bob", "bob", ""];
 const ROLES: [&str; 6] = [ROOT, "x", "x", "y", "y", ""];
 const PASSWORD: &str = "secret";

@@ -81,7 +81,7 @@ impl fmt::Display for Tally {
 pub trait Response: Message + Default + PartialEq {
     fn header(&mut self) -> &mut Option<ResponseHeader>;
 
-    /// Removes the explained differences outside of the header.
+    /// Removes the accepted differences from the bodies of both responses, so that the rest can be compared.
     fn explain(_etcd: &mut Self, _holdfast: &mut Self, _tally: &Tally) {}
 }
 

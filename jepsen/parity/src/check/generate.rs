@@ -13,7 +13,8 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::step::{COMPACTED, NOW, Step};
 
-/// Together with the marker key of `pair.rs`, there are 12 keys. With more keys, etcd sorts ties in no defined order.
+/// The keys that requests use. `pair.rs` adds one more, for 12 in total. With more keys, etcd sorts ties in no defined
+/// order.
 const KEYS: [&[u8]; 11] = [
     b"\0",
     b"a",

@@ -168,7 +168,7 @@ async fn reset(connections: &[Connection; 2]) -> Result<Position> {
         let all: LeaseLeasesResponse = server.ask(wire::LEASES, &LeaseLeasesRequest {}).await?;
         let revoke = async |lease: &LeaseStatus| {
             let frame = wire::frame(&LeaseRevokeRequest { id: lease.id });
-            // A short lease of a failed sequence may have just expired.
+            // Ignore a missing lease, because a short-lived lease from a failed sequence may have just expired.
             server
                 .call::<LeaseRevokeResponse>(wire::REVOKE, frame)
                 .await

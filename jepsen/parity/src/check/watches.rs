@@ -55,7 +55,7 @@ impl Watches {
         let is_cancel = matches!(request, RequestUnion::CancelRequest(_));
         self.send(request)?;
         if is_cancel {
-            // A cancel may get no answer. An invalid create after it always gets one.
+            // The server may not answer a cancel. So follow it with an invalid create, which always gets an answer.
             self.send(RequestUnion::CreateRequest(WatchCreateRequest {
                 key: "b".into(),
                 range_end: "a".into(),
@@ -113,7 +113,7 @@ struct Log {
     compacted: Vec<WatchResponse>,
     /// The joined events of each watch.
     events: BTreeMap<i64, WatchResponse>,
-    /// For each open watch, the revision up to which the server has declared it complete.
+    /// For each open watch, the revision up to which the server claims to have sent all events.
     complete: BTreeMap<i64, i64>,
     /// The revision in the latest answer to a progress request.
     progress: i64,

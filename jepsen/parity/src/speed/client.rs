@@ -13,7 +13,7 @@ mod library {
 
     use crate::cluster::Node;
 
-    /// Clones share the connection.
+    /// A connection through the `etcd-client` library. Clones share the connection.
     #[derive(Clone)]
     pub struct Client(KvClient);
 

@@ -32,7 +32,7 @@ const PANELS: [Panel; 2] = [
     },
 ];
 
-/// The colours differ also for readers who cannot tell red from green.
+/// Returns the bar colour of a server. Readers with red-green colour blindness can tell the colours apart.
 fn colour(role: Role) -> &'static str {
     match role {
         Role::Holdfast => "#0072b2",

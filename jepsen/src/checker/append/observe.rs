@@ -357,15 +357,8 @@ fn internal(
 
 /// Builds an anomaly whose events are the invocations of these transactions.
 pub(super) fn proof(name: &str, explanation: String, txns: &[&Txn<'_>]) -> Anomaly {
-    let mut events: Vec<u64> = txns.iter().map(|txn| txn.operation.invoked).collect();
-    events.sort_unstable();
-    events.dedup();
-    Anomaly {
-        name: name.to_owned(),
-        explanation,
-        events,
-        edges: Vec::new(),
-    }
+    let events = txns.iter().map(|txn| txn.operation.invoked);
+    crate::checker::proof(name, explanation, events)
 }
 
 /// Formats a list for an explanation. Only the end of a long list is shown.

@@ -121,16 +121,7 @@ fn history(operations: Vec<(Op, i64, Data)>) -> History {
             _ => (Kind::Ok, Some(Reply { revision, data })),
         };
         for (kind, reply) in [(Kind::Invoke, None), completion] {
-            let what = What::Client(ClientEvent {
-                process,
-                node: 1,
-                keyspace: 0,
-                kind,
-                op: op.clone(),
-                reply,
-                error: None,
-                last: false,
-            });
+            let what = What::Client(ClientEvent::new(process, kind, op.clone(), reply));
             let (index, time) = (events.len() as u64, 0);
             events.push(Event { index, time, what });
         }

@@ -31,16 +31,7 @@ impl Script {
     }
 
     fn record(&mut self, op: Op, kind: Kind, reply: Option<Reply>, error: Option<&str>) {
-        let invocation = ClientEvent {
-            process: self.events.len() as u64,
-            node: 1,
-            keyspace: 0,
-            kind: Kind::Invoke,
-            op,
-            reply: None,
-            error: None,
-            last: false,
-        };
+        let invocation = ClientEvent::new(self.events.len() as u64, Kind::Invoke, op, None);
         let completion = ClientEvent {
             kind,
             reply,
@@ -71,18 +62,12 @@ impl Script {
     }
 
     fn fault(&mut self, nemesis: &str, phase: Phase) {
-        let fault = FaultEvent {
-            nemesis: nemesis.to_owned(),
-            fault: 1,
-            phase,
-            nodes: Vec::new(),
-            detail: String::new(),
-        };
+        let fault = FaultEvent::new(nemesis, 1, phase, &[]);
         self.events.push((self.now, What::Fault(fault)));
         self.now += 1;
     }
 
-    /// Returns the history, and checks that its events survive a round trip through JSON.
+    /// Returns the history, and asserts that its events survive a round trip through JSON.
     fn history(&self) -> History {
         let mut events = self.events.clone();
         events.sort_by_key(|(millis, _)| *millis);

@@ -13,7 +13,7 @@ use crate::{
 struct Shown<'a> {
     operation: Operation<'a>,
     version: i64,
-    /// 1 for an increment, whose reply shows the version before the increment; 0 for a read.
+    /// The number of increments that the operation itself adds: 1 for an increment, 0 for a read.
     own: i64,
 }
 

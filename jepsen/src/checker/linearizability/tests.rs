@@ -10,7 +10,7 @@ use crate::{
         Verdict, linearizability,
         simulator::{Simulation, Workload},
     },
-    history::{ClientEvent, Data, Event, History, Kind, Op, Outcome, Reply, Value, Version, What},
+    history::{ClientEvent, Data, History, Kind, Op, Outcome, Reply, Value, Version, What},
 };
 
 const LIMIT: Duration = Duration::from_secs(60);
@@ -136,23 +136,11 @@ fn agrees_with_the_search_that_tries_everything() {
 
 /// Builds a history of one key from tuples of process, event kind, operation and reply.
 fn history(events: &[(u64, Kind, Op, Option<Data>)]) -> History {
-    let events = events.iter().zip(0..).map(|(event, index)| Event {
-        index,
-        time: index,
-        what: What::Client(ClientEvent {
-            process: event.0,
-            node: 1,
-            keyspace: 0,
-            kind: event.1,
-            op: event.2.clone(),
-            reply: event.3.clone().map(|data| Reply { revision: 1, data }),
-            error: None,
-            last: false,
-        }),
+    let events = events.iter().cloned().map(|(process, kind, op, data)| {
+        let reply = data.map(|data| Reply { revision: 1, data });
+        What::Client(ClientEvent::new(process, kind, op, reply))
     });
-    History {
-        events: events.collect(),
-    }
+    History::timed((0..).zip(events))
 }
 
 fn write(value: i64) -> Op {

@@ -166,14 +166,9 @@ impl Script {
                 index,
                 time: index,
                 what: What::Client(ClientEvent {
-                    process,
                     node: process,
-                    keyspace: 0,
-                    kind,
-                    op: op.clone(),
-                    reply,
-                    error: None,
                     last,
+                    ..ClientEvent::new(process, kind, op.clone(), reply)
                 }),
             });
         }

@@ -178,7 +178,7 @@ impl<'a> Walk<'_, '_, 'a> {
         let revision = points[at].revision;
         let (create, counter) = (sighting.version.create, sighting.version.version);
         let own = sighting.observer;
-        // Find the first write of this generation that is not counted yet, and the version counter before it.
+        // Find the first uncounted write since the key was last created, and the version counter before that write.
         let born = points.partition_point(|point| point.revision < create);
         let (from, counted) = match before {
             Some((last, seen)) if seen.version.create == create => (last + 1, seen.version.version),

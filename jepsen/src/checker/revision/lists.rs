@@ -21,19 +21,13 @@ struct Listed<'a> {
     observer: usize,
 }
 
-/// A read of a list that shows whether an append with an unknown outcome had taken effect.
-struct Glimpse {
-    revision: i64,
-    observer: usize,
-}
-
 /// The reads that bound the revision of a multi-list transaction with an unknown outcome.
 #[derive(Default)]
-struct Halves {
+struct Halves<'a> {
     /// The earliest read that shows the transaction's appends.
-    shown: Option<Glimpse>,
+    shown: Option<Listed<'a>>,
     /// The latest read that does not show the transaction's appends.
-    hidden: Option<Glimpse>,
+    hidden: Option<Listed<'a>>,
 }
 
 /// Checks all reads of lists.
@@ -83,7 +77,7 @@ pub(super) fn check<'a>(record: &Record<'a>, report: &mut Report<'_, 'a>) {
             }
         }
     }
-    let mut halves: HashMap<usize, Halves> = HashMap::new();
+    let mut halves: HashMap<usize, Halves<'a>> = HashMap::new();
     for (key, writers) in appends {
         let Some(mut readings) = readings.remove(&key) else {
             continue;
@@ -113,28 +107,20 @@ pub(super) fn check<'a>(record: &Record<'a>, report: &mut Report<'_, 'a>) {
             if hidden.observer != usize::MAX
                 && halves
                     .hidden
-                    .as_ref()
                     .is_none_or(|known| known.revision < hidden.revision)
             {
-                halves.hidden = Some(Glimpse {
-                    revision: hidden.revision,
-                    observer: hidden.observer,
-                });
+                halves.hidden = Some(hidden);
             }
             if let Some((shown, _)) = shown
                 && halves
                     .shown
-                    .as_ref()
                     .is_none_or(|known| shown.revision < known.revision)
             {
-                halves.shown = Some(Glimpse {
-                    revision: shown.revision,
-                    observer: shown.observer,
-                });
+                halves.shown = Some(shown);
             }
         }
     }
-    let mut halves: Vec<(usize, Halves)> = halves.into_iter().collect();
+    let mut halves: Vec<(usize, Halves<'a>)> = halves.into_iter().collect();
     halves.sort_unstable_by_key(|(at, _)| *at);
     for (at, halves) in halves {
         if let (Some(shown), Some(hidden)) = (halves.shown, halves.hidden)

@@ -188,7 +188,7 @@ pub(super) fn check_revisions(
             report.words(at),
             record.base,
         );
-        // A gap also appears in all later headers. The constant key makes the report keep only the first.
+        // A gap in the revisions also appears in all later headers. A constant deduplication key reports it once.
         report.add(name, (None, 0), explanation, &[at], &[]);
     }
 }

@@ -1,10 +1,11 @@
 //! Collects the anomalies of the revision checker and drops duplicates.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use crate::checker::{
-    ANOMALIES_MAX, Anomaly, Edge, Finding,
+    Anomaly, Edge, Finding,
     model::{Normal, StoreKey, describe},
+    most_varied,
 };
 
 /// Anomalies found so far.
@@ -73,17 +74,8 @@ impl<'o, 'a> Report<'o, 'a> {
         let found = self.anomalies.len() as u64;
         self.anomalies
             .sort_by_key(|anomaly| (anomaly.events.len(), anomaly.events.last().copied()));
-        let mut of_name: HashMap<String, usize> = HashMap::new();
-        let mut ranked: Vec<(usize, Anomaly)> = Vec::with_capacity(self.anomalies.len());
-        for anomaly in self.anomalies {
-            let rank = of_name.entry(anomaly.name.clone()).or_default();
-            *rank += 1;
-            ranked.push((*rank, anomaly));
-        }
-        ranked.sort_by_key(|(rank, _)| *rank);
-        ranked.truncate(ANOMALIES_MAX);
         let checked = self.operations.len() as u64;
-        let anomalies = ranked.into_iter().map(|(_, anomaly)| anomaly).collect();
+        let anomalies = most_varied(self.anomalies);
         let mut finding = Finding::new(checker, checked, summary, anomalies);
         finding.anomalies_found = found;
         finding

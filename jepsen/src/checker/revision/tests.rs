@@ -96,6 +96,17 @@ fn done(history: &History) -> Vec<Done> {
     done.collect()
 }
 
+/// Returns the acknowledged write that created a version.
+fn writer<'a>(done: &'a [Done], version: &Version) -> Option<&'a Done> {
+    let mut writes = done.iter().filter(|write| write.writes());
+    writes.find(|write| write.reply.revision == version.modified)
+}
+
+/// Returns the linearizable reads that found their key, each with the version that it found.
+fn versions_read(done: &[Done]) -> impl Iterator<Item = (&Done, &Version)> {
+    done.iter().filter_map(|read| Some((read, read.read()?.1?)))
+}
+
 fn client(history: &mut History, event: u64) -> &mut ClientEvent {
     match &mut history.events[event as usize].what {
         What::Client(client) => client,
@@ -174,14 +185,8 @@ fn catches_a_read_of_the_past() {
 #[test]
 fn catches_a_register_that_lost_a_write() {
     caught("lost-write", Workload::Register, |history, done| {
-        for read in done {
-            let Some((_, Some(found))) = read.read() else {
-                continue;
-            };
-            let acknowledged = done
-                .iter()
-                .any(|write| write.writes() && write.reply.revision == found.modified);
-            if acknowledged && found.version == 1 && found.create > 20 {
+        for (read, found) in versions_read(done) {
+            if writer(done, found).is_some() && found.version == 1 && found.create > 20 {
                 // Make the read find no key, as if the key's only write were lost.
                 reply(history, read.completed).data = Data::Version(None);
                 return true;
@@ -277,14 +282,8 @@ fn catches_a_revision_used_twice() {
 fn catches_a_write_applied_twice() {
     for workload in [Workload::Register, Workload::Counter] {
         caught("applied-twice", workload, |history, done| {
-            for read in done {
-                let Some((_, Some(found))) = read.read() else {
-                    continue;
-                };
-                let acknowledged = done
-                    .iter()
-                    .any(|write| write.writes() && write.reply.revision == found.modified);
-                if acknowledged && found.modified < read.reply.revision {
+            for (read, found) in versions_read(done) {
+                if writer(done, found).is_some() && found.modified < read.reply.revision {
                     let again = version(history, read.completed);
                     again.modified = read.reply.revision;
                     again.version += 1;
@@ -313,10 +312,8 @@ fn catches_a_write_applied_twice() {
 fn catches_a_phantom_value() {
     for workload in [Workload::Register, Workload::Counter] {
         caught("phantom-value", workload, |history, done| {
-            let read = done
-                .iter()
-                .find(|read| matches!(read.read(), Some((_, Some(_)))));
-            let Some(read) = read else { return false };
+            let read = versions_read(done).next();
+            let Some((read, _)) = read else { return false };
             version(history, read.completed).value = Value::Number(1_000_000);
             true
         });
@@ -352,14 +349,8 @@ fn catches_a_phantom_value() {
 #[test]
 fn catches_a_failed_write_that_is_seen() {
     caught("failed-write-seen", Workload::Register, |history, done| {
-        for read in done {
-            let Some((_, Some(found))) = read.read() else {
-                continue;
-            };
-            let write = done
-                .iter()
-                .find(|write| write.writes() && write.reply.revision == found.modified);
-            if let Some(write) = write {
+        for (read, found) in versions_read(done) {
+            if let Some(write) = writer(done, found) {
                 let write = client(history, write.completed);
                 write.kind = Kind::Fail;
                 write.reply = None;
@@ -374,10 +365,8 @@ fn catches_a_failed_write_that_is_seen() {
 fn catches_a_counter_of_versions_that_is_wrong() {
     for workload in [Workload::Register, Workload::Counter] {
         caught("wrong-version-counter", workload, |history, done| {
-            let read = done.iter().find(
-                |read| matches!(read.read(), Some((_, Some(found))) if found.modified > found.create + 3),
-            );
-            let Some(read) = read else { return false };
+            let read = versions_read(done).find(|(_, found)| found.modified > found.create + 3);
+            let Some((read, _)) = read else { return false };
             version(history, read.completed).version += 1;
             true
         });
@@ -392,11 +381,7 @@ fn catches_a_read_of_the_future() {
                 let Some((key, _)) = a.read() else { continue };
                 let from_the_future = |b: &&Done| {
                     b.read().is_some_and(|(of, found)| {
-                        let write = found.and_then(|found| {
-                            done.iter().find(|write| {
-                                write.writes() && write.reply.revision == found.modified
-                            })
-                        });
+                        let write = found.and_then(|found| writer(done, found));
                         of == key && write.is_some_and(|write| write.invoked > a.completed)
                     })
                 };
@@ -417,13 +402,9 @@ fn catches_a_balance_that_no_transfer_leaves() {
             if let Op::ReadAccounts = read.op
                 && let Data::Versions(versions) = &mut reply(history, read.completed).data
             {
-                let acknowledged = |version: &Version| {
-                    done.iter()
-                        .any(|write| write.writes() && write.reply.revision == version.modified)
-                };
                 let version = versions
                     .iter_mut()
-                    .find(|(_, version)| acknowledged(version));
+                    .find(|(_, version)| writer(done, version).is_some());
                 if let Some((_, version)) = version {
                     let Value::Number(held) = &mut version.value else {
                         panic!("{version:?} is no balance");

@@ -14,16 +14,7 @@ impl Timeline {
     fn op(mut self, op: &Op, from: u64, to: Option<u64>, kind: Kind) -> Self {
         let process = self.0.len() as u64;
         let mut push = |at, kind| {
-            let event = ClientEvent {
-                process,
-                node: 1,
-                keyspace: 0,
-                kind,
-                op: op.clone(),
-                reply: (kind == Kind::Ok).then(Reply::default),
-                error: None,
-                last: false,
-            };
+            let event = ClientEvent::plain(process, kind, op.clone());
             self.0.push((at, What::Client(event)));
         };
         push(from, Kind::Invoke);
@@ -56,16 +47,7 @@ impl Timeline {
 
     fn history(mut self) -> History {
         self.0.sort_by_key(|event| event.0);
-        let events = self.0.into_iter().enumerate();
-        History {
-            events: events
-                .map(|(index, (at, what))| Event {
-                    index: index as u64,
-                    time: at * MS,
-                    what,
-                })
-                .collect(),
-        }
+        History::timed(self.0.into_iter().map(|(at, what)| (at * MS, what)))
     }
 
     fn measure(self) -> Availability {
@@ -253,17 +235,12 @@ fn final_reads_are_no_part_of_the_load() {
             index,
             time: 10_000 * MS,
             what: What::Client(ClientEvent {
-                process: 99,
-                node: 1,
-                keyspace: 0,
-                kind,
-                op: Op::ReadChain { key: 1 },
                 reply: Some(Reply {
                     revision: 1,
                     data: Data::Chain(vec![]),
                 }),
-                error: None,
                 last: true,
+                ..ClientEvent::plain(99, kind, Op::ReadChain { key: 1 })
             }),
         });
     }

@@ -5,7 +5,7 @@ use crate::{
     checker::Verdict,
     cluster::{Description, Node},
     evidence::{Results, leadership::Leadership},
-    history::{ClientEvent, Event, FaultEvent, Op, Phase, Reply, What},
+    history::{ClientEvent, Event, FaultEvent, Op, Phase, What},
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -30,20 +30,9 @@ fn led(group: &str, seconds: f64, leader: impl Into<Option<NodeId>>, term: u64) 
 fn write(history: &mut History, seconds: (f64, f64), kind: Kind, error: Option<&str>) {
     let process = history.events.len() as u64;
     for (at, kind) in [(seconds.0, Kind::Invoke), (seconds.1, kind)] {
-        event(
-            history,
-            at,
-            What::Client(ClientEvent {
-                process,
-                node: 1,
-                keyspace: 0,
-                kind,
-                op: Op::Write { key: 1, value: 1 },
-                reply: (kind == Kind::Ok).then(Reply::default),
-                error: error.filter(|_| kind != Kind::Invoke).map(str::to_owned),
-                last: false,
-            }),
-        );
+        let mut write = ClientEvent::plain(process, kind, Op::Write { key: 1, value: 1 });
+        write.error = error.filter(|_| kind != Kind::Invoke).map(str::to_owned);
+        event(history, at, What::Client(write));
     }
 }
 
@@ -54,17 +43,8 @@ fn fault(history: &mut History, nemesis: &str, nodes: &[NodeId], (from, to): (f6
         (to, Phase::Heal),
         (to, Phase::Healed),
     ] {
-        event(
-            history,
-            at,
-            What::Fault(FaultEvent {
-                nemesis: nemesis.to_owned(),
-                fault: 1,
-                phase,
-                nodes: nodes.to_vec(),
-                detail: String::new(),
-            }),
-        );
+        let fault = FaultEvent::new(nemesis, 1, phase, nodes);
+        event(history, at, What::Fault(fault));
     }
 }
 

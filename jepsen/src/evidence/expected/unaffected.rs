@@ -99,7 +99,7 @@ pub(super) fn judge(
     Ok((summary, anomalies))
 }
 
-/// Returns the median latency for each keyspace and node before the first fault.
+/// Returns the latency baseline: the median for each keyspace and node before the first fault.
 fn before(load: &[&Span<'_>], first_fault: u64) -> BTreeMap<(KeyspaceId, NodeId), u64> {
     let mut latencies: BTreeMap<(KeyspaceId, NodeId), Vec<u64>> = BTreeMap::new();
     for span in load.iter().filter(|span| span.kind() == Kind::Ok) {
@@ -171,9 +171,9 @@ fn anomaly(
     };
     let error = span.completion.and_then(|event| event.error.as_deref());
     let error = error.map_or_else(String::new, |error| format!(": {error}"));
-    Anomaly {
-        name: kind.to_owned(),
-        explanation: format!(
+    Anomaly::new(
+        kind,
+        format!(
             "A {} of keyspace {}, with home zone {}, through node {} ended as {}{error}, {:.3} s into the run.{took} \
              {there}.",
             name(span.op()),
@@ -183,12 +183,8 @@ fn anomaly(
             span.outcome(),
             span.invoked_at as f64 / 1e9,
         ),
-        events: [Some(span.invoked), span.completed]
-            .into_iter()
-            .flatten()
-            .collect(),
-        edges: Vec::new(),
-    }
+        span.events(),
+    )
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Tests of single parts of the report. Whole pages are tested in `tests/harness/evidence.rs`.
+//! Tests of individual parts of the HTML report. Whole pages are tested in `tests/harness/evidence.rs`.
 
 use super::*;
 use crate::{
@@ -12,14 +12,9 @@ fn history() -> History {
         index,
         time: index * 1_000_000,
         what: What::Client(ClientEvent {
-            process,
             node: process,
-            keyspace: 0,
-            kind,
-            op: Op::Write { key: 5, value },
-            reply: None,
             error: (kind == Kind::Fail).then(|| "<script>alert(1)</script>".to_owned()),
-            last: false,
+            ..ClientEvent::new(process, kind, Op::Write { key: 5, value }, None)
         }),
     };
     History {

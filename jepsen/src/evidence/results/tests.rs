@@ -34,20 +34,8 @@ fn run(nemeses: &[&str]) -> Run {
 
 /// Builds a history with one successful write, and faults that go through the given phases.
 fn history(faults: &[(&str, &[Phase])]) -> History {
-    let mut whats: Vec<What> = [Kind::Invoke, Kind::Ok]
-        .map(|kind| {
-            What::Client(ClientEvent {
-                process: 1,
-                node: 1,
-                keyspace: 0,
-                kind,
-                op: Op::Write { key: 1, value: 1 },
-                reply: (kind == Kind::Ok).then(Reply::default),
-                error: None,
-                last: false,
-            })
-        })
-        .into();
+    let write = |kind| What::Client(ClientEvent::plain(1, kind, Op::Write { key: 1, value: 1 }));
+    let mut whats = vec![write(Kind::Invoke), write(Kind::Ok)];
     for (number, (nemesis, phases)) in faults.iter().enumerate() {
         for phase in *phases {
             whats.push(What::Fault(FaultEvent {
@@ -59,16 +47,7 @@ fn history(faults: &[(&str, &[Phase])]) -> History {
             }));
         }
     }
-    let events = whats.into_iter().zip(0..);
-    History {
-        events: events
-            .map(|(what, index)| Event {
-                index,
-                time: index,
-                what,
-            })
-            .collect(),
-    }
+    History::timed((0..).zip(whats))
 }
 
 const MADE: &[Phase] = &[Phase::Begin, Phase::Broken, Phase::Heal, Phase::Healed];
@@ -83,12 +62,7 @@ fn unknown() -> Finding {
 }
 
 fn invalid() -> Finding {
-    let anomaly = Anomaly {
-        name: "stale-read".to_owned(),
-        explanation: String::new(),
-        events: vec![],
-        edges: vec![],
-    };
+    let anomaly = Anomaly::new("stale-read", String::new(), vec![]);
     Finding::new("register", 12, "", vec![anomaly])
 }
 
@@ -210,14 +184,10 @@ fn a_run_that_could_not_read_in_the_end_is_no_pass() {
             for kind in [Kind::Invoke, *kind] {
                 let index = history.events.len() as u64;
                 let read = ClientEvent {
-                    process: 9,
                     node: *node,
                     keyspace: *keyspace,
-                    kind,
-                    op: Op::ReadCounter { key: *key },
-                    reply: (kind == Kind::Ok).then(Reply::default),
-                    error: None,
                     last: true,
+                    ..ClientEvent::plain(9, kind, Op::ReadCounter { key: *key })
                 };
                 history.events.push(Event {
                     index,

@@ -4,30 +4,12 @@ use super::*;
 use crate::history::Version;
 
 fn history(whats: Vec<What>) -> History {
-    History {
-        events: whats
-            .into_iter()
-            .enumerate()
-            .map(|(index, what)| Event {
-                index: index as u64,
-                time: 10 * index as u64,
-                what,
-            })
-            .collect(),
-    }
+    History::timed((0..).step_by(10).zip(whats))
 }
 
 fn event(kind: Kind, op: &Op, data: Option<Data>) -> ClientEvent {
-    ClientEvent {
-        process: 3,
-        node: 1,
-        keyspace: 0,
-        kind,
-        op: op.clone(),
-        reply: data.map(|data| Reply { revision: 9, data }),
-        error: None,
-        last: false,
-    }
+    let reply = data.map(|data| Reply { revision: 9, data });
+    ClientEvent::new(3, kind, op.clone(), reply)
 }
 
 /// Returns the EDN lines of an invocation and its completion, without index, time and process.

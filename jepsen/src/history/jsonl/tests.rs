@@ -9,14 +9,8 @@ use crate::history::{ClientEvent, Data, Op, Reply, Step, Value, Version};
 
 fn client(process: u64, kind: Kind, op: Op, reply: Option<Reply>) -> What {
     What::Client(ClientEvent {
-        process,
-        node: 1,
-        keyspace: 0,
-        kind,
-        op,
-        reply,
         error: (kind == Kind::Info).then(|| "timed out after 1 s: \"deadline\"\n".to_owned()),
-        last: false,
+        ..ClientEvent::new(process, kind, op, reply)
     })
 }
 

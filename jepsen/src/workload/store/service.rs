@@ -26,9 +26,9 @@ use tonic::{
     transport::Endpoint,
 };
 
-use super::{Completion, LOCK_LOST, NO_LEASE, Store, Unreadable, revision, text};
+use super::{Completion, LOCK_LOST, NO_LEASE, Store, Unreadable, replied, text};
 use crate::history::{
-    Data, Key, Kind, Reply,
+    Data, Key, Kind,
     call::{Answer, Call},
 };
 use crate::tls::Channel;
@@ -299,11 +299,6 @@ async fn within<T>(
 
 fn ended() -> Status {
     Status::unavailable("the stream has ended")
-}
-
-fn replied(header: Option<ResponseHeader>, data: Data) -> Result<Completion, Unreadable> {
-    let revision = revision(header)?;
-    Ok(Completion::ok(Reply { revision, data }))
 }
 
 fn time_to_live(header: Option<ResponseHeader>, seconds: i64) -> Result<Completion, Unreadable> {

@@ -10,7 +10,7 @@ use crate::{
         expected::Expected,
         leadership::{GroupLeadership, Leadership},
     },
-    history::{ClientEvent, Event, FaultEvent, History, Op, Phase, Reply, What},
+    history::{ClientEvent, FaultEvent, History, Op, Phase, What},
 };
 
 const SECOND: f64 = 1e9;
@@ -42,14 +42,10 @@ impl Story {
         let process = self.events.len() as u64;
         for (at, kind) in [(at, Kind::Invoke), (at + took, kind)] {
             let event = ClientEvent {
-                process,
                 node,
                 keyspace,
-                kind,
-                op: Op::Write { key: 1, value: 1 },
-                reply: (kind == Kind::Ok).then(Reply::default),
                 error: (kind == Kind::Fail).then(|| "no leader".to_owned()),
-                last: false,
+                ..ClientEvent::plain(process, kind, Op::Write { key: 1, value: 1 })
             };
             self.events.push((at, What::Client(event)));
         }
@@ -63,13 +59,7 @@ impl Story {
             (to, Phase::Healed),
         ];
         for (at, phase) in phases {
-            let event = FaultEvent {
-                nemesis: nemesis.to_owned(),
-                fault,
-                phase,
-                nodes: nodes.to_vec(),
-                detail: String::new(),
-            };
+            let event = FaultEvent::new(nemesis, fault, phase, nodes);
             self.events.push((at, What::Fault(event)));
         }
     }
@@ -118,14 +108,8 @@ impl Story {
     fn judged(mut self) -> (Verdict, Vec<String>, String) {
         let run = self.run();
         self.events.sort_by(|(a, _), (b, _)| a.total_cmp(b));
-        let events = (0..).zip(self.events).map(|(index, (at, what))| Event {
-            index,
-            time: (at * SECOND) as u64,
-            what,
-        });
-        let history = History {
-            events: events.collect(),
-        };
+        let in_ns = |(at, what): (f64, What)| ((at * SECOND) as u64, what);
+        let history = History::timed(self.events.into_iter().map(in_ns));
         let results = Results::new(run, &history, Vec::new());
         let finding = results.findings.first().expect("something is expected");
         let names = finding.anomalies.iter().map(|a| a.name.clone());

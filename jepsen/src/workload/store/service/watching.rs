@@ -41,7 +41,7 @@ pub(super) struct Watch {
 }
 
 enum Source {
-    /// The stream of one node.
+    /// A gRPC watch stream to one node, which ends if that node fails.
     Node(Box<Streaming<WatchResponse>>),
     /// A watch of `holdfast-client`, which resumes on other nodes by itself.
     Library(WatchStream),
