@@ -106,7 +106,7 @@ impl Archiver {
         }
     }
 
-    /// Runs one writer until it stops, and handles the cause. `held` passes the writer's pin to the next writer.
+    /// Runs one backup writer until it stops, and handles the cause. `held` passes its revision pin to the next writer.
     async fn attempt(
         &self,
         held: &mut Option<Pinned>,
@@ -210,7 +210,7 @@ impl Archiver {
 
     /// Verifies the archive, prunes it and writes new bases. If these steps fail, changes are still archived.
     async fn maintain(&self, writer: &Writer, mut base_is_own: bool) -> Result<Infallible, Stop> {
-        // The pause grows while new bases do not help. So storage that damages every object does not fill up.
+        // The pause between repairs grows while new bases fail verification, so that faulty storage does not fill up.
         let mut repair_pause = Duration::ZERO;
         // After the encryption keys change, the latest backup must not need the old key or stay in plain text.
         let mut needs_base = !base_is_own && writer.has_old_keys().await?;

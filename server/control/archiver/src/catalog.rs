@@ -186,7 +186,7 @@ impl Writer<'_> {
     ) -> Result<(u64, Bytes), BackupError> {
         let backups = self.backups;
         let newest = unless_stalled(catalogs.versions_from(0)).await??.pop();
-        // This read follows the listing, so the catalog is at least as new as those that were listed.
+        // This linearizable read follows the archive listing, so the new catalog is at least as new as any stored one.
         let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
         backups.registry.read(deadline).await?;
         self.refresh()?;

@@ -165,7 +165,7 @@ async fn paced<T: Send + 'static>(
     let _turn = pace.lock().await;
     let begun = Instant::now();
     let done = blocking(work).await;
-    // On a busy machine a chunk takes longer, and so the pause grows.
+    // The pause is proportional to the chunk's duration, so backups slow down on a busy machine.
     let pause = begun.elapsed() * limits::SNAPSHOT_PAUSE_FACTOR;
     tokio::time::sleep(pause.min(limits::SNAPSHOT_PAUSE_MAX)).await;
     done

@@ -20,7 +20,7 @@ pub(super) struct Progress {
     state: Mutex<State>,
 }
 
-/// Invariant: the revisions of `marks` ascend, and all are above `archived`.
+/// The backup progress of a keyspace. The revisions in `marks` ascend, and all are above `archived`.
 #[derive(Default)]
 struct State {
     /// Timestamps of unarchived revisions. The lag uses the `Instant`, so a wall clock change cannot hide it.

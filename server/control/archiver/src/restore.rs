@@ -124,7 +124,7 @@ impl Backups {
         }
         let registry = &self.registry;
         let system = registry.system().ok_or(ChangeError::NotRunning)?;
-        // All nodes run `system`, so this checks all of them. An older version would serve the empty keyspace.
+        // All nodes run `system`, so this checks every node's version. An older one would serve the empty keyspace.
         require_version(&system, deadline).await?;
         if request.staged_group_id != 0 {
             return self.switch(name, request, begin, deadline).await;

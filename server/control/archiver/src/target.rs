@@ -88,7 +88,7 @@ impl Target {
         self.settings.encrypt_to.is_empty() && !self.settings.allows_plain_text
     }
 
-    /// Opens the archive. With unconfirmed settings, it waits and fails. Their confirmation replaces this target.
+    /// Opens the archive. If no quorum has confirmed the settings, waits and fails; a confirmation replaces `self`.
     pub async fn open(&self) -> Result<Opened, BackupError> {
         if !self.settings.is_decided {
             sleep(limits::BACKUP_LAG_MAX).await;

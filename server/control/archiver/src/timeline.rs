@@ -117,7 +117,7 @@ pub(super) async fn resume(writer: &mut Writer, held: Option<Pinned>) -> Result<
 async fn compare(writer: &Writer, first: Pinned, receipts: &[Receipt]) -> Result<(), Stop> {
     let (secret, pace) = (&writer.secret, &writer.backups.pace);
     let revision = first.revision();
-    // With one revision there are no events to compare, so the keys are read.
+    // If all receipts have one revision, there are no events to compare, so the digest is computed from all keys.
     let digest = if receipts.iter().all(|it| it.revision == revision) {
         digests::of_keys(first.later(revision)?, secret, pace).await?
     } else {

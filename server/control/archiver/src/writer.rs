@@ -247,8 +247,8 @@ impl Writer {
             let digest = Digest::new(&self.secret, digest);
             let digests = digests::after_events(end, digest, [base.through], pace).await?;
             expected = digests.into_values().next();
-            // Wait until the changes reach the base. A new leader continues from the latest base, and would leave a gap
-            // before it.
+            // Wait until the archived changes reach the base's revision. Otherwise a new leader, which continues from
+            // the latest base, would leave a gap in the changes.
             while self.written.lock().end < base.through {
                 tokio::time::sleep(limits::BACKUP_TICK).await;
             }

@@ -272,7 +272,8 @@ impl History {
                 let is_over =
                     |now: u64, then| Duration::from_millis(now.saturating_sub(then)) >= period;
                 let old = (0..bases.len()).take_while(|&at| {
-                    // A base without a receipt is at least as old as the next one.
+                    // A base backup without a receipt has no recorded age. It is at least as old as the next base, so
+                    // use that age.
                     let receipt = bases[at..].iter().find_map(|it| receipts.of(it).last());
                     // A timestamp in the future is wrong, and must not prevent pruning forever.
                     let time_ms = bases[at].time_ms;

@@ -68,7 +68,7 @@ impl Recipients {
             } else if let Ok(key) = key.parse() {
                 all.classic.push(key);
             } else {
-                // The message does not repeat the text, which may be a private key.
+                // The error does not quote the invalid key, because it may be a private key.
                 return Err(Error::Key(
                     "a key to encrypt backups must be a public key of age (age1…); `holdfastctl snapshot keygen` makes one".into(),
                 ));

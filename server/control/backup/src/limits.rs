@@ -6,9 +6,9 @@ const MIB: usize = 1 << 20;
 
 /// Bytes of one frame. It holds one chunk and the largest value that a node accepts. Beyond: the backup is refused.
 pub const FRAME_BYTES_MAX: usize = 32 * MIB;
-/// Bytes of keys and values that are handled together. At the bound: the next chunk begins.
+/// Bytes of keys and values in one chunk of a backup. At the bound: the next chunk begins.
 pub const CHUNK_BYTES: usize = MIB / 4;
-/// Leases that are handled together. At the bound: the next chunk begins.
+/// Leases in one chunk of a backup. At the bound: the next chunk begins.
 pub const CHUNK_LEASES_MAX: usize = 8192;
 /// Bytes of one page of an etcd snapshot, with its overflow. Beyond: the snapshot is refused.
 pub const ETCD_PAGE_BYTES_MAX: u64 = 256 * MIB as u64;
@@ -18,7 +18,7 @@ pub const READ_BYTES_MAX: u64 = 4 * MIB as u64;
 pub const READS_RUNNING_MAX: usize = 16;
 /// Bytes per second at which a node reads one object to verify it. At the bound: it pauses.
 pub const VERIFY_BYTES_PER_SECOND_MAX: u64 = 16 * MIB as u64;
-/// Size of a note in a history. Beyond: it counts as missing.
+/// Size of a note (a one-line metadata file in the archive). Beyond: the note counts as missing.
 pub const NOTE_BYTES_MAX: u64 = 1024;
 /// Unreadable objects that a restore may skip. Beyond: the restore fails.
 pub const OBJECTS_PASSED_OVER_MAX: usize = 16;
@@ -38,7 +38,7 @@ pub const REQUEST_BYTES_MAX: u64 = MIB as u64 / 4;
 pub const TRANSFER_TIME_MAX: Duration = Duration::from_secs(300);
 /// Objects in one bulk delete. S3 accepts no more. At the bound: the next request follows.
 pub const DELETES_MAX: usize = 1000;
-/// Catalogs of one cluster in an archive. At the bound: the oldest are deleted.
+/// Catalogs (backups of users and settings) of one cluster in an archive. At the bound: the oldest are deleted.
 pub const CATALOGS_MAX: usize = 10_000;
 /// The number of newest catalogs that are kept regardless of age, so that a wrong clock cannot delete them.
 pub const CATALOGS_MIN: usize = 16;

@@ -147,7 +147,7 @@ impl Bucket {
         let endpoint = self.endpoint.clone();
         if let Some(url) = endpoint.or_else(|| variable("AWS_ENDPOINT_URL")) {
             let is_plain = url.starts_with("http://");
-            // The library panics on a URL that does not parse.
+            // The S3 library panics on an invalid URL, so check the URL first.
             let is_url = reqwest::Url::parse(&url).is_ok() && !url.contains(char::is_whitespace);
             if !is_url || !(is_plain || url.starts_with("https://")) {
                 return Err(refused(

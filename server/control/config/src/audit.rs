@@ -100,7 +100,7 @@ impl FromStr for AuditRule {
 }
 
 impl AuditConfig {
-    /// Whether the lines go to standard output.
+    /// Returns whether the audit log goes to standard output.
     pub fn is_standard_output(&self) -> bool {
         self.to == Path::new("stdout")
     }

@@ -1,22 +1,18 @@
 //! Tests of the settings `node.keyspace_domains` and `node.peer_routes`.
 
-use super::{Given, load};
+use super::{Config, load, tests::flags};
+
+/// Loads the configuration of a single node with one additional flag.
+fn load_with(flag: &str, text: &str) -> Result<Config, String> {
+    let required = [("id", "1"), ("zone", "zone-a"), ("data-dir", "data")];
+    let mut given = flags(&required);
+    given.flags.insert(flag.to_owned(), text.to_owned());
+    load(&given).map_err(|e| e.to_string())
+}
 
 #[test]
 fn domains_of_keyspaces_are_names() {
-    let with = |domains: &str| {
-        let mut given = Given::default();
-        for (flag, text) in [
-            ("id", "1"),
-            ("zone", "zone-a"),
-            ("data-dir", "data"),
-            ("keyspace-domains", domains),
-        ] {
-            given.flags.insert(flag.to_owned(), text.to_owned());
-        }
-        let loaded = load(&given).map_err(|e| e.to_string());
-        loaded.map(|config| config.node.keyspace_domains)
-    };
+    let with = |text: &str| load_with("keyspace-domains", text).map(|it| it.node.keyspace_domains);
     assert_eq!(
         with("example.com, localhost").unwrap(),
         ["example.com", "localhost"]
@@ -37,18 +33,7 @@ fn domains_of_keyspaces_are_names() {
 
 #[test]
 fn a_route_replaces_the_advertised_url_of_a_peer() {
-    let with = |routes: &str| {
-        let mut given = Given::default();
-        for (flag, text) in [
-            ("id", "1"),
-            ("zone", "zone-a"),
-            ("data-dir", "data"),
-            ("peer-route", routes),
-        ] {
-            given.flags.insert(flag.to_owned(), text.to_owned());
-        }
-        load(&given).map_err(|e| e.to_string())
-    };
+    let with = |routes: &str| load_with("peer-route", routes);
     let config = with("2=http://127.0.0.1:7380/, 3=http://tunnel:7381").unwrap();
     let own = "http://10.0.0.2:2380";
     assert_eq!(config.node.route(2, own), "http://127.0.0.1:7380");

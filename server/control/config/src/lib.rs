@@ -55,5 +55,3 @@ pub use tls::TlsConfig;
 mod domain_tests;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod time_tests;

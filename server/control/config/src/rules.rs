@@ -154,7 +154,7 @@ impl Rules {
         remedy: impl Into<String>,
     ) {
         let field = field.into();
-        // Only the first problem of a field is reported. Later ones follow from it.
+        // Only the first problem of a field is reported, because later ones are its consequences.
         if self.problems.iter().any(|problem| problem.field == field) {
             return;
         }

@@ -90,7 +90,7 @@ section! {
     pub struct RaftConfig in "raft" {
         /// Time between a leader's heartbeats. Must be less than half of the minimum election timeout.
         heartbeat_interval_ms: u64 = 1_000, Millis, "heartbeat-interval-ms";
-        // Without the detector, a leader is replaced between (max + min) and 2 × max after its last message.
+        // Without the failure detector, a new election starts (max + min) to 2 × max after the leader's last message.
         /// Minimum time from the end of the leader's lease to an election. Must be at least ten times the worst round
         /// trip between voters.
         election_timeout_min_ms: u64 = 3_000, Millis, "election-timeout-min-ms";
@@ -104,7 +104,7 @@ section! {
         worst_voter_rtt_ms: u64 = 1, Millis, "worst-voter-rtt-ms";
         /// Maximum number of log entries in one message to a follower.
         max_payload_entries: u64 = limits::APPEND_ENTRIES_DEFAULT, Integer, "max-payload-entries";
-        // Commands that arrive together share one entry.
+        // The bound counts log entries, not writes: commands that arrive together share one entry.
         /// Number of log entries that a keyspace keeps after flushing them. A follower that is further behind gets a
         /// snapshot.
         log_entries_max: u64 = limits::LOG_ENTRIES_DEFAULT, Integer, "log-entries-max";
@@ -240,7 +240,7 @@ impl PlacementConfig {
 section! {
     /// What the process writes to standard error.
     pub struct LogConfig in "log" {
-        // openraft logs every failed message to an unreachable peer, hundreds in a second.
+        // The default silences openraft, which logs hundreds of failed messages per second for an unreachable peer.
         /// What to log to standard error: error, warn, info, debug, trace, off, or a filter such as
         /// info,holdfast_consensus::raft=debug.
         level: String = "info,openraft=error,lsm_tree=warn".to_owned(), Text, "log-level";

@@ -39,7 +39,7 @@ fn problems(config: Config) -> Vec<Problem> {
 }
 
 /// Asserts that `change` causes exactly one problem, with this field and value. Its remedy must contain `remedy`.
-pub(super) fn refused(change: impl FnOnce(&mut Config), field: &str, value: &str, remedy: &str) {
+fn refused(change: impl FnOnce(&mut Config), field: &str, value: &str, remedy: &str) {
     let mut config = valid();
     change(&mut config);
     let found = problems(config);
@@ -55,6 +55,28 @@ pub(super) fn refused(change: impl FnOnce(&mut Config), field: &str, value: &str
         "`{}` lacks `{remedy}`",
         found[0].remedy
     );
+}
+
+/// Asserts for each case `FIELD = VALUE: REMEDY` that the setting refuses the value, as in [`refused`].
+fn refused_values(cases: &[&str]) {
+    for case in cases {
+        let (assignment, remedy) = case.split_once(": ").unwrap();
+        let (field, value) = assignment.split_once(" = ").unwrap();
+        let setting = SETTINGS.iter().find(|it| it.field() == field).unwrap();
+        let mut table: toml::Table = toml::from_str(&valid().to_toml()).unwrap();
+        table[setting.section][setting.name] = setting.kind.parse(value).unwrap();
+        let changed: Config = table.try_into().unwrap();
+        refused(|c| *c = changed, field, value, remedy);
+    }
+}
+
+/// Returns a configuration source that has only these flags.
+pub(super) fn flags(flags: &[(&str, &str)]) -> Given {
+    let owned = |&(flag, text): &(&str, &str)| (flag.to_owned(), text.to_owned());
+    Given {
+        flags: flags.iter().map(owned).collect(),
+        ..Given::default()
+    }
 }
 
 #[test]
@@ -241,80 +263,42 @@ fn an_even_cluster_and_a_zone_with_half_of_the_nodes_get_warnings() {
 
 #[test]
 fn raft_times_fit_each_other() {
-    refused(
-        |c| c.raft.heartbeat_interval_ms = 1_500,
-        "raft.heartbeat_interval_ms",
-        "1.5s",
-        "less than half of raft.election_timeout_min_ms (3s)",
-    );
-    refused(
-        |c| c.raft.heartbeat_interval_ms = 0,
-        "raft.heartbeat_interval_ms",
-        "0ms",
-        "at least 1ms",
-    );
-    refused(
-        |c| c.raft.election_timeout_min_ms = 5_000,
-        "raft.election_timeout_min_ms",
-        "5s",
-        "less than raft.election_timeout_max_ms (5s)",
-    );
+    refused_values(&[
+        "raft.heartbeat_interval_ms = 1.5s: less than half of raft.election_timeout_min_ms (3s)",
+        "raft.heartbeat_interval_ms = 0ms: at least 1ms",
+        "raft.election_timeout_min_ms = 5s: less than raft.election_timeout_max_ms (5s)",
+        "raft.worst_voter_rtt_ms = 0ms: at least 1ms",
+        "raft.quorum_loss_probe_interval_ms = 9999ms: give 10s or more",
+        "raft.quorum_loss_probe_interval_ms = 25h: at most 24h",
+    ]);
     refused(
         |c| c.raft.worst_voter_rtt_ms = 301,
         "raft.election_timeout_min_ms",
         "3s",
         "at least ten times raft.worst_voter_rtt_ms (301ms): give 3010ms or more",
     );
-    refused(
-        |c| c.raft.worst_voter_rtt_ms = 0,
-        "raft.worst_voter_rtt_ms",
-        "0ms",
-        "at least 1ms",
-    );
-    refused(
-        |c| c.raft.quorum_loss_probe_interval_ms = 9_999,
-        "raft.quorum_loss_probe_interval_ms",
-        "9999ms",
-        "give 10s or more",
-    );
-    refused(
-        |c| c.raft.quorum_loss_probe_interval_ms = 25 * 3_600_000,
-        "raft.quorum_loss_probe_interval_ms",
-        "25h",
-        "at most 24h",
-    );
 }
 
 #[test]
 fn raft_bounds_are_within_what_works() {
-    refused(
-        |c| c.raft.max_payload_entries = 0,
-        "raft.max_payload_entries",
-        "0",
-        "from 1 to 65536",
-    );
-    refused(
-        |c| c.raft.log_entries_max = 0,
-        "raft.log_entries_max",
-        "0",
-        "at least 1",
-    );
-    refused(
-        |c| c.raft.log_bytes_max = 31 << 20,
-        "raft.log_bytes_max",
-        "31 MiB",
-        "give 32 MiB or more",
-    );
+    refused_values(&[
+        "raft.max_payload_entries = 0: from 1 to 65536",
+        "raft.log_entries_max = 0: at least 1",
+        "raft.log_bytes_max = 31 MiB: give 32 MiB or more",
+    ]);
 }
 
 #[test]
 fn limits_are_within_what_works() {
-    refused(
-        |c| c.limits.request_bytes_max = 100,
-        "limits.request_bytes_max",
-        "100 B",
-        "from 1 KiB to 16 MiB",
-    );
+    refused_values(&[
+        "limits.request_bytes_max = 100 B: from 1 KiB to 16 MiB",
+        "limits.txn_ops_max = 0: from 1 to 16384",
+        "limits.proposals_in_flight_max = 0: from 1",
+        "limits.reads_waiting_max = 0: from 1",
+        "limits.forward_queue_requests_max = 0: from 1",
+        "limits.proposals_in_flight_bytes_max = 1 MiB: limits.request_bytes_max is 1.5 MiB",
+        "limits.snapshot_bytes_per_second_max = 1 B: at least one chunk per second",
+    ]);
     refused(
         |c| {
             c.limits.request_bytes_max = 17 << 20;
@@ -325,82 +309,31 @@ fn limits_are_within_what_works() {
         "17 MiB",
         "from 1 KiB to 16 MiB",
     );
-    refused(
-        |c| c.limits.txn_ops_max = 0,
-        "limits.txn_ops_max",
-        "0",
-        "from 1 to 16384",
-    );
-    refused(
-        |c| c.limits.proposals_in_flight_max = 0,
-        "limits.proposals_in_flight_max",
-        "0",
-        "from 1",
-    );
-    refused(
-        |c| c.limits.reads_waiting_max = 0,
-        "limits.reads_waiting_max",
-        "0",
-        "from 1",
-    );
-    refused(
-        |c| c.limits.forward_queue_requests_max = 0,
-        "limits.forward_queue_requests_max",
-        "0",
-        "from 1",
-    );
-    refused(
-        |c| c.limits.proposals_in_flight_bytes_max = 1 << 20,
-        "limits.proposals_in_flight_bytes_max",
-        "1 MiB",
-        "limits.request_bytes_max is 1.5 MiB",
-    );
-    refused(
-        |c| c.limits.snapshot_bytes_per_second_max = 1,
-        "limits.snapshot_bytes_per_second_max",
-        "1 B",
-        "at least one chunk per second",
-    );
 }
 
 #[test]
 fn storage_holds_what_a_request_may_carry() {
-    refused(
-        |c| c.storage.log_segment_bytes = 1000,
-        "storage.log_segment_bytes",
-        "1000 B",
-        "from 1 MiB to 1 GiB",
-    );
-    refused(
-        |c| c.storage.log_segment_bytes = 2 << 20,
-        "storage.log_segment_bytes",
-        "2 MiB",
-        "give 3 MiB or more",
-    );
-    refused(
-        |c| c.storage.log_bytes_max = 127 << 20,
-        "storage.log_bytes_max",
-        "127 MiB",
-        "give 128 MiB or more",
-    );
-    refused(
-        |c| c.storage.table_bytes_max = 1 << 20,
-        "storage.table_bytes_max",
-        "1 MiB",
-        "at least 4 MiB",
-    );
+    refused_values(&[
+        "storage.log_segment_bytes = 1000 B: from 1 MiB to 1 GiB",
+        "storage.log_segment_bytes = 2 MiB: give 3 MiB or more",
+        "storage.log_bytes_max = 127 MiB: give 128 MiB or more",
+        "storage.table_bytes_max = 1 MiB: at least 4 MiB",
+        "storage.cache_bytes = 0 B: at least 4 MiB",
+    ]);
     refused(
         |c| c.limits.request_bytes_max = 9 << 20,
         "storage.log_segment_bytes",
         "16 MiB",
         "give 18 MiB or more",
     );
-    refused(
-        |c| c.storage.cache_bytes = 0,
-        "storage.cache_bytes",
-        "0 B",
-        "at least 4 MiB",
-    );
+}
+
+#[test]
+fn times_that_are_too_short_are_refused() {
+    refused_values(&[
+        "storage.flush_interval_ms = 5ms: from 10ms to 1h",
+        "placement.dead_after_ms = 500ms: from 1s to 168h",
+    ]);
 }
 
 #[test]
@@ -456,20 +389,10 @@ fn toml_takes_sizes_and_times_with_and_without_units() {
          [limits]\nrequest_bytes_max = \"2 MiB\"\n[storage]\nlog_segment_bytes = 4194304\n",
     )
     .unwrap();
-    assert_eq!(
-        (
-            config.raft.heartbeat_interval_ms,
-            config.raft.election_timeout_max_ms
-        ),
-        (60, 1500)
-    );
-    assert_eq!(
-        (
-            config.limits.request_bytes_max,
-            config.storage.log_segment_bytes
-        ),
-        (2 << 20, 4 << 20)
-    );
+    assert_eq!(config.raft.heartbeat_interval_ms, 60);
+    assert_eq!(config.raft.election_timeout_max_ms, 1500);
+    assert_eq!(config.limits.request_bytes_max, 2 << 20);
+    assert_eq!(config.storage.log_segment_bytes, 4 << 20);
 }
 
 #[test]
@@ -508,25 +431,15 @@ fn toml_of_another_shape_is_refused_with_the_place() {
 fn the_last_source_wins_and_errors_name_it() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("holdfast.toml");
-    std::fs::write(
-        &file,
-        "[node]\nid = 1\nzone = \"zone-a\"\ndata_dir = \"d\"\n[limits]\ntxn_ops_max = 1\nreads_waiting_max = 0\n",
-    )
-    .unwrap();
-    let mut given = Given {
-        file: Some(file.clone()),
-        ..Given::default()
-    };
-    given
-        .environment
-        .insert("HOLDFAST_LIMITS_TXN_OPS_MAX".to_owned(), "2".to_owned());
-    given
-        .environment
-        .insert("HOLDFAST_RAFT_LOG_ENTRIES_MAX".to_owned(), "0".to_owned());
-    given.flags.insert("txn-ops-max".to_owned(), "3".to_owned());
-    given
-        .flags
-        .insert("cache-bytes".to_owned(), "1KiB".to_owned());
+    let node = "[node]\nid = 1\nzone = \"zone-a\"\ndata_dir = \"d\"\n";
+    let limits = "[limits]\ntxn_ops_max = 1\nreads_waiting_max = 0\n";
+    std::fs::write(&file, [node, limits].concat()).unwrap();
+    let mut given = flags(&[("txn-ops-max", "3"), ("cache-bytes", "1KiB")]);
+    given.file = Some(file.clone());
+    given.environment = BTreeMap::from([
+        ("HOLDFAST_LIMITS_TXN_OPS_MAX".to_owned(), "2".to_owned()),
+        ("HOLDFAST_RAFT_LOG_ENTRIES_MAX".to_owned(), "0".to_owned()),
+    ]);
     let message = load(&given).unwrap_err().to_string();
     for part in [
         format!("limits.reads_waiting_max = 0 (from {})", file.display()),
@@ -536,11 +449,7 @@ fn the_last_source_wins_and_errors_name_it() {
     ] {
         assert!(message.contains(&part), "{message}");
     }
-    std::fs::write(
-        &file,
-        "[node]\nid = 1\nzone = \"zone-a\"\ndata_dir = \"d\"\n",
-    )
-    .unwrap();
+    std::fs::write(&file, node).unwrap();
     given.environment.remove("HOLDFAST_RAFT_LOG_ENTRIES_MAX");
     given.flags.remove("cache-bytes");
     assert_eq!(load(&given).unwrap().limits.txn_ops_max, 3);
@@ -550,17 +459,14 @@ fn the_last_source_wins_and_errors_name_it() {
 
 #[test]
 fn a_value_of_the_wrong_kind_names_its_source() {
-    let mut given = Given::default();
-    for (flag, text) in [
+    let given = flags(&[
         ("id", "one"),
         ("client-addr", "127.0.1:2379"),
         ("log-format", "xml"),
         ("flush-interval-ms", "soon"),
         ("cache-bytes", "1MB"),
         ("initial-cluster", "1=zone-a"),
-    ] {
-        given.flags.insert(flag.to_owned(), text.to_owned());
-    }
+    ]);
     let message = load(&given).unwrap_err().to_string();
     for part in [
         "node.id = one (from --id): must be a whole number",
@@ -576,19 +482,16 @@ fn a_value_of_the_wrong_kind_names_its_source() {
 
 #[test]
 fn the_initial_cluster_is_read_from_its_short_form() {
-    let mut given = Given::default();
     let members = "1=zone-a=http://10.0.0.1:2380=http://10.0.0.1:2379, \
                    2=zone-b=http://10.0.0.2:2380=http://10.0.0.2:2379,3=zone-c=http://10.0.0.3:2380=http://10.0.0.3:2379,";
-    for (flag, text) in [
+    let given = flags(&[
         ("id", "2"),
         ("zone", "zone-b"),
         ("data-dir", "data"),
         ("client-addr", "10.0.0.2:2379"),
         ("peer-addr", "10.0.0.2:2380"),
         ("initial-cluster", members),
-    ] {
-        given.flags.insert(flag.to_owned(), text.to_owned());
-    }
+    ]);
     assert_eq!(load(&given).unwrap(), valid().resolve().unwrap());
 }
 
@@ -651,22 +554,12 @@ fn settings_and_structs_agree() {
             }
             other => other.to_string(),
         };
-        setting
-            .kind
-            .parse(&text)
-            .unwrap_or_else(|error| panic!("{}: {text}: {error}", setting.field()));
-        assert_eq!(
-            setting.kind == Kind::Bytes,
-            setting.name.contains("bytes"),
-            "{}",
-            setting.field()
-        );
-        assert_eq!(
-            setting.kind == Kind::Millis,
-            setting.name.ends_with("_ms"),
-            "{}",
-            setting.field()
-        );
+        let (field, kind) = (setting.field(), setting.kind);
+        kind.parse(&text)
+            .unwrap_or_else(|error| panic!("{field}: {text}: {error}"));
+        let name = setting.name;
+        assert_eq!(kind == Kind::Bytes, name.contains("bytes"), "{field}");
+        assert_eq!(kind == Kind::Millis, name.ends_with("_ms"), "{field}");
     }
 }
 

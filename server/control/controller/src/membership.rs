@@ -111,7 +111,8 @@ impl Membership {
             roster: Some(roster),
             ..JoinResponse::default()
         };
-        // An existing member that is only waiting for its peers is answered without a quorum.
+        // An existing member that is only waiting for its peers is answered from the local member list, without a
+        // quorum.
         let mut known = (*self.registry.members.now()).clone();
         if changes::admit(&mut known, request, self.founding_id) == Ok(Admission::NotNeeded) {
             return Ok(answer(0, known));
@@ -125,7 +126,8 @@ impl Membership {
                 Admission::Replaces { old, new } => {
                     let url = |id| draft.roster.member(id).map(|member| &member.peer_url);
                     match self.check_replaceable(old).await {
-                        // Two machines claim one name. With retries, one would take over when the other restarts.
+                        // Two machines claim one name. If the joining one retried, it would replace the other during a
+                        // restart.
                         Err(MembershipError::StillUp(id)) if url(old) != url(new) => {
                             return Err(RuleError::Taken { what: "name", id }.into());
                         }

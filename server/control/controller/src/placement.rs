@@ -103,7 +103,7 @@ pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
     }));
     peer::PlacedResponse {
         groups,
-        // All groups share the node's disk, so the first one can answer.
+        // All groups share the node's disk, so any one of them can report whether it is nearly full.
         short_of_space: running
             .first()
             .is_some_and(|group| group.raft().disk_space().is_short()),
@@ -145,7 +145,7 @@ pub struct Controller {
     pub peers: Arc<dyn PlacementPeers>,
     /// Collects the state of all nodes and keyspaces for each pass.
     pub observer: Arc<Observer>,
-    /// Receives the input of each pass, so that it can explain the decisions.
+    /// Stores the input of each placement pass, so that this node can explain the decisions to operators.
     pub here: Arc<LocalView>,
 }
 

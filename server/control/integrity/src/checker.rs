@@ -149,7 +149,7 @@ impl Checker {
         let integrity = self.integrity.clone();
         let group = integrity.running(id).ok()?;
         let (status, published) = (group.status(), group.read().0);
-        // During a change of voters there are two majorities, so the check is skipped.
+        // Only the leader checks. It skips the check during joint consensus, which has two majorities.
         if status.leadership.leader != Some(integrity.node) || status.changing {
             return None;
         }
@@ -254,7 +254,7 @@ impl Checker {
             tracing::warn!(keyspace, %error, "a replica that differs was not quarantined");
         }
         if others.contains(&integrity.node) {
-            // This fails only if the group has just stopped.
+            // The quarantine fails only if the group has just stopped, so the error is ignored.
             let _ = tokio::task::block_in_place(|| integrity.quarantine(order));
         }
     }

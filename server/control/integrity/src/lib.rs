@@ -127,7 +127,7 @@ impl Integrity {
         Ok(answered.0)
     }
 
-    /// Like [`Self::digest`], but the range ends where the budget runs out.
+    /// Like [`Self::digest`], but ends the hashed range early when it reaches the given size budget.
     async fn digest_within(
         &self,
         request: &DigestRequest,

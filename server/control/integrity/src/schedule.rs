@@ -24,7 +24,7 @@ pub(crate) struct Pass {
     pub(crate) index: u64,
     /// The revision when the pass began.
     pub(crate) revision: i64,
-    /// Every replica was found equal in every range so far.
+    /// Whether all replicas were equal in every range that this pass has checked so far.
     pub(crate) is_proof: bool,
 }
 

@@ -35,7 +35,8 @@ impl EventRecorder {
                     self.record_suspicions(&mut troubled);
                 }
             };
-            // A separate loop, because a write waits while there is no quorum. Most events happen at that time.
+            // Events are written in their own loop, because a write blocks without a quorum, which is when most events
+            // occur.
             let write = async {
                 loop {
                     tokio::time::sleep(limits::EVENTS_INTERVAL).await;

@@ -29,11 +29,11 @@ pub enum Kind {
     Election,
     /// A node is suspected, has stalled, or has recovered.
     Suspicion,
-    /// The roster has changed.
+    /// The cluster's membership has changed.
     Member,
     /// The placement controller has made a step.
     Placement,
-    /// A replica differs from the others, or was rebuilt.
+    /// A replica differs from the other replicas of its group, or was rebuilt.
     Quarantine,
     /// The cluster was recovered from a lost quorum.
     Recovery,

@@ -81,7 +81,7 @@ pub struct Keyspaces {
     running: RwLock<Running>,
     /// Names of keyspaces whose groups are starting or fetching their state. Never locked together with `running`.
     awaited: RwLock<HashSet<String>>,
-    /// Names of keyspaces whose groups were stopped. Never locked together with the others.
+    /// Names of keyspaces whose groups were stopped. Never locked together with another lock of this struct.
     stopped: RwLock<HashSet<String>>,
     /// Groups that were dropped in the cluster and no longer run here.
     dropped: RwLock<DroppedGroups>,
@@ -120,7 +120,7 @@ impl Keyspaces {
             running.by_name.insert(name.clone(), group);
         }
         drop(running);
-        // These sets are updated last, so that the keyspace never appears to be unknown.
+        // Clear the marks only after the group is added, so that the keyspace never appears to be unknown.
         self.awaited.write().remove(&name);
         self.stopped.write().remove(&name);
         self.changes.send_modify(|changes| *changes += 1);
@@ -184,7 +184,7 @@ impl Keyspaces {
         let Some(group) = self.by_id(id) else {
             return;
         };
-        // This set is updated first, so that the keyspace never appears to be unknown.
+        // Mark the keyspace as stopped before it is hidden, so that it never appears to be unknown.
         self.stopped.write().insert(group.keyspace().to_owned());
         self.running.write().withdrawn.insert(id);
         self.serve(id, false);
@@ -194,7 +194,7 @@ impl Keyspaces {
     pub fn stop(&self, id: GroupId) -> Option<Arc<Group>> {
         let name = self.by_id(id)?.keyspace().to_owned();
         if self.by_name(&name).is_some() {
-            // This set is updated first, so that the keyspace never appears to be unknown.
+            // Mark the keyspace as stopped before it is removed, so that it never appears to be unknown.
             self.stopped.write().insert(name);
         }
         self.remove(id)

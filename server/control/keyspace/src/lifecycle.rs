@@ -59,7 +59,7 @@ pub trait Lifecycle: Send + Sync {
     /// same name and voters is left unchanged, even if it is stopped.
     fn create(&self, groups: Vec<Assignment>) -> BoxFuture<Result<(), LifecycleError>>;
 
-    /// Gives a group that a restore has staged its final name and revision. It keeps running.
+    /// Gives the staged group of a restore its final name and revision. The group keeps running.
     fn rename(&self, group: Assignment) -> BoxFuture<Result<(), LifecycleError>>;
 
     /// Drops groups and deletes all their data on this node. Their ids are refused from then on.

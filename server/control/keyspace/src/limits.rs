@@ -52,7 +52,7 @@ pub const EVENTS_MAX: usize = 1_000;
 pub const EVENTS_QUEUED_MAX: usize = 100;
 /// Characters in the text of an event. At the bound: it is cut.
 pub const EVENT_CHARACTERS_MAX: usize = 1_000;
-/// Elections that a node records one by one in each interval. Beyond: they share one event.
+/// Won elections that a node records as separate events in one interval. Beyond: they share one event.
 pub const ELECTION_EVENTS_MAX: usize = 3;
 /// Interval at which a node checks for elections and suspicions, and writes its events.
 pub const EVENTS_INTERVAL: Duration = Duration::from_millis(500);

@@ -4,22 +4,22 @@
 //!   placement/history/TIME-KEYSPACE   PlacementRecord, TIME in milliseconds since 1970, 16 digits
 //! ```
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use holdfast_consensus::group::Group;
-use holdfast_mvcc as mvcc;
 use holdfast_placement::Step;
 use holdfast_proto::{
     command::{Command, command::Op},
-    etcdserverpb::{
-        DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
-    },
     v1::PlacementRecord,
 };
 use prost::Message;
 
-use crate::{limits, registry::ReadError};
+use crate::{
+    events::wall_clock_ms,
+    limits,
+    registry::{ReadError, records},
+};
 
 const PREFIX: &str = "placement/history/";
 /// The first key after all history records.
@@ -54,8 +54,7 @@ pub async fn record(system: &Group, keyspace: &str, step: &Step, outcome: &Outco
 /// Adds a decision to the history and logs it. `failed` is the error, or empty. Deletes the oldest surplus records.
 pub async fn write(system: &Group, keyspace: &str, action: &str, reason: &str, failed: String) {
     tracing::info!(keyspace, action, reason, failed, "placement");
-    let since_1970 = SystemTime::now().duration_since(UNIX_EPOCH);
-    let at_ms = u64::try_from(since_1970.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+    let at_ms = wall_clock_ms();
     let record = PlacementRecord {
         at_ms,
         keyspace: keyspace.to_owned(),
@@ -63,33 +62,15 @@ pub async fn write(system: &Group, keyspace: &str, action: &str, reason: &str, f
         reason: reason.to_owned(),
         failed_because: failed,
     };
-    let put = PutRequest {
-        key: format!("{PREFIX}{at_ms:016}-{keyspace}").into(),
-        value: record.encode_to_vec().into(),
-        ..Default::default()
-    };
-    let mut success = vec![RequestOp {
-        request: Some(request_op::Request::RequestPut(put)),
-    }];
+    let key = format!("{PREFIX}{at_ms:016}-{keyspace}");
+    let mut success = vec![records::put(key, record.encode_to_vec())];
     match beyond(system) {
         Ok(None) => {}
-        Ok(Some(oldest_kept)) => {
-            let old = DeleteRangeRequest {
-                key: PREFIX.into(),
-                range_end: oldest_kept,
-                ..Default::default()
-            };
-            success.push(RequestOp {
-                request: Some(request_op::Request::RequestDeleteRange(old)),
-            });
-        }
+        Ok(Some(oldest_kept)) => success.push(records::delete_range(PREFIX, oldest_kept)),
         Err(error) => tracing::warn!(%error, "old records of placement are not removed"),
     }
     let command = Command {
-        op: Some(Op::Txn(TxnRequest {
-            success,
-            ..Default::default()
-        })),
+        op: Some(Op::Txn(records::unconditional(success))),
         ..Default::default()
     };
     let deadline = Instant::now() + RECORD_WITHIN;
@@ -100,35 +81,16 @@ pub async fn write(system: &Group, keyspace: &str, action: &str, reason: &str, f
 
 /// Returns the key of the oldest record to keep, if the history exceeds its limit.
 fn beyond(system: &Group) -> Result<Option<Bytes>, ReadError> {
-    let keys = read(system, true)?;
+    let keys = records::stored(system, PREFIX, END, true)?;
     let surplus = keys.len().saturating_sub(limits::PLACEMENT_RECORDS_MAX);
-    Ok((surplus > 0).then(|| keys[surplus].0.clone()))
-}
-
-fn read(system: &Group, keys_only: bool) -> Result<Vec<(Bytes, PlacementRecord)>, ReadError> {
-    let (published, view, _pin) = system.read_pinned();
-    let all = RangeRequest {
-        key: PREFIX.into(),
-        range_end: END.into(),
-        keys_only,
-        ..Default::default()
-    };
-    let kvs = mvcc::range(&view, published.revisions, &all)?.kvs;
-    let records = kvs
-        .into_iter()
-        .map(|kv| match PlacementRecord::decode(kv.value) {
-            Ok(record) => Ok((kv.key, record)),
-            Err(e) => Err(ReadError::Damaged {
-                key: String::from_utf8_lossy(&kv.key).into_owned(),
-                why: e.to_string(),
-            }),
-        });
-    records.collect()
+    Ok((surplus > 0).then(|| keys[surplus].key.clone()))
 }
 
 /// Returns the history of one keyspace or of all, oldest first, from the local replica.
 pub fn list(system: &Group, keyspace: Option<&str>) -> Result<Vec<PlacementRecord>, ReadError> {
-    let records = read(system, false)?.into_iter().map(|(_, record)| record);
-    let wanted = records.filter(|record| keyspace.is_none_or(|name| record.keyspace == name));
-    Ok(wanted.collect())
+    let stored = records::stored(system, PREFIX, END, false)?;
+    let decoded = stored.iter().map(records::decode::<PlacementRecord>);
+    let mut history = decoded.collect::<Result<Vec<_>, _>>()?;
+    history.retain(|record| keyspace.is_none_or(|name| record.keyspace == name));
+    Ok(history)
 }

@@ -115,7 +115,7 @@ impl ErrorLog {
         if self.error != text {
             *self = Self::new(text);
         }
-        // This is normal at first: the controller removes this node only after the node has stopped the group.
+        // Still being a member is normal at first: the controller removes a node only after it stops the group.
         let is_new = self.since.elapsed() < limits::MEMBERS_CHANGE_MAX;
         let is_expected = matches!(error, ReconcileError::Unconfirmed(_)) && is_new;
         if is_expected
@@ -241,7 +241,7 @@ impl Reconciler {
         self.starts.create(work.create);
         let started = self.starts.awaited().await;
         if dropped.is_ok() {
-            // A start that was aborted because of a drop has ended only now.
+            // Record the dropped groups again, because a start that a drop has aborted may have ended only now.
             self.record_drops(contents);
         }
         let mut left = Ok(());

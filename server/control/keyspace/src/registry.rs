@@ -19,7 +19,7 @@ mod backup;
 mod cluster;
 mod error;
 mod policy;
-mod records;
+pub(crate) mod records;
 
 use std::{sync::Arc, time::Instant};
 
@@ -281,6 +281,22 @@ impl Registry {
 
     pub(super) fn are_dropped_here(&self, groups: &DroppedGroups) {
         self.keyspaces.are_dropped(groups);
+    }
+
+    /// Writes a value unless its key was written after revision `read_at`. Returns whether it did.
+    async fn write_record(
+        &self,
+        key: &str,
+        value: Vec<u8>,
+        read_at: i64,
+        deadline: Instant,
+    ) -> Result<bool, ChangeError> {
+        let change = TxnRequest {
+            compare: vec![records::unchanged(key.to_owned(), read_at)],
+            success: vec![records::put(key.to_owned(), value)],
+            failure: Vec::new(),
+        };
+        self.changed(change, deadline).await
     }
 
     /// Proposes a transaction. Returns false if its comparisons failed because the records have changed.

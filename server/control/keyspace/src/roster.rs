@@ -23,7 +23,7 @@ use holdfast_consensus::raft::NodeId;
 use holdfast_proto::v1::{Member, Roster};
 use tokio::sync::watch;
 
-/// The newest roster that this node has seen.
+/// The newest member list (roster) that this node has seen.
 pub struct Members(watch::Sender<Arc<Roster>>);
 
 impl Members {

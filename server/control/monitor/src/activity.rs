@@ -58,7 +58,7 @@ impl Recent {
             return Window::default();
         };
         let mut counts = HashMap::<GroupId, Counts>::new();
-        // The samples of the first tick are from before the window.
+        // Skip the first sampling tick, because its requests happened before the load window began.
         for sample in ticks.iter().skip(1).flat_map(|tick| &tick.samples) {
             let sum = counts.entry(sample.meter.group).or_default();
             sum.add(&sample.counts);

@@ -52,7 +52,7 @@ impl Ledger {
                 add(tallies.entry(account).or_default(), &counts.tally);
             }
         }
-        // `post` also drops old minutes, but it may not run for a long time while there is no quorum.
+        // Keep only the last hour. `post` does that too, but it may not run for a long time without a quorum.
         if minutes.len() > 60 {
             minutes.pop_first();
         }
@@ -134,7 +134,7 @@ impl Monitor {
         let today = match today {
             Some(today) if today.day == day => today,
             _ => {
-                // An earlier process of this node may have counted today.
+                // Continue from the stored counts, because this node may have counted requests today before a restart.
                 let record = REQUESTS.get(registry, &name, deadline).await?;
                 let written = record.keyspaces.clone();
                 today.insert(Today {

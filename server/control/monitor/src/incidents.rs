@@ -146,8 +146,8 @@ impl Monitor {
 
     fn find(&self, id: &str) -> Result<Merged, MonitorError> {
         let mut all = self.merged()?;
-        // A late observation can change the start time, and so the id. The time of the old id still lies within the
-        // incident.
+        // An incident's id is its start time, which a late observation can change. So look for the incident that covers
+        // the time in the id.
         let at_ms = story::time_of(id);
         all.retain(|it| id == "latest" || at_ms.is_some_and(|at_ms| it.covers(at_ms)));
         all.sort_by_key(|it| story::id_of(it.began_at_ms) == id);

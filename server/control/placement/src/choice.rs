@@ -256,7 +256,7 @@ impl ChoiceInput<'_> {
         let mut seen = Vec::new();
         for (role, zone) in named {
             let zone = zone.to_owned();
-            // An automatic home is not named by the owner, and may be in the failover order.
+            // Only an automatic home may also appear in the failover order, because the owner did not choose it.
             let is_found = role == "home" && self.spec.home == crate::Home::Auto;
             if !is_found && seen.contains(&zone) {
                 return Err(Unmet::RepeatedZone { zone });

@@ -81,7 +81,7 @@ impl Observation {
         }
     }
 
-    /// The voters that the leader does not replicate to. Empty without a leader, because only a leader can tell.
+    /// Returns the voters that the leader does not replicate to. Returns none if there is no leader to report them.
     pub fn unreplicated(&self) -> impl Iterator<Item = NodeId> {
         let voters = self.voters.iter().copied();
         voters.filter(|node| self.leader.is_some() && self.lag_of(*node).is_none())

@@ -59,6 +59,24 @@ pub(crate) struct Shortage {
 }
 
 impl Shortage {
+    /// Fails unless `is_fit` holds for a majority of `voters`.
+    fn check(
+        voters: &BTreeSet<NodeId>,
+        is_new: bool,
+        is_fit: impl Fn(NodeId) -> bool,
+    ) -> Result<(), Self> {
+        let fit = voters.iter().filter(|node| is_fit(**node)).count();
+        let needed = majority(voters.len());
+        if fit < needed {
+            return Err(Self {
+                fit,
+                needed,
+                is_new,
+            });
+        }
+        Ok(())
+    }
+
     pub(crate) fn text(self) -> String {
         let which = if self.is_new { "new" } else { "current" };
         format!(
@@ -76,35 +94,14 @@ pub(crate) fn guard(
     policy: &Policy,
     new: &BTreeSet<NodeId>,
 ) -> Result<(), Shortage> {
+    let is_fit = |node: NodeId| is_fit(index, observation, policy, node);
     // Check the new voters first, because a refusal is recorded only once and should name the lasting cause. The
     // current voters have a leader, so they lack a quorum only briefly, such as after an election.
-    for (voters, is_new) in [(new, true), (&observation.voters, false)] {
-        let is_fit = |node: &&NodeId| is_fit(index, observation, policy, **node);
-        let fit = voters.iter().filter(is_fit).count();
-        let needed = majority(voters.len());
-        if fit < needed {
-            return Err(Shortage {
-                fit,
-                needed,
-                is_new,
-            });
-        }
-    }
-    Ok(())
+    Shortage::check(new, true, is_fit)?;
+    Shortage::check(&observation.voters, false, is_fit)
 }
 
 /// Fails unless a majority of the current voters is up.
 pub(crate) fn guard_present(index: &Index<'_>, observation: &Observation) -> Result<(), Shortage> {
-    let voters = &observation.voters;
-    let answer = |node: &&NodeId| index.state(**node).votes();
-    let fit = voters.iter().filter(answer).count();
-    let needed = majority(voters.len());
-    if fit < needed {
-        return Err(Shortage {
-            fit,
-            needed,
-            is_new: false,
-        });
-    }
-    Ok(())
+    Shortage::check(&observation.voters, false, |node| index.state(node).votes())
 }

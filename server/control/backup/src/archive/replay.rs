@@ -102,7 +102,7 @@ impl History {
             At::Revision(revision) => end < revision,
             _ => all.iter().any(|it| it.after > end && is_within(it)),
         };
-        // The first object that ends after the point may still begin before it.
+        // The first set of changes that ends after the restore point may begin before it, and is then needed too.
         let whole = changes.iter().take_while(|it| is_within(it)).count();
         changes.truncate(whole + 1);
         if let At::Revision(revision) = at {

@@ -174,7 +174,7 @@ async fn one_wrong_clock_prunes_nothing_and_does_not_stop_pruning() {
     };
     assert_eq!(left_after(u64::MAX, 2000).await, 4);
     assert_eq!(left_after(2000, u64::MAX).await, 4);
-    // By this wall clock, all bases are from the future.
+    // The wall clock is behind the timestamps of all base backups.
     assert_eq!(left_after(0, 2100).await, 3);
     let receipts = history.receipts_from(0).await.unwrap();
     assert!(receipts.all().all(|it| it.revision >= 10));

@@ -184,7 +184,7 @@ impl Rules {
         let mut seen: BTreeMap<String, (u64, &str)> = BTreeMap::new();
         for (at, member) in cluster.members.iter().enumerate() {
             let field = |name: &str| format!("cluster.members[{at}].{name}");
-            // The entry of this node is checked with the section `node`.
+            // This node's own entry in the member list is validated by the rules of the section `[node]`.
             let this = member.id == node.id;
             if member.id == 0 && !this {
                 self.refuse(field("id"), 0, "must be 1 or more");

@@ -188,7 +188,7 @@ impl Controller {
                     change: Some(Change::End(peer::EndOfChange {})),
                     ..Default::default()
                 };
-                // If the change is still running, it ends by itself. The next pass checks again.
+                // A membership change that is still running completes by itself. The next placement pass checks again.
                 match self.ask_leader(leader, request).await {
                     Ok(()) => tracing::info!(group = group_id, "a change of voters was finished"),
                     Err(why) => tracing::debug!(group = group_id, why, "voters still change"),

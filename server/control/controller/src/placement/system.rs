@@ -108,7 +108,7 @@ pub(crate) fn next_chore(
     if let Some(node) = joining.find(|node| observed.cluster.is_up(node.id)) {
         return Some(Chore::AddLearner(node.id));
     }
-    // Only its leader knows the members of a group for certain.
+    // Only a group's leader knows for certain whether a node is still in the group.
     let is_unused = |id: &NodeId| {
         registry.keyspaces.values().all(|keyspace| {
             let seen = observed.keyspaces.get(&keyspace.group_id);

@@ -44,7 +44,7 @@ pub(crate) fn cluster(
             Some(State::Suspected(_)) => down,
             // A node whose disk stays stalled is useless, even if it answers heartbeats.
             Some(State::Sick(_)) if age >= config.dead_after() => down,
-            // A leader does not hand over for a short stall.
+            // A short stall does not make a node sick, so it causes no leadership transfer.
             Some(State::Sick(_)) if age >= limits::SICK_AFTER => Health::Sick,
             // Founders start together, so an unmet founder counts as healthy. A node that has just joined may not
             // listen yet.
@@ -91,7 +91,7 @@ pub(super) fn agree_on_outages(cluster: &mut Cluster, answers: &BTreeMap<NodeId,
         let Health::Down { since } = &mut node.health else {
             continue;
         };
-        // `None` if any node sees this node as healthy.
+        // The reported lengths of the outage, or `None` if any peer sees the node as healthy.
         let ages: Option<Vec<u64>> = outages
             .iter()
             .map(|seen| seen.down_ms.get(id).copied())

@@ -88,7 +88,7 @@ impl Starts {
         let (groups, started) = ended.map_err(|e| LifecycleError::Failed(e.to_string()))?;
         self.created.retain(|id| !groups.contains(id));
         if started.is_err() {
-            // The groups may now be assigned but not running.
+            // After the failed start, the groups may be assigned to this node but not running.
             self.idle.extend(groups);
         }
         started

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use holdfast_consensus::group::GroupError;
 use holdfast_proto::{
     command::{Command, answer::Result as Outcome, command::Op},
-    etcdserverpb::{RangeRequest, TxnRequest, response_op::Response},
+    etcdserverpb::response_op::Response,
     registry::BackupSettingsRecord,
     v1::Keyspace,
 };
@@ -82,34 +82,9 @@ impl Registry {
     /// Reads a value and its `mod_revision` from the local replica. Returns an empty value and 0 if the key is missing.
     fn backup_record(&self, key: &str) -> Result<(Bytes, i64), ChangeError> {
         let system = self.system().ok_or(ChangeError::NotRunning)?;
-        let (published, view, _pin) = system.read_pinned();
-        let get = RangeRequest {
-            key: key.to_owned().into(),
-            ..Default::default()
-        };
-        let found = holdfast_mvcc::range(&view, published.revisions, &get);
-        let kv = found
-            .map_err(ReadError::from)?
-            .kvs
-            .pop()
-            .unwrap_or_default();
+        let found = records::stored(&system, key, "", false)?.pop();
+        let kv = found.unwrap_or_default();
         Ok((kv.value, kv.mod_revision))
-    }
-
-    /// Writes a value unless it was written after `read_at`. Returns whether it did.
-    async fn write_backup_record(
-        &self,
-        key: &str,
-        value: Vec<u8>,
-        read_at: i64,
-        deadline: Instant,
-    ) -> Result<bool, ChangeError> {
-        let change = TxnRequest {
-            compare: vec![records::unchanged(key.to_owned(), read_at)],
-            success: vec![records::put(key.to_owned(), value)],
-            failure: Vec::new(),
-        };
-        self.changed(change, deadline).await
     }
 
     /// Returns the backup settings in the local replica, and the revision at which they were written.
@@ -129,7 +104,7 @@ impl Registry {
         read_at: i64,
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
-        self.write_backup_record(SETTINGS, record.encode_to_vec(), read_at, deadline)
+        self.write_record(SETTINGS, record.encode_to_vec(), read_at, deadline)
             .await
     }
 
@@ -137,7 +112,7 @@ impl Registry {
     pub async fn backup_secret(&self, deadline: Instant) -> Result<Bytes, ChangeError> {
         if self.backup_record(SECRET)?.0.is_empty() {
             let drawn = rand::random::<[u8; 32]>().to_vec();
-            self.write_backup_record(SECRET, drawn, 0, deadline).await?;
+            self.write_record(SECRET, drawn, 0, deadline).await?;
             self.read(deadline).await?;
         }
         Ok(self.backup_record(SECRET)?.0)
@@ -168,7 +143,7 @@ impl Registry {
         // The suffix is random. A counter would repeat after a rollback of the disks, and in a copy of the cluster.
         let next = format!("{first}-{:08x}", rand::random::<u32>());
         let key = format!("{HISTORIES}{keyspace}");
-        let write = self.write_backup_record(&key, next.clone().into(), read_at, deadline);
+        let write = self.write_record(&key, next.clone().into(), read_at, deadline);
         let is_written = id == present && write.await?;
         self.read(deadline).await?;
         Ok(is_written.then_some(next))

@@ -3,17 +3,15 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use holdfast_consensus::group::Group;
 use holdfast_proto::{
-    etcdserverpb::{DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request},
-    mvccpb::KeyValue,
+    etcdserverpb::RequestOp,
     v1::{ClusterEvent, Keyspace, Roster},
 };
 use prost::Message;
 
 use super::{
     ChangeError, ReadError, Registry,
-    records::{PAUSE, ROSTER, put, unchanged},
+    records::{PAUSE, ROSTER, decode, delete_range, put, stored, unconditional},
 };
 use crate::{
     SYSTEM, SYSTEM_GROUP,
@@ -49,12 +47,8 @@ impl Registry {
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
         roster.version += 1;
-        let change = TxnRequest {
-            compare: vec![unchanged(ROSTER, read_at)],
-            success: vec![put(ROSTER, roster.encode_to_vec())],
-            failure: Vec::new(),
-        };
-        let is_written = self.changed(change, deadline).await?;
+        let value = roster.encode_to_vec();
+        let is_written = self.write_record(ROSTER, value, read_at, deadline).await?;
         if is_written {
             self.members.adopt(&roster);
         }
@@ -77,10 +71,7 @@ impl Registry {
             0 => 0,
             ms => wall_clock_ms().saturating_add(ms),
         };
-        let change = TxnRequest {
-            success: vec![put(PAUSE, until_ms.to_string())],
-            ..Default::default()
-        };
+        let change = unconditional(vec![put(PAUSE, until_ms.to_string())]);
         self.changed(change, deadline).await?;
         self.read(deadline).await.map(drop)
     }
@@ -96,29 +87,16 @@ impl Registry {
             .iter()
             .map(|(key, event)| put(key.clone(), event.encode_to_vec()));
         let mut success: Vec<RequestOp> = puts.collect();
-        let stored = stored_events(&system, true)?;
+        let stored = stored(&system, events::PREFIX, events::END, true)?;
         let surplus = (stored.len() + queued.len()).saturating_sub(limits::EVENTS_MAX);
         if let Some(oldest_kept) = stored.get(surplus).filter(|_| surplus > 0) {
             // End the delete before the new keys: a transaction must not delete what it writes, and this node's clock
             // may be far behind.
             let keys = queued.iter().map(|(key, _)| Bytes::from(key.clone()));
-            let old = DeleteRangeRequest {
-                key: events::PREFIX.into(),
-                range_end: keys.fold(oldest_kept.key.clone(), Bytes::min),
-                ..Default::default()
-            };
-            success.push(RequestOp {
-                request: Some(Request::RequestDeleteRange(old)),
-            });
+            let end = keys.fold(oldest_kept.key.clone(), Bytes::min);
+            success.push(delete_range(events::PREFIX, end));
         }
-        self.changed(
-            TxnRequest {
-                success,
-                ..Default::default()
-            },
-            deadline,
-        )
-        .await?;
+        self.changed(unconditional(success), deadline).await?;
         self.events.mark_written(&queued);
         Ok(())
     }
@@ -127,29 +105,14 @@ impl Registry {
     pub fn known_events(&self) -> Result<Vec<ClusterEvent>, ReadError> {
         // Read the queue first. An event that is written meanwhile is then found twice instead of being missed.
         let mut queued = self.events.queued();
-        let stored = self.system().map(|system| stored_events(&system, false));
+        let system = self.system();
+        let stored = system.map(|system| stored(&system, events::PREFIX, events::END, false));
         let mut events = Vec::new();
         for kv in stored.transpose()?.unwrap_or_default() {
             queued.retain(|(key, _)| kv.key != *key);
-            events.push(
-                ClusterEvent::decode(kv.value).map_err(|error| ReadError::Damaged {
-                    key: String::from_utf8_lossy(&kv.key).into_owned(),
-                    why: error.to_string(),
-                })?,
-            );
+            events.push(decode::<ClusterEvent>(&kv)?);
         }
         events.extend(queued.into_iter().map(|(_, event)| event));
         Ok(events)
     }
-}
-
-fn stored_events(system: &Group, keys_only: bool) -> Result<Vec<KeyValue>, ReadError> {
-    let (published, view, _pin) = system.read_pinned();
-    let all = RangeRequest {
-        key: events::PREFIX.into(),
-        range_end: events::END.into(),
-        keys_only,
-        ..Default::default()
-    };
-    Ok(holdfast_mvcc::range(&view, published.revisions, &all)?.kvs)
 }

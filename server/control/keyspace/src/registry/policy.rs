@@ -7,16 +7,10 @@
 use std::time::Instant;
 
 use holdfast_consensus::group::Group;
-use holdfast_proto::{
-    etcdserverpb::{RangeRequest, TxnRequest},
-    registry::PolicyRecord,
-};
+use holdfast_proto::registry::PolicyRecord;
 use prost::Message;
 
-use super::{
-    ChangeError, ReadError, Registry,
-    records::{put, unchanged},
-};
+use super::{ChangeError, ReadError, Registry, records};
 use crate::roster::features;
 
 const POLICY: &str = "auth/policy";
@@ -27,22 +21,11 @@ impl Registry {
         system: &Group,
         known_at: i64,
     ) -> Result<Option<(PolicyRecord, i64)>, ReadError> {
-        let (published, view, _pin) = system.read_pinned();
-        let get = RangeRequest {
-            key: POLICY.into(),
-            ..Default::default()
-        };
-        let found = holdfast_mvcc::range(&view, published.revisions, &get)?
-            .kvs
-            .pop();
+        let found = records::stored(system, POLICY, "", false)?.pop();
         let Some(kv) = found.filter(|kv| kv.mod_revision > known_at) else {
             return Ok(None);
         };
-        let record = PolicyRecord::decode(kv.value).map_err(|error| ReadError::Damaged {
-            key: POLICY.to_owned(),
-            why: error.to_string(),
-        })?;
-        Ok(Some((record, kv.mod_revision)))
+        Ok(Some((records::decode(&kv)?, kv.mod_revision)))
     }
 
     /// Returns whether authentication is on. Without a readable record, returns whether it was ever used.
@@ -60,11 +43,7 @@ impl Registry {
         read_at: i64,
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
-        let change = TxnRequest {
-            compare: vec![unchanged(POLICY, read_at)],
-            success: vec![put(POLICY, record.encode_to_vec())],
-            failure: Vec::new(),
-        };
-        self.changed(change, deadline).await
+        let value = record.encode_to_vec();
+        self.write_record(POLICY, value, read_at, deadline).await
     }
 }

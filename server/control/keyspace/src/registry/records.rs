@@ -22,7 +22,10 @@ mod recovery;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use holdfast_consensus::raft::{GroupId, NodeId};
+use holdfast_consensus::{
+    group::Group,
+    raft::{GroupId, NodeId},
+};
 use holdfast_mvcc as mvcc;
 use holdfast_proto::{
     etcdserverpb::{
@@ -47,7 +50,7 @@ const DROPPED_END: &str = "registry/dropped0";
 /// Precedes the first id in a record of dropped groups. Older records hold a keyspace name, which has no space.
 const FROM: &str = "from ";
 const DELETIONS: &str = "registry/ending/";
-/// Sorts before the keyspace records, so that a home zone is known when its keyspace is read.
+/// The key prefix of automatic home zones. It sorts before the keyspace records, so it is decoded before them.
 const HOMES: &str = "registry/homes/";
 const NEXT_GROUP: &str = "registry/next-group";
 pub(super) const ROSTER: &str = "registry/members";
@@ -140,8 +143,7 @@ impl Contents {
         };
         let key = std::str::from_utf8(&kv.key).map_err(|e| damaged(e.to_string()))?;
         if let Some(name) = key.strip_prefix(KEYSPACES) {
-            let record = KeyspaceRecord::decode(kv.value.clone());
-            let record = record.map_err(|e| damaged(e.to_string()))?;
+            let record: KeyspaceRecord = decode(kv)?;
             let voters = if record.voters.is_empty() {
                 record.founders.clone()
             } else {
@@ -179,8 +181,7 @@ impl Contents {
             }
             self.dropped.insert_range(first, last);
         } else if let Some(name) = key.strip_prefix(DELETIONS) {
-            let record = KeyspaceRecord::decode(kv.value.clone());
-            let record = record.map_err(|e| damaged(e.to_string()))?;
+            let record: KeyspaceRecord = decode(kv)?;
             let deletion = Deletion {
                 group: record.group_id,
                 voters: record.voters,
@@ -195,17 +196,14 @@ impl Contents {
             self.homes.insert(id, home);
         } else if let Some(id) = key.strip_prefix(compaction::PREFIX) {
             let id = id.parse().map_err(|_| damaged("no number".to_owned()))?;
-            let policy = AutoCompaction::decode(kv.value.clone());
-            let policy = policy.map_err(|e| damaged(e.to_string()))?;
-            self.compactions.insert(id, policy);
+            self.compactions.insert(id, decode(kv)?);
         } else if key == NEXT_GROUP {
             let number = std::str::from_utf8(&kv.value).ok();
             let number = number.and_then(|number| number.parse().ok());
             let number = number.ok_or_else(|| damaged("no number".to_owned()))?;
             self.next_group = (number, kv.mod_revision);
         } else if key == ROSTER {
-            let roster = Roster::decode(kv.value.clone()).map_err(|e| damaged(e.to_string()))?;
-            self.roster = Some((roster, kv.mod_revision));
+            self.roster = Some((decode(kv)?, kv.mod_revision));
         } else if key == PAUSE {
             let until_ms = String::from_utf8_lossy(&kv.value).parse();
             self.paused_until_ms = until_ms.map_err(|_| damaged("no number".to_owned()))?;
@@ -213,6 +211,31 @@ impl Contents {
         // Other keys are ignored, because later versions may write them.
         Ok(())
     }
+}
+
+/// Decodes the value of a record in the system keyspace.
+pub(crate) fn decode<T: Message + Default>(kv: &KeyValue) -> Result<T, ReadError> {
+    T::decode(kv.value.clone()).map_err(|error| ReadError::Damaged {
+        key: String::from_utf8_lossy(&kv.key).into_owned(),
+        why: error.to_string(),
+    })
+}
+
+/// Reads the records from `key` up to `end` from the local replica. An empty `end` reads only `key`.
+pub(crate) fn stored(
+    system: &Group,
+    key: &str,
+    end: &'static str,
+    keys_only: bool,
+) -> Result<Vec<KeyValue>, ReadError> {
+    let (published, view, _pin) = system.read_pinned();
+    let request = RangeRequest {
+        key: key.to_owned().into(),
+        range_end: end.into(),
+        keys_only,
+        ..Default::default()
+    };
+    Ok(mvcc::range(&view, published.revisions, &request)?.kvs)
 }
 
 fn key_of(name: &str) -> Bytes {
@@ -232,8 +255,13 @@ fn deletion_of(name: &str) -> Bytes {
 }
 
 fn delete(key: impl Into<Bytes>) -> RequestOp {
+    delete_range(key, Bytes::new())
+}
+
+pub(crate) fn delete_range(key: impl Into<Bytes>, range_end: Bytes) -> RequestOp {
     let delete = DeleteRangeRequest {
         key: key.into(),
+        range_end,
         ..Default::default()
     };
     RequestOp {
@@ -241,7 +269,14 @@ fn delete(key: impl Into<Bytes>) -> RequestOp {
     }
 }
 
-pub(super) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> RequestOp {
+pub(crate) fn unconditional(success: Vec<RequestOp>) -> TxnRequest {
+    TxnRequest {
+        success,
+        ..Default::default()
+    }
+}
+
+pub(crate) fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> RequestOp {
     let put = PutRequest {
         key: key.into(),
         value: value.into(),

@@ -121,7 +121,7 @@ impl Episode {
             sum.requests += counts.requests();
             sum.failed_requests += counts.tally.failed;
             let wait_ms = counts.longest_us / 1000;
-            // Successful requests alone cause no write, because a fault may last for weeks.
+            // Successful requests alone do not rewrite the stored record, because a fault may last for weeks.
             self.has_new_requests |= counts.tally.failed > 0 || wait_ms > sum.longest_wait_ms;
             sum.longest_wait_ms = sum.longest_wait_ms.max(wait_ms);
         }

@@ -158,8 +158,8 @@ impl Record {
     ) {
         let Cluster { now, policy, .. } = index.cluster;
         if self.asleep.take().is_some() {
-            // The keyspace was skipped, so it is unknown whether its voters stayed caught up. None of them could take
-            // over.
+            // The planner skipped this keyspace, so it does not know whether the voters stayed caught up. None of them
+            // could take over.
             self.fit_since.clear();
         }
         self.conclude_issued(observation, *now, policy);

@@ -302,7 +302,7 @@ fn check_moves(sim: &Sim) {
     let seed = sim.seed;
     let (mut balance, mut causes) = (0, 0);
     for (id, tally) in &sim.tallies {
-        // One move at the start, from wherever it was led, and one more if a home is found.
+        // Allow one transfer to the home zone at the start, and one more if an automatic home is chosen.
         let allowed = 1 + usize::from(sim.writers.contains_key(id)) + tally.disturbances;
         assert!(
             tally.moves <= allowed,

@@ -11,7 +11,7 @@ use rand::{RngExt, rngs::StdRng, seq::IteratorRandom};
 
 pub type Nodes = BTreeSet<NodeId>;
 
-/// A replica that lacks three entries of the model counts as far behind.
+/// The real log entries that one model entry stands for. A replica that lacks three model entries is far behind.
 const REAL_ENTRIES_PER_ENTRY: u64 = 400;
 
 #[derive(Debug, PartialEq)]
@@ -230,7 +230,7 @@ impl Group {
         Ok(())
     }
 
-    /// Fills in what the leader would report.
+    /// Writes the group's state into the planner's observation, as the leader would report it.
     pub fn observe(&self, seen: &mut Observation, up: &Nodes) {
         let log = self
             .leader

@@ -9,7 +9,7 @@ use prost::Message;
 
 use super::{delete, put};
 
-/// Sorts before the keyspaces, so that the setting is known when its keyspace is read.
+/// The key prefix of auto-compaction settings. It sorts before the keyspace records, so it is decoded before them.
 pub(super) const PREFIX: &str = "registry/compaction/";
 
 pub(super) fn key_of(group: GroupId) -> String {

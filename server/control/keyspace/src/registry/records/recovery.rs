@@ -2,19 +2,12 @@
 
 use holdfast_consensus::raft::GroupId;
 use holdfast_proto::{
-    etcdserverpb::{RequestOp, TxnRequest},
+    etcdserverpb::TxnRequest,
     v1::{Keyspace, Roster},
 };
 use prost::Message;
 
-use super::{Contents, NEXT_GROUP, ROSTER, alter, drop, put};
-
-fn unconditional(success: Vec<RequestOp>) -> TxnRequest {
-    TxnRequest {
-        success,
-        ..Default::default()
-    }
-}
+use super::{Contents, NEXT_GROUP, ROSTER, alter, drop, put, unconditional};
 
 impl Contents {
     /// Returns the roster in the registry, if the feature `members` is enabled.
