@@ -240,7 +240,7 @@ impl Log {
                 last,
             } = summary;
             let seconds = within.as_secs();
-            // `tracing` needs the level of an event at compile time.
+            // A macro instead of a function, because `tracing` needs the level of an event at compile time.
             macro_rules! summary {
                 ($level:ident) => {
                     tracing::$level!("repeated {times} times more in {seconds} s, the last: {last}")

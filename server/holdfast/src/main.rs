@@ -144,7 +144,7 @@ fn start(given: &Given, check: bool) -> ExitCode {
 fn restart() -> std::io::Error {
     let mut args = std::env::args_os();
     let name = args.next().unwrap_or_default();
-    // An upgrade may have replaced the file. Linux still has the running program under this name.
+    // An upgrade may have replaced the executable. On Linux, `/proc/self/exe` still names the running program.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let program = program.unwrap_or_else(|| "/proc/self/exe".into());
     Command::new(program).arg0(name).args(args).exec()
@@ -157,7 +157,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     let node = tokio::select! {
         biased;
         node = Node::start(config) => node?,
-        // A node that joins waits for its cluster without a limit.
+        // A joining node waits for its cluster indefinitely, so a stop signal must be able to interrupt the start.
         name = stop.asked() => {
             tracing::info!("{name}: the node stops before it has started");
             return Ok(());

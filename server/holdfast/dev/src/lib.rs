@@ -98,7 +98,7 @@ async fn supervise(args: &DevArgs, plan: Plan, screen: Screen) -> anyhow::Result
         status.clone(),
         orders.downgrade(),
     );
-    // Wait for both, so that a request that kills the last node is still answered.
+    // Wait for the supervisor and the kill socket, so that a request that kills the last node is still answered.
     let running = async { tokio::join!(supervisor.run(inbox), requests).0 };
     if !args.demo {
         // Keep `orders` alive, because the supervisor treats a closed channel as an order to stop.

@@ -1,6 +1,6 @@
 //! The cluster events that `holdfast dev` prints, and their texts.
 
-use std::{fmt, time::Duration};
+use std::time::Duration;
 
 use super::screen::short;
 
@@ -45,86 +45,52 @@ pub enum Notice {
 
 impl Notice {
     /// Formats the notice as a line. `name` returns the display name of a node.
-    pub fn named<F: Fn(u64) -> String>(&self, name: F) -> impl fmt::Display {
-        Named { notice: self, name }
-    }
-}
-
-/// A notice with a function that gives the display names of nodes.
-struct Named<'a, F> {
-    notice: &'a Notice,
-    name: F,
-}
-
-impl<F: Fn(u64) -> String> fmt::Display for Named<'_, F> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = &self.name;
-        match self.notice {
+    pub fn named(&self, name: impl Fn(u64) -> String) -> String {
+        match self {
             Notice::NodeUp { node, took } => {
-                write!(f, "{} is up after {}", name(*node), short(*took))
+                format!("{} is up after {}", name(*node), short(*took))
             }
             Notice::NodeLost { node, why, led } if led.is_empty() => {
-                write!(f, "{} {why}", name(*node))
+                format!("{} {why}", name(*node))
             }
             Notice::NodeLost { node, why, led } => {
-                write!(f, "{} {why}; it led {}", name(*node), led.join(", "))
+                format!("{} {why}; it led {}", name(*node), led.join(", "))
             }
             Notice::NodeBack {
                 node,
                 away,
-                started: Some(started),
-            } => write!(
-                f,
-                "{} is back after {}, {} after its start",
-                name(*node),
-                short(*away),
-                short(*started)
-            ),
-            Notice::NodeBack {
-                node,
-                away,
-                started: None,
+                started,
             } => {
-                write!(f, "{} answers again after {}", name(*node), short(*away))
+                let (node, away) = (name(*node), short(*away));
+                match started.map(short) {
+                    Some(started) => {
+                        format!("{node} is back after {away}, {started} after its start")
+                    }
+                    None => format!("{node} answers again after {away}"),
+                }
             }
             Notice::Leader {
                 keyspace,
                 node,
                 term,
-                took: Some(took),
-            } => write!(
-                f,
-                "{keyspace}: {} leads (term {term}), elected after {} without a leader",
-                name(*node),
-                short(*took)
-            ),
-            Notice::Leader {
-                keyspace,
-                node,
-                term,
-                took: None,
+                took,
             } => {
-                write!(
-                    f,
-                    "{keyspace}: {} leads (term {term}), without a gap",
-                    name(*node)
-                )
+                let leads = format!("{keyspace}: {} leads (term {term})", name(*node));
+                match took.map(short) {
+                    Some(took) => format!("{leads}, elected after {took} without a leader"),
+                    None => format!("{leads}, without a gap"),
+                }
             }
             Notice::NoLeader { keyspace, node } => {
-                write!(f, "{keyspace}: {} no longer leads", name(*node))
+                format!("{keyspace}: {} no longer leads", name(*node))
             }
-            Notice::StaysOut { node, because } => {
-                write!(f, "{} stays out: {because}", name(*node))
-            }
+            Notice::StaysOut { node, because } => format!("{} stays out: {because}", name(*node)),
             Notice::GroupStopped {
                 node,
                 keyspace,
                 because,
-            } => {
-                write!(f, "{keyspace}: stopped on {}: {because}", name(*node))
-            }
-            Notice::Ready { took } => write!(
-                f,
+            } => format!("{keyspace}: stopped on {}: {because}", name(*node)),
+            Notice::Ready { took } => format!(
                 "all zones are up and all groups have leaders after {}",
                 short(*took)
             ),

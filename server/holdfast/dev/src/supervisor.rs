@@ -297,7 +297,7 @@ impl Supervisor {
                     | Observation::Silent(id) => *id,
                 };
                 let current = |node: &Node| node.starts == starts && node.process.is_some();
-                // A node closes its streams before it exits, so silence is expected during a shutdown.
+                // A node closes its streams before it exits, so a lost stream is expected during a shutdown.
                 let expected =
                     self.stopping.is_some() && matches!(observation, Observation::Silent(_));
                 if !expected && self.nodes.get(&id).is_some_and(current) {

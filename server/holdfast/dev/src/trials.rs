@@ -153,14 +153,12 @@ async fn trial(
     sleep(LEAD_IN).await;
     let pid = process_of(data_dir, &leader)?;
     let hit = Instant::now();
-    send(
-        pid,
-        match fault {
-            Fault::Kill => libc::SIGKILL,
-            Fault::Pause => libc::SIGSTOP,
-            Fault::Term => libc::SIGTERM,
-        },
-    )?;
+    let signal = match fault {
+        Fault::Kill => libc::SIGKILL,
+        Fault::Pause => libc::SIGSTOP,
+        Fault::Term => libc::SIGTERM,
+    };
+    send(pid, signal)?;
     let flows_again = async {
         while !writers.ledger().flows_since(hit + DYING) {
             sleep(POLL_INTERVAL).await;
@@ -219,15 +217,9 @@ async fn until_one_leader(client: &Client, urls: &[String]) -> anyhow::Result<St
 /// Returns the current pid of the node with this client URL.
 fn process_of(data_dir: &Path, client_url: &str) -> anyhow::Result<i32> {
     let file = ClusterFile::read(data_dir).context("cluster.json cannot be read")?;
-    let entry = file
-        .nodes
-        .iter()
-        .find(|entry| entry.client_url == client_url);
-    Ok(i32::try_from(
-        entry
-            .context("the leader is not one of this cluster's nodes")?
-            .pid,
-    )?)
+    let entry = file.nodes.iter().find(|it| it.client_url == client_url);
+    let entry = entry.context("the leader is not one of this cluster's nodes")?;
+    Ok(i32::try_from(entry.pid)?)
 }
 
 fn send(pid: i32, signal: i32) -> anyhow::Result<()> {

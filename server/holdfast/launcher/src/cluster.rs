@@ -39,7 +39,7 @@ impl Cluster {
 
     /// Starts the given number of nodes, and waits for leaders.
     pub async fn start_of(rng: &mut StdRng, nodes: u64, settings: impl Fn(&mut Config)) -> Self {
-        // Another process can take a port before the node binds it.
+        // Retry with new ports, because another process can take a port before the node binds it.
         for _ in 0..5 {
             let mut cluster = Self::new(rng, nodes, &settings);
             cluster.start_all();
@@ -229,7 +229,7 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until a node runs no group and reports a reason that contains `why`.
+    /// Waits until a node refuses to take part in the cluster: it runs no group, and its reason contains `why`.
     pub async fn until_stays_out(&self, id: u64, why: &str) {
         let what = format!("node {id} stays out: {why}");
         until(&what, PATIENCE, async || {

@@ -121,7 +121,7 @@ impl Node {
         let stats = threads.flatten().map(|thread| thread.path().join("stat"));
         // A thread that has just exited has no file.
         let mut stats = stats.flat_map(fs::read_to_string);
-        // The state follows the name, which may contain parentheses.
+        // In `/proc/PID/stat`, the thread's state follows its name, which may contain parentheses.
         stats.all(|stat| matches!(stat.rsplit_once(") "), Some((_, rest)) if rest.starts_with('T')))
     }
 

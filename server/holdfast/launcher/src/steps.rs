@@ -24,6 +24,12 @@ impl Cluster {
         running.for_each(Node::kill9);
     }
 
+    /// Sends SIGKILL to every node except `id`.
+    pub fn kill_others(&mut self, id: u64) {
+        let others = self.nodes.iter_mut().filter(|node| node.id != id);
+        others.for_each(Node::kill9);
+    }
+
     /// Starts every node, and does not wait.
     pub fn start_all(&mut self) {
         self.nodes.iter_mut().for_each(Node::start);

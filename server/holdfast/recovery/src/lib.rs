@@ -71,7 +71,7 @@ struct Takeover {
 struct Best<'a> {
     survivor: &'a Survivor,
     replica: Replica,
-    /// The survivors are a quorum, so the replica has every acknowledged write.
+    /// True if the survivors are a quorum of the group, so that this replica has every acknowledged write.
     is_complete: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Updates the registry to match the surviving replicas, and describes what each keyspace may lose.
+//! Updates the keyspace records in `system` to match the surviving replicas, and describes the possible data loss.
 
 use std::{collections::BTreeMap, fmt};
 

@@ -37,13 +37,9 @@ fn each_keyspace_keeps_the_history_that_is_set_for_it() {
         }
         // Each keyspace ends at revision 5. Only that revision exceeds the default retention, so one compaction is due.
         for name in ["all", "default", "brief"] {
+            let keyspace = client.keyspace(name).unwrap();
             for _ in 0..4 {
-                client
-                    .keyspace(name)
-                    .unwrap()
-                    .put("key", "value")
-                    .await
-                    .unwrap();
+                keyspace.put("key", "value").await.unwrap();
             }
         }
         until_compacted(&cluster, "default", 2).await;

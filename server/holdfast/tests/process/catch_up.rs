@@ -11,7 +11,7 @@ use crate::{
 };
 
 const REQUESTS: usize = 256;
-/// Writes that a node misses and gets from the log.
+/// The number of writes that a stopped node misses and later gets from the leader's log.
 const MISSED: u64 = 10_000;
 /// Entries that the log keeps in the snapshot test.
 const KEPT_ENTRIES: u64 = 10;

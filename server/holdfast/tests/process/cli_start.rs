@@ -40,7 +40,7 @@ fn start_check(more: &[&str]) -> Output {
     holdfast(&[&["start", "--check"], &REQUIRED[..], more].concat())
 }
 
-/// A build with planted bugs prints more. The module `planted` tests that.
+/// A build with the feature `planted-bugs` prints a longer version, which the module `planted` tests.
 #[cfg(not(feature = "planted-bugs"))]
 #[test]
 fn the_version_is_that_of_the_package() {

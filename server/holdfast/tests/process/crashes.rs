@@ -9,19 +9,17 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+use self::steps::under_load;
 use crate::harness::{Cluster, run};
 
 const WRITERS: usize = 64;
-/// Writes before and after a fault, so that there is data to lose.
+/// The number of writes before and after a fault, so that there is data to lose.
 const SOME: u64 = 500;
 
 #[test]
 fn the_leader_is_killed_under_load() {
     run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let load = cluster.load(WRITERS).await;
-        load.until_more(SOME).await;
-        let leader = cluster.leader().await;
+        let (mut cluster, load, leader) = under_load(rng, WRITERS, SOME).await;
         let killed = Instant::now();
         cluster.node_mut(leader).kill9();
         load.until_more(SOME).await;
@@ -71,10 +69,7 @@ fn all_nodes_are_killed_at_once_under_load() {
 #[test]
 fn the_leader_hangs_and_comes_back_under_load() {
     run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let load = cluster.load(WRITERS).await;
-        load.until_more(SOME).await;
-        let leader = cluster.leader().await;
+        let (mut cluster, load, leader) = under_load(rng, WRITERS, SOME).await;
         let hung = Instant::now();
         cluster.node(leader).pause();
         let others = cluster.others(leader);
@@ -93,10 +88,7 @@ fn the_leader_hangs_and_comes_back_under_load() {
 #[test]
 fn the_leader_is_stopped_under_load() {
     run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let load = cluster.load(WRITERS).await;
-        load.until_more(SOME).await;
-        let leader = cluster.leader().await;
+        let (mut cluster, load, leader) = under_load(rng, WRITERS, SOME).await;
         let asked = Instant::now();
         let status = cluster.node_mut(leader).term().await;
         println!("leader stopped: it exited after {:?}", asked.elapsed());

@@ -13,7 +13,10 @@ use holdfast_server::{
 };
 use rand::rngs::StdRng;
 
-use crate::harness::{Cluster, PATIENCE, copy_dir, run, until};
+use crate::{
+    crashes::steps::until_ok,
+    harness::{Cluster, PATIENCE, copy_dir, run},
+};
 
 /// Returns a cluster of one node that has not been started.
 pub fn single_node(rng: &mut StdRng, settings: impl Fn(&mut Config)) -> Cluster {
@@ -116,10 +119,7 @@ async fn until_next_segment_is_prepared(cluster: &Cluster) {
         .node(1)
         .data_dir()
         .join("log/00000000000000000002.log");
-    until("the next segment", PATIENCE, async || {
-        next.metadata().map_err(|error| error.to_string())
-    })
-    .await;
+    until_ok("the next segment", async || next.metadata()).await;
 }
 
 #[test]

@@ -26,9 +26,7 @@ fn without_a_quorum_requests_end_by_their_deadline() {
         let mut history = cluster.write(64, 500).await;
         history.assert_no_failures();
         let left = cluster.leader().await;
-        for id in cluster.others(left) {
-            cluster.node_mut(id).kill9();
-        }
+        cluster.kill_others(left);
         let mut requests = JoinSet::new();
         for n in 0..20 {
             let key = format!("no-quorum-{n:02}");
@@ -83,7 +81,7 @@ fn read(serializable: bool) -> RangeRequest {
     }
 }
 
-/// Two services whose health etcd also reports, and the health service of a keyspace.
+/// Names for gRPC health checks: two that etcd also answers, and the one for the keyspace `default`.
 const SERVICES: [&str; 3] = ["", "etcdserverpb.KV", "holdfast.keyspace.default"];
 
 async fn until_healthy(node: &Node, services: &[&str], healthy: bool) {
@@ -128,9 +126,7 @@ fn readers_that_gave_up_do_not_make_a_node_lie_about_its_quorum() {
                 cluster.others(leader)[0]
             };
             until_healthy(cluster.node(left), &SERVICES[..2], true).await;
-            for id in cluster.others(left) {
-                cluster.node_mut(id).kill9();
-            }
+            cluster.kill_others(left);
             let node = cluster.node(left);
             until("no leader is named", PATIENCE, async || {
                 let leader = named_leader(node).await?;

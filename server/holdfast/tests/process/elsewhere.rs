@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use holdfast::unique_writes::{Contents, Writers};
-use holdfast_client::{Client, proto::v1::KeyspaceSettings};
+use holdfast_client::Client;
 use holdfast_proto::{
     etcdserverpb::{
         AlarmRequest, CompactionRequest, Compare, DefragmentRequest, DeleteRangeRequest,
@@ -23,9 +23,12 @@ use tonic::{Code, Request, Response, Status, codec::CompressionEncoding, transpo
 use tonic_health::pb::health_check_response::ServingStatus;
 
 use crate::{
-    crashes::steps::{ensure, until_error, until_written},
+    crashes::steps::{ensure, until_error, until_ok, until_written},
     harness::{Cluster, Node, PATIENCE, channel, run, until},
-    protocol::requests::{get_request, in_keyspace, put_request, range_request},
+    protocol::requests::{
+        assert_refused, get_request, in_keyspace, put_request, range_request, txn_request,
+        with_replicas,
+    },
 };
 
 const ORDERS: &str = "orders";
@@ -34,10 +37,7 @@ const ORDERS: &str = "orders";
 pub async fn start(rng: &mut StdRng) -> (Cluster, Vec<u64>, Vec<u64>) {
     let cluster = Cluster::start_of(rng, 5, |_| {}).await;
     let client = cluster.client(1).await;
-    let three = KeyspaceSettings {
-        replicas: 3,
-        ..Default::default()
-    };
+    let three = with_replicas(3);
     let created = client.create_keyspace(ORDERS, three).await.unwrap();
     assert!(
         created.serves,
@@ -250,10 +250,7 @@ fn a_node_without_a_replica_answers_every_call_as_one_with_a_replica_does() {
         let put = put_request("large", value.clone());
         packed.put(orders(put)).await.unwrap();
         let read = get_request("large");
-        let reads = TxnRequest {
-            success: vec![operation(Operation::RequestRange(read)); 40],
-            ..Default::default()
-        };
+        let reads = txn_request(vec![Operation::RequestRange(read); 40]);
         let answer = node.kv().txn(orders(reads)).await.unwrap().into_inner();
         assert_eq!(answer.responses.len(), 40);
         for response in answer.responses {
@@ -346,8 +343,8 @@ fn a_name_is_free_again_when_no_quorum_can_serve_the_keyspace_that_had_it() {
         for id in &replicas[..2] {
             cluster.node(*id).pause();
         }
-        until("the registry has a leader", PATIENCE, async || {
-            client.keyspaces().await.map_err(|e| e.to_string())
+        until_ok("the registry has a leader", async || {
+            client.keyspaces().await
         })
         .await;
         let not_heard_by = client.drop_keyspace(ORDERS, ORDERS, true).await;
@@ -358,17 +355,13 @@ fn a_name_is_free_again_when_no_quorum_can_serve_the_keyspace_that_had_it() {
             { paused }.all(|id| not_heard_by.contains(id)),
             "{not_heard_by:?}"
         );
-        let three = KeyspaceSettings {
-            replicas: 3,
-            ..Default::default()
-        };
+        let three = with_replicas(3);
         let taken = client.create_keyspace(ORDERS, three.clone()).await;
         let taken = taken.unwrap_err();
         assert_eq!(taken.code(), Some(Code::FailedPrecondition), "{taken}");
         cluster.node(replicas[0]).resume();
-        until("the name is free", PATIENCE, async || {
-            let created = client.create_keyspace(ORDERS, three.clone()).await;
-            created.map(drop).map_err(|e| e.to_string())
+        until_ok("the name is free", async || {
+            client.create_keyspace(ORDERS, three.clone()).await
         })
         .await;
         cluster.node(replicas[1]).resume();
@@ -425,18 +418,14 @@ fn a_write_without_any_replica_is_refused_as_etcd_does() {
         let mut wants_leader = orders(put.clone());
         let yes = "true".parse().unwrap();
         wants_leader.metadata_mut().insert("hasleader", yes);
-        let refused = kv.put(wants_leader).await.unwrap_err();
-        assert_eq!(
-            (refused.code(), refused.message()),
-            (Code::Unavailable, "etcdserver: no leader")
-        );
+        let refused = kv.put(wants_leader).await;
+        assert_refused(refused, Code::Unavailable, "etcdserver: no leader");
         // The write succeeds as soon as a quorum is back.
         for id in &replicas[1..] {
             cluster.node_mut(*id).start();
         }
-        until("a write is taken again", PATIENCE, async || {
-            let put = kv.put(orders(put.clone())).await;
-            put.map(drop).map_err(|status| status.to_string())
+        until_ok("a write is taken again", async || {
+            kv.put(orders(put.clone())).await
         })
         .await;
     });

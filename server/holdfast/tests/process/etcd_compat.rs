@@ -12,33 +12,21 @@ mod standard;
 mod txn;
 
 use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest};
-use tonic::{Code, Response, Status};
 
-use crate::harness::{Cluster, Node, run};
+use crate::{
+    harness::{Cluster, Node, run},
+    protocol::requests::{assert_refused as refused, get_request, put_request},
+};
 
 /// Runs a test against a cluster of one node.
 fn on_one_node(test: impl AsyncFnOnce(&Node)) {
     run(async |rng| test(Cluster::start_of(rng, 1, |_| {}).await.node(1)).await);
 }
 
-/// Checks that a request failed with this code and exactly this message.
-#[track_caller]
-fn refused<T: std::fmt::Debug>(answer: Result<Response<T>, Status>, code: Code, message: &str) {
-    let status = answer.expect_err("it is refused");
-    assert_eq!((status.code(), status.message()), (code, message));
-}
-
 fn put(key: &str, value: &str) -> PutRequest {
-    PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..Default::default()
-    }
+    put_request(key.to_owned(), value.to_owned())
 }
 
 fn get(key: &str) -> RangeRequest {
-    RangeRequest {
-        key: key.to_owned().into(),
-        ..Default::default()
-    }
+    get_request(key.to_owned())
 }

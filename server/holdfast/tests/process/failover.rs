@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-use crate::harness::{Cluster, default_group, run_alone, until};
+use crate::{
+    crashes::steps::under_load,
+    harness::{Cluster, default_group, run_alone, until},
+};
 
 const WRITERS: usize = 16;
 const SOME: u64 = 200;
@@ -15,10 +18,7 @@ const TIMERS: Duration = Duration::from_secs(5);
 #[test]
 fn a_leader_that_is_killed_is_replaced_at_once() {
     run_alone(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let load = cluster.load(WRITERS).await;
-        load.until_more(SOME).await;
-        let leader = cluster.leader().await;
+        let (mut cluster, load, leader) = under_load(rng, WRITERS, SOME).await;
         let others = cluster.others(leader);
         let before = cluster.node(others[0]).raft_term().await;
         let killed = Instant::now();
@@ -42,10 +42,7 @@ fn a_leader_that_is_killed_is_replaced_at_once() {
 #[test]
 fn a_leader_that_hangs_is_replaced_soon_and_leads_no_more_when_it_comes_back() {
     run_alone(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let load = cluster.load(WRITERS).await;
-        load.until_more(SOME).await;
-        let leader = cluster.leader().await;
+        let (cluster, load, leader) = under_load(rng, WRITERS, SOME).await;
         let others = cluster.others(leader);
         let hung = Instant::now();
         cluster.node(leader).pause();

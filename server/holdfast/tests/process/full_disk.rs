@@ -29,7 +29,7 @@ use crate::{
 const MIB: u64 = 1 << 20;
 const DISK_BYTES: u64 = 64 * MIB;
 const VALUE_BYTES: usize = 64 << 10;
-/// More than the disks hold.
+/// The limit on puts when filling a disk. That many puts exceed the size of the test's disks.
 const PUTS_MAX: usize = 1000;
 
 /// A tmpfs, unmounted on drop.

@@ -132,7 +132,7 @@ mod needs_mount {
 
             let client = cluster.client(1).await;
             let when_full = live.len();
-            // Every second key, so that no table can be dropped whole.
+            // Delete every second key, so that the storage engine cannot free space by dropping a whole table file.
             let half: BTreeSet<u64> = live.iter().copied().step_by(2).collect();
             stream::iter(&half)
                 .for_each_concurrent(CONCURRENT_REQUESTS, async |&id| {

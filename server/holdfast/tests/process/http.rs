@@ -161,7 +161,7 @@ fn a_watch_outlives_its_request_and_keep_alives_end_with_theirs() {
         let leases = r#"holdfast_keyspace_leases{keyspace="default"}"#;
         until_metrics(&mut http, &[(streams, 1.0), (watches, 1.0), (leases, 1.0)]).await;
 
-        // The second request is sent after the first was answered.
+        // The second keep-alive in this stream is sent only after the first was answered.
         let head = "POST /v3/lease/keepalive HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n";
         let first = format!("{head}8\r\n{{\"ID\":7}}\r\n");
         http.write(&first).await;

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use holdfast_proto::{
-    etcdserverpb::{AlarmRequest, AlarmType, RangeRequest},
+    etcdserverpb::{AlarmRequest, AlarmType},
     v1::{KeyspaceSettings, PauseAutopilotRequest},
 };
 
@@ -11,7 +11,7 @@ use crate::{
     crashes::steps::ensure,
     harness::{Cluster, Node, PATIENCE, default_group, run, until, within},
     http::client::Http,
-    protocol::requests::{get_request, put_request, succeeds},
+    protocol::requests::{put_request, serializable_get, succeeds},
 };
 
 const REBUILT: &str = "the quarantined replica was rebuilt";
@@ -50,10 +50,7 @@ async fn write_keys(cluster: &Cluster) {
 
 /// Returns the value of a key from a serializable read on this node.
 async fn value_at(node: &Node, key: &'static str) -> Result<String, String> {
-    let request = RangeRequest {
-        serializable: true,
-        ..get_request(key)
-    };
+    let request = serializable_get(key);
     let found = within(PATIENCE, node.kv().range(request)).await;
     let found = found.map_err(|status| status.to_string())?;
     Ok(String::from_utf8_lossy(&found.kvs[0].value).into_owned())
@@ -195,7 +192,7 @@ fn compactions_leases_snapshots_and_crashes_raise_no_alarm() {
                     .lease(lease);
                 let revision = put.await.unwrap().header.unwrap().revision;
                 client.delete(format!("key-{}", round % 5)).await.unwrap();
-                // A repeated revocation or compaction is refused.
+                // Ignore errors, because the retry of a revocation or a compaction that took effect is refused.
                 let _ = client.lease_revoke(lease).await;
                 if round % 4 == 0 {
                     let _ = client.compact(revision).await;

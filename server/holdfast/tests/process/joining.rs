@@ -12,7 +12,7 @@ use holdfast_testing::ports::free_port;
 use tonic::Code;
 
 use crate::{
-    crashes::steps::ensure,
+    crashes::steps::{ensure, until_ok},
     data_directory::single_node,
     harness::{Cluster, PATIENCE, channel, run, until},
     protocol::requests::{fails, succeeds},
@@ -81,9 +81,8 @@ fn a_member_is_replaced_as_the_manual_of_etcd_says() {
         assert!(early.message().ends_with("in sync with leader"), "{early}");
 
         cluster.node_mut(new).start();
-        until("the learner is promoted", PATIENCE, async || {
-            let promoted = etcd.member_promote(MemberPromoteRequest { id: 4 }).await;
-            promoted.map_err(|status| status.to_string())
+        until_ok("the learner is promoted", async || {
+            etcd.member_promote(MemberPromoteRequest { id: 4 }).await
         })
         .await;
         succeeds(etcd.member_remove(MemberRemoveRequest { id: 3 })).await;

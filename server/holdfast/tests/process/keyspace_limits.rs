@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use holdfast_client::{Client, proto::v1::KeyspaceSettings};
-use holdfast_proto::etcdserverpb::RangeRequest;
 use tonic::{Code, Status};
 
 use crate::{
+    crashes::steps::until_ok,
     harness::{Cluster, PATIENCE, run, until},
-    protocol::requests::{get_request, in_keyspace, put_request},
+    protocol::requests::{in_keyspace, put_request, serializable_get},
 };
 
 const OWNER: &str = "shop@example.com";
@@ -68,11 +68,7 @@ fn a_full_keyspace_refuses_puts_until_a_compaction_frees_space() {
         assert_eq!(deleted.deleted as u64, written);
         let revision = deleted.header.unwrap().revision;
         small.compact(revision).await.unwrap();
-        until("a put succeeds again", PATIENCE, async || {
-            let put = put(&cluster, 2, 0).await;
-            put.map_err(|status| status.to_string())
-        })
-        .await;
+        until_ok("a put succeeds again", async || put(&cluster, 2, 0).await).await;
         let none = KeyspaceSettings::default();
         let altered = client.alter_keyspace("small", none, &["bytes_max"]).await;
         assert_eq!(altered.unwrap().settings.unwrap().bytes_max, 0);
@@ -91,10 +87,7 @@ fn a_node_limits_the_request_rate_of_a_keyspace_and_says_when_to_retry() {
         create(&client, "slow", limit).await;
         let mut kv = cluster.node(1).kv();
         let mut get = async |keyspace: &str| {
-            let range = RangeRequest {
-                serializable: true,
-                ..get_request("key")
-            };
+            let range = serializable_get("key");
             kv.range(in_keyspace(keyspace, range)).await.map(drop)
         };
         let refused = until("a request too many", PATIENCE, async || {

@@ -13,7 +13,7 @@ use holdfast_proto::{
 use tonic::{Code, transport::Endpoint};
 
 use crate::{
-    crashes::steps::{ensure, until_code, until_error},
+    crashes::steps::{ensure, until_code, until_error, until_ok},
     harness::{Cluster, PATIENCE, channel, run, until},
     protocol::requests::{assert_error, fails, get_request, in_keyspace, put_request},
 };
@@ -153,9 +153,9 @@ fn default_is_dropped_created_and_there_after_a_start_like_any_other() {
         cluster.kill_all();
         cluster.start_all();
         let client = cluster.client(2).await;
-        until("the other keyspace serves", PATIENCE, async || {
+        until_ok("the other keyspace serves", async || {
             let orders = client.keyspace("orders").unwrap();
-            orders.get("key").await.map(drop).map_err(|e| e.to_string())
+            orders.get("key").await
         })
         .await;
         for id in 1..=3 {

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tonic::{Code, Request};
 
 use crate::{
-    crashes::steps::ensure,
+    crashes::steps::{ensure, until_ok},
     harness::{Cluster, Node, PATIENCE, Wire, run, until, within},
     protocol::requests::{RANGE, put_request, succeeds, txn_request},
 };
@@ -37,9 +37,8 @@ async fn fill(node: &Node) {
             request_op::Request::RequestPut(put_request(key, vec![b'v'; 300]))
         });
         let txn = txn_request(puts);
-        until("a part is written", PATIENCE, async || {
-            let written = within(PATIENCE, node.kv().txn(txn.clone())).await;
-            written.map(drop).map_err(|status| status.to_string())
+        until_ok("a part is written", async || {
+            within(PATIENCE, node.kv().txn(txn.clone())).await
         })
         .await;
     }

@@ -21,7 +21,7 @@ use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Code, Request, Status, Streaming, transport::Channel};
 
 use crate::{
-    crashes::steps::ensure,
+    crashes::steps::{ensure, until_ok},
     harness::{Cluster, Ending, Node, PATIENCE, Wire, channel, run, until},
     protocol::requests::{assert_refused, delete_request, in_keyspace, range_request, txn_request},
 };
@@ -273,7 +273,7 @@ fn keep_alives_make_no_log_entry_and_time_without_a_quorum_is_given_back() {
     });
 }
 
-/// Go clients send such a burst after they reconnect.
+/// Go clients send a burst of keep-alives, each in its own HTTP/2 frame, after they reconnect.
 #[test]
 fn a_burst_of_keep_alives_in_frames_of_their_own_is_answered() {
     run(async |rng| {
@@ -372,8 +372,8 @@ fn a_full_keyspace_refuses_grants_and_lets_leases_end_until_space_is_freed() {
             physical: true,
         });
         through.kv().compact(compact).await.unwrap();
-        until("a grant succeeds again", PATIENCE, async || {
-            through.grant(2, 600).await.map_err(|e| e.to_string())
+        until_ok("a grant succeeds again", async || {
+            through.grant(2, 600).await
         })
         .await;
     });

@@ -168,7 +168,7 @@ mod slow {
         (bytes, first as usize)
     }
 
-    /// `HOLDFAST_TEST_LIST_MIB=1024` is the full size.
+    /// Set `HOLDFAST_TEST_LIST_MIB=1024` to run this test with the full amount of data.
     #[test]
     #[ignore = "slow"]
     fn five_clients_list_everything_in_bounded_memory() {

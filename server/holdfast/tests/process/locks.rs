@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tonic::Status;
 
 use crate::{
-    crashes::steps::ensure,
+    crashes::steps::{ensure, until_ok},
     elsewhere::{self, orders},
     harness::{Cluster, Node, PATIENCE, channel, run, until, within},
     protocol::requests::{in_keyspace, range_request},
@@ -22,10 +22,9 @@ use crate::{
 async fn grant(node: &Node, keyspace: &str, count: i64) {
     let leases = LeaseClient::new(channel(&node.client_url()));
     for id in 1..=count {
-        until("a lease is granted", PATIENCE, async || {
+        until_ok("a lease is granted", async || {
             let request = in_keyspace(keyspace, LeaseGrantRequest { id, ttl: 600 });
-            let granted = leases.clone().lease_grant(request).await;
-            granted.map_err(|status| status.to_string())
+            leases.clone().lease_grant(request).await
         })
         .await;
     }

@@ -17,7 +17,7 @@ use self::{
 };
 use crate::harness::run;
 
-/// What a node says when only a person can tell which directory is right.
+/// The advice that a node prints when only an operator can tell which data directory holds the real cluster's data.
 const STEPS: &str = "Put the right data directory back";
 
 #[test]
@@ -56,7 +56,7 @@ fn a_quorum_of_old_copies_does_not_replace_newer_data() {
     run(async |rng| {
         let mut site = Site::build(rng, Shape::of(3, 3)).await;
         site.play(Mistake::Old, &[0, 1, 2]).await;
-        // The old history gives this machine a new member id. The right directory then looks like a replaced one.
+        // The cluster that runs on old copies gives this machine a new member id, so its real directory looks replaced.
         site.play(Mistake::Empty, &[2]).await;
         site.play(Mistake::PutBack, &[2]).await;
         site.until_stays_out(2, "has another history").await;

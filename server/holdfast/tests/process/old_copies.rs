@@ -14,7 +14,7 @@ use crate::harness::{
     Cluster, PATIENCE, copy_dir, copy_live_dir, default_group, never_rejoin, run, until,
 };
 
-/// Longer than two elections with [`patient`] settings.
+/// How long a test checks that no election happens. It exceeds two election timeouts of the [`patient`] settings.
 const WATCHED: Duration = Duration::from_secs(12);
 
 /// Sets long Raft timers, so that a busy machine causes no election. Also turns rejoining off.
@@ -25,7 +25,7 @@ fn patient(config: &mut Config) {
     config.raft.election_timeout_max_ms = 2_500;
 }
 
-/// Puts `copy` in the place of a directory, and returns where the real one is now.
+/// Replaces the directory `real` with a copy of `copy`. Returns the path to which the original was moved.
 fn replace(real: &Path, copy: &Path) -> PathBuf {
     let aside = real.with_extension("real");
     fs::rename(real, &aside).unwrap();
@@ -33,7 +33,7 @@ fn replace(real: &Path, copy: &Path) -> PathBuf {
     aside
 }
 
-/// Puts the real directory back.
+/// Undoes [`replace`]: moves the original directory from `aside` back to `real`.
 fn put_back(real: &Path, aside: &Path) {
     fs::remove_dir_all(real).unwrap();
     fs::rename(aside, real).unwrap();
@@ -118,7 +118,7 @@ fn a_follower_put_back_from_a_copy_of_the_running_node_stays_out() {
                 .ok_or_else(|| now.to_string())
         })
         .await;
-        // No event shows that the copy stays out, so wait until it would have taken part.
+        // No event shows that the node on the old copy keeps out of Raft. So wait until it would otherwise have joined.
         sleep(2 * limits::HELLO_GRACE).await;
         let now = record_of(&cluster, follower, id);
         assert_eq!(now["session"], before["session"], "the copy took part");

@@ -6,7 +6,7 @@ use holdfast_client::{Client, proto::v1::KeyspaceSettings};
 
 use crate::harness::{Cluster, PATIENCE, run, until};
 
-/// Time for a leader to return home. The home zone must be healthy for ten seconds first, and a busy machine is slow.
+/// The time for leadership to return to the home zone on a busy machine. That zone must first be healthy for 10 s.
 pub const HOME_WITHIN: Duration = Duration::from_secs(90);
 
 async fn create(client: &Client, name: &str, home: &str, failover: &[&str]) {

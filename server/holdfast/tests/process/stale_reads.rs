@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tonic::{Code, Request, Response, Status, transport::Channel};
 
 use crate::{
-    crashes::steps::ensure,
+    crashes::steps::{ensure, until_ok},
     harness::{Cluster, PATIENCE, run_alone, until},
 };
 
@@ -112,9 +112,8 @@ fn a_node_that_is_cut_off_refuses_only_reads_that_may_be_too_stale() {
         for other in cluster.others(cut) {
             cluster.node(other).resume();
         }
-        until("a leader", PATIENCE, async || {
-            let answer = ask(kv(), read(Some("0ms"), false)).await;
-            answer.map_err(|status| status.to_string())
+        until_ok("a leader", async || {
+            ask(kv(), read(Some("0ms"), false)).await
         })
         .await;
     });

@@ -19,9 +19,7 @@ fn a_second_signal_ends_a_stop_that_waits() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         let left = cluster.leader().await;
-        for id in cluster.others(left) {
-            cluster.node_mut(id).kill9();
-        }
+        cluster.kill_others(left);
         let mut kv = cluster.node(left).kv();
         let request = with_timeout(put_request("no-quorum", ""), Duration::from_secs(60));
         let waiting = tokio::spawn(async move { kv.put(request).await });

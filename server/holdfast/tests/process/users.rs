@@ -10,10 +10,9 @@ use std::time::Duration;
 
 use holdfast_client::{
     Client, Error, ErrorKind, Get, Op, Password, Permission, PermissionType, Put, Txn, prefix_end,
-    proto::v1::KeyspaceSettings,
 };
 use holdfast_proto::{
-    etcdserverpb::{RangeRequest, kv_client::KvClient},
+    etcdserverpb::kv_client::KvClient,
     metadata::{self, CLIENT_ID, KEYSPACE, REQUEST_SEQ, TOKEN},
     v1::RegisterRequest,
 };
@@ -27,7 +26,8 @@ use crate::{
     harness::{Cluster, PATIENCE, Wire, channel, run, until},
     http::client::Http,
     protocol::requests::{
-        PUT, RANGE, assert_error, fails, get_request, put_request, succeeds, with_metadata,
+        PUT, RANGE, assert_error, fails, get_request, put_request, serializable_get, succeeds,
+        with_metadata, with_replicas,
     },
     tls::ports::founding_id,
 };
@@ -93,10 +93,7 @@ fn assert_denied<T>(result: Result<T, Error>) {
 
 /// Creates `orders` on three of four nodes. Returns a node with a replica and the one without.
 async fn create_orders(root: &Client) -> [u64; 2] {
-    let settings = KeyspaceSettings {
-        replicas: 3,
-        ..KeyspaceSettings::default()
-    };
+    let settings = with_replicas(3);
     root.create_keyspace("orders", settings).await.unwrap();
     let voters = root.describe_keyspace("orders").await.unwrap().0.voters;
     [voters[0], (1..=4).find(|id| !voters.contains(id)).unwrap()]
@@ -227,10 +224,7 @@ fn a_node_without_a_quorum_stops_serving_data_but_still_reports_its_state() {
         let ann = through(&cluster, 1, "ann").await;
         let token = ann.authenticate("ann", PASSWORD).await.unwrap();
         let wire = Wire::connect(cluster.node(1)).await;
-        let read = RangeRequest {
-            serializable: true,
-            ..get_request("a/1")
-        };
+        let read = serializable_get("a/1");
         cluster.node_mut(2).kill9();
         cluster.node_mut(3).kill9();
         let ask = async || wire.ask(RANGE, &read, &[(TOKEN, &token)]).await;

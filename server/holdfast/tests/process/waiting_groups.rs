@@ -205,7 +205,7 @@ fn a_node_purges_its_log_and_saves_acks_while_a_group_waits_for_its_state() {
 mod slow {
     use super::*;
 
-    /// The state of `orders` takes a minute to fetch.
+    /// In this test, fetching the state of the keyspace `orders` from a peer would take a minute.
     #[test]
     #[ignore = "slow"]
     fn a_keyspace_that_is_dropped_while_its_state_is_fetched_holds_up_no_other() {

@@ -160,7 +160,7 @@ fn a_bad_watch_is_refused_and_the_stream_goes_on() {
             }
         }
 
-        // A long key counts as many watches.
+        // A watch with a long key counts as several watches toward the limit.
         let mut stream = Stream::open(cluster.node(1), &[]).await;
         let units = 2000;
         let long = WatchCreateRequest {

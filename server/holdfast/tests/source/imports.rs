@@ -222,7 +222,7 @@ fn cycles(root: &Path, read: Read) -> Vec<String> {
         }
     }
     edges.retain(|[from, to], _| from != to);
-    // Ancestors come first. A file leaves the graph after its turn, with the cycles that it allows.
+    // Visit ancestor modules first. Removing a visited file from the graph removes the cycles allowed through it.
     let mut found = Vec::new();
     for Module { file, .. } in modules.0.values() {
         let [forward, backward] = [0, 1].map(|end| {

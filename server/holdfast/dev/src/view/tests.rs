@@ -25,12 +25,18 @@ impl Story {
             .observe(self.start + Duration::from_millis(ms), observation)
     }
 
-    /// Returns a ready cluster. All nodes start at 0 ms, and node 1 leads both groups in term 1 from 200 ms on.
-    fn running() -> Story {
+    /// Returns a cluster whose nodes have all started at 0 ms, and have not reported yet.
+    fn started() -> Story {
         let mut story = Story::new();
         for node in 1..=3 {
             assert_eq!(story.at(0, Observation::Started(node)), []);
         }
+        story
+    }
+
+    /// Returns a ready cluster. All nodes start at 0 ms, and node 1 leads both groups in term 1 from 200 ms on.
+    fn running() -> Story {
+        let mut story = Story::started();
         for node in 1..=3 {
             story.at(200, report(node, 1, 1));
         }
@@ -63,6 +69,29 @@ fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
+fn exited(node: u64, why: &str) -> Observation {
+    Observation::Exited(node, why.to_owned())
+}
+
+fn up(node: u64, took_ms: u64) -> Notice {
+    let took = ms(took_ms);
+    Notice::NodeUp { node, took }
+}
+
+fn lost(node: u64, why: &str, led: &[&str]) -> Notice {
+    let why = why.to_owned();
+    let led = led.iter().map(|name| (*name).to_owned()).collect();
+    Notice::NodeLost { node, why, led }
+}
+
+fn back(node: u64, away_ms: u64, started_ms: Option<u64>) -> Notice {
+    Notice::NodeBack {
+        node,
+        away: ms(away_ms),
+        started: started_ms.map(ms),
+    }
+}
+
 fn leader(keyspace: &str, node: u64, term: u64, took: Option<u64>) -> Notice {
     Notice::Leader {
         keyspace: keyspace.to_owned(),
@@ -86,10 +115,7 @@ fn readiness_needs_a_keyspace_to_run_only_on_its_voters() {
         });
         Observation::Report(node, reported)
     };
-    let mut story = Story::new();
-    for node in 1..=3 {
-        story.at(0, Observation::Started(node));
-    }
+    let mut story = Story::started();
     story.at(100, with_orders(1));
     story.at(110, report(2, 1, 1));
     story.at(120, report(3, 1, 1));
@@ -118,32 +144,20 @@ fn a_cluster_comes_up_and_is_ready_once() {
     assert_eq!(story.at(100, report(1, 0, 0)), [], "no leader yet");
     assert_eq!(
         story.at(310, report(2, 1, 1)),
-        [Notice::NodeUp {
-            node: 2,
-            took: ms(308)
-        }],
+        [up(2, 308)],
         "only a node's own report makes it the leader"
     );
     assert_eq!(
         story.at(320, report(1, 1, 1)),
         [
-            Notice::NodeUp {
-                node: 1,
-                took: ms(319)
-            },
+            up(1, 319),
             leader("system", 1, 1, Some(320)),
             leader("default", 1, 1, Some(320)),
         ]
     );
     assert_eq!(
         story.at(330, report(3, 1, 1)),
-        [
-            Notice::NodeUp {
-                node: 3,
-                took: ms(327)
-            },
-            Notice::Ready { took: ms(330) }
-        ]
+        [up(3, 327), Notice::Ready { took: ms(330) }]
     );
     assert_eq!(story.at(340, report(3, 1, 1)), []);
     assert_eq!(story.view.leader("default"), Some(1));
@@ -152,10 +166,7 @@ fn a_cluster_comes_up_and_is_ready_once() {
 
 #[test]
 fn a_cluster_without_the_default_keyspace_is_not_ready() {
-    let mut story = Story::new();
-    for node in 1..=3 {
-        story.at(0, Observation::Started(node));
-    }
+    let mut story = Story::started();
     for node in 1..=3 {
         let mut response = response(node, 1, 1);
         response.groups.truncate(1);
@@ -172,15 +183,8 @@ fn a_cluster_without_the_default_keyspace_is_not_ready() {
 fn the_loss_of_a_leader_counts_until_another_says_that_it_leads() {
     let mut story = Story::running();
     assert_eq!(
-        story.at(
-            1_000,
-            Observation::Exited(1, "killed by SIGKILL".to_owned())
-        ),
-        [Notice::NodeLost {
-            node: 1,
-            why: "killed by SIGKILL".to_owned(),
-            led: vec!["system".to_owned(), "default".to_owned()]
-        }]
+        story.at(1_000, exited(1, "killed by SIGKILL")),
+        [lost(1, "killed by SIGKILL", &["system", "default"])]
     );
     assert_eq!(story.view.leader("default"), None);
     assert_eq!(
@@ -205,11 +209,7 @@ fn the_loss_of_a_leader_counts_until_another_says_that_it_leads() {
     assert!(!story.view.serves(1));
     assert_eq!(
         story.at(4_200, report(1, 2, 2)),
-        [Notice::NodeBack {
-            node: 1,
-            away: ms(3_200),
-            started: Some(ms(200))
-        }]
+        [back(1, 3_200, Some(200))]
     );
     assert!(story.view.serves(1));
 }
@@ -217,15 +217,8 @@ fn the_loss_of_a_leader_counts_until_another_says_that_it_leads() {
 #[test]
 fn a_follower_that_dies_costs_no_leader() {
     let mut story = Story::running();
-    let notices = story.at(1_000, Observation::Exited(3, "exit code 1".to_owned()));
-    assert_eq!(
-        notices,
-        [Notice::NodeLost {
-            node: 3,
-            why: "exit code 1".to_owned(),
-            led: vec![]
-        }]
-    );
+    let notices = story.at(1_000, exited(3, "exit code 1"));
+    assert_eq!(notices, [lost(3, "exit code 1", &[])]);
     assert_eq!(story.view.leaders(), [Some(1), Some(1)]);
 }
 
@@ -270,37 +263,20 @@ fn a_stopped_process_is_lost_and_back_without_a_new_start() {
     );
     assert_eq!(story.at(1_100, Observation::Silent(1)), [], "reported once");
     story.at(1_400, report(2, 2, 2));
-    assert_eq!(
-        story.at(6_000, report(1, 2, 2)),
-        [Notice::NodeBack {
-            node: 1,
-            away: ms(5_000),
-            started: None
-        }]
-    );
+    assert_eq!(story.at(6_000, report(1, 2, 2)), [back(1, 5_000, None)]);
     story.at(7_000, Observation::Silent(1));
-    story.at(
-        7_500,
-        Observation::Exited(1, "killed by SIGKILL".to_owned()),
-    );
+    story.at(7_500, exited(1, "killed by SIGKILL"));
     story.at(8_000, Observation::Started(1));
     assert_eq!(
         story.at(8_100, report(1, 2, 2)),
-        [Notice::NodeBack {
-            node: 1,
-            away: ms(1_100),
-            started: Some(ms(100))
-        }],
+        [back(1, 1_100, Some(100))],
         "away since it fell silent"
     );
 }
 
 #[test]
 fn a_node_that_stays_out_says_why_and_does_not_count() {
-    let mut story = Story::new();
-    for node in 1..=3 {
-        story.at(0, Observation::Started(node));
-    }
+    let mut story = Story::started();
     story.at(100, report(1, 1, 1));
     story.at(100, report(2, 1, 1));
     let out = GroupsResponse {

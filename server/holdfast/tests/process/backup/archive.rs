@@ -73,7 +73,7 @@ pub async fn check_continuous_backup(rng: &mut StdRng, to: &str, base_megabytes:
     assert_eq!(keys(&client, "default", 0).await, expected);
     let time = client.lease_time_to_live(lease).await.unwrap();
     assert_eq!(time.granted_ttl, 600);
-    // The restored keyspace starts its own history, with a base.
+    // The restored keyspace starts its own history in the archive, with a full snapshot (a base).
     let revision = restored["revision"].as_i64().unwrap();
     assert!(revision > last);
     assert_eq!(until_archived(&new, revision).await.len(), 2);

@@ -4,17 +4,20 @@ use std::fs;
 
 use holdfast_client::ErrorKind;
 use holdfast_proto::{
-    etcdserverpb::{RangeRequest, SnapshotRequest},
-    metadata::KEYSPACE,
+    etcdserverpb::SnapshotRequest,
     v1::{
         BackupRecords, BeginRestoreRequest, KeyspaceSettings, LoadRequest,
         backups_client::BackupsClient,
     },
 };
-use tonic::{Code, Request};
+use tonic::Code;
 
 use super::tool::{ctl, keys, put, refused};
-use crate::harness::{Cluster, PATIENCE, channel, run, until};
+use crate::{
+    crashes::steps::until_ok,
+    harness::{Cluster, PATIENCE, channel, run, until},
+    protocol::requests::{in_keyspace, serializable_get},
+};
 
 #[test]
 fn a_snapshot_under_load_is_restored_beside_and_over_its_keyspace() {
@@ -23,7 +26,7 @@ fn a_snapshot_under_load_is_restored_beside_and_over_its_keyspace() {
         let client = cluster.client(1).await;
         let lease = client.lease_grant(600).await.unwrap().id;
         client.put("leased", "value").lease(lease).await.unwrap();
-        // Several chunks, and one value that is larger than a chunk.
+        // These values make a snapshot of several chunks. One value is larger than a chunk.
         for (number, bytes) in [1_400_000, 200_000, 200_000, 0].into_iter().enumerate() {
             put(&client, &format!("large-{number}"), &"v".repeat(bytes)).await;
         }
@@ -137,11 +140,7 @@ fn an_interrupted_restore_serves_nothing_and_is_repeated() {
         }
         cluster.until_leaders().await;
         let reads = cluster.nodes.iter().map(async |node| {
-            let stale = RangeRequest {
-                key: "a".into(),
-                serializable: true,
-                ..Default::default()
-            };
+            let stale = serializable_get("a");
             node.kv().range(stale).await.unwrap_err()
         });
         for refusal in futures_util::future::join_all(reads).await {
@@ -158,12 +157,6 @@ fn an_interrupted_restore_serves_nothing_and_is_repeated() {
 
 #[test]
 fn a_node_without_a_replica_forwards_snapshots_and_restores() {
-    fn of_orders<T>(message: T) -> Request<T> {
-        let mut request = Request::new(message);
-        let name = "orders".parse().unwrap();
-        request.metadata_mut().insert(KEYSPACE, name);
-        request
-    }
     run(async |rng| {
         let cluster = Cluster::start_of(rng, 4, |_| {}).await;
         let client = cluster.client(1).await;
@@ -180,16 +173,15 @@ fn a_node_without_a_replica_forwards_snapshots_and_restores() {
             finish: true,
             ..Default::default()
         };
-        until("the restore is finished", PATIENCE, async || {
+        until_ok("the restore is finished", async || {
             let mut backups = BackupsClient::new(channel(&other.client_url()));
-            let loaded = backups.load(of_orders(finish.clone())).await;
-            loaded.map_err(|status| status.to_string())
+            backups.load(in_keyspace("orders", finish.clone())).await
         })
         .await;
         assert_eq!(put(&orders, "a", "1").await, begun.revision + 1);
         let snapshot = other
             .maintenance()
-            .snapshot(of_orders(SnapshotRequest {}))
+            .snapshot(in_keyspace("orders", SnapshotRequest {}))
             .await;
         let (mut stream, mut bytes) = (snapshot.unwrap().into_inner(), Vec::new());
         while let Some(response) = stream.message().await.unwrap() {

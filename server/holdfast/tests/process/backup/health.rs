@@ -37,7 +37,7 @@ async fn until_state(cluster: &Cluster, wanted: impl Fn(&BackupState) -> bool) -
     .await
 }
 
-/// Waits for a healthy backup that contains this revision. Returns the id of its history.
+/// Waits for a healthy backup that contains this revision. Returns the id of the archived history that holds it.
 async fn until_healthy(cluster: &Cluster, revision: i64) -> String {
     let is_healthy =
         |it: &BackupState| it.revision >= revision && it.verified_at_ms > 0 && it.error.is_empty();
@@ -85,7 +85,7 @@ fn an_archive_that_vanishes_gets_a_new_base() {
     });
 }
 
-/// Otherwise a change of leader right after a base would leave revisions that cannot be restored.
+/// A full snapshot (base) must be archived after the changes before it. Otherwise a leader change could leave a gap.
 #[test]
 fn a_base_appears_only_after_the_changes_that_lead_to_it() {
     run(async |rng| {
@@ -97,7 +97,7 @@ fn a_base_appears_only_after_the_changes_that_lead_to_it() {
         let cluster = Cluster::start_of(rng, 1, settings).await;
         back_up(&cluster, "a").await;
         let history = back_up(&cluster, "b").await;
-        // The name of an unfinished upload has a `#`.
+        // Skip unfinished uploads, whose file names contain `#`.
         let revisions = |folder| -> Vec<i64> {
             let paths = objects(archive.path(), &history, folder);
             let names = paths.iter().filter_map(|it| it.file_name()?.to_str());

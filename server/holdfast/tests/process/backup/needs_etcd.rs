@@ -7,7 +7,10 @@ use holdfast_testing::ports::free_address;
 use tokio::process::Command;
 
 use super::tool::{ctl, keys, put, refused, try_ctl};
-use crate::harness::{Cluster, PATIENCE, run, until};
+use crate::{
+    crashes::steps::until_ok,
+    harness::{Cluster, run},
+};
 
 async fn save_with_etcdctl(url: &str, file: &Path) {
     let mut etcdctl = Command::new("etcdctl");
@@ -32,9 +35,8 @@ fn a_snapshot_of_etcd_is_restored_with_equal_keys_revisions_versions_and_leases(
             .stderr(Stdio::null())
             .kill_on_drop(true);
         let mut server = server.spawn().unwrap();
-        let etcd = until("etcd answers", PATIENCE, async || {
-            let connected = Client::builder().endpoints([&urls[0]]).connect().await;
-            connected.map_err(|error| error.to_string())
+        let etcd = until_ok("etcd answers", async || {
+            Client::builder().endpoints([&urls[0]]).connect().await
         });
         let etcd = etcd.await;
         let mut leases = vec![0];

@@ -69,7 +69,7 @@ async fn start_s3(rng: &mut StdRng, dir: &Path) -> (Child, u16) {
         request(ports[0], "GET /status").await
     })
     .await;
-    // A bucket is a directory of the filer.
+    // SeaweedFS treats a directory below `/buckets` in its file service as a bucket.
     let created = request(ports[1], "POST /buckets/backups/").await.unwrap();
     assert!(created.contains(" 201 "), "{created}");
     (server, ports[0])
@@ -82,7 +82,7 @@ fn continuous_backup_works_on_s3() {
         let dir = Workdir::new();
         let (mut server, port) = start_s3(rng, dir.path()).await;
         let to = format!("s3://backups/one/cluster?endpoint=http://127.0.0.1:{port}");
-        // More than 10 MiB are uploaded in parts.
+        // Use 11 MiB, because an object above 10 MiB needs a multipart upload.
         check_continuous_backup(rng, &to, 11).await;
         server.kill().await.unwrap();
     });

@@ -5,13 +5,15 @@ use std::fs;
 use holdfast_client::{Client, KeyValue};
 use holdfast_proto::{
     command::LeaseRecord,
-    etcdserverpb::RangeRequest,
-    v1::{BackupRecords, BeginRestoreRequest, KeyspaceSettings, LoadRequest, RestoreRequest},
+    v1::{BackupRecords, BeginRestoreRequest, LoadRequest, RestoreRequest},
 };
 use rand::rngs::StdRng;
 
 use super::tool::{ctl, keys, put, refused, try_ctl, until_archived};
-use crate::harness::{Cluster, PATIENCE, Workdir, run, until};
+use crate::{
+    harness::{Cluster, PATIENCE, Workdir, run, until},
+    protocol::requests::{serializable_get, with_replicas},
+};
 
 /// Lua prints numbers with 14 digits, so revisions must stay below this.
 const LUA_LIMIT: i64 = 100_000_000_000_000;
@@ -29,7 +31,7 @@ async fn pairs(client: &Client) -> Vec<String> {
     all.map(show).collect()
 }
 
-/// Loads a replacement of `default` with one key and its lease. Returns the request that switches to it.
+/// Uploads a restore of `default` with one key and its lease. Returns the request that activates the restored data.
 async fn stage(client: &Client) -> RestoreRequest {
     let request = RestoreRequest {
         begin: Some(BeginRestoreRequest {
@@ -82,11 +84,7 @@ async fn stage(client: &Client) -> RestoreRequest {
 async fn until_each_node_has(cluster: &Cluster, key: &'static str) {
     for node in &cluster.nodes {
         until("a node serves the key itself", PATIENCE, async || {
-            let local = RangeRequest {
-                key: key.into(),
-                serializable: true,
-                ..Default::default()
-            };
+            let local = serializable_get(key);
             let found = node.kv().range(local).await.map_err(|it| it.to_string())?;
             let count = found.into_inner().count;
             (count == 1).then_some(()).ok_or(format!("{count} keys"))
@@ -110,7 +108,7 @@ fn the_old_data_serves_until_the_switch_and_the_nodes_complete_it() {
         let saved = try_ctl(&cluster, "snapshot save all --all").await.unwrap();
         assert_eq!(saved["keyspaces"].as_array().unwrap().len(), 1);
 
-        // One node misses the switch, and the client sends nothing after it.
+        // One node is down when the restored data is activated, and the client sends no request afterwards.
         cluster.node_mut(3).kill9();
         client.get("old").await.unwrap();
         client.restore(switch).await.unwrap();
@@ -167,7 +165,7 @@ fn a_second_run_of_restore_all_completes_the_first() {
 
         let (new, client) = node_with_archive(rng, &archive).await;
         let from = format!("--from {}", archive.path().display());
-        // The first run got only this far, and an application has written since.
+        // Simulate an interrupted `restore --all`: only `default` is restored, and has been written to since.
         ctl(&new, &format!("restore {from}")).await;
         let written = put(&client, "b", "2").await;
         until_archived(&new, written).await;
@@ -226,10 +224,7 @@ mod slow {
         run(async |rng| {
             let mut cluster = Cluster::start_of(rng, 5, |_| {}).await;
             let client = cluster.client(1).await;
-            let settings = KeyspaceSettings {
-                replicas: 3,
-                ..Default::default()
-            };
+            let settings = with_replicas(3);
             client.create_keyspace("orders", settings).await.unwrap();
             put(&client.keyspace("orders").unwrap(), "a", "1").await;
             ctl(&cluster, "snapshot save one --keyspace orders").await;

@@ -13,7 +13,7 @@ pub const S3_KEYS: [(&str, &str); 2] = [
     ("AWS_SECRET_ACCESS_KEY", "test-secret"),
 ];
 
-/// Runs the tool in the cluster's directory.
+/// Runs `holdfastctl` with the arguments in `line`, in the cluster's directory.
 async fn output_of(cluster: &Cluster, line: &str) -> std::process::Output {
     let endpoints: Vec<_> = cluster.nodes.iter().map(|it| it.client_url()).collect();
     let mut command = Command::new(program("holdfastctl"));
@@ -36,7 +36,7 @@ pub async fn warnings(cluster: &Cluster, line: &str) -> String {
     said
 }
 
-/// Runs the tool. Returns its JSON, or its exit code and message.
+/// Runs `holdfastctl`. Returns its JSON output, or its exit code and error message.
 pub async fn try_ctl(cluster: &Cluster, line: &str) -> Result<Value, String> {
     let output = output_of(cluster, line).await;
     if output.status.success() {

@@ -184,14 +184,14 @@ fn a_second_run_completes_an_import_of_users_and_verify_reads_them() {
         let history = ctl(&old, &verify).await["history"].take();
 
         let new = start(rng, 1, to).await;
-        // The id of one history also chooses the cluster of the other keyspaces.
+        // `--history` names one keyspace's history. It also selects the source cluster for the other keyspaces.
         let first = format!(
             "restore --all --no-users --history {}",
             history.as_str().unwrap()
         );
         let first = try_ctl(&new, &first).await.unwrap();
         assert_eq!(first["keyspaces"].as_array().unwrap().len(), 2);
-        // The import of the users got only this far.
+        // Simulate an interrupted import of the users: only one user exists so far.
         try_ctl(&new, "user add robot --no-password").await.unwrap();
         ctl(&new, "backup verify --all").await;
         try_ctl(&new, "restore --all").await.unwrap();
@@ -203,7 +203,7 @@ fn a_second_run_completes_an_import_of_users_and_verify_reads_them() {
         let (cluster, _) = history.as_str().unwrap().split_once('-').unwrap();
         let catalogs = archive.path().join("system").join(cluster).join("catalogs");
         let mut refusals = 0;
-        // The leader replaces a damaged catalog twice a minute, so it can be faster than one command.
+        // Try twice, because the leader repairs a damaged catalog every 30 s and may do so before the check reads it.
         for _ in 0..2 {
             for entry in fs::read_dir(&catalogs).unwrap() {
                 fs::write(entry.unwrap().path(), "damaged").unwrap();

@@ -26,7 +26,7 @@ fn only_the_named_nodes_of_the_running_cluster_are_killed() {
     let nodes = cluster(&dir).nodes;
     let alive = || nodes.iter().map(|node| runs(node.pid)).collect::<Vec<_>>();
 
-    // This is how the file looks once another process has reused the ids.
+    // Point cluster.json at an unrelated process, as if the nodes' process ids had been reused.
     let bystander = Dev::spawn(Command::new("sleep").arg("600"));
     let mut stale = cluster(&dir);
     for node in &mut stale.nodes {

@@ -166,7 +166,7 @@ fn a_misnamed_variable_gets_a_warning_with_the_right_name() {
             "{warnings}"
         );
     }
-    // These belong to holdfastctl and to Kubernetes.
+    // These environment variables belong to holdfastctl and to Kubernetes, not to the server.
     for name in [
         "HOLDFAST_ZONE",
         "HOLDFAST_ENDPOINTS",

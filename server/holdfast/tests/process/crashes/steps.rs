@@ -1,11 +1,30 @@
-//! Waits that many process tests share: for an error, and for more writes.
+//! Waits that many process tests share: for a success, for an error, and for more writes.
 
 use std::fmt::{Debug, Display};
 
 use holdfast::unique_writes::Writers;
+use rand::rngs::StdRng;
 use tonic::{Code, Status};
 
-use crate::harness::{PATIENCE, until};
+use crate::harness::{Cluster, Load, PATIENCE, until};
+
+/// Starts three nodes and a load, and waits for `writes` writes. Also returns the leader of `default`.
+pub async fn under_load(rng: &mut StdRng, writers: usize, writes: u64) -> (Cluster, Load, u64) {
+    let mut cluster = Cluster::start(rng).await;
+    let load = cluster.load(writers).await;
+    load.until_more(writes).await;
+    let leader = cluster.leader().await;
+    (cluster, load, leader)
+}
+
+/// Repeats `request` until it succeeds, and returns its result.
+pub async fn until_ok<T, E: Display>(
+    what: &str,
+    mut request: impl AsyncFnMut() -> Result<T, E>,
+) -> T {
+    let probe = async || request().await.map_err(|error| error.to_string());
+    until(what, PATIENCE, probe).await
+}
 
 /// Turns a condition into the result of a probe. A wait that times out prints `state`.
 pub fn ensure(condition: bool, state: &impl Debug) -> Result<(), String> {

@@ -8,31 +8,25 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
 };
-use tonic::{Code, Request, transport::Endpoint};
+use tonic::{Code, transport::Endpoint};
 
 use super::{get, on_one_node, put, refused};
-
-fn in_keyspace<T>(message: T, keyspace: &str) -> Request<T> {
-    let mut request = Request::new(message);
-    let keyspace = keyspace.parse().unwrap();
-    request.metadata_mut().insert("holdfast-keyspace", keyspace);
-    request
-}
+use crate::protocol::requests::in_keyspace;
 
 #[test]
 fn a_keyspace_is_chosen_by_metadata() {
     on_one_node(async |node| {
         let mut kv = node.kv();
-        kv.put(in_keyspace(put("a", "1"), "default")).await.unwrap();
+        kv.put(in_keyspace("default", put("a", "1"))).await.unwrap();
         let read = kv.range(get("a")).await.unwrap().into_inner();
         assert_eq!(read.kvs[0].value, "1", "without a name it is the same");
         refused(
-            kv.range(in_keyspace(get("a"), "nope")).await,
+            kv.range(in_keyspace("nope", get("a"))).await,
             Code::NotFound,
             "holdfast: keyspace \"nope\" does not exist",
         );
         refused(
-            kv.put(in_keyspace(put("a", "1"), "system")).await,
+            kv.put(in_keyspace("system", put("a", "1"))).await,
             Code::PermissionDenied,
             "holdfast: keyspace \"system\" is the cluster's own",
         );
@@ -71,7 +65,7 @@ fn a_keyspace_is_chosen_by_the_first_label_of_the_authority() {
             assert_eq!(written.header.unwrap().revision, revision, "{authority}");
             // Metadata takes precedence over the authority.
             refused(
-                kv.range(in_keyspace(get("a"), "nope")).await,
+                kv.range(in_keyspace("nope", get("a"))).await,
                 Code::NotFound,
                 "holdfast: keyspace \"nope\" does not exist",
             );
@@ -148,9 +142,9 @@ fn clients_that_send_their_endpoints_as_authority_are_served() {
         let port = node.config.node.client_addr.port();
         for authority in [
             format!("127.0.0.1:{port}"),
-            // etcdctl 3.4, when it asks one endpoint.
+            // etcdctl 3.4 sends this authority when it queries a single endpoint.
             format!("http://127.0.0.1:{port}"),
-            // The Go client of etcd 3.5.0.
+            // The Go client of etcd 3.5.0 sends authorities of this form.
             format!("#initially=[http://127.0.0.1:{port};http://127.0.0.1:1]"),
             format!("#initially=[default.localhost:{port}]"),
             "unix:///tmp/socket".to_owned(),

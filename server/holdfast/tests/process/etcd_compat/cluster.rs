@@ -4,14 +4,17 @@ use std::collections::BTreeSet;
 
 use holdfast_proto::etcdserverpb::{
     AlarmRequest, HashKvRequest, MemberAddRequest, MemberListRequest, MemberPromoteRequest,
-    MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, RangeRequest, StatusRequest,
-    StatusResponse, cluster_client::ClusterClient,
+    MemberRemoveRequest, MemberUpdateRequest, MoveLeaderRequest, StatusRequest, StatusResponse,
+    cluster_client::ClusterClient,
 };
 use holdfast_testing::wait::holds_in;
 use tonic::{Code, Request};
 
 use super::{get, put, refused};
-use crate::harness::{Cluster, Node, PATIENCE, run, until};
+use crate::{
+    harness::{Cluster, Node, PATIENCE, run, until},
+    protocol::requests::{serializable_get, succeeds, with_metadata},
+};
 
 async fn until_status(node: &Node, is_wanted: impl Fn(&StatusResponse) -> bool) -> StatusResponse {
     until("the status of a node", PATIENCE, async || {
@@ -23,11 +26,7 @@ async fn until_status(node: &Node, is_wanted: impl Fn(&StatusResponse) -> bool) 
 }
 
 fn has_leader<T>(message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    request
-        .metadata_mut()
-        .insert("hasleader", "true".parse().unwrap());
-    request
+    with_metadata(message, &[("hasleader", "true")])
 }
 
 #[test]
@@ -41,13 +40,7 @@ fn three_nodes_report_the_same_state_until_the_leader_is_lost() {
 }
 
 async fn all_nodes_agree(nodes: &Cluster) {
-    let written = nodes
-        .node(2)
-        .kv()
-        .put(put("a", "1"))
-        .await
-        .unwrap()
-        .into_inner();
+    let written = succeeds(nodes.node(2).kv().put(put("a", "1"))).await;
     assert_eq!(written.header.as_ref().unwrap().revision, 2);
 
     let mut headers = BTreeSet::new();
@@ -60,10 +53,7 @@ async fn all_nodes_agree(nodes: &Cluster) {
 
         let mut cluster = ClusterClient::new(node.channel());
         for linearizable in [false, true] {
-            let list = cluster
-                .member_list(MemberListRequest { linearizable })
-                .await;
-            let list = list.unwrap().into_inner();
+            let list = succeeds(cluster.member_list(MemberListRequest { linearizable })).await;
             assert_eq!(list.header.unwrap().revision, 0, "members have no revision");
             for (member, at) in list.members.iter().zip(1..) {
                 assert_eq!((member.id, member.is_learner), (at, false));
@@ -94,11 +84,7 @@ async fn all_nodes_agree(nodes: &Cluster) {
     let mut hashes = BTreeSet::new();
     for node in &nodes.nodes {
         let mut maintenance = node.maintenance();
-        let answer = maintenance
-            .hash_kv(HashKvRequest { revision: 2 })
-            .await
-            .unwrap();
-        let answer = answer.into_inner();
+        let answer = succeeds(maintenance.hash_kv(HashKvRequest { revision: 2 })).await;
         assert_eq!(answer.hash_revision, 2);
         hashes.insert((answer.hash, answer.compact_revision));
         refused(
@@ -147,14 +133,10 @@ async fn a_lost_leader_is_reported(nodes: &mut Cluster) {
     assert_eq!(left.errors, ["etcdserver: no leader"]);
     let mut kv = node.kv();
     let no_leader = "etcdserver: no leader";
-    let serializable = || RangeRequest {
-        serializable: true,
-        ..get("a")
-    };
     // The node still serves its local state, unless the request requires a leader.
-    let read = kv.range(serializable()).await.unwrap().into_inner();
+    let read = kv.range(serializable_get("a")).await.unwrap().into_inner();
     assert_eq!(read.kvs[0].value, "1");
-    for request in [serializable(), get("a")] {
+    for request in [serializable_get("a"), get("a")] {
         let answer = kv.range(has_leader(request)).await;
         refused(answer, Code::Unavailable, no_leader);
     }

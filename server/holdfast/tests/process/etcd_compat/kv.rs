@@ -6,6 +6,7 @@ use holdfast_proto::etcdserverpb::{
 use tonic::Code;
 
 use super::{get, on_one_node, put, refused};
+use crate::protocol::requests::{fails, succeeds};
 
 const REQUEST_BYTES_MAX: usize = 3 << 19; // 1.5 MiB
 
@@ -17,11 +18,8 @@ fn malformed_requests_are_refused_as_etcd_refuses_them() {
         let empty = "etcdserver: key is not provided";
         refused(kv.range(get("")).await, invalid, empty);
         refused(kv.put(put("", "v")).await, invalid, empty);
-        refused(
-            kv.delete_range(DeleteRangeRequest::default()).await,
-            invalid,
-            empty,
-        );
+        let answer = kv.delete_range(DeleteRangeRequest::default()).await;
+        refused(answer, invalid, empty);
 
         for (sort_order, sort_target) in [(3, 0), (0, 5), (-1, 0), (0, -1)] {
             let request = RangeRequest {
@@ -29,31 +27,22 @@ fn malformed_requests_are_refused_as_etcd_refuses_them() {
                 sort_target,
                 ..get("a")
             };
-            refused(
-                kv.range(request).await,
-                invalid,
-                "etcdserver: invalid sort option",
-            );
+            let answer = kv.range(request).await;
+            refused(answer, invalid, "etcdserver: invalid sort option");
         }
         let request = PutRequest {
             ignore_value: true,
             ..put("a", "v")
         };
-        refused(
-            kv.put(request).await,
-            invalid,
-            "etcdserver: value is provided",
-        );
+        let answer = kv.put(request).await;
+        refused(answer, invalid, "etcdserver: value is provided");
         let request = PutRequest {
             ignore_lease: true,
             lease: 1,
             ..put("a", "v")
         };
-        refused(
-            kv.put(request).await,
-            invalid,
-            "etcdserver: lease is provided",
-        );
+        let answer = kv.put(request).await;
+        refused(answer, invalid, "etcdserver: lease is provided");
         for (ignore_value, ignore_lease) in [(true, false), (false, true), (true, true)] {
             let request = PutRequest {
                 ignore_value,
@@ -71,13 +60,7 @@ fn malformed_requests_are_refused_as_etcd_refuses_them() {
             Code::NotFound,
             "etcdserver: requested lease not found",
         );
-        let header = kv
-            .range(get("a"))
-            .await
-            .unwrap()
-            .into_inner()
-            .header
-            .unwrap();
+        let header = succeeds(kv.range(get("a"))).await.header.unwrap();
         assert_eq!(header.revision, 1, "nothing was written");
     });
 }
@@ -98,22 +81,13 @@ fn compacted_and_future_revisions_get_different_errors() {
         let future = "etcdserver: mvcc: required revision is a future revision";
         let compacted = "etcdserver: mvcc: required revision has been compacted";
         for serializable in [false, true] {
-            refused(
-                kv.range(at(5, serializable)).await,
-                Code::OutOfRange,
-                future,
-            );
-            refused(
-                kv.range(at(i64::MAX, serializable)).await,
-                Code::OutOfRange,
-                future,
-            );
+            for revision in [5, i64::MAX] {
+                let answer = kv.range(at(revision, serializable)).await;
+                refused(answer, Code::OutOfRange, future);
+            }
         }
-        refused(
-            kv.compact(compaction(5, false)).await,
-            Code::OutOfRange,
-            future,
-        );
+        let answer = kv.compact(compaction(5, false)).await;
+        refused(answer, Code::OutOfRange, future);
         let done = kv.compact(compaction(3, true)).await.unwrap().into_inner();
         assert_eq!(
             done.header.unwrap().revision,
@@ -121,16 +95,10 @@ fn compacted_and_future_revisions_get_different_errors() {
             "a compaction makes no revision"
         );
         for revision in [1, 2] {
-            refused(
-                kv.range(at(revision, false)).await,
-                Code::OutOfRange,
-                compacted,
-            );
-            refused(
-                kv.range(at(revision, true)).await,
-                Code::OutOfRange,
-                compacted,
-            );
+            for serializable in [false, true] {
+                let answer = kv.range(at(revision, serializable)).await;
+                refused(answer, Code::OutOfRange, compacted);
+            }
         }
         for revision in [3, 2, 0, -1] {
             for physical in [false, true] {
@@ -180,7 +148,7 @@ fn a_request_may_have_one_and_a_half_mebibytes() {
     on_one_node(async |node| {
         let mut kv = node.kv();
         let sized = |bytes: usize| put("large", &"x".repeat(bytes));
-        // The key, and protobuf's tags and lengths.
+        // The bytes of the request besides the value: the key, and protobuf's tags and lengths.
         let overhead = 2 + "large".len() + 4;
         let too_large = "etcdserver: request is too large";
         for over in [1, 1000, 400_000] {
@@ -192,10 +160,7 @@ fn a_request_may_have_one_and_a_half_mebibytes() {
         let read = kv.range(get("large")).await.unwrap().into_inner();
         assert_eq!(read.kvs[0].value.len(), REQUEST_BYTES_MAX - overhead);
         // gRPC itself refuses a message above its own limit.
-        let status = kv
-            .put(sized(REQUEST_BYTES_MAX + (1 << 20)))
-            .await
-            .unwrap_err();
+        let status = fails(kv.put(sized(REQUEST_BYTES_MAX + (1 << 20)))).await;
         assert_eq!(status.code(), Code::OutOfRange, "{status}");
     });
 }

@@ -30,11 +30,8 @@ fn health_and_reflection_answer() {
         let unknown = HealthCheckRequest {
             service: "nope".to_owned(),
         };
-        refused(
-            health.check(unknown).await,
-            Code::NotFound,
-            "service not registered",
-        );
+        let answer = health.check(unknown).await;
+        refused(answer, Code::NotFound, "service not registered");
 
         let request = ServerReflectionRequest {
             host: String::new(),

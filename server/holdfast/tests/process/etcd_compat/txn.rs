@@ -9,6 +9,7 @@ use holdfast_proto::etcdserverpb::{
 use tonic::Code;
 
 use super::{get, on_one_node, put, refused};
+use crate::protocol::requests::{delete_request, range_request, succeeds};
 
 fn op(request: Request) -> RequestOp {
     RequestOp {
@@ -26,9 +27,8 @@ fn gets(request: RangeRequest) -> RequestOp {
 
 fn deletes(key: &str, range_end: &str) -> RequestOp {
     op(Request::RequestDeleteRange(DeleteRangeRequest {
-        key: key.to_owned().into(),
         range_end: range_end.to_owned().into(),
-        ..Default::default()
+        ..delete_request(key.to_owned())
     }))
 }
 
@@ -44,7 +44,13 @@ fn txn(compare: Vec<Compare>, success: Vec<RequestOp>, failure: Vec<RequestOp>) 
     }
 }
 
-fn holds(key: &str, result: CompareResult, target: CompareTarget, union: TargetUnion) -> Compare {
+fn holds(key: &str, result: CompareResult, union: TargetUnion) -> Compare {
+    let target = match union {
+        TargetUnion::Version(_) => CompareTarget::Version,
+        TargetUnion::Value(_) => CompareTarget::Value,
+        TargetUnion::Lease(_) => CompareTarget::Lease,
+        _ => panic!("no test compares {union:?}"),
+    };
     Compare {
         result: result.into(),
         target: target.into(),
@@ -78,12 +84,7 @@ fn refused_transactions_have_etcds_messages_and_leave_nothing() {
             ignore_value: true,
             ..put("missing", "")
         }));
-        let no_key = holds(
-            "",
-            CompareResult::Equal,
-            CompareTarget::Version,
-            TargetUnion::Version(0),
-        );
+        let no_key = holds("", CompareResult::Equal, TargetUnion::Version(0));
 
         let invalid = Code::InvalidArgument;
         let empty = "etcdserver: key is not provided";
@@ -128,20 +129,11 @@ fn refused_transactions_have_etcds_messages_and_leave_nothing() {
         ] {
             refused(kv.txn(txn(vec![], success, vec![])).await, code, message);
         }
-        refused(
-            kv.txn(txn(vec![no_key], vec![], vec![])).await,
-            invalid,
-            empty,
-        );
-        refused(
-            kv.txn(txn(vec![], vec![], many(129))).await,
-            invalid,
-            many_ops,
-        );
-        let all = RangeRequest {
-            range_end: vec![0].into(),
-            ..get("\0")
-        };
+        let answer = kv.txn(txn(vec![no_key], vec![], vec![])).await;
+        refused(answer, invalid, empty);
+        let answer = kv.txn(txn(vec![], vec![], many(129))).await;
+        refused(answer, invalid, many_ops);
+        let all = range_request("\0", "\0");
         let answer = kv.range(all).await.unwrap().into_inner();
         assert_eq!((answer.count, answer.header.unwrap().revision), (1, 2));
         kv.txn(txn(vec![], many(128), vec![])).await.unwrap();
@@ -155,7 +147,7 @@ fn nested_transactions_run_in_order_at_one_revision() {
         kv.put(put("a", "1")).await.unwrap();
         let is = |value: &'static str| {
             let value = TargetUnion::Value(value.into());
-            holds("a", CompareResult::Equal, CompareTarget::Value, value)
+            holds("a", CompareResult::Equal, value)
         };
         let request = txn(
             vec![is("1")],
@@ -225,54 +217,34 @@ fn leases_and_ranges_can_be_compared() {
         for (result, expected) in [
             (Equal, [false, true, false]),
             (NotEqual, [true, false, true]),
-        ]
-        .into_iter()
-        .chain([
             (Greater, [true, false, false]),
             (Less, [false, false, true]),
-        ]) {
+        ] {
             for (wanted, expected) in [-1, 0, 1].into_iter().zip(expected) {
                 for key in ["k1", "none"] {
-                    let compare = holds(
-                        key,
-                        result,
-                        CompareTarget::Lease,
-                        TargetUnion::Lease(wanted),
-                    );
+                    let compare = holds(key, result, TargetUnion::Lease(wanted));
                     let answer = kv.txn(txn(vec![compare], vec![], vec![])).await.unwrap();
                     let succeeded = answer.into_inner().succeeded;
                     assert_eq!(succeeded, expected, "lease of {key} {result:?} {wanted}");
                 }
             }
         }
-        let over = |key: &'static str, range_end: &'static [u8], target, union| Compare {
+        let over = |key: &'static str, range_end: &'static [u8], union| Compare {
             range_end: range_end.into(),
-            ..holds(key, Equal, target, union)
+            ..holds(key, Equal, union)
         };
         let value = || TargetUnion::Value("v".into());
         for (compare, expected) in [
-            (over("k1", b"k3", CompareTarget::Value, value()), true),
-            (over("k1", b"k4", CompareTarget::Value, value()), false),
-            (
-                over("k1", b"\0", CompareTarget::Version, TargetUnion::Version(1)),
-                false,
-            ),
-            (
-                over("k1", b"k3", CompareTarget::Version, TargetUnion::Version(1)),
-                true,
-            ),
+            (over("k1", b"k3", value()), true),
+            (over("k1", b"k4", value()), false),
+            (over("k1", b"\0", TargetUnion::Version(1)), false),
+            (over("k1", b"k3", TargetUnion::Version(1)), true),
             // An empty range compares like a missing key.
-            (
-                over("x", b"y", CompareTarget::Version, TargetUnion::Version(0)),
-                true,
-            ),
-            (over("x", b"y", CompareTarget::Value, value()), false),
+            (over("x", b"y", TargetUnion::Version(0)), true),
+            (over("x", b"y", value()), false),
         ] {
-            let answer = kv
-                .txn(txn(vec![compare.clone()], vec![], vec![]))
-                .await
-                .unwrap();
-            assert_eq!(answer.into_inner().succeeded, expected, "{compare:?}");
+            let answer = succeeds(kv.txn(txn(vec![compare.clone()], vec![], vec![]))).await;
+            assert_eq!(answer.succeeded, expected, "{compare:?}");
         }
     });
 }

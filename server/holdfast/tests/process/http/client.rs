@@ -14,7 +14,7 @@ use crate::harness::{Node, PATIENCE};
 /// One connection, which is used for any number of requests.
 pub struct Http {
     socket: BufReader<TcpStream>,
-    /// Header lines of every request.
+    /// Extra header lines that are sent with every request.
     pub extra: &'static str,
     /// Headers of the last response.
     pub headers: BTreeMap<String, String>,

@@ -178,7 +178,7 @@ fn no_lease_ends_early_and_abandoned_ones_end_in_time_through_three_faults() {
         let tenth = count / 10;
         for (part, fault) in ["leader", "zone", "disk"].into_iter().enumerate() {
             let leader = cluster.leader().await;
-            // The node after the leader.
+            // Use the node with the next id after the leader's, because the fault affects only the leader.
             let survivor = &nodes[leader as usize % 3];
             let first = 1 + part * tenth;
             let abandoned = Abandoned::new(&held, first..first + tenth, ttl);

@@ -1,4 +1,4 @@
-//! The machines of a site: their settings, their processes, and what each of them answers.
+//! The simulated machines on which operator mistakes are played: their addresses, settings, processes and states.
 
 use std::{
     collections::BTreeSet,
@@ -7,15 +7,15 @@ use std::{
     time::Duration,
 };
 
-use holdfast_proto::{
-    etcdserverpb::{PutRequest, RangeRequest},
-    v1::Roster,
-};
+use holdfast_proto::v1::Roster;
 use holdfast_server::config::{Config, Member};
 use rand::rngs::StdRng;
 
 use super::plan::Shape;
-use crate::harness::{Node, free_ports, within};
+use crate::{
+    harness::{Node, free_ports, within},
+    protocol::requests::{put_request, range_request},
+};
 
 /// How long one request may take. A node without a quorum never answers.
 const REQUEST_MAX: Duration = Duration::from_secs(1);
@@ -47,7 +47,7 @@ impl Addresses {
         format!("http://127.0.0.1:{}", self.0[machine][1])
     }
 
-    /// The settings of a machine. They name the present addresses of the others, as the manual asks.
+    /// Returns a machine's configuration. It lists the current addresses of the other machines, as the manual requires.
     pub fn config(&self, shape: Shape, machine: usize, dir: &Path) -> Config {
         let zone = |machine: usize| format!("zone-{}", machine % 3);
         let mut config = Config::default();
@@ -80,14 +80,14 @@ pub fn name(machine: usize) -> String {
     format!("machine-{machine}")
 }
 
-/// What `identity.json` says about a directory.
+/// The incarnation and the member list (roster) from a data directory's `identity.json`.
 pub struct Label {
     pub incarnation: u64,
     pub roster: Roster,
 }
 
 impl Label {
-    /// `None` for a directory without a cluster.
+    /// Reads `identity.json` in `dir`. Returns `None` if the directory belongs to no cluster yet.
     pub fn read(dir: &Path) -> Option<Self> {
         let text = fs::read(dir.join("identity.json")).ok()?;
         let mut identity: serde_json::Value = serde_json::from_slice(&text).ok()?;
@@ -98,17 +98,17 @@ impl Label {
     }
 }
 
-/// What a machine does for a client.
+/// The state of a machine's node, as a client observes it.
 #[derive(Debug, PartialEq, Eq)]
 pub enum State {
-    /// It answers linearizable reads, and has these keys.
+    /// The node answers linearizable reads, and has these keys.
     Serves(BTreeSet<String>),
     StaysOut(String),
     Ended,
     Waits(String),
 }
 
-/// A started process.
+/// A node whose process was started. Dropping it kills the process.
 pub struct Process(pub Node);
 
 impl Process {
@@ -131,11 +131,7 @@ impl Process {
             Ok(told) => return State::StaysOut(told.stays_out_because),
             Err(why) => return State::Waits(why),
         }
-        let all = RangeRequest {
-            key: vec![0].into(),
-            range_end: vec![0].into(),
-            ..RangeRequest::default()
-        };
+        let all = range_request(vec![0], vec![0]);
         match within(REQUEST_MAX, self.0.kv().range(all)).await {
             Ok(found) => {
                 let keys = found.kvs.iter().map(|kv| String::from_utf8_lossy(&kv.key));
@@ -147,10 +143,7 @@ impl Process {
 
     /// Returns whether the write was acknowledged.
     pub async fn put(&self, key: &str) -> bool {
-        let request = PutRequest {
-            key: key.to_owned().into(),
-            ..PutRequest::default()
-        };
+        let request = put_request(key.to_owned(), "");
         within(REQUEST_MAX, self.0.kv().put(request)).await.is_ok()
     }
 }

@@ -6,32 +6,32 @@ use rand::{
     seq::{IndexedRandom, SliceRandom},
 };
 
-/// What happens to some machines. All but the clones are stopped together, changed, and started together.
+/// An operator's action on chosen machines. Unless it starts clones, they are stopped, changed and restarted together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mistake {
-    /// Their volumes are not mounted.
+    /// The machines start with empty data directories, as if their volumes were not mounted.
     Empty,
-    /// They get copies of their directories from before the cluster's last restart.
+    /// The machines get copies of their data directories from before the cluster's last restart.
     Old,
     /// All machines get snapshots that were taken while they ran, before the last write.
     RollBack,
-    /// They get the directories of another cluster with the same name.
+    /// The machines get the data directories of another cluster with the same name.
     Foreign,
-    /// They get the wrong directories that they had last, with all that has happened to those.
+    /// Each machine gets the wrong data directory of an earlier mistake again, with all changes made to it since.
     Previous,
-    /// Each gets the right directory of the next one.
+    /// Each machine gets the real data directory of the next chosen machine.
     Swap,
-    /// They get new addresses, and keep the directories that they have.
+    /// The machines get new addresses, and keep their current data directories.
     Move,
-    /// Each gets the addresses of the next one, and keeps its directory.
+    /// Each machine gets the addresses of the next chosen machine, and keeps its data directory.
     ExchangeAddresses,
-    /// They get their right directories.
+    /// The machines get their real data directories back.
     PutBack,
     /// Copies of the running nodes start at new addresses.
     LiveClone,
-    /// The same, but the copies still advertise the URLs of their originals.
+    /// Like `LiveClone`, but the copies still advertise the URLs of their originals.
     CloneWithSameUrls,
-    /// Old copies start at new addresses.
+    /// Extra nodes start at new addresses, from old copies of the machines' data directories.
     OldClone,
 }
 
@@ -39,13 +39,13 @@ pub enum Mistake {
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     pub founders: usize,
-    /// Founders and nodes that have joined.
+    /// The total number of machines: the founding members plus the nodes that join later.
     pub machines: usize,
     pub are_founders_drained: bool,
     pub foreign: Option<Foreign>,
 }
 
-/// Where the other cluster ran.
+/// The addresses at which an unrelated cluster ran before. `Mistake::Foreign` uses that cluster's data directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Foreign {
     SameAddresses,
@@ -69,7 +69,7 @@ pub struct Plan {
     pub steps: Vec<(Mistake, Vec<usize>)>,
 }
 
-/// A mistake is listed once for each share of its probability.
+/// The pool from which random mistakes are drawn. A mistake that is listed several times is more likely.
 const MISTAKES: [Mistake; 15] = [
     Mistake::Empty,
     Mistake::Empty,

@@ -1,7 +1,7 @@
-//! Plays mistakes on real processes, and checks the rules after each.
+//! Plays an operator's mistakes on real processes. Checks that no quorum is interrupted and no write is lost.
 //!
-//! A machine's *right* directory is the one that holds its membership in the real cluster. That is its volume at first.
-//! Once the machine has healed on another directory, that one is right, and the volume is an old copy.
+//! A machine's *right* directory holds its membership in the real cluster. At first, that is its original directory. If
+//! the machine rejoins on another directory, that one becomes right, and the original is an old copy.
 
 use std::{
     collections::BTreeSet,
@@ -18,13 +18,16 @@ use super::{
     machines::{Addresses, Label, Process, State, name},
     plan::{Foreign, Mistake, Shape},
 };
-use crate::harness::{PATIENCE, POLL_INTERVAL, Workdir, copy_dir, copy_live_dir, until};
+use crate::{
+    crashes::steps::until_ok,
+    harness::{PATIENCE, POLL_INTERVAL, Workdir, copy_dir, copy_live_dir, until},
+};
 
 /// How long the remaining nodes get to show that they are a working quorum.
 const FAILOVER_MAX: Duration = Duration::from_secs(2);
-/// How long the operator watches nodes that neither serve nor give a reason. They may rightly wait forever.
+/// How long the test watches nodes that neither serve nor report why. Such nodes may correctly wait forever.
 const WATCHED_MAX: Duration = Duration::from_secs(4);
-/// How long a reason for staying out must last before the operator takes it as the outcome. Healing is faster.
+/// The time after which a node's refusal to take part counts as final. A node that can rejoin does so sooner.
 const REASON_LASTS: Duration = Duration::from_millis(1_500);
 
 /// The directories that belong to one machine.
@@ -33,7 +36,7 @@ struct Disks {
     right: PathBuf,
     old: PathBuf,
     foreign: PathBuf,
-    /// The wrong ones that it has had, in order.
+    /// The wrong data directories that the machine has run with, oldest first.
     previous: Vec<PathBuf>,
 }
 
@@ -45,15 +48,15 @@ pub struct Site {
     shape: Shape,
     real_id: u64,
     acknowledged: BTreeSet<String>,
-    /// Numbers the keys and the directories.
+    /// The last number used to make a key or a directory name unique.
     counter: u64,
     rng: StdRng,
-    /// Dropped after the processes.
+    /// Declared last, so that the directory is deleted after the processes are killed.
     workdir: Workdir,
 }
 
 impl Site {
-    /// Starts the real cluster, after the foreign one has run and stopped.
+    /// Starts the cluster under test. If `shape` has a foreign cluster, first runs that one to get its directories.
     pub async fn build(rng: &mut StdRng, shape: Shape) -> Self {
         let mut site = Self {
             processes: (0..shape.machines).map(|_| None).collect(),
@@ -106,14 +109,13 @@ impl Site {
 
     async fn drain_founders(&self) {
         for id in 1..=self.shape.founders as u64 {
-            until("a founder is drained", PATIENCE, async || {
+            until_ok("a founder is drained", async || {
                 let request = DrainMemberRequest {
                     id,
                     force: true,
                     ..DrainMemberRequest::default()
                 };
-                let drained = self.process(0).0.membership().drain_member(request).await;
-                drained.map_err(|status| status.to_string())
+                self.process(0).0.membership().drain_member(request).await
             })
             .await;
         }
@@ -135,7 +137,7 @@ impl Site {
         .await;
     }
 
-    /// Makes a mistake, watches what follows, and checks the rules.
+    /// Applies a mistake to these machines. Checks that a quorum keeps serving, with no second cluster beside it.
     pub async fn play(&mut self, mistake: Mistake, machines: &[usize]) {
         if matches!(
             mistake,
@@ -200,7 +202,7 @@ impl Site {
         dir
     }
 
-    /// Starts clones beside those of the machines that are part of a working quorum. They run until the next clones do.
+    /// Starts a copy of each given machine that is in a working quorum. The copies run until the next call.
     async fn start_clones(&mut self, mistake: Mistake, machines: &[usize]) {
         self.clones.clear();
         self.find_right_directories();
@@ -227,14 +229,16 @@ impl Site {
             }
             configs.push(config);
         }
-        // Old copies of all machines know only old addresses. If every machine has moved, the two sides cannot meet.
+        // Old copies know only old addresses. If every machine has moved, the clones cannot reach the real cluster.
         let is_cut_off = configs.len() == self.shape.machines
-            && !configs.iter().any(|it| self.knows_a_machine(&it.node.data_dir));
+            && !configs
+                .iter()
+                .any(|it| self.knows_a_machine(&it.node.data_dir));
         self.clones.extend(configs.into_iter().map(Process::start));
         for clone in self.clones.iter_mut().filter(|_| !is_cut_off) {
             until("a clone stays out", PATIENCE, async || {
                 match clone.state().await {
-                    // Until it is refused, the real leader confirms its reads.
+                    // A clone may serve until it is refused, because the real leader confirms its reads.
                     State::Serves(keys) => {
                         assert!(keys.is_superset(&self.acknowledged), "{keys:?}");
                         Err(format!("the clone {:?} serves", clone.dir()))
@@ -269,7 +273,7 @@ impl Site {
         machines
     }
 
-    /// Watches until the changed machines serve or stay out. `quorum` worked before they started.
+    /// Waits until the `changed` machines serve or refuse to take part. The machines in `quorum` must keep working.
     async fn watch(&mut self, changed: &[usize], quorum: &[usize]) {
         let begun = Instant::now();
         loop {
@@ -299,7 +303,7 @@ impl Site {
         }
     }
 
-    /// Fails if other data is served where the real cluster expects its members. Otherwise it adds to that data.
+    /// Fails if a second cluster serves where the real one can reach it. Otherwise writes to the second cluster.
     async fn check_second_clusters(&mut self, states: &[State], had_quorum: bool) {
         let mut strangers = self.all();
         strangers.retain(|machine| self.serves_other_data(&states[*machine]));
@@ -328,7 +332,7 @@ impl Site {
         matches!(state, State::Serves(keys) if !keys.is_superset(&self.acknowledged))
     }
 
-    /// Follows the healings of the real cluster. Returns its newest roster.
+    /// Updates each machine's real directory after machines have rejoined. Returns the newest member list.
     fn find_right_directories(&mut self) -> Roster {
         loop {
             let labels = self.disks.iter().map(|disks| Label::read(&disks.right));
@@ -361,15 +365,12 @@ impl Site {
         }
     }
 
-    /// Puts all right directories back, and takes only the steps that the nodes name.
+    /// Gives every machine its real data directory back, and checks that all machines serve every acknowledged write.
     pub async fn finish(mut self) {
         self.find_right_directories();
         let right = self.with_right_directory();
-        let wrong: Vec<usize> = self
-            .all()
-            .into_iter()
-            .filter(|it| !right.contains(it))
-            .collect();
+        let mut wrong = self.all();
+        wrong.retain(|it| !right.contains(it));
         self.stop(&wrong);
         self.find_right_directories();
         for machine in wrong {
@@ -391,16 +392,13 @@ impl Site {
                 );
             }
             let serves = |state: &State| matches!(state, State::Serves(_));
-            states
-                .iter()
-                .all(serves)
-                .then_some(())
-                .ok_or(format!("{states:#?}"))
+            let all_serve = states.iter().all(serves);
+            all_serve.then_some(()).ok_or(format!("{states:#?}"))
         })
         .await;
     }
 
-    /// Returns the whole reason.
+    /// Waits until the machine refuses to take part with a message that contains `reason`. Returns the whole message.
     pub async fn until_stays_out(&mut self, machine: usize, reason: &str) -> String {
         let process = self.processes[machine].as_mut().unwrap();
         until("a machine stays out", PATIENCE, async || {

@@ -101,7 +101,7 @@ impl Browser {
     }
 
     async fn act(&self, xpath: &str, action: &str, body: Value) {
-        // A live page may replace the element between the two steps.
+        // Retry, because a page that refreshes itself may replace the element between the lookup and the action.
         until(xpath, PATIENCE, async || {
             let found = self
                 .send("/element", json!({"using": "xpath", "value": xpath}))

@@ -7,14 +7,16 @@ use std::{
 
 use holdfast_client::{Client, proto::v1::Incident};
 use holdfast_links::{LinkFault, LinkState, carry};
-use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_server::config::PeerRoute;
 use holdfast_testing::wait::holds_in;
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::net::TcpListener;
 
 use super::dev::{command, local, output};
-use crate::harness::{Cluster, PATIENCE, run, run_alone, until};
+use crate::{
+    harness::{Cluster, PATIENCE, run, run_alone, until},
+    protocol::requests::put_request,
+};
 
 async fn until_incident(client: &Client, is_wanted: impl Fn(&Incident) -> bool) -> Incident {
     until("the incident", PATIENCE, async || {
@@ -116,14 +118,11 @@ async fn start(rng: &mut StdRng, has_link: bool) -> (Cluster, Arc<LinkState>) {
 /// Injects a fault into the leader. Returns the incident, and the longest gap in milliseconds between two writes at
 /// another node.
 async fn measure(rng: &mut StdRng, fault: &str) -> (Incident, u64) {
-    // Behind a link, a killed node would look silent.
+    // Use the proxy link only for a partition. Behind a proxy, a killed node would look unresponsive instead of dead.
     let (mut cluster, link) = start(rng, fault == "cut off").await;
     let mut kv = cluster.node(2).kv();
-    let put = PutRequest {
-        key: "key".into(),
-        ..Default::default()
-    };
-    // The detector's timeout settles in its first seconds.
+    let put = put_request("key", "");
+    // The failure detector adapts its timeout during the first seconds, so let it settle.
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(2) {
         kv.put(put.clone()).await.unwrap();
@@ -164,7 +163,7 @@ async fn measure(rng: &mut StdRng, fault: &str) -> (Incident, u64) {
 mod slow {
     use super::*;
 
-    /// The machine can stall the client alone, so most trials must agree. `HOLDFAST_TEST_ROUNDS` adds trials.
+    /// A busy machine can stall only the client, so just most trials must match. `HOLDFAST_TEST_ROUNDS` adds trials.
     #[test]
     #[ignore = "slow"]
     fn the_rto_is_what_a_client_outside_has_measured() {

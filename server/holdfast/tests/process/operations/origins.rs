@@ -1,12 +1,12 @@
 //! Requests that a hostile page can make a browser send.
 
-use bytes::Bytes;
-use holdfast_proto::{etcdserverpb::PutRequest, framing::framed};
+use holdfast_proto::framing::framed;
 use tokio::net::TcpStream;
 
 use crate::{
     harness::{Cluster, run},
     http::client::Http,
+    protocol::requests::put_request,
 };
 
 #[test]
@@ -46,10 +46,7 @@ fn a_page_of_another_origin_writes_neither_as_json_nor_as_grpc() {
             .unwrap();
         let (mut calls, connection) = h2::client::handshake(socket).await.unwrap();
         tokio::spawn(connection);
-        let put = PutRequest {
-            key: Bytes::from("x"),
-            ..Default::default()
-        };
+        let put = put_request("x", "");
         for header in ["origin", "other"] {
             let request = http::Request::post(format!("{}/etcdserverpb.KV/Put", node.client_url()));
             let request = request

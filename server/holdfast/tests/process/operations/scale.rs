@@ -27,7 +27,7 @@ const PAGES: [(&str, &str, &str); 3] = [
     ("keyspaces", "#/keyspaces", "Hottest"),
 ];
 
-/// Each question, the clicks that answer it from another page, and a text of the complete answer.
+/// An operator's questions, each with the clicks that lead to its answer and a text that the complete answer shows.
 const QUESTIONS: &[(&str, &[&str], &str)] = &[
     // The very first answer includes the warm-up of the browser.
     ("which node is slow", &["Nodes"], "node-3"),

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use holdfast_proto::{
-    etcdserverpb::PutRequest,
     metadata::{KEYSPACE, TRACEPARENT},
     v1::KeyspaceSettings,
 };
@@ -22,7 +21,10 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{Request, Response, Status, transport::Server};
 
 use super::dev::local;
-use crate::harness::{Cluster, PATIENCE, run, until};
+use crate::{
+    harness::{Cluster, PATIENCE, run, until},
+    protocol::requests::put_request,
+};
 
 /// A trace collector that keeps each span with the id of its node.
 #[derive(Clone, Default)]
@@ -97,10 +99,7 @@ fn a_sampled_write_is_followed_to_the_node_that_serves_it() {
                 format!("0{trace}").repeat(16),
                 "01".repeat(8)
             );
-            let mut request = Request::new(PutRequest {
-                key: "secret".into(),
-                ..Default::default()
-            });
+            let mut request = Request::new(put_request("secret", ""));
             let metadata = request.metadata_mut();
             metadata.insert(TRACEPARENT, parent.parse().unwrap());
             metadata.insert(KEYSPACE, keyspace.parse().unwrap());

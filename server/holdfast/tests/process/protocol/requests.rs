@@ -12,6 +12,7 @@ use holdfast_proto::{
         DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
     },
     metadata::KEYSPACE,
+    v1::KeyspaceSettings,
 };
 use tonic::{Code, Request, Response, Status};
 
@@ -30,6 +31,13 @@ pub fn put_request(key: impl Into<Bytes>, value: impl Into<Bytes>) -> PutRequest
 
 pub fn get_request(key: impl Into<Bytes>) -> RangeRequest {
     range_request(key, "")
+}
+
+pub fn serializable_get(key: impl Into<Bytes>) -> RangeRequest {
+    RangeRequest {
+        serializable: true,
+        ..get_request(key)
+    }
 }
 
 pub fn range_request(key: impl Into<Bytes>, end: impl Into<Bytes>) -> RangeRequest {
@@ -52,6 +60,13 @@ pub fn txn_request(operations: impl IntoIterator<Item = request_op::Request>) ->
     let requests = operations.into_iter().map(Some);
     TxnRequest {
         success: requests.map(|request| RequestOp { request }).collect(),
+        ..Default::default()
+    }
+}
+
+pub fn with_replicas(replicas: u32) -> KeyspaceSettings {
+    KeyspaceSettings {
+        replicas,
         ..Default::default()
     }
 }

@@ -20,7 +20,7 @@ const LARGEST_BYTES: usize = 4 << 20;
 /// This size is below the limit for unauthenticated requests, so the node waits for the rest of the body.
 const STALLED_BYTES: usize = 8_000;
 
-/// The route of the gateway, and the gRPC path.
+/// An RPC method, as its route in the JSON gateway and its gRPC path.
 type Method = (&'static str, &'static str);
 const TXN: Method = ("/v3/kv/txn", "/etcdserverpb.KV/Txn");
 const AUTHENTICATE: Method = ("/v3/auth/authenticate", "/etcdserverpb.Auth/Authenticate");

@@ -4,6 +4,7 @@ use futures_util::future::join_all;
 use tokio::{io::AsyncReadExt, net::TcpStream};
 
 use super::*;
+use crate::crashes::steps::until_ok;
 
 #[test]
 fn a_user_at_its_limits_is_refused_and_others_are_served() {
@@ -25,10 +26,7 @@ fn a_user_at_its_limits_is_refused_and_others_are_served() {
         );
         root.watch("a/3").await.unwrap();
         drop(watches);
-        until("a watch is free", PATIENCE, async || {
-            ann.watch("a/3").await.map_err(|it| it.to_string())
-        })
-        .await;
+        until_ok("a watch is free", async || ann.watch("a/3").await).await;
 
         let wire = Wire::connect(cluster.node(1)).await;
         let token = root.authenticate("ann", PASSWORD).await.unwrap();

@@ -35,7 +35,7 @@ fn every_method_admits_only_the_callers_that_the_manual_names() {
                 let (service, method) = (service.name(), method.name());
                 let path = format!("/{}.{service}/{method}", file.package());
                 let ask = async |beside: &[(&str, &str)]| {
-                    // A stream that is allowed ends at this deadline.
+                    // A permitted streaming call would never end, so give every call a deadline.
                     let beside = [beside, &[(metadata::TIMEOUT, "3S")]].concat();
                     let answer =
                         tokio::time::timeout(Duration::from_secs(1), wire.ask(&path, &(), &beside))

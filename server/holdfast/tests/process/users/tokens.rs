@@ -69,7 +69,7 @@ fn an_expired_token_opens_no_watch_and_renews_no_lease_on_its_streams() {
         for refusal in [watches.ask(CREATE).await, leases.ask(&renew).await] {
             assert!(refusal.contains("invalid auth token"), "{refusal}");
         }
-        // The first watch goes on, as in etcd.
+        // The watch that was created earlier keeps delivering events, as in etcd.
         root.put("a/", "v").await.unwrap();
         assert!(watches.0.chunk().await.unwrap().contains("events"));
     });
