@@ -76,7 +76,7 @@ pub enum Fault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SetsBack {
     /// No node. A node that is cut off, paused or slow keeps its state.
-    Nobody,
+    NoNode,
     /// The nodes that the fault's events name. They exit, may exit, or have their files changed.
     Named,
     /// All nodes, because the fault also restarts nodes that its events do not name.
@@ -184,7 +184,7 @@ impl Fault {
             | Fault::IdleConnections
             | Fault::Compact
             | Fault::MoveLeader
-            | Fault::BusyMachine => SetsBack::Nobody,
+            | Fault::BusyMachine => SetsBack::NoNode,
         }
     }
 

@@ -14,8 +14,8 @@ use std::sync::LazyLock;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args as _, Command, FromArgMatches as _};
 
-use holdfast_server::build::Commit;
 use holdfast_dev::DevArgs;
+use holdfast_server::build::Commit;
 use holdfast_server::config::settings::{Kind, SETTINGS, Setting};
 use holdfast_server::config::{self, Config, Given};
 

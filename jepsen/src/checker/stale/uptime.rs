@@ -14,7 +14,7 @@ fn sets_back(nemesis: &str) -> SetsBack {
         return SetsBack::Named;
     };
     let worst = faults.into_iter().map(|fault| fault.sets_back()).max();
-    worst.unwrap_or(SetsBack::Nobody)
+    worst.unwrap_or(SetsBack::NoNode)
 }
 
 /// For each node: the faults that may have reset it to an older state.
@@ -38,7 +38,7 @@ impl Uptime {
             // These phases only report the effect of a fault. They do not change any node.
             let is_observation =
                 matches!(fault.phase, Phase::Seen | Phase::Unseen | Phase::Disproved);
-            if !is_observation && sets_back(&fault.nemesis) != SetsBack::Nobody {
+            if !is_observation && sets_back(&fault.nemesis) != SetsBack::NoNode {
                 faults
                     .entry(fault.fault)
                     .or_default()

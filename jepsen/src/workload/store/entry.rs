@@ -86,7 +86,13 @@ mod tests {
         };
         let is_readable = |key: &'static str, value: &'static str| {
             let (key, value) = (key.into(), value.into());
-            store.entry(&KeyValue { key, value, ..KeyValue::default() }).is_ok()
+            store
+                .entry(&KeyValue {
+                    key,
+                    value,
+                    ..KeyValue::default()
+                })
+                .is_ok()
         };
         assert!(is_readable("run/watched/00000001", "7"));
         assert!(is_readable("run/r/00000001", "7 .."));

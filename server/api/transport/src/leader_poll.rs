@@ -113,7 +113,7 @@ async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspac
                 group.learn_read_index(led.read_index, at);
             }
         }
-        keyspaces.led.told(peer, led_there);
+        keyspaces.led.record(peer, led_there);
     }
 }
 

@@ -204,7 +204,10 @@ mod tests {
         let disk = DiskSpace::new(256 * MIB);
         assert_eq!(disk.record_measurement(&[space(10_000, 20_000)], 0), None);
         assert!(!disk.is_short());
-        assert_eq!(disk.record_measurement(&[space(255, 20_000)], 0), Some(SpaceChange::Short));
+        assert_eq!(
+            disk.record_measurement(&[space(255, 20_000)], 0),
+            Some(SpaceChange::Short)
+        );
         assert!(disk.is_short());
         assert_eq!(
             disk.record_measurement(&[space(300, 20_000)], 0),
@@ -212,7 +215,10 @@ mod tests {
             "a little more free space is not enough"
         );
         assert!(disk.is_short());
-        assert_eq!(disk.record_measurement(&[space(320, 20_000)], 0), Some(SpaceChange::Enough));
+        assert_eq!(
+            disk.record_measurement(&[space(320, 20_000)], 0),
+            Some(SpaceChange::Enough)
+        );
         assert!(!disk.is_short());
     }
 
@@ -221,17 +227,26 @@ mod tests {
         let disk = DiskSpace::new(256 * MIB);
         assert_eq!(disk.reserve(160 * MIB), 40 * MIB);
         assert_eq!(disk.record_measurement(&[space(60, 160)], 0), None);
-        assert_eq!(disk.record_measurement(&[space(39, 160)], 0), Some(SpaceChange::Short));
+        assert_eq!(
+            disk.record_measurement(&[space(39, 160)], 0),
+            Some(SpaceChange::Short)
+        );
     }
 
     #[test]
     fn memory_tables_count_as_used_space_and_the_fullest_file_system_decides() {
         let disk = DiskSpace::new(100 * MIB);
         assert_eq!(disk.record_measurement(&[space(200, 1000)], 20 * MIB), None);
-        assert_eq!(disk.record_measurement(&[space(200, 1000)], 30 * MIB), Some(SpaceChange::Short));
+        assert_eq!(
+            disk.record_measurement(&[space(200, 1000)], 30 * MIB),
+            Some(SpaceChange::Short)
+        );
         let disk = DiskSpace::new(100 * MIB);
         let spaces = [space(10_000, 20_000), space(50, 1000)];
-        assert_eq!(disk.record_measurement(&spaces, 0), Some(SpaceChange::Short));
+        assert_eq!(
+            disk.record_measurement(&spaces, 0),
+            Some(SpaceChange::Short)
+        );
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub struct LeaderCache(RwLock<HashMap<NodeId, HashMap<GroupId, Instant>>>);
 
 impl LeaderCache {
     /// Replaces the list of groups that `leader` claims to lead.
-    pub fn told(&self, leader: NodeId, groups: HashMap<GroupId, Instant>) {
+    pub fn record(&self, leader: NodeId, groups: HashMap<GroupId, Instant>) {
         self.0.write().insert(leader, groups);
     }
 
@@ -41,12 +41,12 @@ mod tests {
         let led = LeaderCache::default();
         let now = Instant::now();
         let earlier = now.checked_sub(Duration::from_secs(2)).unwrap();
-        led.told(1, HashMap::from([(7, earlier), (8, earlier)]));
-        led.told(2, HashMap::from([(7, now)]));
+        led.record(1, HashMap::from([(7, earlier), (8, earlier)]));
+        led.record(2, HashMap::from([(7, now)]));
         let leader = |group| led.leader(group).map(|(node, _)| node);
         assert_eq!((leader(7), leader(8), leader(9)), (Some(2), Some(1), None));
-        led.told(1, HashMap::new());
-        led.told(2, HashMap::new());
+        led.record(1, HashMap::new());
+        led.record(2, HashMap::new());
         assert_eq!((leader(7), leader(8)), (None, None));
     }
 }

@@ -211,7 +211,7 @@ impl Reconciler {
 
     async fn reconcile(&mut self, contents: &Contents) -> Result<(), ReconcileError> {
         if let Some(system) = self.registry.system() {
-            self.registry.brief_new(&system);
+            self.registry.configure_new(&system);
         }
         for keyspace in contents.keyspaces.values() {
             self.registry.configure_group(keyspace);

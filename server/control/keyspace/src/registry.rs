@@ -130,7 +130,7 @@ impl Registry {
 
     /// Sets the election order and limits of a starting group from the local registry, so that its first leader is in
     /// the home zone.
-    pub fn brief_new(&self, group: &Group) {
+    pub fn configure_new(&self, group: &Group) {
         if group.id() == SYSTEM_GROUP {
             let system = Keyspace {
                 voters: self.members.now().nodes().map(|member| member.id).collect(),

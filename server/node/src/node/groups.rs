@@ -252,7 +252,7 @@ impl Inner {
             },
         );
         group.raft().shared().expect_restore(restored_revision);
-        self.context.registry.brief_new(&group);
+        self.context.registry.configure_new(&group);
         if let Err(e) = self.take_part(&group, &voters).await {
             // The group is not registered yet, so nothing else would stop it.
             raft.shutdown().await;

@@ -30,7 +30,7 @@ mod voters;
 
 pub use self::{
     report::{Report, Reporter, State},
-    shell::{Detector, DetectorError, ConnectionSender, FIRST_BYTE, PeerList, PeerTrust, Watched},
+    shell::{ConnectionSender, Detector, DetectorError, FIRST_BYTE, PeerList, PeerTrust, Watched},
     suspicions::{Evidence, Stall, Suspicion, Suspicions},
     voters::{NodeId, Voters},
 };

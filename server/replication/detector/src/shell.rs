@@ -222,7 +222,10 @@ impl Detector {
 /// Stops the detector's thread, without sending a goodbye to the peers and without waiting.
 impl Drop for Detector {
     fn drop(&mut self) {
-        self.connection_sender.wakeup.stops.store(true, Ordering::Release);
+        self.connection_sender
+            .wakeup
+            .stops
+            .store(true, Ordering::Release);
         self.connection_sender.wakeup.wake();
     }
 }

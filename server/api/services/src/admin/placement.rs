@@ -32,8 +32,8 @@ impl PlacementService {
 fn unanswered(error: ReportError) -> Status {
     match error {
         ReportError::Registry(error) => status::registry(error),
-        ReportError::NothingOfThatName(_) => invalid(error),
-        ReportError::NobodyDecides | ReportError::Silent { .. } | ReportError::NotYet(_) => {
+        ReportError::UnknownTarget(_) => invalid(error),
+        ReportError::NoController | ReportError::Silent { .. } | ReportError::NotYet(_) => {
             Status::unavailable(format!("holdfast: {error}"))
         }
     }

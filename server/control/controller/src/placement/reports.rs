@@ -45,7 +45,7 @@ pub enum ReportError {
         "the system group has no leader, so no placement controller runs: see `holdfastctl status` for nodes that \
          are down"
     )]
-    NobodyDecides,
+    NoController,
     /// The node that runs the placement controller did not answer.
     #[error(
         "node {node} runs the placement controller and did not answer within {} ms: {why}; ask again: another node \
@@ -62,7 +62,7 @@ pub enum ReportError {
     NotYet(String),
     /// A what-if request names a zone or a node that does not exist.
     #[error("lost = {0}")]
-    NothingOfThatName(String),
+    UnknownTarget(String),
 }
 
 /// Builds placement reports for operators: the overview, explanations and what-if analyses.
@@ -179,7 +179,7 @@ impl Reports {
             let explained = self.explain_unplaced(&keyspace).await?;
             return Ok(Explanation { owner, ..explained });
         }
-        let node = self.decided_by().ok_or(ReportError::NobodyDecides)?;
+        let node = self.decided_by().ok_or(ReportError::NoController)?;
         let request = peer::ExplainRequest {
             group_id: keyspace.group_id,
         };
@@ -229,7 +229,7 @@ impl Reports {
             .nodes()
             .map(|member| (member.id, member.zone.as_str()))
             .collect();
-        let lost = lost_nodes(lost, &zones).map_err(ReportError::NothingOfThatName)?;
+        let lost = lost_nodes(lost, &zones).map_err(ReportError::UnknownTarget)?;
         let state = self.observe_all().await?;
         let mut outlooks = what_if(&state.observed, &BTreeSet::new(), &lost).keyspaces;
         let keyspaces = state.keyspaces.iter().filter_map(|keyspace| {

@@ -158,7 +158,14 @@ async fn collect_garbage(group: Weak<Group>) {
             let mut is_left = false;
             if compact > *group.collected.borrow() {
                 loop {
-                    if group.raft.shared().store().wait_for_capacity().await.is_err() {
+                    if group
+                        .raft
+                        .shared()
+                        .store()
+                        .wait_for_capacity()
+                        .await
+                        .is_err()
+                    {
                         return;
                     }
                     match group.raft.gc_step(limits::GC_STEP_RECORDS_MAX).await {
