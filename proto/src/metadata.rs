@@ -16,9 +16,9 @@ pub const CLIENT_ID: &str = "holdfast-client-id";
 pub const REQUEST_SEQ: &str = "holdfast-request-seq";
 /// With the value `1`: an earlier attempt of this write may have taken effect.
 pub const RETRY: &str = "holdfast-retry";
-/// With the value `true`: refuse at once when the node sees no leader. etcd's own key.
+/// With the value `true`: refuse at once when the node sees no leader. etcd uses the same metadata key.
 pub const HAS_LEADER: &str = "hasleader";
-/// The token that `Authenticate` has returned. etcd's own key.
+/// The token that `Authenticate` has returned. etcd uses the same metadata key.
 pub const TOKEN: &str = "token";
 /// The client's deadline (gRPC over HTTP/2, "Timeout").
 pub const TIMEOUT: &str = "grpc-timeout";

@@ -94,7 +94,8 @@ impl Cluster {
         let _ = timeout(self.settings.earlier_seeds_timeout, chosen).await;
     }
 
-    /// Waits until the cluster is chosen, unless there is only one seed or all seeds have failed.
+    /// Waits until a seed's answer has set the client's cluster id. Returns early with one seed, or if all seeds
+    /// failed.
     pub(crate) async fn wait_for_choice(&self) {
         self.wait_until(|endpoints| {
             self.id().is_some() || endpoints.len() == 1 || !endpoints.iter().any(is_pending)

@@ -32,7 +32,7 @@ use tonic::{
 
 use crate::tls::Channel;
 
-/// Number of answered requests kept for duplication. The store remembers clearly more than this per client.
+/// Number of answered requests that are kept to be sent again. The store remembers more than this per client.
 const REMEMBERED: usize = 100;
 /// On average, one in this number of requests is followed by a duplicate.
 const REPEAT_ONE_IN: u32 = 3;

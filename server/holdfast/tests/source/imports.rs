@@ -194,7 +194,7 @@ impl Crate {
                 } else {
                     ("*", path)
                 };
-                // Globs of other crates would be looked up through each other, in every order.
+                // Skip glob imports from other crates: following them takes exponential time.
                 let is_local =
                     |it: &(String, Name)| it.0 != "*" || !it.1[0].starts_with("holdfast_");
                 let mut imports = imports.iter().filter(|it| it.0 == name && is_local(it));

@@ -28,7 +28,7 @@ pub enum RuleError {
     /// Another member has the name or the peer URL.
     #[error("member {id} already has this {what}")]
     Taken {
-        /// `name` or `peer URL`.
+        /// The attribute that is not unique: `name` or `peer URL`.
         what: &'static str,
         /// The member that already has the value.
         id: NodeId,

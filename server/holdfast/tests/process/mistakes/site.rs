@@ -181,7 +181,7 @@ impl Site {
         self.watch(&changed, &quorum).await;
     }
 
-    /// The directory that a machine starts with after a mistake.
+    /// Returns the data directory that `machine` starts with after the operator's `mistake`, such as an old copy.
     fn choose(&mut self, mistake: Mistake, machine: usize, next: usize, had: &Path) -> PathBuf {
         let disks = &self.disks[machine];
         let is_wrong = |dir: &&PathBuf| **dir != disks.right && **dir != had;
