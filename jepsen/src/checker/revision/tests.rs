@@ -349,7 +349,7 @@ fn catches_a_phantom_value() {
 #[test]
 fn catches_a_failed_write_that_is_seen() {
     caught("failed-write-seen", Workload::Register, |history, done| {
-        for (read, found) in versions_read(done) {
+        for (_, found) in versions_read(done) {
             if let Some(write) = writer(done, found) {
                 let write = client(history, write.completed);
                 write.kind = Kind::Fail;
