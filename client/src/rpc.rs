@@ -181,10 +181,10 @@ rpc!(v1::BackupAccountsRequest => v1::BackupAccounts, BackupsClient.accounts, |_
 rpc!(BeginRestoreRequest => BeginRestoreResponse, BackupsClient.begin_restore, |begin| if begin.check_only { Class::Read } else { Class::Once });
 rpc!(v1::RestoreRequest => v1::RestoreResponse, BackupsClient.restore, |restore| if restore.begin.as_ref().is_some_and(|it| it.check_only) { Class::Read } else { Class::Once });
 // Safe to retry: a repeat finds the revision already raised.
-rpc!(v1::RaiseRevisionRequest => v1::RaiseRevisionResponse, BackupsClient.raise_revision, |_| Class::Read);
+rpc!(v1::RaiseRevisionRequest => v1::RaiseRevisionResponse, BackupsClient.raise_revision, |_| Class::Idempotent);
 rpc!(v1::ArchiveIdRequest => v1::ArchiveIdResponse, BackupsClient.archive_id, |_| Class::Read);
 // Safe to retry: a repeat writes the same records.
-rpc!(LoadRequest => LoadResponse, BackupsClient.load, |_| Class::Read);
+rpc!(LoadRequest => LoadResponse, BackupsClient.load, |_| Class::Idempotent);
 rpc!(BackupLocationRequest => BackupLocationResponse, BackupsClient.location, |_| Class::Read);
 
 /// Returns `Class::Read` for a transaction without writes, and `Class::Write` otherwise.
