@@ -29,8 +29,10 @@ impl Store {
         let wrong_value = || Unreadable::Value(text(&kv.value));
         let value = match name {
             Name::Key(_) if path.starts_with("l/") => Value::List(parse_list(kv)?),
-            Name::Key(_) | Name::Element(..) | Name::Watched(_) => self.numbered(kv)?.value,
-            Name::Guarded(_) => Value::Number(padded(&text(&kv.value), 0).ok_or_else(wrong_value)?),
+            Name::Key(_) | Name::Element(..) => self.numbered(kv)?.value,
+            Name::Guarded(_) | Name::Watched(_) => {
+                Value::Number(padded(&text(&kv.value), 0).ok_or_else(wrong_value)?)
+            }
             _ if kv.value.is_empty() => Value::List(Vec::new()),
             _ => return Err(wrong_value()),
         };
