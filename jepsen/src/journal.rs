@@ -105,11 +105,13 @@ impl Journal {
     /// Fails if the file cannot be written.
     pub fn open(dir: &Path) -> io::Result<Self> {
         let path = dir.join(JOURNAL);
-        let known = match fs::read_to_string(&path) {
-            Ok(text) => lines(&text),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            Err(error) => return Err(error),
-        };
+        let mut file = File::options().create(true).append(true).open(&path)?;
+        let text = fs::read_to_string(&path)?;
+        // A crash can cut the last line. The next record must not become a part of it.
+        if !text.is_empty() && !text.ends_with('\n') {
+            file.write_all(b"\n")?;
+        }
+        let known = lines(&text);
         let ids = known.iter().filter_map(|line| match line {
             Line::Broken { id, .. } => Some(*id),
             _ => None,
@@ -118,7 +120,7 @@ impl Journal {
             dir: dir.to_owned(),
             state: Mutex::new(State {
                 next: ids.max().unwrap_or(0) + 1,
-                file: File::options().create(true).append(true).open(&path)?,
+                file,
             }),
         };
         journal.append(&Line::Harness(Identity::own()?), true)?;
