@@ -78,7 +78,7 @@ fn a_lost_quorum_is_shown_while_it_lasts_and_reported_afterwards() {
             "100 ms: missed",
             "resumed when a quorum was back",
             "was started again",
-            "## Owners concerned\n\n- \\<shop\\>",
+            "## Affected owners\n\n- \\<shop\\>",
         ] {
             assert!(report.contains(wanted), "{wanted}");
         }
