@@ -53,8 +53,10 @@ pub(super) async fn answer_heartbeat(
     }
 }
 
-/// Passes a forwarded request to its group. Refuses a read-index confirmation if the gate does not admit the sender.
-/// The trace span ends when the reply is ready.
+/// Passes a forwarded request to its group. The trace span ends when the reply is ready.
+///
+/// A sender that the gate does not admit gets no read index and no confirmation of one. Its log may have another
+/// history, in which the same index stands for other data.
 pub(super) async fn answer_forward(
     lets: bool,
     keyspaces: Arc<Keyspaces>,
@@ -66,7 +68,12 @@ pub(super) async fn answer_forward(
         id,
         reply: Some(holdfast_consensus::group::forward_error(kind, None, why)),
     };
-    if !lets && matches!(request.request, Some(Forwarded::Vouch(_))) {
+    if !lets
+        && matches!(
+            request.request,
+            Some(Forwarded::Vouch(_) | Forwarded::ReadIndex(_))
+        )
+    {
         return refused(Kind::Stopped, UNSURE);
     }
     let Some(group) = keyspaces.by_id(request.group_id) else {

@@ -397,15 +397,14 @@ impl PeerTransport for GrpcTransport {
         to: NodeId,
         mut request: peer::Forward,
     ) -> BoxFuture<Result<peer::ForwardReply, TransportError>> {
-        if let Some(peer::forward::Request::ReadIndex(question)) = &mut request.request
-            && !self.gate.lets(to)
-        {
-            // This node must not confirm a leader until that peer has confirmed that this node has lost no data.
-            *question = peer::ReadIndex::default();
-        }
+        // A read index is valid only within one history of the log. The request also confirms the leader.
+        let peer = match request.request {
+            Some(peer::forward::Request::ReadIndex(_)) => self.member(to),
+            _ => self.peer(to),
+        };
         let span = Span::of_call_to(to);
         request.traceparent = (span.as_ref().map(Span::traceparent).unwrap_or_default()).into();
-        let sent = self.peer(to).map(|p| p.forwards.send(request));
+        let sent = peer.map(|p| p.forwards.send(request));
         Box::pin(async move {
             let _span = span;
             sent?.await

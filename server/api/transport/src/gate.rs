@@ -65,7 +65,7 @@ impl Gate {
         let _ = self.open.subscribe().wait_for(|open| *open).await;
     }
 
-    /// Returns whether this node may give votes and acknowledgements to `peer`.
+    /// Returns whether this node may give votes and acknowledgements to `peer`, and exchange read indexes with it.
     pub fn lets(&self, peer: NodeId) -> bool {
         self.is_open() && self.confirmed_by.read().contains(&peer)
     }

@@ -1,4 +1,4 @@
-//! Tests that a stalled stream to a peer does not block the other streams.
+//! Tests of the transport against a fake peer: stalled streams, and peers that have not confirmed this node's data.
 
 use std::{
     sync::{
@@ -10,7 +10,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use holdfast_consensus::raft::{NodeId, PeerTransport};
+use holdfast_consensus::raft::{NodeId, PeerTransport, TransportError};
 use holdfast_proto::peer::{
     self,
     peer_server::{Peer, PeerServer as PeerGrpc},
@@ -19,8 +19,9 @@ use tonic::{Request, Response, Status, Streaming, transport::server::TcpIncoming
 
 use super::{
     Gate,
-    batches::{Replies, Reply},
+    batches::{Replies, Reply, answer_forward},
     client::{GrpcTransport, PeerAddress},
+    gate::UNSURE,
     signature::Sender,
 };
 use crate::{limits, port::peer_builder};
@@ -157,7 +158,7 @@ impl Peer for PartlyStalled {
     }
 }
 
-async fn transport() -> GrpcTransport {
+async fn transport(gate: Gate) -> GrpcTransport {
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let url = format!("http://{}", incoming.local_addr().unwrap());
     let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
@@ -174,7 +175,7 @@ async fn transport() -> GrpcTransport {
         process_id: 1,
     };
     let peers = [PeerAddress { id: TO, url }];
-    let gate = Arc::new(Gate::open_to([TO]));
+    let gate = Arc::new(gate);
     let members = holdfast_keyspace::roster::Members::new(Default::default());
     let trust = super::trust::Trust::new(&Default::default(), Arc::new(members));
     let transport = GrpcTransport::new(sender, Duration::from_secs(60), 16, gate, trust);
@@ -201,7 +202,7 @@ async fn within_a_minute<T>(what: &str, done: impl Future<Output = T>) -> T {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_that_is_not_read_holds_up_no_other() {
-    let transport = transport().await;
+    let transport = transport(Gate::open_to([TO])).await;
     // Open several streams that the peer does not read, and fill their windows.
     let mut stuck = Vec::new();
     for _ in 0..3 {
@@ -246,4 +247,27 @@ async fn a_stream_that_is_not_read_holds_up_no_other() {
     let vote = transport.vote(TO, peer::VoteRequest::default(), patience);
     within_a_minute("a vote", vote).await.unwrap();
     drop(stuck);
+}
+
+fn read_index_request() -> peer::Forward {
+    peer::Forward {
+        request: Some(peer::forward::Request::ReadIndex(peer::ReadIndex::default())),
+        ..Default::default()
+    }
+}
+
+#[tokio::test]
+async fn a_peer_that_may_have_another_history_is_not_asked_for_a_read_index() {
+    let transport = transport(Gate::open_to([])).await;
+    let answer = transport.forward(TO, read_index_request()).await;
+    assert!(
+        matches!(&answer, Err(TransportError::Unreachable { why, .. }) if why.contains("not confirmed")),
+        "{answer:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_peer_that_may_have_another_history_gets_no_read_index() {
+    let answer = answer_forward(false, Arc::default(), None, read_index_request()).await;
+    assert!(format!("{answer:?}").contains(UNSURE), "{answer:?}");
 }

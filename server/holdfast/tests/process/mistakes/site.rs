@@ -238,7 +238,7 @@ impl Site {
         for clone in self.clones.iter_mut().filter(|_| !is_cut_off) {
             until("a clone stays out", PATIENCE, async || {
                 match clone.state().await {
-                    // A clone may serve until it is refused, because the real leader confirms its reads.
+                    // A read that a clone serves before it is refused must be correct.
                     State::Serves(keys) => {
                         assert!(keys.is_superset(&self.acknowledged), "{keys:?}");
                         Err(format!("the clone {:?} serves", clone.dir()))
