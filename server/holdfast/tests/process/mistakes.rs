@@ -127,6 +127,19 @@ mod slow {
         });
     }
 
+    #[test]
+    #[ignore = "slow"]
+    fn a_replaced_node_at_a_new_address_says_how_to_add_it_again() {
+        run(async |rng| {
+            let mut site = Site::build(rng, Shape::of(3, 3)).await;
+            site.play(Mistake::Empty, &[1]).await;
+            site.until_all_serve_the_real_cluster().await;
+            site.until_settled().await;
+            site.move_with_original_directory(1);
+            site.finish().await;
+        });
+    }
+
     /// `HOLDFAST_TEST_MISTAKES=FIRST..END` selects the seeds. `HOLDFAST_TEST_SITES` plays several at once.
     #[test]
     #[ignore = "slow"]

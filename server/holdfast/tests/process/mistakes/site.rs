@@ -122,7 +122,7 @@ impl Site {
     }
 
     /// Waits until no replica moves, and every directory lists every machine.
-    async fn until_settled(&self) {
+    pub async fn until_settled(&self) {
         until("the cluster settles", PATIENCE, async || {
             let listed = self.process(0).0.members().await?;
             let is_listed = |machine: usize| {
@@ -229,8 +229,9 @@ impl Site {
             }
             configs.push(config);
         }
-        // Old copies know only old addresses. If every machine has moved, the clones cannot reach the real cluster.
-        let is_cut_off = configs.len() == self.shape.machines
+        // Old copies know only old addresses. If every machine has moved, and the clones' settings name no working
+        // member either, the clones cannot reach the real cluster.
+        let is_cut_off = configs.len() == quorum.len()
             && !configs
                 .iter()
                 .any(|it| self.knows_a_machine(&it.node.data_dir));
@@ -372,13 +373,50 @@ impl Site {
         let mut wrong = self.all();
         wrong.retain(|it| !right.contains(it));
         self.stop(&wrong);
-        self.find_right_directories();
+        let roster = self.find_right_directories();
         for machine in wrong {
             self.start(machine, self.disks[machine].right.clone());
+        }
+        for machine in self.all() {
+            if self.is_replaced_and_moved(machine, &roster) {
+                self.join_with_empty_directory(machine).await;
+            }
         }
         self.until_all_serve_the_real_cluster().await;
         self.must_write().await;
         self.until_all_serve_the_real_cluster().await;
+    }
+
+    /// Returns whether the cluster knows neither the directory nor the address of a machine. That happens if a node is
+    /// killed before it has stored its new member id, and then moves.
+    fn is_replaced_and_moved(&self, machine: usize, roster: &Roster) -> bool {
+        let label = Label::read(&self.disks[machine].right).unwrap();
+        let members = roster.members.iter().filter(|it| it.name == name(machine));
+        members.max_by_key(|it| it.id).is_some_and(|member| {
+            member.incarnation != label.incarnation
+                && member.peer_url != self.addresses.peer_url(machine)
+        })
+    }
+
+    /// Waits until the node advises `--join` and an empty directory, and follows that advice.
+    async fn join_with_empty_directory(&mut self, machine: usize) {
+        self.until_stays_out(machine, "start it with --join").await;
+        self.stop(&[machine]);
+        self.disks[machine].right = self.new_dir(machine, "volume");
+        let no_founder = Shape {
+            founders: 0,
+            ..self.shape
+        };
+        let config = (self.addresses).config(no_founder, machine, &self.disks[machine].right);
+        self.processes[machine] = Some(Process::start(config));
+    }
+
+    /// Starts the machine at a new address with its original directory. Its later directories are lost.
+    pub fn move_with_original_directory(&mut self, machine: usize) {
+        self.stop(&[machine]);
+        self.disks[machine].previous.clear();
+        self.addresses.change(&mut self.rng, machine);
+        self.start(machine, self.disks[machine].right.clone());
     }
 
     pub async fn until_all_serve_the_real_cluster(&mut self) {
