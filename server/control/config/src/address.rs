@@ -76,6 +76,37 @@ impl Serialize for Addresses {
     }
 }
 
+/// An address at which a node serves only probes and metrics.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MetricsAddr {
+    /// The address to listen on.
+    pub addr: SocketAddr,
+    /// Whether the scheme of the URL is `https`.
+    pub has_tls: bool,
+}
+
+impl MetricsAddr {
+    /// Parses a URL. The error describes the accepted form.
+    pub(super) fn parse(url: &str) -> Result<Self, String> {
+        const URL_FORM: &str = "must be a URL with a port, such as http://127.0.0.1:2381";
+        let has_tls = match url.to_lowercase().split_once("://") {
+            Some(("http", _)) => false,
+            Some(("https", _)) => true,
+            _ => return Err(URL_FORM.to_owned()),
+        };
+        match parse(url) {
+            Ok(addr) if addr.port() != 0 => Ok(Self { addr, has_tls }),
+            Err(why) if why != FORM => Err(why),
+            _ => Err(URL_FORM.to_owned()),
+        }
+    }
+}
+
+/// Returns whether a process cannot listen on both addresses.
+pub(super) fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    a.port() == b.port() && (a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified())
+}
+
 /// Chooses the URL to advertise if none is given. `listed` is this node's URL in the member list.
 ///
 /// Returns `None` for a wildcard address, because others cannot connect to it.

@@ -60,12 +60,7 @@ const TIPS: &[(&[&str], &str)] = &[
         "logs go to standard error; use --log-level and --log-format",
     ),
     (
-        &[
-            "metrics",
-            "listen-metrics-urls",
-            "listen-client-http-urls",
-            "enable-grpc-gateway",
-        ],
+        &["metrics", "listen-client-http-urls", "enable-grpc-gateway"],
         "leave it out; the client port always serves /metrics, /health and the JSON gateway",
     ),
     (

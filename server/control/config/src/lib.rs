@@ -36,6 +36,7 @@ pub mod settings;
 mod tls;
 mod warnings;
 
+pub use address::MetricsAddr;
 pub use audit::{AuditConfig, AuditKind, AuditRule};
 pub use auth::{AuthConfig, ClientsConfig, JwtOptions, TokenKind};
 pub use backup::{BackupConfig, BackupKeep, BackupMode};

@@ -10,7 +10,10 @@ use std::{
 use holdfast_settings::value;
 use serde::{Deserialize, Serialize};
 
-use super::{address::Addresses, setting::section};
+use super::{
+    address::{Addresses, MetricsAddr},
+    setting::section,
+};
 
 /// The identity of this node and its addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,6 +35,8 @@ pub struct NodeConfig {
     pub extra_client_addrs: Vec<SocketAddr>,
     /// How clients reach this node. Empty before `resolve` means `http://client_addr`.
     pub advertise_client_url: String,
+    /// URLs at which the node serves probes and metrics. [`Self::metrics_addrs`] parses them.
+    pub listen_metrics_urls: Vec<String>,
     /// The address on which the node listens for other nodes.
     pub peer_addr: SocketAddr,
     /// How other nodes reach this node. Empty before `resolve` means `http://peer_addr`.
@@ -77,6 +82,15 @@ impl NodeConfig {
         [&[self.client_addr], &self.extra_client_addrs[..]].concat()
     }
 
+    /// Returns the different addresses in `listen_metrics_urls`. A URL that `resolve` refuses is left out.
+    pub fn metrics_addrs(&self) -> Vec<MetricsAddr> {
+        let urls = self.listen_metrics_urls.iter();
+        let mut addrs = Vec::from_iter(urls.filter_map(|url| MetricsAddr::parse(url).ok()));
+        addrs.sort_unstable();
+        addrs.dedup();
+        addrs
+    }
+
     /// Returns the URL at which this node reaches the node `id`: its configured route, or else its advertised `url`.
     pub fn route<'a>(&'a self, id: u64, url: &'a str) -> &'a str {
         let route = self.peer_routes.iter().find(|route| route.id == id);
@@ -102,6 +116,9 @@ section! {
         client_addr: Addresses = Addresses { first: localhost(2379), rest: Vec::new() }, Addresses, "client-addr";
         /// URL at which clients reach this node. Required if the client address is a wildcard such as 0.0.0.0.
         advertise_client_url: String = String::new(), Text, "advertise-client-url", "the client address";
+        /// Further URLs to listen on for /metrics, /health, /livez, /readyz and /version. They need no client
+        /// certificate, and https uses --cert-file. May be repeated.
+        listen_metrics_urls: Vec<String> = Vec::new(), Urls, "listen-metrics-urls", "only the client port";
         /// Address to listen on for other nodes.
         peer_addr: SocketAddr = localhost(2380), Address, "peer-addr";
         /// URL at which other nodes reach this node. Required if the peer address is a wildcard such as 0.0.0.0.
@@ -134,6 +151,7 @@ impl From<NodeConfig> for NodeSection {
                 rest: node.extra_client_addrs,
             },
             advertise_client_url: node.advertise_client_url,
+            listen_metrics_urls: node.listen_metrics_urls,
             peer_addr: node.peer_addr,
             advertise_peer_url: node.advertise_peer_url,
             peer_routes: node.peer_routes,
@@ -154,6 +172,7 @@ impl From<NodeSection> for NodeConfig {
             client_addr: node.client_addr.first,
             extra_client_addrs: node.client_addr.rest,
             advertise_client_url: node.advertise_client_url,
+            listen_metrics_urls: node.listen_metrics_urls,
             peer_addr: node.peer_addr,
             advertise_peer_url: node.advertise_peer_url,
             peer_routes: node.peer_routes,

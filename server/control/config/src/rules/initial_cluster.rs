@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::Rules;
-use crate::{Config, limits};
+use crate::{
+    Config,
+    address::{MetricsAddr, overlap},
+    limits,
+};
 
 impl Rules {
     fn url(&mut self, field: &str, url: &str, addr_field: &str) {
@@ -67,11 +71,7 @@ impl Rules {
             }
         }
         for client in node.client_addrs() {
-            if client.port() == node.peer_addr.port()
-                && (client.ip() == node.peer_addr.ip()
-                    || client.ip().is_unspecified()
-                    || node.peer_addr.ip().is_unspecified())
-            {
+            if overlap(client, node.peer_addr) {
                 self.refuse(
                     "node.peer_addr",
                     node.peer_addr,
@@ -87,6 +87,7 @@ impl Rules {
             );
         }
         self.keyspace_domains(&node.keyspace_domains);
+        self.metrics_urls(config);
         self.peer_routes(config);
         if node.peer_addr.port() != 0 {
             self.url(
@@ -117,6 +118,25 @@ impl Rules {
             if member.id != node.id {
                 peer(&format!("cluster.members[{at}].peer_url"), &member.peer_url);
             }
+        }
+    }
+
+    fn metrics_urls(&mut self, config: &Config) {
+        let node = &config.node;
+        let taken = [node.client_addrs(), vec![node.peer_addr]].concat();
+        for url in &node.listen_metrics_urls {
+            let remedy = match MetricsAddr::parse(url) {
+                Err(remedy) => remedy,
+                Ok(it) if it.has_tls && !config.tls.serves_clients() => {
+                    "asks for TLS, which needs --cert-file".to_owned()
+                }
+                Ok(it) if taken.iter().any(|other| overlap(it.addr, *other)) => {
+                    "is also node.client_addr or node.peer_addr: give it a port of its own"
+                        .to_owned()
+                }
+                Ok(_) => continue,
+            };
+            self.refuse("node.listen_metrics_urls", url, remedy);
         }
     }
 
@@ -313,5 +333,33 @@ pub fn url_problem(url: &str) -> Option<&'static str> {
             Some("is a wildcard address, which others cannot connect to")
         }
         _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_metrics_url_needs_a_scheme_and_a_port_of_its_own() {
+        let resolve = |urls: &str| {
+            let node = "[node]\nid = 1\nzone = 'a'\ndata_dir = 'd'";
+            let text = format!("{node}\nlisten_metrics_urls = '{urls}'");
+            Config::from_toml(&text).unwrap().resolve()
+        };
+        let twice = resolve("http://0.0.0.0:2381, http://0.0.0.0:2381/").unwrap();
+        let (addr, has_tls) = ("0.0.0.0:2381".parse().unwrap(), false);
+        assert_eq!(twice.node.metrics_addrs(), [MetricsAddr { addr, has_tls }]);
+        for (url, remedy) in [
+            ("127.0.0.1:2381", "must be a URL with a port"),
+            ("http://127.0.0.1", "must be a URL with a port"),
+            ("http://127.0.0.1:0", "must be a URL with a port"),
+            ("http://127.0.0.1:2381/metrics", "must be a URL with a port"),
+            ("https://127.0.0.1:2381", "needs --cert-file"),
+            ("http://0.0.0.0:2379", "a port of its own"),
+        ] {
+            let error = resolve(url).unwrap_err().to_string();
+            assert!(error.contains(remedy), "{url}: {error}");
+        }
     }
 }
