@@ -13,7 +13,7 @@ use http::{HeaderMap, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::mpsc;
 use tonic::{Code, Status, body::Body};
 
@@ -110,7 +110,7 @@ fn write_json(
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::Ok => StatusCode::OK,
-        Code::Cancelled => StatusCode::from_u16(499).expect("it has three digits"),
+        Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
             StatusCode::BAD_REQUEST
         }
@@ -126,13 +126,10 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
-fn error_json(status: &Status) -> Value {
-    json!({"code": i32::from(status.code()), "message": status.message()})
-}
-
-/// Builds the JSON response for a failed call.
+/// Builds the JSON response for a failed call. Clients of etcd 3.5 read the text from `error`, later ones from `message`.
 pub fn error(status: &Status) -> Response<Body> {
-    let body = error_json(status).to_string();
+    let (code, text) = (i32::from(status.code()), status.message());
+    let body = json!({"error": text, "code": code, "message": text}).to_string();
     whole(http_status(status.code()), JSON, body)
 }
 
@@ -276,8 +273,17 @@ pub(super) async fn streamed(
     chunked(stream::iter([first]).chain(rest).map(Ok))
 }
 
+/// Builds the last line of a failed stream. Clients of etcd 3.5 read `grpc_code`, later ones `code`.
 fn error_line(status: &Status) -> Bytes {
-    format!("{}\n", json!({"error": error_json(status)})).into()
+    let (code, http) = (i32::from(status.code()), http_status(status.code()));
+    let error = json!({
+        "code": code,
+        "grpc_code": code,
+        "http_code": http.as_u16(),
+        "http_status": http.canonical_reason(),
+        "message": status.message(),
+    });
+    format!("{}\n", json!({ "error": error })).into()
 }
 
 struct Lines {

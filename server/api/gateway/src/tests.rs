@@ -107,8 +107,24 @@ async fn a_large_message_is_converted_in_pieces_to_the_same_json() {
 }
 
 #[tokio::test]
+async fn an_error_has_its_text_where_old_and_new_clients_read_it() {
+    let gateway = scripted(Bytes::new(), Status::not_found("gone"));
+    let answer = gateway.answer("kv/put", post("{}")).await;
+    assert_eq!(answer.status(), 404);
+    let body = answer.into_body().collect().await.unwrap().to_bytes();
+    assert_eq!(
+        serde_json::from_slice::<Value>(&body).unwrap(),
+        json!({"error": "gone", "code": 5, "message": "gone"})
+    );
+}
+
+#[tokio::test]
 async fn an_error_in_a_stream_is_its_last_line_and_an_early_one_sets_the_status() {
-    let error = "{\"error\":{\"code\":14,\"message\":\"gone\"}}\n";
+    let error = concat!(
+        r#"{"error":{"code":14,"grpc_code":14,"http_code":503,"#,
+        r#""http_status":"Service Unavailable","message":"gone"}}"#,
+        "\n"
+    );
     let empty_message = Bytes::from_static(&[0; 5]);
     for (frames, status, lines) in [
         (empty_message, 200, vec!["{\"result\":{}}\n", error]),
