@@ -10,6 +10,10 @@ const ALIASES: &[(&str, &str)] = &[
     ("heartbeat-interval", "heartbeat-interval-ms"),
     ("max-request-bytes", "request-bytes-max"),
     ("max-txn-ops", "txn-ops-max"),
+    (
+        "experimental-watch-progress-notify-interval",
+        "watch-progress-notify-interval",
+    ),
 ];
 
 /// Flags of etcd that are refused, and what to do instead. A final `*` matches any ending.
@@ -99,7 +103,6 @@ const TIPS: &[(&[&str], &str)] = &[
             "max-concurrent-streams",
             "grpc-keepalive-*",
             "socket-reuse-*",
-            "watch-progress-notify-interval",
             "feature-gates",
             "experimental-*",
         ],
@@ -116,6 +119,9 @@ pub fn alias(flag: &str) -> Option<&'static str> {
 
 /// Returns advice for a flag that only etcd has.
 pub fn tip(flag: &str) -> Option<&'static str> {
+    if ALIASES.iter().any(|(etcd, _)| *etcd == flag) {
+        return None;
+    }
     let matches = |pattern: &&str| match pattern.strip_suffix('*') {
         Some(prefix) => flag.starts_with(prefix),
         None => flag == *pattern,

@@ -20,6 +20,10 @@ pub const TXN_OPS_DEFAULT: usize = 128;
 /// Largest value that `limits.txn_ops_max` accepts. While a transaction is applied, all other entries of its group
 /// wait.
 pub const TXN_OPS_CEILING: usize = 16 * 1024;
+/// Time between two progress notifications of a watch without events.
+pub const WATCH_PROGRESS_INTERVAL_MS_DEFAULT: u64 = 5_000;
+/// Shortest time between two progress notifications, as in etcd. A shorter setting is raised to it.
+pub const WATCH_PROGRESS_INTERVAL_MS_MIN: u64 = 100;
 /// Largest value that `node.worker_threads` accepts.
 pub const WORKER_THREADS_MAX: u64 = 1024;
 

@@ -167,6 +167,20 @@ section! {
         /// Total size of the responses that a keyspace keeps for retries. At the limit, the clients that have been idle
         /// longest must register again. Applies to new keyspaces only.
         retry_bytes_max: u64 = limits::RETRY_BYTES_DEFAULT, Bytes, "retry-bytes-max";
+        /// Time between two progress notifications of a watch that asks for them and gets no events. As in etcd, 0
+        /// selects the default, and a time below 100ms counts as 100ms.
+        watch_progress_notify_interval_ms: u64 = limits::WATCH_PROGRESS_INTERVAL_MS_DEFAULT,
+            Millis, "watch-progress-notify-interval";
+    }
+}
+
+impl LimitsConfig {
+    /// `watch_progress_notify_interval_ms` as the duration that applies.
+    pub fn watch_progress_notify_interval(&self) -> Duration {
+        Duration::from_millis(match self.watch_progress_notify_interval_ms {
+            0 => limits::WATCH_PROGRESS_INTERVAL_MS_DEFAULT,
+            ms => ms.max(limits::WATCH_PROGRESS_INTERVAL_MS_MIN),
+        })
     }
 }
 
