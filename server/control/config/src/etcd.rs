@@ -81,7 +81,7 @@ const TIPS: &[(&[&str], &str)] = &[
         "leave it out; a node calls others with --peer-cert-file",
     ),
     (
-        &["client-crl-file", "peer-crl-file", "client-cert-allowed-*"],
+        &["client-cert-allowed-*"],
         "Holdfast accepts every certificate of its CAs, so give it a CA of its own; see docs/security.md",
     ),
     (

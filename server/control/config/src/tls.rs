@@ -16,6 +16,8 @@ section! {
         trusted_ca_file: PathBuf = PathBuf::new(), File, "trusted-ca-file", "clients need no certificate";
         /// Take the common name of a client's certificate as its user. Needs --trusted-ca-file.
         client_cert_auth: bool = false, Switch, "client-cert-auth";
+        /// Revocation lists for the certificates of clients, in PEM or DER format. Needs --trusted-ca-file.
+        client_crl_file: PathBuf = PathBuf::new(), File, "client-crl-file", "none";
         /// Certificate with which this node serves and calls other nodes. It must have the name of this node, or the
         /// host of its peer URL.
         peer_cert_file: PathBuf = PathBuf::new(), File, "peer-cert-file", "no TLS between nodes";
@@ -23,6 +25,8 @@ section! {
         peer_key_file: PathBuf = PathBuf::new(), File, "peer-key-file", "none";
         /// CAs of the nodes. Only a node with a certificate from them can connect or join.
         peer_trusted_ca_file: PathBuf = PathBuf::new(), File, "peer-trusted-ca-file", "none";
+        /// Revocation lists for the certificates of nodes, in PEM or DER format.
+        peer_crl_file: PathBuf = PathBuf::new(), File, "peer-crl-file", "none";
         /// Refuse to start without --peer-trusted-ca-file.
         peer_client_cert_auth: bool = false, Switch, "peer-client-cert-auth";
         /// The certificate of another node must have one of these common names.
@@ -61,14 +65,16 @@ impl TlsConfig {
         self.serves_peers() && !self.allow_plain
     }
 
-    pub(crate) fn paths_mut(&mut self) -> [&mut PathBuf; 6] {
+    pub(crate) fn paths_mut(&mut self) -> [&mut PathBuf; 8] {
         [
             &mut self.cert_file,
             &mut self.key_file,
             &mut self.trusted_ca_file,
+            &mut self.client_crl_file,
             &mut self.peer_cert_file,
             &mut self.peer_key_file,
             &mut self.peer_trusted_ca_file,
+            &mut self.peer_crl_file,
         ]
     }
 
@@ -85,6 +91,7 @@ impl TlsConfig {
         let has_lists = [&self.peer_cert_allowed_cn, &self.peer_cert_allowed_hostname];
         let has_lists = has_lists.map(|list| !list.is_empty());
         let has_peer = self.peer_client_cert_auth
+            || is_set(&self.peer_crl_file)
             || has_lists.contains(&true)
             || peer.iter().any(|(_, path)| is_set(path));
         let mut needed = Vec::new();
@@ -95,6 +102,10 @@ impl TlsConfig {
         }
         if self.client_cert_auth {
             let remedy = "--client-cert-auth needs the CAs of the clients";
+            needed.push(("tls.trusted_ca_file", &self.trusted_ca_file, remedy));
+        } else if is_set(&self.client_crl_file) {
+            let remedy =
+                "--client-crl-file needs the CAs of the clients, or no client shows a certificate";
             needed.push(("tls.trusted_ca_file", &self.trusted_ca_file, remedy));
         }
         if has_peer {
@@ -169,6 +180,8 @@ mod tests {
         for (node, tls, field) in [
             ("", "cert_file = 'c'", "tls.key_file"),
             ("", "trusted_ca_file = 'ca'", "tls.cert_file"),
+            ("", "client_crl_file = 'l'", "tls.trusted_ca_file"),
+            ("", "peer_crl_file = 'l'", "tls.peer_cert_file"),
             ("", "peer_cert_allowed_cn = 'a'", "tls.peer_cert_file"),
             (
                 "",
