@@ -5,6 +5,8 @@
 //!
 //! A token only proves when a password was checked. The [`Policy`] decides whether that check is still valid.
 
+mod private_key;
+
 use std::{
     path::{Path, PathBuf},
     sync::{
@@ -37,8 +39,6 @@ struct Claims {
     /// The expiry time, in seconds since 1970.
     exp: u64,
 }
-
-type FromPem<K> = fn(&[u8]) -> jsonwebtoken::errors::Result<K>;
 
 struct Keys {
     algorithm: Algorithm,
@@ -143,6 +143,9 @@ impl Keys {
     }
 
     fn load(options: &JwtOptions) -> Result<Self, KeyError> {
+        for option in &options.unknown {
+            tracing::warn!(option, "an unknown option of auth.token is ignored");
+        }
         let method = options.sign_method;
         let algorithm = method
             .parse()
@@ -153,27 +156,38 @@ impl Keys {
         };
         let read =
             |file: &Path| std::fs::read(file).map_err(|error| refused(file, error.to_string()));
-        let (private, public) = (options.private_key.as_deref(), options.public_key.as_path());
+        let (private, public) = (
+            options.private_key.as_deref(),
+            options.public_key.as_deref(),
+        );
         if method.starts_with("HS") {
             let file = private.expect("the configuration has checked that there is a secret");
             let secret = Some(read(file)?).filter(|secret| !secret.is_empty());
             let secret = secret.ok_or_else(|| refused(file, "it is empty".into()))?;
             return Ok(Self::shared(algorithm, &secret));
         }
-        let (signing, verifying): (FromPem<_>, FromPem<_>) = match &method[..2] {
-            "ES" => (EncodingKey::from_ec_pem, DecodingKey::from_ec_pem),
-            "Ed" => (EncodingKey::from_ed_pem, DecodingKey::from_ed_pem),
-            _ => (EncodingKey::from_rsa_pem, DecodingKey::from_rsa_pem),
-        };
         let no_key = |file, form| refused(file, format!("it has no {form} for {method} in PEM"));
-        let signing = private.map(|file| {
-            let form = "unencrypted private key (PKCS#8, or PKCS#1 for RSA)";
-            signing(&read(file)?).map_err(|_| no_key(file, form))
+        let pair = private.map(|file| {
+            let form = match &method[..2] {
+                "RS" | "PS" => "unencrypted private key of 2048 to 4096 bits",
+                _ => "unencrypted private key",
+            };
+            private_key::pair(algorithm, &read(file)?).ok_or_else(|| no_key(file, form))
         });
+        let (signing, derived) = pair.transpose()?.unzip();
+        let given = public.map(|file| {
+            let key = match &method[..2] {
+                "ES" => DecodingKey::from_ec_pem(&read(file)?),
+                "Ed" => DecodingKey::from_ed_pem(&read(file)?),
+                _ => DecodingKey::from_rsa_pem(&read(file)?),
+            };
+            key.map_err(|_| no_key(file, "public key or certificate"))
+        });
+        let verifying = given.transpose()?.or(derived);
         let keys = Self {
             algorithm,
-            signing: signing.transpose()?,
-            verifying: verifying(&read(public)?).map_err(|_| no_key(public, "public key"))?,
+            signing,
+            verifying: verifying.expect("the configuration has checked that there is a key"),
         };
         let sample = keys.sign(&Claims {
             username: String::new(),
@@ -258,6 +272,38 @@ mod tests {
         assert_eq!(identify(&after, &forged), Identity::Invalid);
         let new = tokens.issue(&after, "ann", at(0)).unwrap();
         assert!(after.grants(&identify(&after, &new)).is_ok());
+    }
+
+    #[test]
+    fn a_private_key_is_enough_in_each_form_that_openssl_writes() {
+        let (policy, dir) = (enabled(), concat!(env!("CARGO_MANIFEST_DIR"), "/testdata"));
+        for (method, key, certificate) in [
+            ("RS256", "rsa-pkcs1", Some("rsa")),
+            ("PS512", "rsa-pkcs8", Some("rsa")),
+            ("ES256", "p256-sec1", Some("p256")),
+            ("ES384", "p384-sec1", None),
+            ("EdDSA", "ed25519", None),
+        ] {
+            let signer = load(&format!(
+                "jwt,sign-method={method},priv-key={dir}/{key}.key"
+            ));
+            let signer = signer.unwrap();
+            let token = signer.issue(&policy, "ann", at(0)).unwrap();
+            let verifier = certificate.map(|name| {
+                load(&format!(
+                    "jwt,sign-method={method},pub-key={dir}/{name}.crt"
+                ))
+                .unwrap()
+            });
+            for node in verifier.iter().chain([&signer]) {
+                let identity = node.identify(&policy, token.as_bytes(), at(0));
+                assert!(identity.user().is_some(), "{key}");
+            }
+        }
+        let other_curve = load(&format!(
+            "jwt,sign-method=ES384,priv-key={dir}/p256-sec1.key"
+        ));
+        assert!(other_curve.is_err());
     }
 
     #[test]

@@ -39,12 +39,14 @@ pub enum TokenKind {
 pub struct JwtOptions {
     /// The signature algorithm, such as `RS256`.
     pub sign_method: &'static str,
-    /// The file with the public key. Empty for the methods `HS*`, whose secret is the private key.
-    pub public_key: PathBuf,
+    /// The file with the public key. Without it, the public key is derived from the private key.
+    pub public_key: Option<PathBuf>,
     /// The file with the private key. A node without this key cannot issue tokens.
     pub private_key: Option<PathBuf>,
     /// The time after which a token expires.
     pub ttl: Duration,
+    /// The names of unknown options. As in etcd, they are ignored with a warning.
+    pub unknown: Vec<String>,
 }
 
 impl AuthConfig {
@@ -59,9 +61,16 @@ impl AuthConfig {
             _ => return Err(FORM),
         }
         let (mut method, mut public_key, mut private_key) = (None, None, None);
-        let mut ttl = Duration::from_secs(300);
+        let (mut ttl, mut unknown) = (Duration::from_secs(300), Vec::new());
         for option in parts {
             match option.split_once('=').ok_or(FORM)? {
+                // As in etcd, an empty value counts as not given.
+                (_, "") => {}
+                ("sign-method", "ES512") => {
+                    return Err(
+                        "cannot use ES512; make a key on the curve P-384, and use sign-method=ES384",
+                    );
+                }
                 ("sign-method", name) => method = SIGN_METHODS.iter().find(|it| **it == name),
                 ("pub-key", file) => public_key = Some(file.into()),
                 ("priv-key", file) => private_key = Some(file.into()),
@@ -71,22 +80,23 @@ impl AuthConfig {
                         .filter(|time| time.as_secs() > 0)
                         .ok_or("needs a ttl of 1s or more")?;
                 }
-                _ => return Err(FORM),
+                (name, _) => unknown.push(name.to_owned()),
             }
         }
         let sign_method = *method.ok_or(
             "needs a sign-method: RS256, RS384, RS512, PS256, PS384, PS512, ES256, ES384, EdDSA, HS256, HS384 or HS512",
         )?;
-        let public_key = match (sign_method.starts_with("HS"), public_key, &private_key) {
-            (true, _, Some(_)) => PathBuf::new(),
+        match (sign_method.starts_with("HS"), &public_key, &private_key) {
             (true, _, None) => return Err("needs priv-key, the file with the secret"),
-            (false, file, _) => file.ok_or("needs pub-key")?,
-        };
+            (false, None, None) => return Err("needs priv-key, or pub-key to only verify tokens"),
+            _ => {}
+        }
         Ok(TokenKind::Jwt(JwtOptions {
             sign_method,
             public_key,
             private_key,
             ttl,
+            unknown,
         }))
     }
 
@@ -156,16 +166,22 @@ mod tests {
             .token_kind()
             .err()
         };
-        assert_eq!(
-            problem("jwt, pub-key=a, priv-key=b, sign-method=RS512, ttl=10m"),
-            None
-        );
+        for token in [
+            "jwt, pub-key=a, priv-key=b, sign-method=RS512, ttl=10m",
+            "jwt,priv-key=b,sign-method=RS256",
+            "jwt,pub-key=,priv-key=b,sign-method=ES256,ttl=",
+            "jwt,pub-key=a,sign-method=PS256,ttl=1.5h,issuer=me",
+            "jwt,priv-key=b,sign-method=HS256,ttl=1h30m0s",
+        ] {
+            assert_eq!(problem(token), None, "{token}");
+        }
         for (token, words) in [
             ("", "must be simple"),
             ("simple,ttl=1s", "must be simple"),
             ("jwt,pub-key=a,sign-method=none", "sign-method"),
             ("jwt,sign-method=RS256", "pub-key"),
             ("jwt,sign-method=HS256", "priv-key"),
+            ("jwt,sign-method=ES512,priv-key=a", "ES384"),
             ("jwt,sign-method=HS256,priv-key=a,ttl=0s", "ttl"),
         ] {
             assert!(problem(token).unwrap().contains(words), "{token}");
