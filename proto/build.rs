@@ -33,6 +33,7 @@ const HOLDFAST_FILES: &[&str] = &[
     "holdfast/sessions.proto",
     "holdfast/snapshot.proto",
     "holdfast/tokens.proto",
+    "holdfast/users.proto",
 ];
 
 const SERDE: &str = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(default)]";

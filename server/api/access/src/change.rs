@@ -125,6 +125,7 @@ impl Change {
                     password_hash: password_hash.clone(),
                     roles: Vec::new(),
                     tokens_from: next,
+                    default_keyspace: String::new(),
                 };
                 record.users.insert(user.clone(), added);
             }

@@ -24,6 +24,7 @@ use holdfast_proto::{
         placement_server::{Placement, PlacementServer},
         sessions_server::{Sessions, SessionsServer},
         tokens_server::{Tokens, TokensServer},
+        users_server::{Users, UsersServer},
     },
     v3electionpb::election_server::{Election, ElectionServer},
     v3lockpb::lock_server::{Lock, LockServer},
@@ -76,5 +77,6 @@ routes! {
     placement: PlacementServer<dyn Placement>,
     sessions: SessionsServer<dyn Sessions>,
     tokens: TokensServer<dyn Tokens>,
+    users: UsersServer<dyn Users>,
     watch: WatchServer<dyn Watch>,
 }

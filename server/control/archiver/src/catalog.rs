@@ -41,6 +41,7 @@ pub fn accounts_of(policy: &PolicyRecord) -> BackupAccounts {
         name: name.clone(),
         password_hash: user.password_hash.clone().into(),
         roles: user.roles.clone(),
+        default_keyspace: user.default_keyspace.clone(),
     });
     let roles = policy.roles.iter().map(|(name, role)| Role {
         name: name.clone(),

@@ -94,6 +94,7 @@ impl Saved {
                 name: text(&user.name),
                 password_hash: password_hash.unwrap_or_default(),
                 roles: user.roles.clone(),
+                default_keyspace: String::new(),
             }
         });
         let in_keyspace = |permission: &Permission| KeyspacePermission {

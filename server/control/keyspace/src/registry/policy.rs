@@ -1,19 +1,40 @@
 //! The record of users, roles and permissions. It is one key, so a reader always sees one whole version.
 //!
 //! ```text
-//!   auth/policy   PolicyRecord
+//!   auth/policy   PolicyRecord, after a zero byte if a user has a default keyspace
 //! ```
+//!
+//! No protobuf message starts with a zero byte. So a program without default keyspaces cannot read such a record, and
+//! refuses all requests for data. It would otherwise serve these users from `default`, and drop their setting with its
+//! next change of the record.
 
 use std::time::Instant;
 
 use holdfast_consensus::group::Group;
-use holdfast_proto::registry::PolicyRecord;
+use holdfast_proto::{mvccpb::KeyValue, registry::PolicyRecord};
 use prost::Message;
 
 use super::{ChangeError, ReadError, Registry, records};
 use crate::roster::features;
 
 const POLICY: &str = "auth/policy";
+const HAS_DEFAULT_KEYSPACES: u8 = 0;
+
+fn encode(record: &PolicyRecord) -> Vec<u8> {
+    let mut value = record.encode_to_vec();
+    let mut users = record.users.values();
+    if users.any(|user| !user.default_keyspace.is_empty()) {
+        value.insert(0, HAS_DEFAULT_KEYSPACES);
+    }
+    value
+}
+
+fn decode(mut kv: KeyValue) -> Result<PolicyRecord, ReadError> {
+    if kv.value.first() == Some(&HAS_DEFAULT_KEYSPACES) {
+        kv.value = kv.value.slice(1..);
+    }
+    records::decode(&kv)
+}
 
 impl Registry {
     /// Returns the local record of users and roles and its revision, if it was written after revision `known_at`.
@@ -25,7 +46,8 @@ impl Registry {
         let Some(kv) = found.filter(|kv| kv.mod_revision > known_at) else {
             return Ok(None);
         };
-        Ok(Some((records::decode(&kv)?, kv.mod_revision)))
+        let written_at = kv.mod_revision;
+        Ok(Some((decode(kv)?, written_at)))
     }
 
     /// Returns whether authentication is on. Without a readable record, returns whether it was ever used.
@@ -43,7 +65,35 @@ impl Registry {
         read_at: i64,
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
-        let value = record.encode_to_vec();
+        let value = encode(record);
         self.write_record(POLICY, value, read_at, deadline).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::registry::UserRecord;
+
+    use super::*;
+
+    #[test]
+    fn an_older_program_reads_the_record_only_while_no_user_has_a_default_keyspace() {
+        for keyspace in ["", "orders"] {
+            let user = UserRecord {
+                default_keyspace: keyspace.to_owned(),
+                ..Default::default()
+            };
+            let record = PolicyRecord {
+                users: [("ann".to_owned(), user)].into(),
+                ..Default::default()
+            };
+            let kv = KeyValue {
+                value: encode(&record).into(),
+                ..Default::default()
+            };
+            let by_older = records::decode::<PolicyRecord>(&kv);
+            assert_eq!(by_older.is_ok(), keyspace.is_empty());
+            assert_eq!(decode(kv).unwrap(), record);
+        }
     }
 }

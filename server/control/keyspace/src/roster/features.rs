@@ -10,6 +10,8 @@ pub const MEMBERS: &str = "members";
 pub const RESTORE: &str = "restore";
 /// The feature that allows renaming a group, so that a restore can load beside the keyspace that it replaces.
 pub const REPLACE: &str = "replace";
+/// The feature that allows giving a user a default keyspace.
+pub const USER_KEYSPACES: &str = "user-keyspaces";
 
 /// The cluster has used authentication. The first `auth enable` sets it, so it is not in [`ALL`].
 ///
@@ -24,6 +26,7 @@ pub const ALL: &[(&str, &str)] = &[
         REPLACE,
         "a keyspace serves until a restore has loaded its replacement",
     ),
+    (USER_KEYSPACES, "a user can have a default keyspace"),
 ];
 
 /// The state machine version of the last release without the feature `restore`.
