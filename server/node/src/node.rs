@@ -40,10 +40,7 @@ use holdfast_net::{Serving, tls::NodeTls};
 use holdfast_store::state::Database;
 use holdfast_transport::{
     Gate, GrpcTransport, Participation, PeerPort, PeerServer, Sender, leader_poll,
-    reachability::{Heard, watch},
-    recognition::DetectorTrust,
-    roster_exchange::Gossip,
-    trust::Trust,
+    reachability::watch, recognition::DetectorTrust, roster_exchange::Gossip, trust::Trust,
 };
 use holdfast_wal::Log;
 use parking_lot::{Mutex, RwLock};
@@ -220,6 +217,7 @@ impl Node {
                 founding_id: identity.founding_id,
                 registry: registry.clone(),
                 placement: placement.clone(),
+                readiness: Default::default(),
             }),
         });
         let integrity = Integrity::open(identity.node_id, keyspaces.clone(), data.path());
@@ -266,7 +264,6 @@ impl Node {
         let shares = descriptors::take(&context.config, roster.nodes().count(), groups);
         let versions = MemberVersions::new(identity.node_id);
         versions.allow(features::state_version(&roster));
-        let heard = Arc::new(Heard::default());
         let suspicions = detector.suspicions();
         let reporter = detector.reporter();
         let failover = Failover::new(
@@ -280,7 +277,6 @@ impl Node {
             here,
             versions.clone(),
             trust,
-            heard.clone(),
             failover.clone(),
             participation,
         )
@@ -299,7 +295,7 @@ impl Node {
         let watching = holdfast_host::task::spawn({
             let (transport, keyspaces) = (transport.clone(), context.keyspaces.clone());
             let leaders = leader_poll::follow(identity.node_id, transport.clone(), keyspaces);
-            async move { tokio::join!(leaders, watch(transport, heard)).0 }
+            async move { tokio::join!(leaders, watch(transport)).0 }
         });
         let failing_over = holdfast_host::task::spawn(failover.clone().run());
         let inner = Arc::new(Inner {
