@@ -16,6 +16,7 @@ use super::{
     sections::Config,
     settings::{SETTINGS, Setting},
 };
+use crate::limits;
 
 /// The sources that override the defaults.
 #[derive(Debug, Clone, Default)]
@@ -118,6 +119,7 @@ pub fn load_with_warnings(
             }]));
         }
     }
+    raise_dependent_defaults(&mut config, |field| origins.contains_key(field));
     let resolved = config
         .clone()
         .resolve()
@@ -133,6 +135,39 @@ pub fn load_with_warnings(
     })?;
     warnings.extend(config.warnings());
     Ok(config)
+}
+
+/// Raises the defaults that are too small for a setting that was given.
+fn raise_dependent_defaults(config: &mut Config, is_given: impl Fn(&str) -> bool) {
+    let raise = |field: &str, value: &mut u64, min: u64| {
+        if !is_given(field) {
+            *value = min.max(*value);
+        }
+    };
+    let (raft, storage) = (&mut config.raft, &mut config.storage);
+    // A value above its bound is refused. It must not cause errors about other settings too.
+    let request_bytes = (config.limits.request_bytes_max as u64).min(limits::REQUEST_BYTES_CEILING);
+    let two_requests = (2 * request_bytes).next_multiple_of(limits::LOG_SEGMENT_BYTES_MIN);
+    raise(
+        "storage.log_segment_bytes",
+        &mut storage.log_segment_bytes,
+        two_requests,
+    );
+    let two_segments = storage.log_segment_bytes.saturating_mul(2);
+    raise("raft.log_bytes_max", &mut raft.log_bytes_max, two_segments);
+    // etcd's `--election-timeout` is not accepted, so a long heartbeat interval must work alone.
+    let heartbeat_ms = raft.heartbeat_interval_ms;
+    if heartbeat_ms.saturating_mul(2) >= raft.election_timeout_min_ms
+        && !is_given("raft.election_timeout_min_ms")
+    {
+        raft.election_timeout_min_ms = heartbeat_ms.saturating_mul(3);
+        let longest_ms = heartbeat_ms.saturating_mul(5);
+        raise(
+            "raft.election_timeout_max_ms",
+            &mut raft.election_timeout_max_ms,
+            longest_ms,
+        );
+    }
 }
 
 /// Returns the client and the peer address as written, if they contain `https://`. Parsing removes the scheme.
@@ -212,5 +247,40 @@ fn insert(table: &mut toml::Table, setting: &Setting, value: toml::Value) {
         .or_insert_with(|| toml::Value::Table(toml::Table::new()));
     if let toml::Value::Table(section) = section {
         section.insert(setting.name.to_owned(), value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::flags;
+
+    #[test]
+    fn defaults_follow_the_settings_that_they_depend_on() {
+        let node = [("id", "1"), ("zone", "a"), ("data-dir", "data")];
+        let with = |more: &[(&str, &str)]| load(&flags(&[&node, more].concat()));
+        for (request, segment_mib) in [
+            ("2MiB", 16),
+            ("10485760", 20),
+            ("10485761", 21),
+            ("16MiB", 32),
+        ] {
+            let config = with(&[("request-bytes-max", request)]).unwrap();
+            assert_eq!(config.storage.log_segment_bytes, segment_mib << 20);
+        }
+        with(&[("log-segment-bytes", "1GiB")]).unwrap();
+        let raft = with(&[("heartbeat-interval-ms", "2000")]).unwrap().raft;
+        assert_eq!(raft.election_timeout_min_ms, 6_000);
+        assert_eq!(raft.election_timeout_max_ms, 10_000);
+        let given = with(&[
+            ("request-bytes-max", "10MiB"),
+            ("log-segment-bytes", "16MiB"),
+        ]);
+        assert!(
+            given
+                .unwrap_err()
+                .to_string()
+                .contains("give 20 MiB or more")
+        );
     }
 }

@@ -189,7 +189,8 @@ section! {
     pub struct StorageConfig in "storage" {
         /// Storage engine: lsm-tree or sled. After a change, the next start copies the data to the new engine.
         engine: EngineName = EngineName::LsmTree, Choice(&["sled", "lsm-tree"]), "storage-engine";
-        /// Size of each preallocated log file. Must hold two requests of the maximum size.
+        /// Size of each preallocated log file. Must hold two requests of the maximum size; the default grows
+        /// to that.
         log_segment_bytes: u64 = limits::LOG_SEGMENT_BYTES_DEFAULT, Bytes, "log-segment-bytes";
         /// Maximum total size of this node's log files. Above it, old entries are repacked or deleted. A follower that
         /// needs deleted entries gets a snapshot.
