@@ -10,7 +10,7 @@
 
 use std::{error::Error as StdError, sync::Arc, time::Duration};
 
-use holdfast_proto::metadata::{OUTCOME, outcome};
+use holdfast_proto::metadata::{OUTCOME, REASON, outcome};
 use tonic::{Code, Status};
 
 use crate::error::{Effect, Error, ErrorKind};
@@ -57,13 +57,21 @@ pub(crate) fn pushback(status: &Status) -> Option<Duration> {
     ms.parse().ok().map(Duration::from_millis)
 }
 
+/// Returns the message followed by the reason, if Holdfast has added one to an error of etcd.
+fn explained(status: &Status) -> Option<String> {
+    let reason = status.metadata().get_bin(REASON)?.to_bytes().ok()?;
+    let reason = String::from_utf8_lossy(&reason);
+    Some(format!("{}: {reason}", status.message()))
+}
+
 /// Classifies a gRPC status by its code and message, or by the transport error that caused it.
 pub(crate) fn judge(status: &Status) -> Verdict {
     if let Some(source) = status.source() {
         return judge_transport(status, source);
     }
     let code = status.code();
-    let text = status.message();
+    let explained = explained(status);
+    let text = explained.as_deref().unwrap_or(status.message());
     let short = text.strip_prefix("etcdserver: ").unwrap_or(text);
     // The code and message may come from a proxy, or from a server that knows nothing of earlier attempts. Only
     // Holdfast sets the outcome metadata, so it can be trusted.

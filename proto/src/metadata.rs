@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!   client ──▶ node   KEYSPACE  CLIENT_ID  REQUEST_SEQ  RETRY  HAS_LEADER  TIMEOUT  MAX_STALENESS  TOKEN  TRACEPARENT
-//!   client ◀── node   OUTCOME  STALENESS_MS
+//!   client ◀── node   OUTCOME  REASON  STALENESS_MS
 //!   node   ──▶ node   CLUSTER_ID  NODE_ID  INCARNATION  PROCESS_ID  TO_NODE  CALLER  CALLER_ADDRESS
 //! ```
 
@@ -113,6 +113,9 @@ pub mod staleness {
         }
     }
 }
+
+/// In an error response that has etcd's text: the cause and the remedy, in UTF-8.
+pub const REASON: &str = "holdfast-reason-bin";
 
 /// In an error response: whether the request took effect, as one of the values in [`outcome`]. A proxy can produce any
 /// status code, but not this key. So an error without it leaves the outcome unknown.

@@ -6,6 +6,21 @@ fn verdict(code: Code, message: &str) -> Verdict {
     judge(&Status::new(code, message))
 }
 
+#[test]
+fn the_reason_in_the_metadata_becomes_part_of_the_message() {
+    for (message, kind) in [
+        ("etcdserver: mvcc: database space exceeded", "Refused"),
+        ("etcdserver: too many requests", "Overloaded"),
+    ] {
+        let mut status = Status::resource_exhausted(message);
+        let reason = tonic::metadata::MetadataValue::from_bytes("ask Zoë".as_bytes());
+        status.metadata_mut().insert_bin(REASON, reason);
+        let found = judge(&status).kind;
+        assert!(format!("{found:?}").starts_with(kind), "{found:?}");
+        assert!(found.to_string().ends_with(&format!("{message}: ask Zoë")));
+    }
+}
+
 /// Checks the error kind, the effect and the retry decision for each error message of etcd.
 #[test]
 fn statuses_of_etcd() {

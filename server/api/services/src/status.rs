@@ -1,4 +1,5 @@
 //! Maps errors to gRPC statuses. It uses etcd's code and message where etcd has one, because stock clients match both.
+//! What Holdfast can add to such a message goes into the metadata [`REASON`].
 //!
 //! Other messages begin with `holdfast:`, and their code tells the client what to do:
 //!
@@ -19,7 +20,7 @@ use holdfast_keyspace::ChangeError;
 use holdfast_mvcc::{LEASES, ReadError, validate::Invalid};
 use holdfast_proto::{
     command::{Error, error::Kind},
-    metadata::{MAX_STALENESS, OUTCOME, outcome},
+    metadata::{MAX_STALENESS, OUTCOME, REASON, outcome},
 };
 use http::HeaderMap;
 use tonic::{Code, Status, metadata::MetadataValue};
@@ -71,8 +72,30 @@ pub(super) fn not_served(why: impl Display) -> Status {
     not_appended(Status::unavailable(format!("holdfast: {why}")))
 }
 
+fn with_reason(mut status: Status, reason: impl Display) -> Status {
+    let value = MetadataValue::from_bytes(reason.to_string().as_bytes());
+    status.metadata_mut().insert_bin(REASON, value);
+    status
+}
+
 fn no_space() -> Status {
     Status::resource_exhausted("etcdserver: mvcc: database space exceeded")
+}
+
+fn too_many_requests() -> Status {
+    not_appended(Status::resource_exhausted("etcdserver: too many requests"))
+}
+
+/// Converts the error of a write. A write with a retry id comes from a client that was written for Holdfast. Released
+/// versions of `holdfast-client` expect the reason for an exceeded quota in the message.
+pub(super) fn write_failed(error: &GroupError, has_retry_id: bool) -> Status {
+    match error {
+        GroupError::Full(why) if has_retry_id => {
+            let message = format!("{}: {why}", no_space().message());
+            not_appended(Status::resource_exhausted(message))
+        }
+        error => group(error),
+    }
 }
 
 pub(super) fn unknown_keyspace(name: &str) -> Status {
@@ -180,15 +203,15 @@ pub(super) fn unreadable<E: Display>(error: &ReadError<E>) -> Status {
 /// Converts the error of a Raft group to a gRPC status.
 pub(super) fn group(error: &GroupError) -> Status {
     match error {
-        GroupError::Overloaded => {
-            not_appended(Status::resource_exhausted("etcdserver: too many requests"))
-        }
+        GroupError::Overloaded => too_many_requests(),
         GroupError::NoSpace => no_space(),
-        GroupError::Full(why) => not_appended(Status::resource_exhausted(format!(
-            "etcdserver: mvcc: database space exceeded: {why}"
-        ))),
+        GroupError::Full(why) => with_reason(not_appended(no_space()), why),
+        GroupError::Corrupt => with_reason(
+            not_appended(Status::data_loss("etcdserver: corrupt cluster")),
+            error,
+        ),
         GroupError::TooFast { why, wait } => {
-            let mut status = not_appended(Status::resource_exhausted(format!("holdfast: {why}")));
+            let mut status = with_reason(too_many_requests(), why);
             let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
             status.metadata_mut().insert(RETRY_PUSHBACK, wait_ms.into());
             status
@@ -397,6 +420,16 @@ mod tests {
                 group(&GroupError::NoSpace),
                 Code::ResourceExhausted,
                 "etcdserver: mvcc: database space exceeded",
+            ),
+            (
+                write_failed(&GroupError::Full("why".into()), false),
+                Code::ResourceExhausted,
+                "etcdserver: mvcc: database space exceeded",
+            ),
+            (
+                write_failed(&GroupError::Full("why".into()), true),
+                Code::ResourceExhausted,
+                "etcdserver: mvcc: database space exceeded: why",
             ),
             (
                 group(&GroupError::NoLeader),

@@ -7,7 +7,7 @@
 //!   this node's own groups ─────────────▶ the same, without a request
 //!                                          ├─▶ Group::led: health, `holdfastctl status`, the log
 //!                                          ├─▶ Group::learn_read_index: the age of serializable reads
-//!                                          └─▶ LeaderCache: where to forward requests
+//!                                          └─▶ LeaderCache: where to forward requests; alarms
 //! ```
 //!
 //! The leader's heartbeats keep the quorum's last answer recent, so no other node needs to ask the followers.
@@ -43,6 +43,7 @@ pub(super) fn led_here(keyspaces: &Keyspaces) -> peer::LeadingResponse {
             committed_index: group.raft().committed_index(),
             read_index,
             read_index_age_ms,
+            alarms: Some(group.led_alarms()).filter(|it| *it != peer::LedAlarms::default()),
         })
     });
     peer::LeadingResponse {
@@ -96,6 +97,7 @@ async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspac
             }
             continue;
         };
+        keyspaces.led.record_alarms(peer, &answer.groups);
         let mut led_there = HashMap::new();
         for led in answer.groups {
             let ago = |ms: u32| asked.checked_sub(Duration::from_millis(ms.into()));

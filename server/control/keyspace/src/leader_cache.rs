@@ -9,21 +9,39 @@ use std::{
 };
 
 use holdfast_consensus::raft::{GroupId, NodeId};
+use holdfast_proto::peer::{Led, LedAlarms};
 use parking_lot::RwLock;
 
-/// The groups that each node last claimed to lead, with the time at which a quorum last confirmed each claim.
+/// What each node last reported about the groups that it leads.
 #[derive(Default)]
-pub struct LeaderCache(RwLock<HashMap<NodeId, HashMap<GroupId, Instant>>>);
+pub struct LeaderCache {
+    /// The time at which a quorum last confirmed each claim to lead.
+    claims: RwLock<HashMap<NodeId, HashMap<GroupId, Instant>>>,
+    alarms: RwLock<HashMap<NodeId, HashMap<GroupId, LedAlarms>>>,
+}
 
 impl LeaderCache {
     /// Replaces the list of groups that `leader` claims to lead.
     pub fn record(&self, leader: NodeId, groups: HashMap<GroupId, Instant>) {
-        self.0.write().insert(leader, groups);
+        self.claims.write().insert(leader, groups);
+    }
+
+    /// Replaces the alarms of the groups that `leader` claims to lead.
+    pub fn record_alarms(&self, leader: NodeId, groups: &[Led]) {
+        let alarms = groups
+            .iter()
+            .filter_map(|led| Some((led.group_id, led.alarms.clone()?)));
+        self.alarms.write().insert(leader, alarms.collect());
+    }
+
+    /// Returns the alarms that `leader` last reported for a group.
+    pub fn alarms(&self, leader: NodeId, group: GroupId) -> Option<LedAlarms> {
+        self.alarms.read().get(&leader)?.get(&group).cloned()
     }
 
     /// Returns the leader of a group and the age of its quorum confirmation. If two nodes claim it, the newer one wins.
     pub fn leader(&self, group: GroupId) -> Option<(NodeId, Duration)> {
-        let led = self.0.read();
+        let led = self.claims.read();
         let claims = led
             .iter()
             .filter_map(|(node, groups)| Some((*groups.get(&group)?, *node)));

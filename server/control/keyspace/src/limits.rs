@@ -68,3 +68,6 @@ pub const PLACEMENT_RECORDS_MAX: usize = 1000;
 pub const RESTORE_REVISION_MARGIN: i64 = 10_000_000;
 /// Longest wait of a restore for its group to start on this node. At the bound: the client tries again.
 pub const RESTORE_START_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// Alarms of one keyspace that are raised by hand. At the bound: refused.
+pub const RAISED_ALARMS_MAX: usize = 64;

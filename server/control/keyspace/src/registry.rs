@@ -15,6 +15,7 @@
 //!   registry that lags, or was lost and not restored, also seems to have fewer keyspaces.
 //! - The name of a keyspace is reused only when no quorum can serve the old keyspace (`deletion.rs`).
 
+mod alarms;
 mod backup;
 mod cluster;
 mod error;
@@ -157,6 +158,7 @@ impl Registry {
             &self.members.zones(),
         ));
         group.set_limits(placement_spec::limits(keyspace));
+        group.set_alarms(self.raised_alarms(keyspace.group_id));
     }
 
     /// Lets the local group of a keyspace serve clients only while the registry lists node `me` as a voter.

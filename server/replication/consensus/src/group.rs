@@ -25,6 +25,7 @@ mod housekeeping;
 mod leader_retry;
 mod leases;
 mod log_budget;
+mod own_write;
 mod propose;
 mod quota;
 mod read;
@@ -59,7 +60,8 @@ pub use self::{
     hand_over::HandOverError,
     housekeeping::Retention,
     log_budget::keep_log_within,
-    quota::KeyspaceLimits,
+    own_write::OwnWrite,
+    quota::{KeyspaceLimits, RaisedAlarms},
     staleness::TooStale,
     versions::{MemberVersions, Raising},
 };
@@ -87,6 +89,9 @@ pub enum GroupError {
     /// The request would add data to a keyspace that has reached its quota. The request had no effect.
     #[error("{0}")]
     Full(String),
+    /// The alarm CORRUPT was raised by hand, so the keyspace refuses writes. The request had no effect.
+    #[error("the alarm CORRUPT was raised by hand; `holdfastctl alarm disarm` clears it")]
+    Corrupt,
     /// The keyspace has exceeded its limit of requests per second. The request had no effect.
     #[error("{why}")]
     TooFast {
@@ -114,7 +119,6 @@ pub enum GroupError {
 
 impl GroupError {
     /// Returns whether the failed request may still take effect.
-    #[cfg(test)]
     pub fn effect_unknown(&self) -> bool {
         matches!(self, Self::LeaderLost | Self::TimedOut)
     }
@@ -168,6 +172,7 @@ pub struct Group {
     raising: Raising,
     admission: Admission,
     quota: Quota,
+    own_retry_ids: own_write::RetryIds,
     leases: leases::Leases,
     read_confirmation: ReadConfirmation,
     /// On the leader: confirms the leadership with a quorum, once for all waiting reads.
@@ -189,7 +194,7 @@ crate::thread_safe! {
     Group {
         keyspace, node_id, raft, log, transport, suspicions, powerless, writes, election_order, raising, admission,
         quota, leases, read_confirmation, index_batcher, read_batcher, confirmation, freshness, leader_silence_max,
-        proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed
+        proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed, own_retry_ids
     }
 }
 
@@ -223,6 +228,7 @@ impl Group {
             Self {
                 keyspace,
                 renamed: Default::default(),
+                own_retry_ids: Default::default(),
                 node_id,
                 raft,
                 log,

@@ -84,11 +84,12 @@ impl KvService {
         op: Op,
         deadline: Instant,
     ) -> Result<(Outcome, u64), Status> {
+        let has_retry_id = retry_id != context::RetryId::default();
         let proposed = group
             .propose(retry_id.command(op), deadline)
             .await
             .inspect_err(|_| self.context.metrics.proposals_failed.inc())
-            .map_err(|e| status::group(&e))?;
+            .map_err(|e| status::write_failed(&e, has_retry_id))?;
         match proposed.answer {
             Answer {
                 result: Some(Outcome::Error(error)),

@@ -4,6 +4,7 @@
 //!   registry/keyspace/NAME   KeyspaceRecord             a keyspace
 //!   registry/homes/ID        name of a zone             the automatically chosen home zone of a group
 //!   registry/compaction/ID   AutoCompaction             how much history a group's keyspace keeps
+//!   registry/alarms/ID       AlarmsRecord               the alarms of a group that were raised by hand
 //!   registry/backup-id       hexadecimal number         identifies this cluster in a backup archive
 //!   registry/next-group      decimal number             the id for the next new group
 //!   registry/dropped/ID      "from ID"                  groups that every node must drop
@@ -29,12 +30,12 @@ use holdfast_consensus::{
 use holdfast_mvcc as mvcc;
 use holdfast_proto::{
     etcdserverpb::{
-        Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+        AlarmMember, Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
         compare::{CompareResult, CompareTarget, TargetUnion},
         request_op::Request,
     },
     mvccpb::KeyValue,
-    registry::KeyspaceRecord,
+    registry::{AlarmsRecord, KeyspaceRecord},
     v1::{AutoCompaction, Keyspace, KeyspaceSettings, Roster},
 };
 use holdfast_store::state::View;
@@ -52,6 +53,7 @@ const FROM: &str = "from ";
 const DELETIONS: &str = "registry/ending/";
 /// The key prefix of automatic home zones. It sorts before the keyspace records, so it is decoded before them.
 const HOMES: &str = "registry/homes/";
+const ALARMS: &str = "registry/alarms/";
 const NEXT_GROUP: &str = "registry/next-group";
 pub(super) const ROSTER: &str = "registry/members";
 pub(super) const PAUSE: &str = "registry/pause";
@@ -73,6 +75,8 @@ pub struct Contents {
     pub revision: i64,
     /// The members, and the revision at which they were written. `None` until the feature `members` is enabled.
     pub roster: Option<(Roster, i64)>,
+    /// The alarms that were raised by hand, and the revision at which they were written, by group.
+    pub alarms: BTreeMap<GroupId, (Vec<AlarmMember>, i64)>,
     /// When automatic actions resume, in milliseconds since 1970.
     pub(crate) paused_until_ms: u64,
     /// Automatic home zones by group. They are held here during decoding, until the keyspace's record is read.
@@ -197,6 +201,10 @@ impl Contents {
         } else if let Some(id) = key.strip_prefix(compaction::PREFIX) {
             let id = id.parse().map_err(|_| damaged("no number".to_owned()))?;
             self.compactions.insert(id, decode(kv)?);
+        } else if let Some(id) = key.strip_prefix(ALARMS) {
+            let id = id.parse().map_err(|_| damaged("no number".to_owned()))?;
+            let record: AlarmsRecord = decode(kv)?;
+            self.alarms.insert(id, (record.alarms, kv.mod_revision));
         } else if key == NEXT_GROUP {
             let number = std::str::from_utf8(&kv.value).ok();
             let number = number.and_then(|number| number.parse().ok());
@@ -244,6 +252,10 @@ fn key_of(name: &str) -> Bytes {
 
 fn home_of(group: GroupId) -> Bytes {
     Bytes::from(format!("{HOMES}{group:020}"))
+}
+
+pub(super) fn alarms_of(group: GroupId) -> String {
+    format!("{ALARMS}{group:020}")
 }
 
 fn dropped_up_to(group: GroupId) -> Bytes {
@@ -396,6 +408,7 @@ pub(super) fn drop(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
         delete(key_of(&keyspace.name)),
         delete(home_of(id)),
         delete(compaction::key_of(id)),
+        delete(alarms_of(id)),
         put(deletion_of(&keyspace.name), deletion.encode_to_vec()),
     ];
     let (mut first, mut last) = (id, id);

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use holdfast_proto::{
     command::{Command, command::Op},
     etcdserverpb::{TxnRequest, request_op::Request as Operation},
+    peer::LedAlarms,
 };
 use prost::Message;
 
@@ -68,17 +69,34 @@ impl Group {
         short
     }
 
-    /// Refuses a proposal that adds data if too few voters have free disk space, or if the keyspace has reached a
-    /// limit.
-    pub(super) fn admit_growth(&self, command: &Bytes) -> Result<(), GroupError> {
+    /// Returns the nodes that are short of disk space, if the other voters are not a quorum.
+    fn blocking_nodes(&self) -> Option<BTreeSet<NodeId>> {
         let short = self.short_nodes();
-        if !self.uses_reserve
+        let blocks = !self.uses_reserve
             && !short.is_empty()
-            && !a_quorum_has_space(&self.raft.voters(), &short)
+            && !a_quorum_has_space(&self.raft.voters(), &short);
+        blocks.then_some(short)
+    }
+
+    /// Reports the alarms that this node enforces. Only the leader may call it.
+    pub fn led_alarms(&self) -> LedAlarms {
+        let over_quota = || self.is_over_quota().then(|| [self.node_id].into());
+        let nodes = self.blocking_nodes().or_else(over_quota);
+        LedAlarms {
+            no_space_nodes: nodes.into_iter().flatten().collect(),
+            raised_revision: self.raised_alarms().revision,
+        }
+    }
+
+    /// Refuses a proposal that adds data if too few voters have free disk space, or if the keyspace has reached a
+    /// limit. Also refuses what an alarm forbids.
+    pub(super) fn admit_growth(&self, command: &Bytes) -> Result<(), GroupError> {
+        if self.blocking_nodes().is_some()
             && (grows(command.clone()) || is_restore(command.clone()))
         {
             return Err(GroupError::NoSpace);
         }
+        self.admit_under_alarms(command, || grows(command.clone()))?;
         self.leases.admit(|| is_grant(command.clone()))?;
         self.admit_bytes(command.len(), || grows(command.clone()))?;
         self.raft.disk_space().take(command.len());

@@ -53,6 +53,7 @@ impl Group {
             Attempt::Unknown => error(Kind::UnknownOutcome, None, ""),
             Attempt::Failed(GroupError::NoSpace) => error(Kind::NoSpace, None, ""),
             Attempt::Failed(GroupError::Full(why)) => error(Kind::KeyspaceFull, None, &why),
+            Attempt::Failed(GroupError::Corrupt) => error(Kind::Corrupt, None, ""),
             Attempt::Failed(e) => error(Kind::Stopped, None, &e.to_string()),
         }
     }

@@ -191,6 +191,7 @@ impl Group {
                 Kind::Overloaded => Attempt::Failed(GroupError::Overloaded),
                 Kind::NoSpace => Attempt::Failed(GroupError::NoSpace),
                 Kind::KeyspaceFull => Attempt::Failed(GroupError::Full(error.message)),
+                Kind::Corrupt => Attempt::Failed(GroupError::Corrupt),
                 Kind::Stopped => Attempt::NotAppended(None),
                 Kind::Unsupported => Attempt::Failed(GroupError::Unsupported(error.message)),
                 Kind::UnknownOutcome | Kind::Unspecified => Attempt::Unknown,

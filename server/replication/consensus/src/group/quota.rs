@@ -15,6 +15,7 @@
 //!   the same.
 //! - A refused request triggers the next count. `quota/report.rs` also counts, less often.
 
+mod alarms;
 mod report;
 
 use std::{
@@ -30,6 +31,7 @@ use holdfast_mvcc::Reader;
 use holdfast_store::state::StateStore;
 use parking_lot::Mutex;
 
+pub use self::alarms::RaisedAlarms;
 use super::{Group, GroupError};
 use crate::limits;
 
@@ -157,6 +159,7 @@ impl Usage {
 #[derive(Default)]
 pub(super) struct Quota {
     is_limited: AtomicBool,
+    has_alarm: AtomicBool,
     state: Arc<Mutex<State>>,
 }
 
@@ -166,6 +169,7 @@ struct State {
     requests: Bucket,
     usage: Usage,
     refusal: report::Refusal,
+    alarms: RaisedAlarms,
 }
 
 impl Group {
