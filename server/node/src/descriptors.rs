@@ -75,6 +75,7 @@ fn shares(config: &Config, nodes: usize, groups: usize, open_max: u64) -> Shares
         + limits::DESCRIPTORS_OF_STATE
         + groups * limits::DESCRIPTORS_PER_GROUP
         + 2 * segments
+        + (config.node.listen_metrics_urls.len() * limits::METRICS_CONNECTIONS_MAX) as u64
         + outgoing
         + detector
         + peers;

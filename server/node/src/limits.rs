@@ -109,9 +109,18 @@ pub const LOG_UNTRACKED_LINES_MAX: u32 = 60;
 /// Bytes of a repeated log line that its summary quotes. At the bound: the quote is truncated.
 pub const LOG_SUMMARY_BYTES_MAX: usize = 512;
 
+// ---- start --------------------------------------------------------------------------------------
+
+/// How long a starting node with data looks for a quorum before it takes clients. At the bound: it takes them, for
+/// serializable reads, status and snapshots.
+pub const START_QUORUM_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a starting node catches up with its quorum before it takes clients. At the bound: it takes them, and
+/// forwards their requests while it is far behind.
+pub const START_CATCH_UP_MAX: Duration = Duration::from_secs(4);
+
 // ---- shutdown -----------------------------------------------------------------------------------
 
-/// How long the client server waits at shutdown for requests in flight.
+/// How long a stopping node or group waits for requests in flight. At the bound: their outcome is unknown.
 pub const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// How long the peer server waits at shutdown. It is short because peer streams never end by themselves, and the groups
 /// have already stopped.

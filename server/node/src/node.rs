@@ -6,8 +6,8 @@
 //!   shutdown  hand over leaderships ─▶ client server ─▶ groups ─▶ detector ─▶ peer server ─▶ state ─▶ log
 //! ```
 //!
-//! The servers listen before the groups run. Peers need an answer to their introductions, and clients get a clear
-//! refusal instead of a closed port. At shutdown, each part stops before the parts that it depends on. Clients are
+//! The servers listen before the groups run, because peers need an answer to their introductions. Clients wait until the
+//! node can answer ([`client_port`]). At shutdown, each part stops before the parts that it depends on. Clients are
 //! served until another node leads, and groups stop before their storage does.
 
 use std::{
@@ -48,11 +48,13 @@ use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{descriptors, limits, stop::Step};
 use holdfast_api::{
-    Access, AccessError, Forwarder, ServiceContext, WatchBudget, serve_clients, serve_forwarded,
+    Access, AccessError, Forwarder, MetricsPort, Phase, ServiceContext, WatchBudget, serve_clients,
+    serve_forwarded,
 };
 
 mod admission;
 mod assigned;
+mod client_port;
 mod conflicts;
 mod disk_space;
 mod error;
@@ -83,6 +85,7 @@ pub struct Node {
     context: Arc<ServiceContext>,
     clients: Serving,
     peers: Serving,
+    _metrics: MetricsPort,
     /// Polls peers for the groups that they lead, and logs changes of their reachability.
     watching: JoinHandle<()>,
     /// Reports to the stall monitor that the event loop is running.
@@ -123,7 +126,7 @@ struct Inner {
 }
 
 impl Node {
-    /// Starts a node. The node answers requests at once, and votes as soon as its peers have accepted its data.
+    /// Starts a node. The node answers probes at once, and votes as soon as its peers have accepted its data.
     // An `async fn` is compiled in the crate that polls it. The box keeps the program from compiling
     // most of this crate a second time.
     #[inline(never)]
@@ -141,7 +144,8 @@ impl Node {
 
     async fn assemble(mut config: Config) -> Result<Self, StartError> {
         let tls = Arc::new(NodeTls::load(&config)?);
-        let data = Arc::new(admission::open_data_dir(&config, &tls).await?);
+        let metrics = MetricsPort::open(&config, client_port::metrics_tls(&config)?).await?;
+        let data = Arc::new(admission::open_data_dir(&config, &tls, &metrics).await?);
         let members = Arc::new(Members::new(founding::roster_at_start(&config, &data)?));
         let identity = data.identity();
         // The cluster may have assigned an id that differs from the configured one.
@@ -241,6 +245,7 @@ impl Node {
             keyspaces,
             stays_out: stays_out.clone(),
             reporter: detector.reporter(),
+            port: Arc::default(),
             stopping: watch::channel(false).0,
             lifecycle: std::sync::OnceLock::new(),
             registry,
@@ -290,6 +295,7 @@ impl Node {
             )
             .await?;
         let clients = serve_clients(context.clone(), shares.clients_max).await?;
+        metrics.report_on(&context);
         announce(&context);
         let beating = holdfast_host::task::spawn(beat(stall_monitor.clone()));
         let watching = holdfast_host::task::spawn({
@@ -334,6 +340,7 @@ impl Node {
             context,
             clients,
             peers,
+            _metrics: metrics,
             watching,
             beating,
             detector,
@@ -365,13 +372,19 @@ impl Node {
             futures_util::future::join_all(groups.iter().map(|group| leave(group, deadline))).await;
             step.send_replace(Step::DrainClients);
             self.failing_over.abort();
+            self.context.port.set(Phase::Closed);
             self.context.stopping.send_replace(true);
+            let drained_by = Instant::now() + limits::DRAIN_MAX;
             self.clients.stop(limits::DRAIN_MAX).await;
+            client_port::until_answered(&groups, drained_by).await;
             step.send_replace(Step::StopGroups);
             // Wait for a running change of the groups, and prevent further changes.
             *self.inner.owned.lock().await = None;
             self.inner.starts.until_all_ended().await;
-            for group in self.context.keyspaces.take_all() {
+            let groups = self.context.keyspaces.take_all();
+            // A peer may have forwarded a write until now.
+            client_port::until_answered(&groups, drained_by).await;
+            for group in groups {
                 group.raft().shutdown().await;
             }
             self.beating.abort();

@@ -51,7 +51,7 @@ use tokio::{
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::server::Connected;
 
-use self::handshake::Handshake;
+pub use self::handshake::Handshake;
 use super::tls::PortTls;
 use crate::limits;
 

@@ -48,7 +48,7 @@ use crate::{
     etcd::{kv::large_reads::LargeReads, watch::budget::WatchBudget},
     forward::{connections::Forwarder, no_replica::Elsewhere},
     http_api::metrics::Metrics,
-    port::deadline,
+    port::{deadline, phase::PortState},
 };
 
 /// The state that all gRPC and HTTP services of a node share.
@@ -63,6 +63,8 @@ pub struct ServiceContext {
     pub stays_out: Arc<RwLock<Option<String>>>,
     /// Reports the failure detector's state of each peer.
     pub reporter: Reporter,
+    /// Whether the client port takes new work.
+    pub port: Arc<PortState>,
     /// Becomes true when the node begins to shut down. Long-lived streams then end.
     pub stopping: watch::Sender<bool>,
     /// Starts and drops Raft groups. It is set before the node takes part in the cluster.
@@ -99,7 +101,7 @@ pub struct ServiceContext {
 
 holdfast_consensus::thread_safe! {
     ServiceContext {
-        config, data, keyspaces, stays_out, reporter, stopping, lifecycle, registry, placement, membership,
+        config, data, keyspaces, stays_out, reporter, port, stopping, lifecycle, registry, placement, membership,
         gossip, started, reads, metrics, forwarder, watches, integrity, backups, tls, access, monitor
     }
 }

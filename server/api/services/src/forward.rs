@@ -33,7 +33,7 @@ use holdfast_consensus::{
     group::GroupError,
     raft::{NodeId, TransportError},
 };
-use holdfast_detector::{Report, State};
+use holdfast_detector::{Evidence, Report, State};
 use holdfast_mvcc as mvcc;
 use holdfast_proto::{
     etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, TxnRequest},
@@ -246,7 +246,7 @@ impl ServiceContext {
                     // Prefer a response that has already arrived, even if the node is now suspected.
                     biased;
                     answered = self.forwarder.peers.forward_call(node, call) => answered,
-                    () = self.reporter.suspected(node) => Err(TransportError::Lost {
+                    () = self.given_up(node, may_repeat) => Err(TransportError::Lost {
                         to: node,
                         why: "it is suspected of having failed".into(),
                     }),
@@ -296,6 +296,15 @@ impl ServiceContext {
                     status::unknown_keyspace(elsewhere.keyspace())
                 });
             }
+        }
+    }
+
+    /// Waits until the answer of `node` is no longer worth waiting for.
+    async fn given_up(&self, node: NodeId, may_repeat: bool) {
+        self.reporter.suspected(node).await;
+        let is_gone = |it: &Report| it.node == node && it.state == State::Suspected(Evidence::Gone);
+        if !may_repeat && self.reporter.report().iter().any(is_gone) {
+            tokio::time::sleep(limits::LAST_ANSWER_WAIT_MAX).await;
         }
     }
 

@@ -18,7 +18,7 @@ mod probes;
 use std::sync::Arc;
 
 use holdfast_gateway::{Gateway, JSON, TEXT, whole};
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
 use serde_json::json;
 use tonic::body::Body;
 
@@ -38,6 +38,18 @@ pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
                 && !request.headers().contains_key(header::ORIGIN)))
 }
 
+/// Returns the route of a path of the JSON gateway.
+fn gateway_route(path: &str) -> Option<&str> {
+    let route = path.strip_prefix("/v3/");
+    route.or_else(|| path.strip_prefix("/v3beta/"))
+}
+
+/// Returns whether applications call this path. The other paths report on the node, and work in every state of it.
+pub(super) fn needs_serving_node(path: &str) -> bool {
+    let reports = |route: &str| route.starts_with("maintenance/") || route.starts_with("holdfast/");
+    gateway_route(path).is_some_and(|route| !reports(route))
+}
+
 /// Serves the HTTP paths.
 pub(super) struct HttpApi {
     pub(super) context: Arc<ServiceContext>,
@@ -49,36 +61,68 @@ impl HttpApi {
     pub(super) async fn answer(&self, request: Request<Body>) -> Response<Body> {
         let version = request.version();
         let request = request.map(|body| Body::new(drain::Drained(body, version)));
-        let path = request.uri().path();
-        let route = path.strip_prefix("/v3/");
-        if let Some(route) = route.or_else(|| path.strip_prefix("/v3beta/")) {
+        if let Some(route) = gateway_route(request.uri().path()) {
             let route = route.to_owned();
             return self.call_gateway(&route, request).await;
         }
         let (head, _) = request.into_parts();
-        let path = head.uri.path();
-        if let Some(response) = self.console_file(&head) {
-            return response;
+        match self.console_file(&head) {
+            Some(response) => response,
+            None => observe(Observed::Running(&self.context, &self.exporter), &head).await,
         }
-        let probe = probes::Probe::of(path);
-        if probe.is_none() && !matches!(path, "/version" | "/metrics") {
-            return whole(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
+    }
+}
+
+/// The node that probes and metrics describe.
+pub(super) enum Observed<'a> {
+    Running(&'a ServiceContext, &'a Exporter),
+    /// The parts of the node do not exist yet. The text says what it waits for.
+    Waiting(String),
+}
+
+/// Answers a request for a probe, the metrics or the version.
+pub(super) async fn observe(node: Observed<'_>, head: &Parts) -> Response<Body> {
+    let path = head.uri.path();
+    let probe = probes::Probe::of(path);
+    if probe.is_none() && !matches!(path, "/version" | "/metrics") {
+        return whole(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
+    }
+    // Load balancers often probe with HEAD.
+    if head.method != Method::GET && head.method != Method::HEAD {
+        let mut response = whole(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
+        let allowed = HeaderValue::from_static("GET");
+        response.headers_mut().insert(header::ALLOW, allowed);
+        return response;
+    }
+    match (node, probe) {
+        _ if path == "/version" => versions(),
+        (Observed::Waiting(what), _) => waiting(path, &what),
+        (Observed::Running(context, _), Some(probe)) => probe.answer(context, head).await,
+        (Observed::Running(_, exporter), None) => match exporter.scrape().await {
+            Ok(text) => whole(StatusCode::OK, prometheus::TEXT_FORMAT, text),
+            Err(why) => whole(StatusCode::INTERNAL_SERVER_ERROR, TEXT, why),
+        },
+    }
+}
+
+/// Answers a probe or a scrape for a node that waits for `what`. It is alive, because a restart would not end the wait.
+fn waiting(path: &str, what: &str) -> Response<Body> {
+    let (failed, why) = (
+        StatusCode::SERVICE_UNAVAILABLE,
+        format!("this node waits for {what}"),
+    );
+    match path {
+        "/metrics" => {
+            let text = "# TYPE etcd_server_has_leader gauge\netcd_server_has_leader 0\n";
+            whole(StatusCode::OK, prometheus::TEXT_FORMAT, text)
         }
-        // Load balancers often probe with HEAD.
-        if head.method != Method::GET && head.method != Method::HEAD {
-            let mut response = whole(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
-            let allowed = HeaderValue::from_static("GET");
-            response.headers_mut().insert(header::ALLOW, allowed);
-            return response;
-        }
-        match probe {
-            Some(probe) => probe.answer(&self.context, &head).await,
-            None if path == "/version" => versions(),
-            None => match self.exporter.scrape().await {
-                Ok(text) => whole(StatusCode::OK, prometheus::TEXT_FORMAT, text),
-                Err(why) => whole(StatusCode::INTERNAL_SERVER_ERROR, TEXT, why),
-            },
-        }
+        "/health" => whole(
+            failed,
+            JSON,
+            json!({"health": "false", "reason": why}).to_string(),
+        ),
+        _ if path.starts_with("/livez") => whole(StatusCode::OK, TEXT, "ok\n"),
+        _ => whole(failed, TEXT, why + "\n"),
     }
 }
 

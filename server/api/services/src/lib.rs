@@ -30,5 +30,9 @@ pub use self::{
     context::ServiceContext,
     etcd::watch::budget::WatchBudget,
     forward::connections::Forwarder,
+    port::{
+        metrics_port::MetricsPort,
+        phase::{Phase, PortState},
+    },
     server::{serve_clients, serve_forwarded},
 };

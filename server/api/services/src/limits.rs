@@ -72,6 +72,12 @@ pub const HAND_OVER_REQUEST_MAX: Duration = Duration::from_secs(5);
 /// Time that an HTTP/1 connection may wait for the head of its next request. It is longer than the 90 s after which
 /// Go's client closes an idle connection. At the bound: closed.
 pub const HTTP_IDLE_MAX: Duration = Duration::from_secs(120);
+/// How long a connection or a write waits for a node that does not serve yet. At the bound: the connection is closed,
+/// or the write is handled as it would be without the wait.
+pub const HELD_MAX: Duration = Duration::from_secs(5);
+/// Connections to one of `--listen-metrics-urls`. At the bound: one that has sent no request is closed, or else the new
+/// one.
+pub const METRICS_CONNECTIONS_MAX: usize = 32;
 /// Bytes of the head of an HTTP/1 request, and of a connection's buffers. At the bound: refused with 431.
 pub const HTTP_HEAD_BYTES_MAX: usize = 64 * KIB as usize;
 /// Bytes of an HTTP/2 body that are discarded after its request was answered. At the bound: the stream is reset.

@@ -4,11 +4,17 @@
 //!   socket ─▶ authority_fixup ─▶ connections ─▶ dispatch ─┬─ gRPC ─▶ protocol, deadline, bodies ─▶ services
 //!                                                         └─ other requests ─▶ http_api
 //! ```
+//!
+//! `phase` says whether the node takes clients. While it does not, `held` keeps their connections waiting.
+//! `metrics_port` serves probes and metrics at further addresses.
 
 pub(crate) mod authority_fixup;
 pub(crate) mod bodies;
 pub(crate) mod connections;
 pub(crate) mod deadline;
 pub(crate) mod dispatch;
+mod held;
+pub(crate) mod metrics_port;
+pub(crate) mod phase;
 pub(crate) mod protocol;
 pub(crate) mod socket;

@@ -72,9 +72,11 @@ use crate::{
         authority_fixup::AuthorityStream,
         connections,
         dispatch::ClientPort,
+        phase::Phase,
         protocol::{Protocol, Served},
         socket::ClientSocket,
     },
+    status,
 };
 
 /// The gRPC services on the client port.
@@ -253,6 +255,8 @@ pub async fn serve_clients(
     ));
     let shared = context.clone();
     let needs_users = move || shared.access.policies.may_be_enabled();
+    let state = context.port.clone();
+    let has_metrics_port = !context.config.node.listen_metrics_urls.is_empty();
     let incoming = incoming.map(move |connection| {
         let (connection, port) = (connection?, port.clone());
         let origin = origin(&context, &connection)?;
@@ -265,7 +269,14 @@ pub async fn serve_clients(
     });
     Ok(run("clients", |stopped| {
         Box::pin(async move {
-            connections::serve(incoming, stopped, needs_users).await;
+            let stopped = async {
+                tokio::select! {
+                    () = stopped => {}
+                    // Without a metrics port, only this port can tell operators why the node stays out.
+                    _ = state.until(|phase| phase == Phase::Out), if has_metrics_port => {}
+                }
+            };
+            connections::serve(incoming, state.clone(), stopped, needs_users).await;
             reporting.abort();
             Ok(())
         })
@@ -326,6 +337,11 @@ where
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let Self(service, context) = self.clone();
+        if !context.port.is_serving() && *context.stopping.borrow() {
+            // The sender asks another replica, and this node can finish the requests that it has.
+            let refusal = status::not_served("this node is stopping").into_http();
+            return Box::pin(std::future::ready(Ok(refusal)));
+        }
         let serve = |request| async {
             let Ok(response) = service.oneshot(request).await;
             large_reads::paced(response)

@@ -11,6 +11,7 @@ mod backup;
 mod catch_up;
 mod cli_dev;
 mod cli_start;
+mod client_port;
 mod connections;
 mod crashes;
 mod damage;

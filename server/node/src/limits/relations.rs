@@ -94,6 +94,9 @@ const _: () = {
     assert!(LOG_LINE_BYTES_MAX <= LOG_QUEUE_OUTPUT_BYTES_MAX);
     assert!(LOG_SUMMARY_BYTES_MAX < LOG_LINE_BYTES_MAX);
 
+    // A held connection is released or closed well before its handshake times out.
+    assert!(2 * HELD_MAX.as_secs() <= HANDSHAKE_TIME_MAX.as_secs());
+
     // A stopping node has time to hand over, to drain and to close its files. Its supervisor waits longer than the
     // node's own timeout, so the node can report what it was waiting for.
     assert!(

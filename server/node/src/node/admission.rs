@@ -9,6 +9,7 @@
 use std::time::Instant;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use holdfast_api::MetricsPort;
 use holdfast_config::{Config, Rejoin};
 use holdfast_identity::{Contents, DataDir, Identity, IdentityError, Session, replace_identity};
 use holdfast_keyspace::roster::changes::RuleError;
@@ -23,7 +24,11 @@ const UNKNOWN_DATA: &str = "the data directory holds data, and no intact file sa
      directory back; if it is lost, start with an empty one";
 
 /// Opens the data directory. A joining node, or one whose identity is lost, first gets an identity from the cluster.
-pub(super) async fn open_data_dir(config: &Config, tls: &NodeTls) -> Result<DataDir, StartError> {
+pub(super) async fn open_data_dir(
+    config: &Config,
+    tls: &NodeTls,
+    probes: &MetricsPort,
+) -> Result<DataDir, StartError> {
     let path = &config.node.data_dir;
     let open = || {
         DataDir::open(
@@ -38,7 +43,7 @@ pub(super) async fn open_data_dir(config: &Config, tls: &NodeTls) -> Result<Data
     if !config.cluster.join.is_empty() && !DataDir::has_identity(path) && is_empty {
         let _lock = DataDir::lock(path)?;
         let identity = applicant
-            .until_admitted(None, None)
+            .until_admitted(None, None, probes)
             .await
             .map_err(StartError::NotAdmitted)?;
         replace_identity(path, identity)?;
@@ -50,13 +55,14 @@ pub(super) async fn open_data_dir(config: &Config, tls: &NodeTls) -> Result<Data
         Err(error) if error.is_loss() && config.node.rejoin == Rejoin::Auto => error,
         opened => return Ok(opened?),
     };
-    replace_lost_identity(&applicant, loss).await?;
+    replace_lost_identity(&applicant, loss, probes).await?;
     Ok(open()?)
 }
 
 async fn replace_lost_identity(
     applicant: &Applicant<'_>,
     loss: IdentityError,
+    probes: &MetricsPort,
 ) -> Result<(), IdentityError> {
     let config = applicant.config;
     if applicant.contacts.is_empty() {
@@ -71,7 +77,10 @@ async fn replace_lost_identity(
         ..FormerMember::default()
     };
     let deadline = Instant::now() + limits::REJOIN_AFTER_DAMAGE_MAX;
-    match applicant.until_admitted(Some(former), Some(deadline)).await {
+    match applicant
+        .until_admitted(Some(former), Some(deadline), probes)
+        .await
+    {
         Ok(identity) => replace_identity(&config.node.data_dir, identity),
         Err(why) => {
             tracing::warn!(why, "this node gets no new member id");
@@ -119,6 +128,7 @@ impl<'a> Applicant<'a> {
         &self,
         former: Option<FormerMember>,
         deadline: Option<Instant>,
+        probes: &MetricsPort,
     ) -> Result<Identity, String> {
         let mut logged = String::new();
         loop {
@@ -133,6 +143,7 @@ impl<'a> Applicant<'a> {
             }
             if logged != why {
                 tracing::warn!(why, "this node waits for a member id");
+                probes.waits_for(format!("a member id: {why}"));
                 logged = why;
             }
             tokio::time::sleep(limits::JOIN_RETRY_INTERVAL).await;

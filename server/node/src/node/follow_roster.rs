@@ -57,6 +57,7 @@ impl Inner {
             self.connect_to_members(),
             self.watch_for_conflicts(detector),
             self.stay_out_if_duplicate(),
+            self.steer_clients(),
             self.store_rosters(),
             self.context.gossip.run(),
             self.find_moved_peers(),

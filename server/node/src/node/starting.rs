@@ -37,6 +37,10 @@ impl Starts {
         starting.get(&id).is_some_and(|start| !start.is_closed())
     }
 
+    pub(super) fn have_all_ended(&self) -> bool {
+        self.0.lock().values().all(|start| start.is_closed())
+    }
+
     /// Waits until the start of a group has ended. Tells the start to stop waiting for a state from a peer.
     pub(super) async fn until_ended(&self, id: GroupId) {
         let start = self.0.lock().get(&id).cloned();

@@ -25,6 +25,7 @@ use tokio::{sync::watch, task::JoinSet};
 
 use super::{
     Inner,
+    client_port::until_answered,
     error::{RunError, failed},
     leave,
     lifecycle::Owned,
@@ -209,6 +210,11 @@ impl Inner {
         let group = self.context.keyspaces.stop(id);
         if let Some(group) = &group {
             steps.send_replace(Step::Consensus);
+            until_answered(
+                std::slice::from_ref(group),
+                Instant::now() + limits::DRAIN_MAX,
+            )
+            .await;
             group.raft().shutdown().await;
             steps.send_replace(Step::Machine);
             // Apply the committed entries and answer their proposers, unless that takes too long.

@@ -19,6 +19,9 @@ const MIB: u64 = 1024 * KIB;
 /// Timeout of a request whose client set no deadline, and longest wait of any request for a leader. etcd allows 5 s
 /// plus twice its election timeout. At the bound: refused with etcd's `request timed out`.
 pub const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(7);
+/// How long a write that cannot be repeated waits for the answer of a node that has announced its stop. The announcement
+/// has its own connection, and can overtake the answer. At the bound: the outcome is unknown.
+pub const LAST_ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Time without a confirmed quorum after which the leader counts as lost, if it is also unknown, suspected or cut off.
 pub const LEADER_LOSS_SHOWN_AFTER: Duration = Duration::from_millis(200);
 /// Interval at which a waiting request checks whether the leader is lost.

@@ -10,7 +10,7 @@ use crate::http2::{ACK, FRAME_HEADER, HEADERS, PREFACE, SETTINGS};
 /// - `preface` counts the received bytes of the HTTP/2 preface. No frame is parsed until it is complete.
 /// - `header` counts the received bytes of the next frame's header, which follows the previous frame's payload.
 #[derive(Debug, Default)]
-pub(crate) struct Handshake {
+pub struct Handshake {
     preface: usize,
     frame: [u8; FRAME_HEADER],
     header: usize,
@@ -23,7 +23,7 @@ pub(crate) struct Handshake {
 
 impl Handshake {
     /// Consumes received bytes, and returns whether they complete the handshake.
-    pub(crate) fn is_done_after(&mut self, mut bytes: &[u8]) -> bool {
+    pub fn is_done_after(&mut self, mut bytes: &[u8]) -> bool {
         while let [byte, rest @ ..] = bytes {
             if self.is_http1 {
                 if *byte == b'\n' && self.line_ended {

@@ -38,7 +38,7 @@ pub(crate) struct Valve {
 
 /// A guard for the access check of an unauthenticated request. While it exists, the connection can read only its
 /// remaining allowance of bytes.
-pub(super) struct Closed<'a>(&'a Valve);
+pub(crate) struct Closed<'a>(&'a Valve);
 
 impl Valve {
     /// Stops throttling the connection.
@@ -49,7 +49,7 @@ impl Valve {
     }
 
     /// Starts throttling the connection, and limits its read-ahead until the guard is dropped.
-    pub(super) fn close(&self) -> Closed<'_> {
+    pub(crate) fn close(&self) -> Closed<'_> {
         self.is_verified.store(false, Relaxed);
         self.undecided.send_modify(|count| *count += 1);
         Closed(self)

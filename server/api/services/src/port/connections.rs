@@ -1,11 +1,13 @@
 //! Serves client connections, HTTP/1 and HTTP/2, within this node's bounds.
 //!
 //! ```text
-//!   incoming ─▶ task of the connection ─ request ─▶ service ─▶ response
-//!                   ▲ on stop: accepts no new requests, answers the running ones, closes
+//!   incoming ─▶ task of the connection ─ held.rs ─ request ─▶ service ─▶ response
+//!                   ▲ the node stops serving: GOAWAY, answers the running requests, closes
 //! ```
+//!
+//! The GOAWAY has two steps, a round trip apart (RFC 9113, 6.8). So a request that is already on its way is answered.
 
-use std::io;
+use std::{io, pin::pin, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -13,11 +15,18 @@ use http::{Request, Response};
 use hyper::{body::Incoming, rt::Executor};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
-    server::{conn::auto, graceful::GracefulShutdown},
+    server::conn::auto,
 };
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::mpsc,
+};
 use tonic::codegen::StdError;
 
+use super::{
+    held::Held,
+    phase::{Phase, PortState},
+};
 use crate::limits;
 
 /// The executor for hyper, which runs each request in its own tokio task.
@@ -33,14 +42,16 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Tasks {
 
 /// Serves each incoming connection with its own service until `stopped` completes, then finishes the running requests.
 /// `needs_users` returns whether authentication is on.
-pub(crate) async fn serve<I, S, F, B>(
+pub(crate) async fn serve<I, S, F, B, E>(
     incoming: impl Stream<Item = io::Result<(I, S)>>,
+    port: Arc<PortState>,
     stopped: impl Future<Output = ()>,
     needs_users: impl Fn() -> bool,
 ) where
     I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     S: Fn(Request<Incoming>) -> F + Clone + Send + 'static,
-    F: Future<Output = Result<Response<B>, std::convert::Infallible>> + Send + 'static,
+    F: Future<Output = Result<Response<B>, E>> + Send + 'static,
+    E: Into<StdError> + Send + 'static,
     B: http_body::Body<Data = Bytes> + Send + 'static,
     B::Error: Into<StdError> + Send + Sync,
 {
@@ -59,11 +70,12 @@ pub(crate) async fn serve<I, S, F, B>(
         .max_pending_accept_reset_streams(Some(limits::STREAMS_CANCELLED_MAX))
         // No gRPC client reads the `date` header.
         .auto_date_header(false);
-    let connections = GracefulShutdown::new();
+    // Each connection holds a sender, so the channel closes with the last of them.
+    let (open, mut all_closed) = mpsc::channel::<()>(1);
     {
         // The end of this block drops the listener, which closes the port before the running requests finish.
-        let mut incoming = std::pin::pin!(incoming);
-        let mut stopped = std::pin::pin!(stopped);
+        let mut incoming = pin!(incoming);
+        let mut stopped = pin!(stopped);
         loop {
             let (connection, service) = tokio::select! {
                 () = &mut stopped => break,
@@ -82,21 +94,45 @@ pub(crate) async fn serve<I, S, F, B>(
                 limits::METADATA_WIRE_BYTES_MAX
             });
             let service = hyper::service::service_fn(service);
-            let served = http.serve_connection(TokioIo::new(connection), service);
-            let served = connections.watch(served.into_owned());
+            let (http, port, open) = (http.clone(), port.clone(), open.clone());
             holdfast_host::task::spawn(async move {
-                if let Err(error) = served.await {
+                let _open = open;
+                let Some(connection) = Held::release(connection, &port).await else {
+                    return;
+                };
+                let sent_away = until_sent_away(&port, connection.found_serving);
+                let mut served = pin!(http.serve_connection(TokioIo::new(connection), service));
+                let ended = tokio::select! {
+                    biased;
+                    ended = &mut served => ended,
+                    () = sent_away => {
+                        served.as_mut().graceful_shutdown();
+                        served.await
+                    }
+                };
+                if let Err(error) = ended {
                     tracing::debug!(%error, "a connection of a client ended");
                 }
             });
         }
     }
-    connections.shutdown().await;
+    port.set(Phase::Closed);
+    drop(open);
+    all_closed.recv().await;
+}
+
+/// Waits until the node has stopped serving. A connection that began while it did not serve stays open for diagnosis.
+async fn until_sent_away(port: &PortState, found_serving: bool) {
+    if !found_serving {
+        let settled = |phase| matches!(phase, Phase::Serving | Phase::Closed);
+        port.until(settled).await;
+    }
+    port.until(|phase| phase != Phase::Serving).await;
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{future::pending, sync::Arc};
+    use std::future::pending;
 
     use futures_util::stream;
     use holdfast_testing::within_a_minute;
@@ -126,11 +162,11 @@ mod tests {
             async move {
                 all_arrived.wait().await;
                 request.collect().await.unwrap();
-                Ok(Response::new(Empty::new()))
+                io::Result::Ok(Response::new(Empty::new()))
             }
         };
         let incoming = stream::iter([Ok((server, service))]).chain(stream::pending());
-        tokio::spawn(serve(incoming, pending(), || false));
+        tokio::spawn(serve(incoming, Arc::default(), pending(), || false));
 
         let mut sent = [PREFACE, &frame(SETTINGS, 0, &[])].concat();
         for id in (0..streams).map(|n| 2 * n + 1) {

@@ -5,24 +5,29 @@
 //!                    └─ no ─▶ http_api.rs ─▶ gateway ──┘
 //! ```
 //!
+//! A starting node holds the requests that a stock client would not repeat. A client of the JSON gateway changes to
+//! another node only after a connection error, so a node that does not serve closes its connection without an answer.
+//!
 //! Only the body of an admitted request is read, within the bounds of `bodies.rs`. JSON is converted at that step.
 
-use std::{convert::Infallible, pin::pin, sync::Arc};
+use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use holdfast_gateway::{Bounds, Conversion, Gateway};
-use holdfast_proto::FILE_DESCRIPTOR_SET;
+use holdfast_proto::{FILE_DESCRIPTOR_SET, metadata::CLIENT_ID};
 use http::{Request, Response, header::USER_AGENT};
 use hyper::body::Incoming;
 use prost_reflect::DescriptorPool;
 use tonic::body::Body;
 use tower::Service;
 
-use super::{bodies, protocol::Served};
+use super::{bodies, deadline, protocol::Served};
 use crate::{
     access::{Caller, Origin, Port},
     context::ServiceContext,
     etcd::kv::fast_path::{Answer, FastPath},
+    forward::{self, Kind},
     http_api::{
         self, HttpApi,
         metrics::{
@@ -30,8 +35,13 @@ use crate::{
             exporter::Exporter,
         },
     },
-    status,
+    limits, status,
 };
+
+/// Ends a request without an answer.
+#[derive(Debug, thiserror::Error)]
+#[error("this node does not serve clients")]
+pub(crate) struct NotServing;
 
 /// Routes the requests on the client port to the gRPC services or the HTTP endpoints.
 pub(crate) struct ClientPort<S> {
@@ -90,6 +100,24 @@ where
     }
 }
 
+/// Returns how long a gRPC request waits for a starting node, if it is a write that its client cannot repeat. Other
+/// requests are refused at once, so that their clients ask another node.
+fn hold_time<B>(request: &Request<B>) -> Option<Duration> {
+    let (path, headers) = (request.uri().path(), request.headers());
+    let is_write = forward::is_forwarded(path) && Kind::of(path, &Bytes::new()) == Kind::Write;
+    // The other half of the client's time is for the write, or for a refusal that gives the reason.
+    let half = deadline::timeout(headers).map_or(Duration::MAX, |timeout| timeout / 2);
+    (is_write && !headers.contains_key(CLIENT_ID)).then(|| half.min(limits::HELD_MAX))
+}
+
+/// Waits for a starting node. Returns whether it serves.
+async fn hold(context: &ServiceContext, origin: &Origin, time_max: Duration) -> bool {
+    // The caller is not identified yet, so it must not fill the node's memory with request bodies meanwhile.
+    let needs_users = context.access.policies.may_be_enabled();
+    let _closed = needs_users.then(|| origin.valve.close());
+    context.port.serves_within(time_max).await
+}
+
 fn counted(call: Option<Call>, response: Response<Answer>) -> Response<Answer> {
     match call {
         Some(call) => call.finish(response),
@@ -145,8 +173,15 @@ where
         self: Arc<Self>,
         origin: Arc<Origin>,
         mut request: Request<Incoming>,
-    ) -> Result<Response<Answer>, Infallible> {
+    ) -> Result<Response<Answer>, NotServing> {
+        let context = &self.grpc.context;
         if !http_api::is_grpc(&request) {
+            if !context.port.is_serving()
+                && http_api::needs_serving_node(request.uri().path())
+                && !Box::pin(hold(context, &origin, limits::HELD_MAX)).await
+            {
+                return Err(NotServing);
+            }
             let agent = || request.headers().get(USER_AGENT)?.to_str().ok();
             origin.listed.note_agent(agent);
             request.extensions_mut().insert(origin);
@@ -154,7 +189,11 @@ where
             let response = Box::pin(self.http.answer(request.map(Body::new))).await;
             return Ok(response.map(Answer::Library));
         }
-        let context = &self.grpc.context;
+        if !context.port.is_serving()
+            && let Some(time_max) = hold_time(&request)
+        {
+            Box::pin(hold(context, &origin, time_max)).await;
+        }
         let call = self.grpc.calls.start(context, &origin, &mut request);
         let is_traced = call.as_ref().is_some_and(|call| call.span().is_some());
         if is_traced || !context.access.is_open_to(Port::Clients(&origin)) {

@@ -12,10 +12,14 @@
 
 use std::time::{Duration, Instant};
 
+use holdfast_detector::Evidence;
 use tokio::sync::watch;
 
 use super::{Group, left};
-use crate::raft::{Leadership, NodeId};
+use crate::{
+    limits,
+    raft::{Leadership, NodeId},
+};
 
 /// How long a request that is safe to retry still waits for the answer of a replaced leader that is alive.
 const GRACE: Duration = Duration::from_millis(50);
@@ -140,6 +144,14 @@ impl LeaderRetry<'_> {
                 // The node is stopping, which also closes the connection to the leader and ends the request.
                 std::future::pending::<()>().await;
             }
+        }
+        let suspicion = suspicions
+            .borrow()
+            .suspicion(self.group.node_id, leader)
+            .copied();
+        if self.asks_once && suspicion.is_some_and(|it| it.evidence == Evidence::Gone) {
+            // If the process has ended, its closed connection ends the attempt sooner.
+            tokio::time::sleep(limits::LAST_ANSWER_WAIT_MAX).await;
         }
     }
 }

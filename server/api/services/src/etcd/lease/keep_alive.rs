@@ -7,7 +7,8 @@
 //! ```
 //!
 //! - Each batch is routed separately, so a stream survives failover and a keyspace that moves.
-//! - The stream ends after the answer to the last request, with the first error, or when the node stops.
+//! - The stream ends after the answer to the last request, with the first error, or when the node sends its clients
+//!   away.
 //! - The keyspace's rate limit does not apply: a refused keep-alive would cost the client its lease.
 
 use std::{future::ready, sync::Arc, time::Instant};
@@ -36,6 +37,7 @@ use crate::{
         self,
         lease::{KEEP_ALIVE_BATCH_MAX, KEEP_ALIVE_BATCHES_MAX, LEADER_CHECK_INTERVAL},
     },
+    port::phase::Phase,
     status,
 };
 
@@ -106,7 +108,6 @@ impl Keyspace {
     /// Waits until the node stops or, if the client requires a leader, the leader is lost. Returns the status that ends
     /// the stream.
     async fn interruption(self: Arc<Self>, wants_leader: bool) -> Status {
-        let mut stopping = self.context.stopping.subscribe();
         let leader_lost = async {
             // Require two failed checks in a row, because one can coincide with an ordinary failover.
             let mut failed = 0;
@@ -120,7 +121,7 @@ impl Keyspace {
             }
         };
         tokio::select! {
-            _ = stopping.wait_for(|stopping| *stopping) => {
+            _ = self.context.port.until(|phase| phase > Phase::Serving) => {
                 status::group(&GroupError::Stopped("the node stops".into()))
             }
             () = leader_lost, if wants_leader => status::no_leader(),

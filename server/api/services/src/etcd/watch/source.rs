@@ -15,7 +15,7 @@ use holdfast_consensus::{
 use tonic::Status;
 
 use super::relay::Relay;
-use crate::{access::Caller, context::ServiceContext, limits, status};
+use crate::{access::Caller, context::ServiceContext, limits, port::phase::Phase, status};
 
 /// The keyspace, caller and options of a watch stream.
 pub(super) struct Target {
@@ -84,8 +84,8 @@ impl Target {
         };
         let deadline = Instant::now() + patience;
         loop {
-            if *context.stopping.borrow() {
-                return Err(status::not_served("this node is stopping"));
+            if context.port.phase() >= Phase::Out {
+                return Err(status::not_served("this node is stopping or stays out"));
             }
             if let Some(group) = healthy_replica(context, self.group_id) {
                 let feed = Feed::new(group.watch_hub(), context.watches.history_reads.clone());
@@ -134,7 +134,6 @@ impl Source {
             Source::Relay(relay) => relay.node,
         };
         Box::pin(async move {
-            let mut stopping = context.stopping.subscribe();
             let replica_is_back = async {
                 while healthy_replica(&context, id).is_none() {
                     tokio::time::sleep(limits::watch::WATCH_LEADER_CHECK_INTERVAL).await;
@@ -143,7 +142,7 @@ impl Source {
             tokio::select! {
                 () = replica_is_back => {}
                 () = context.reporter.suspected(node) => {}
-                _ = stopping.wait_for(|stopping| *stopping) => {}
+                _ = context.port.until(|phase| phase >= Phase::Out) => {}
             }
         })
     }

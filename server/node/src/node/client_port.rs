@@ -1,0 +1,129 @@
+//! Decides when the node takes clients, and lets their writes finish before it stops a group.
+//!
+//! A starting node takes clients once it has caught up with a quorum. Without a quorum it takes them after a short
+//! wait, because serializable reads, status and snapshots need none.
+//!
+//! A member sends its clients away as soon as its removal is recorded. It is still a member then, so their requests in
+//! flight succeed.
+
+use std::{
+    pin::pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_api::Phase;
+use holdfast_config::Config;
+use holdfast_consensus::group::Group;
+use holdfast_keyspace::DEFAULT;
+use holdfast_net::tls::PortTls;
+use holdfast_tls::{Credentials, FileError, Files};
+
+use super::Inner;
+use crate::limits;
+
+/// Time between two checks of a starting node, or of the writes in flight.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+impl Inner {
+    /// Keeps the phase of the client port up to date. Never returns.
+    pub(super) async fn steer_clients(&self) {
+        let context = &self.context;
+        let (mut rosters, mut losses) =
+            (context.registry.members.subscribe(), self.loss.subscribe());
+        let (mut start, mut has_started) = (pin!(self.until_able_to_answer()), false);
+        loop {
+            let roster = rosters.borrow_and_update().clone();
+            let me = roster.member(context.config.node.id);
+            let is_departing = me.is_some_and(|member| member.is_departing());
+            let phase = if losses.borrow_and_update().is_some() {
+                Phase::Out
+            } else if is_departing || context.stays_out.read().is_some() {
+                Phase::Suspended
+            } else if has_started {
+                Phase::Serving
+            } else {
+                Phase::Starting
+            };
+            if context.port.set(phase) {
+                match phase {
+                    Phase::Serving => tracing::info!("this node serves clients"),
+                    Phase::Starting => {}
+                    _ => tracing::info!("this node sends its clients to other nodes"),
+                }
+            }
+            tokio::select! {
+                () = &mut start, if !has_started => has_started = true,
+                _ = rosters.changed() => {}
+                _ = losses.changed() => {}
+                () = tokio::time::sleep(limits::CONFLICT_CHECK_INTERVAL) => {}
+            }
+        }
+    }
+
+    async fn until_able_to_answer(&self) {
+        // A node that joins knows no voters until the leader of `system` has added it. It can answer nothing before.
+        let knows_voters = |group: &Arc<Group>| !group.status().voters.is_empty();
+        until(|| self.context.keyspaces.all().iter().any(knows_voters)).await;
+        let (since, recognition) = (Instant::now(), &self.context.gossip.recognition);
+        let has_waited = || {
+            let waited = since.elapsed();
+            (waited >= limits::START_QUORUM_WAIT_MAX && !recognition.cluster_serves())
+                || (waited >= limits::START_CATCH_UP_MAX && self.gate.is_open())
+        };
+        let caught_up = async {
+            self.gate.opened().await;
+            // A group that fetches a lost state can take long. Other nodes answer for it meanwhile.
+            let started = until(|| self.starts.have_all_ended());
+            let _ = tokio::time::timeout(limits::START_QUORUM_WAIT_MAX, started).await;
+            while !self.has_caught_up().await {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = caught_up => {}
+            () = until(has_waited) => {}
+        }
+    }
+
+    /// Returns whether linearizable reads work in `system`, and in `default` if it has a replica here.
+    async fn has_caught_up(&self) -> bool {
+        let deadline = Instant::now() + limits::START_CATCH_UP_MAX;
+        if self.context.registry.read(deadline).await.is_err() {
+            return false;
+        }
+        match self.context.keyspaces.by_name(DEFAULT) {
+            Some(group) => group.linearizable(deadline).await.is_ok() || group.is_degraded(),
+            None => true,
+        }
+    }
+}
+
+async fn until(holds: impl Fn() -> bool) {
+    while !holds() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Waits until the writes in these groups have their answers, also the writes that other nodes have forwarded. A group
+/// that stops earlier reports an unknown outcome.
+pub(super) async fn until_answered(groups: &[Arc<Group>], deadline: Instant) {
+    let is_done = |group: &Arc<Group>| group.proposals_in_flight() == 0 || group.leader_is_lost();
+    let answered = until(|| groups.iter().all(is_done));
+    let _ = tokio::time::timeout_at(deadline.into(), answered).await;
+}
+
+/// Loads the certificate of the client port for the metrics URLs with `https`. It has no CA, so callers need no
+/// certificate.
+pub(super) fn metrics_tls(config: &Config) -> Result<PortTls, FileError> {
+    let is_needed = config.node.metrics_addrs().iter().any(|it| it.has_tls);
+    let files = is_needed.then(|| Files {
+        cert: Some(config.tls.cert_file.clone()),
+        key: Some(config.tls.key_file.clone()),
+        ..Files::default()
+    });
+    Ok(PortTls {
+        credentials: files.map(Credentials::load).transpose()?,
+        ..PortTls::default()
+    })
+}
