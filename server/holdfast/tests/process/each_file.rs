@@ -63,7 +63,7 @@ async fn read_all(node: &Node, keyspace: &str) -> Result<RangeResponse, String> 
 
 /// Leaves killed nodes that have some keys only in the store, and others only in two log segments.
 async fn fill(cluster: &mut Cluster) -> Vec<RangeResponse> {
-    // A single node cannot create keyspaces.
+    // A single node has only `default`.
     let keyspaces = &KEYSPACES[..cluster.nodes.len().min(KEYSPACES.len())];
     let write = async |cluster: &Cluster, prefix: &str, value_bytes: usize| {
         for keyspace in keyspaces {

@@ -59,6 +59,7 @@ mod stopping;
 mod tls;
 mod users;
 mod verify;
+mod votes;
 mod waiting_groups;
 mod watches;
 

@@ -1,0 +1,178 @@
+//! A promotion, a removal, the member list and `/readyz` tell when a node votes.
+
+use std::time::Duration;
+
+use holdfast_proto::{
+    etcdserverpb::{
+        MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+        cluster_client::ClusterClient,
+    },
+    v1::KeyspaceSettings,
+};
+use holdfast_testing::ports::free_address;
+use tonic::{Code, Request};
+
+use crate::{
+    crashes::steps::{ensure, until_ok},
+    data_directory::single_node,
+    harness::{Cluster, Node, PATIENCE, run, until},
+    http::client::Http,
+    protocol::requests::{fails, succeeds},
+};
+
+/// Gives a request the timeout that kubeadm uses.
+fn brief<T>(message: T) -> Request<T> {
+    let mut request = Request::new(message);
+    request.set_timeout(Duration::from_secs(2));
+    request
+}
+
+/// Returns the ids in etcd's member list, each with whether it is a learner.
+async fn listed(node: &Node) -> Vec<(u64, bool)> {
+    let mut etcd = ClusterClient::new(node.channel());
+    let list = succeeds(etcd.member_list(MemberListRequest { linearizable: true })).await;
+    let members = list.members.iter();
+    members.map(|it| (it.id, it.is_learner)).collect()
+}
+
+/// Returns the number of keyspaces in which member `id` votes, as `node` sees it.
+async fn votes(node: &Node, id: u64) -> usize {
+    let members = node.members().await.unwrap().members.into_iter();
+    let own = members.filter(|status| status.member.as_ref().unwrap().id == id);
+    let replicas = own.flat_map(|status| status.replicas);
+    replicas.filter(|replica| replica.is_voter).count()
+}
+
+async fn probe(node: &Node, path: &str) -> Result<(), String> {
+    let http = Http::to(node.config.node.client_addr).await;
+    let (status, body) = http.map_err(|it| it.to_string())?.get(path).await;
+    (status == 200).then_some(()).ok_or(body)
+}
+
+async fn until_ready(node: &Node) {
+    until("it is ready", PATIENCE, async || {
+        probe(node, "/readyz").await
+    })
+    .await;
+}
+
+#[test]
+fn a_cluster_that_grows_as_with_kubeadm_survives_its_founder_at_once() {
+    run(async |rng| {
+        let mut cluster = single_node(rng, |_| {});
+        cluster.start_and_wait(1).await;
+        let client = cluster.client(1).await;
+        let settings = KeyspaceSettings::default();
+        client.create_keyspace("orders", settings).await.unwrap();
+        let orders = client.keyspace("orders").unwrap();
+        orders.put("a", "1").await.unwrap();
+        let mut etcd = ClusterClient::new(cluster.node(1).channel());
+        for zone in ["zone-b", "zone-c"] {
+            let id = cluster.add_node(rng, zone);
+            let add = MemberAddRequest {
+                peer_ur_ls: vec![cluster.node(id).peer_url()],
+                is_learner: true,
+            };
+            succeeds(etcd.member_add(add)).await;
+            cluster.node_mut(id).start();
+            let promote = || brief(MemberPromoteRequest { id });
+            until_ok("it is promoted", async || {
+                etcd.member_promote(promote()).await
+            })
+            .await;
+            assert_eq!(votes(cluster.node(1), id).await, 3);
+            assert_eq!(listed(cluster.node(1)).await.pop(), Some((id, false)));
+            let again = fails(etcd.member_promote(promote())).await;
+            assert!(again.message().ends_with("a learner member"), "{again}");
+        }
+        cluster.node_mut(1).kill9();
+        let client = cluster.client(2).await;
+        for keyspace in ["default", "orders"] {
+            let client = client.keyspace(keyspace).unwrap();
+            until_ok("a write", async || client.put("b", "2").await).await;
+        }
+    });
+}
+
+#[test]
+fn a_promotion_or_removal_that_has_not_moved_the_votes_fails_and_can_be_repeated() {
+    run(async |rng| {
+        let mut cluster = single_node(rng, |_| {});
+        cluster.start_and_wait(1).await;
+        let client = cluster.client(1).await;
+        let mut etcd = ClusterClient::new(cluster.node(1).channel());
+        let id = cluster.add_node(rng, "zone-b");
+        cluster.node_mut(id).start();
+        until_ready(cluster.node(id)).await;
+        let (first, second) = (cluster.node(1), cluster.node(id));
+        assert_eq!(listed(first).await, [(1, false), (id, true)]);
+
+        // During a pause no replica moves, as if the keyspaces were large.
+        client.pause_autopilot(PATIENCE).await.unwrap();
+        let promote = || brief(MemberPromoteRequest { id });
+        let early = fails(etcd.member_promote(promote())).await;
+        assert!(early.message().ends_with("in sync with leader"), "{early}");
+        assert_eq!(listed(first).await, [(1, false), (id, true)]);
+        assert!(probe(second, "/readyz").await.is_err());
+        client.resume_autopilot().await.unwrap();
+        until("it is no learner", PATIENCE, async || {
+            let listed = listed(first).await;
+            ensure(listed == [(1, false), (id, false)], &listed)
+        })
+        .await;
+        succeeds(etcd.member_promote(promote())).await;
+
+        client.pause_autopilot(PATIENCE).await.unwrap();
+        let early = fails(etcd.member_remove(brief(MemberRemoveRequest { id }))).await;
+        assert_eq!(early.code(), Code::Unavailable, "{early}");
+        assert_eq!(listed(first).await.len(), 2);
+        client.resume_autopilot().await.unwrap();
+        if let Err(late) = etcd.member_remove(MemberRemoveRequest { id }).await {
+            assert_eq!(late.code(), Code::NotFound, "{late}");
+        }
+        assert_eq!(listed(first).await, [(1, false)]);
+    });
+}
+
+#[test]
+fn a_node_is_ready_only_as_a_voter_that_its_peers_reach() {
+    run(async |rng| {
+        let mut cluster = Cluster::start(rng).await;
+        let client = cluster.client(1).await;
+        for node in &cluster.nodes {
+            until_ready(node).await;
+        }
+        // Not all of these keyspaces can move at once.
+        for name in ["a", "b", "c", "d"] {
+            let settings = KeyspaceSettings::default();
+            client.create_keyspace(name, settings).await.unwrap();
+            for node in &cluster.nodes {
+                assert_eq!(probe(node, "/readyz").await, Ok(()));
+            }
+        }
+
+        cluster.node_mut(3).kill9();
+        cluster.node(3).wipe();
+        cluster.node_mut(3).start();
+        until_ready(cluster.node(3)).await;
+        assert_eq!(votes(cluster.node(1), 4).await, 6);
+
+        let (advertised, elsewhere) = (cluster.node(3).peer_url(), free_address());
+        cluster.node_mut(3).stop().await;
+        cluster.node_mut(3).configure(|config| {
+            config.node.peer_addr = elsewhere;
+            config.node.advertise_peer_url.clone_from(&advertised);
+        });
+        cluster.node_mut(3).start();
+        let others = "/readyz?exclude=caught_up_voter";
+        until("it reads", PATIENCE, async || {
+            probe(cluster.node(3), others).await
+        })
+        .await;
+        let why = probe(cluster.node(3), "/readyz").await.unwrap_err();
+        assert!(why.contains("has not reached this node"), "{why}");
+        for id in [1, 2] {
+            assert_eq!(probe(cluster.node(id), "/readyz").await, Ok(()));
+        }
+    });
+}
