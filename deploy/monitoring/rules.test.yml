@@ -70,6 +70,7 @@ tests:
   - name: a budget burns fast only while both windows say so
     interval: 15s
     input_series:
+      - {series: 'up{job="holdfast", instance="1"}', values: 1x80}
       - {series: 'holdfast_keyspace_info{job="holdfast", instance="1", keyspace="orders", owner="shop"}', values: 1x80}
       - {series: 'holdfast_objective_burn_rate{job="holdfast", instance="1", keyspace="orders", objective="latency", window="1h"}', values: 20x40}
       - {series: 'holdfast_objective_burn_rate{job="holdfast", instance="1", keyspace="orders", objective="latency", window="5m"}', values: 100x12 0x28}
@@ -87,6 +88,7 @@ tests:
   - name: quota and backup
     interval: 15s
     input_series:
+      - {series: 'up{job="holdfast", instance="1"}', values: 1x80}
       - {series: 'holdfast_keyspace_info{job="holdfast", instance="1", keyspace="orders", owner="shop"}', values: 1x80}
       - {series: 'holdfast_keyspace_size_bytes{job="holdfast", instance="1", keyspace="orders"}', values: 90x60}
       - {series: 'holdfast_keyspace_quota_bytes{job="holdfast", instance="1", keyspace="orders"}', values: 100x60}
@@ -130,3 +132,48 @@ tests:
           - {labels: '{alertname="HoldfastDiskSlow", instance="1"}', value: 1}
           - {labels: '{alertname="HoldfastReplicaDiffers", instance="1"}', value: 1}
           - {labels: '{alertname="HoldfastCertificateExpiring", file="node.pem", instance="1"}', value: 1}
+
+  - name: a cluster whose targets are all gone is missing, also beside another one
+    interval: 15s
+    input_series:
+      - {series: 'up{job="a/holdfast", instance="1"}', values: 1x4 stale}
+      - {series: 'up{job="b/holdfast", instance="1"}', values: 1x4 stale}
+      - {series: 'up{job="b/holdfast", instance="2"}', values: 1x20 stale}
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="HoldfastClusterMissing", job="a/holdfast"}', value: 1}
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="HoldfastClusterMissing", job="a/holdfast"}', value: 1}
+          - {labels: '{alertname="HoldfastClusterMissing", job="b/holdfast"}', value: 1}
+
+  - name: a Prometheus that has never had a target says so
+    interval: 15s
+    input_series:
+      - {series: 'up{job="other", instance="1"}', values: 1x20}
+    alert_rule_test:
+      - alertname: HoldfastClusterMissing
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: Prometheus has no target for Holdfast.
+              runbook_url: file:///usr/share/doc/holdfast/docs/runbooks.md#holdfastclustermissing
+
+  - name: only a warning that lasts is reported
+    interval: 15s
+    input_series:
+      - {series: 'up{job="holdfast", instance="1"}', values: 1x80}
+      - {series: 'holdfast_warnings{job="holdfast", instance="1"}', values: 2x80}
+      - {series: 'holdfast_warnings{job="holdfast", instance="2"}', values: 1x40 0x40}
+    promql_expr_test:
+      - expr: count without (alertstate, severity, job) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - {labels: '{alertname="HoldfastNodeWarns", instance="1"}', value: 1}

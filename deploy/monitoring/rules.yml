@@ -125,6 +125,29 @@ groups:
           summary: 'Prometheus reaches no node of {{ $labels.job }}.'
           runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastclusterunreachable'
 
+      # A pod without an address is no target, so it has no `up` of 0. The first part names the job while other
+      # clusters run. The second needs no history.
+      - alert: HoldfastClusterMissing
+        expr: |
+          group by (job) (last_over_time(up{job=~".*holdfast.*"}[1d]))
+          unless group by (job) (up{job=~".*holdfast.*"})
+          or on () absent(up{job=~".*holdfast.*"})
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: 'Prometheus has no target for {{ or $labels.job "Holdfast" }}.'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastclustermissing'
+
+      - alert: HoldfastNodeWarns
+        expr: holdfast_warnings > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ $labels.instance }} has warnings. `holdfastctl status` shows them.'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastnodewarns'
+
       - alert: HoldfastNodeStaysOut
         expr: holdfast_node_stays_out == 1
         for: 5m
