@@ -54,6 +54,29 @@ async fn read_as_node_2(cluster: &Cluster, files: Option<Files>) -> Result<(), S
 }
 
 #[test]
+fn the_metrics_urls_need_no_client_certificate() {
+    run(async |rng| {
+        let mut cluster = crate::data_directory::single_node(rng, |_| {});
+        let client = secure_all(&mut cluster);
+        let [plain, secure] = [(); 2].map(|()| holdfast_testing::ports::free_address());
+        let node = cluster.node_mut(1);
+        node.config.node.listen_metrics_urls =
+            vec![format!("http://{plain}"), format!("https://{secure}")];
+        node.connect_with(client.clone());
+        cluster.start_and_wait(1).await;
+        let anonymous = Files {
+            ca: client.ca,
+            ..Files::default()
+        };
+        for (address, files) in [(plain, None), (secure, Some(anonymous))] {
+            let request = b"GET /livez HTTP/1.1\r\n\r\n";
+            let answer = exchange(&address.to_string(), files, request).await;
+            assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        }
+    });
+}
+
+#[test]
 fn both_ports_refuse_callers_without_a_valid_certificate() {
     run(async |rng| {
         let cluster = secure_cluster(rng).await;
