@@ -93,6 +93,11 @@ pub const READS_FOR_A_PLACE_MAX: usize = 16 * 1024;
 /// Large reads that release their concurrency permit while they wait for memory. At the bound: further reads keep their
 /// permits while they wait.
 pub const READS_FOR_MEMORY_MAX: usize = 64;
+/// Reads that are tried at a time beside the large reads, to find out whether they are small. At the bound: wait in a
+/// queue of their own.
+pub const READ_TRIALS_MAX: usize = 4;
+/// Records that such a trial scans. At the bound, or at [`READ_FREE_BYTES_MAX`]: it starts again as a large read.
+pub const READ_TRIAL_RECORDS_MAX: usize = 16 * 1024;
 /// Records that a large read scans between two checks for cancellation.
 pub const WALK_RECORDS_MAX: usize = 256;
 /// Bytes of memory for the unsent responses of all large reads on a node. Each response counts twice, because it is
@@ -132,6 +137,9 @@ pub const REMOTE_HEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// How long a node waits for a quorum to confirm the leader before it treats the leader as lost.
 pub const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
+/// How long `system` must be unconfirmed before a node that sees no leader stops waiting for one to confirm its
+/// permissions. It is longer than a failover.
+pub const QUORUM_LOST_AFTER: Duration = Duration::from_secs(2);
 /// Maximum age of a read index that still proves to a `hasleader` request that a leader exists.
 pub const LEADER_PROOF_AGE_MAX: Duration = Duration::from_millis(160);
 /// How long a group must have no leader before a warning is logged.
