@@ -23,7 +23,7 @@ use holdfast_proto::{
     metadata::TRACEPARENT,
     v1::{
         admin_server, backups_server, keyspaces_server, membership_server, monitor_server,
-        placement_server, sessions_server, tokens_server,
+        placement_server, sessions_server, tokens_server, users_server,
     },
     v3electionpb::election_server,
     v3lockpb::lock_server,
@@ -97,6 +97,7 @@ const CLIENT_SERVICES: Served = &[
     placement_server::SERVICE_NAME,
     sessions_server::SERVICE_NAME,
     tokens_server::SERVICE_NAME,
+    users_server::SERVICE_NAME,
     health_server::SERVICE_NAME,
     server_reflection_server::SERVICE_NAME,
 ];
@@ -163,6 +164,7 @@ fn client_routes(kv: Arc<KvService>, context: &Arc<ServiceContext>) -> Routes {
         .add_service(routes::maintenance(Arc::new(maintenance), default_max))
         .add_service(routes::auth(Arc::new(AuthService(shared())), default_max))
         .add_service(routes::tokens(Arc::new(AuthService(shared())), default_max))
+        .add_service(routes::users(Arc::new(AuthService(shared())), default_max))
         .add_service(routes::admin(
             Arc::new(AdminService::new(shared())),
             default_max,

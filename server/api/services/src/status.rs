@@ -258,6 +258,8 @@ pub(super) fn refused(refusal: Refusal) -> Status {
         | Refusal::PasswordTooLong
         | Refusal::NameTooLong => Code::InvalidArgument,
         Refusal::NotEnabled
+        | Refusal::HasDefaultKeyspaces
+        | Refusal::DefaultKeyspaceChanged
         | Refusal::UserExists
         | Refusal::UserNotFound
         | Refusal::RoleExists
