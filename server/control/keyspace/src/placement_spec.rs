@@ -3,8 +3,8 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use holdfast_consensus::{group::KeyspaceLimits, raft::NodeId};
-use holdfast_placement::{Cluster, Home, Load, Objectives, PlacementSpec, Survive};
-use holdfast_proto::v1::{Keyspace, KeyspaceSettings, SurvivalGoal};
+use holdfast_placement::{Cluster, Home, Load, Objectives, PlacementSpec, Survive, Unmet};
+use holdfast_proto::v1::{Keyspace, KeyspaceSettings, Member, SurvivalGoal};
 
 use super::registry::{ChangeError, Contents};
 use crate::limits::{
@@ -15,6 +15,9 @@ use crate::limits::{
 
 /// The number of zones that a keyspace needs to survive the loss of any one of them.
 const ZONES_FOR_SURVIVAL: usize = 3;
+
+/// The number of nodes that a keyspace needs to survive the loss of any one of them.
+const NODES_FOR_SURVIVAL: usize = 3;
 
 /// The value of 100% in objectives, which are given in parts per million.
 pub const MILLION: u32 = 1_000_000;
@@ -165,25 +168,65 @@ pub fn place(
     contents: &Contents,
 ) -> Result<Keyspace, ChangeError> {
     let spec = of(name, settings, cluster);
+    let mut settings = settings.clone();
     let id = contents.next_group();
     let choice =
         holdfast_placement::choose_voters(id, &spec, None, cluster, &load(contents, cluster));
-    let choice = choice.map_err(|unmet| ChangeError::Refused(unmet.to_string()))?;
+    let (voters, home) = match choice {
+        Ok(choice) => {
+            settings.survive = goal(spec.survive).into();
+            (Vec::from_iter(choice.nodes()), choice.home)
+        }
+        // The goal stays open, so that the keyspace gets the best one that the cluster allows after it has grown.
+        Err(unmet) => {
+            let voters = voters_of_small_cluster(&unmet, &settings, cluster, contents)?;
+            let home = cluster.nodes[&voters[0]].zone.clone();
+            (voters, home)
+        }
+    };
     Ok(Keyspace {
         name: name.to_owned(),
         group_id: id,
         found_home: match spec.home {
-            Home::Auto => choice.home.clone(),
+            Home::Auto => home,
             Home::Zone(_) => String::new(),
         },
-        settings: Some(KeyspaceSettings {
-            survive: goal(spec.survive).into(),
-            ..settings.clone()
-        }),
-        voters: choice.nodes().into_iter().collect(),
-        founders: choice.nodes().into_iter().collect(),
+        settings: Some(settings),
+        founders: voters.clone(),
+        voters,
         ..Keyspace::default()
     })
+}
+
+/// Returns the voters for a keyspace that is `unmet` only because the cluster has one or two nodes, and that asks for
+/// no more. The result is not empty. Refuses any other keyspace.
+fn voters_of_small_cluster(
+    unmet: &Unmet,
+    settings: &KeyspaceSettings,
+    cluster: &Cluster,
+    contents: &Contents,
+) -> Result<Vec<NodeId>, ChangeError> {
+    let nodes = cluster.nodes.keys().copied();
+    let mut nodes: Vec<NodeId> = nodes.filter(|id| !cluster.excluded.contains(id)).collect();
+    let is_small = nodes.len() < NODES_FOR_SURVIVAL;
+    // A second node that does not vote in `system` must not be needed by any keyspace.
+    let is_spare = |member: &Member| member.awaits_votes && !member.must_vote;
+    let member = |id| contents.roster.as_ref()?.0.member(id);
+    nodes.retain(|id| cluster.is_up(*id) && !member(*id).is_some_and(is_spare));
+    let names_wrong_zone = matches!(
+        unmet,
+        Unmet::UnknownZone { .. } | Unmet::RepeatedZone { .. }
+    );
+    if !is_small || names_wrong_zone || nodes.is_empty() {
+        return Err(ChangeError::Refused(unmet.to_string()));
+    }
+    if settings.survive() != SurvivalGoal::Unspecified || settings.replicas != 0 {
+        return Err(ChangeError::Refused(format!(
+            "a cluster of fewer than {NODES_FOR_SURVIVAL} nodes survives no failure; add nodes, or leave out \
+             `survive` and `replicas`: the keyspace then gets more voters when the cluster grows"
+        )));
+    }
+    Ok(nodes)
 }
 
 /// Returns the voters of a keyspace in order of preference for leadership. Without a home zone, the order is derived
@@ -216,10 +259,10 @@ pub fn check_altered(
     let spec = of(&keyspace.name, &settings, cluster);
     let load = load(contents, cluster);
     let choice = holdfast_placement::choose_voters(keyspace.group_id, &spec, None, cluster, &load);
-    let unmet = choice
-        .err()
-        .map(|unmet| ChangeError::Refused(unmet.to_string()));
-    unmet.map_or(Ok(()), Err)
+    match choice {
+        Ok(_) => Ok(()),
+        Err(unmet) => voters_of_small_cluster(&unmet, &settings, cluster, contents).map(drop),
+    }
 }
 
 /// Returns the best survival goal that these voters meet while all are healthy.
@@ -307,6 +350,28 @@ mod tests {
         };
         let refused = place("orders", &zone, &two, &contents).unwrap_err();
         assert!(refused.to_string().contains("3 zones"), "{refused}");
+    }
+
+    #[test]
+    fn a_small_cluster_takes_a_keyspace_that_asks_for_no_goal() {
+        let contents = Contents::default();
+        let open = KeyspaceSettings::default();
+        for (zones, voters) in [(&["a"][..], &[1][..]), (&["a", "b"], &[1, 2])] {
+            let small = cluster(zones);
+            let placed = place("orders", &open, &small, &contents).unwrap();
+            assert_eq!((&*placed.voters, &*placed.founders), (voters, voters));
+            assert_eq!(placed.settings, Some(open.clone()), "the goal stays open");
+            assert!(check_altered(&placed, &["home".to_owned()], &small, &contents).is_ok());
+            let refusal = |change: fn(&mut KeyspaceSettings)| {
+                let mut settings = open.clone();
+                change(&mut settings);
+                let refused = place("orders", &settings, &small, &contents);
+                refused.unwrap_err().to_string()
+            };
+            assert!(refusal(|s| s.replicas = 1).contains("leave out"));
+            assert!(refusal(|s| s.set_survive(SurvivalGoal::Node)).contains("leave out"));
+            assert!(refusal(|s| s.home = "x".into()).contains("has no node"));
+        }
     }
 
     #[test]
