@@ -29,7 +29,7 @@ use super::{
     trust::Trust,
     until_error,
 };
-use crate::limits;
+use crate::{heard::Heard, limits};
 
 /// The member id and URL of a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,6 +52,8 @@ pub struct GrpcTransport {
     gate: Arc<Gate>,
     /// Dials peers and verifies their certificates.
     pub trust: Trust,
+    /// The calls in the other direction, which the peer port records.
+    pub(super) heard: Heard,
 }
 
 /// The connections to one peer. There are several, so that large messages never delay urgent ones.
@@ -84,6 +86,7 @@ impl GrpcTransport {
             forward_queue_max,
             gate,
             trust,
+            heard: Heard::default(),
         }
     }
 

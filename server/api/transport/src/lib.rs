@@ -25,6 +25,7 @@ mod forward;
 #[cfg(test)]
 mod fuzz;
 mod gate;
+mod heard;
 mod hello;
 mod integrity;
 pub mod leader_poll;

@@ -19,6 +19,10 @@ impl PlacementPeers for GrpcTransport {
         })
     }
 
+    fn has_called(&self, node: NodeId) -> bool {
+        self.heard.ever(node)
+    }
+
     fn change_members(
         &self,
         node: NodeId,

@@ -7,33 +7,15 @@
 //! address or the network works in only one direction.
 
 use std::{
-    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use futures_util::future::BoxFuture;
-use holdfast_consensus::raft::{NodeId, TransportError};
-use parking_lot::Mutex;
+use holdfast_consensus::raft::TransportError;
 
 use super::{GrpcTransport, client::PeerAddress};
 use crate::limits;
-
-/// The time of the last call from each peer.
-#[derive(Default)]
-pub struct Heard(Mutex<BTreeMap<NodeId, Instant>>);
-
-impl Heard {
-    /// Records a call from `peer`.
-    pub(super) fn from(&self, peer: NodeId) {
-        self.0.lock().insert(peer, Instant::now());
-    }
-
-    fn within(&self, peer: NodeId, time: Duration) -> bool {
-        let heard = self.0.lock().get(&peer).copied();
-        heard.is_some_and(|at| at.elapsed() <= time)
-    }
-}
 
 /// Why a peer does not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,15 +72,15 @@ impl Reachability {
 }
 
 /// Probes all peers and logs changes of their reachability. Never returns.
-pub fn watch(transport: Arc<GrpcTransport>, heard: Arc<Heard>) -> BoxFuture<'static, ()> {
+pub fn watch(transport: Arc<GrpcTransport>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         transport
-            .for_each_peer(|peer| watch_one(&transport, peer, &heard))
+            .for_each_peer(|peer| watch_one(&transport, peer))
             .await
     })
 }
 
-async fn watch_one(transport: &GrpcTransport, peer: PeerAddress, heard: &Heard) -> Option<()> {
+async fn watch_one(transport: &GrpcTransport, peer: PeerAddress) -> Option<()> {
     let mut reachability = Reachability::default();
     let mut ticks = tokio::time::interval(limits::PEER_PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -108,7 +90,11 @@ async fn watch_one(transport: &GrpcTransport, peer: PeerAddress, heard: &Heard) 
         let trouble = match &answer {
             Ok(()) => None,
             Err(TransportError::Refused { .. }) => Some(Trouble::Refuses),
-            Err(_) if heard.within(peer.id, 2 * limits::PEER_PROBE_INTERVAL) => {
+            Err(_)
+                if transport
+                    .heard
+                    .within(peer.id, 2 * limits::PEER_PROBE_INTERVAL) =>
+            {
                 Some(Trouble::OneWay)
             }
             Err(_) => Some(Trouble::Silent),

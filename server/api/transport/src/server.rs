@@ -25,7 +25,6 @@ use super::{
     batches::{Replies, Reply, answer_forward, answer_heartbeat, forwarded_bytes, serve_batches},
     gate::{Gate, UNSURE},
     hello, leader_poll,
-    reachability::Heard,
     trust::Trust,
     until_error,
 };
@@ -40,7 +39,6 @@ pub struct PeerServer {
     here: Arc<LocalView>,
     versions: Arc<MemberVersions>,
     trust: Trust,
-    heard: Arc<Heard>,
     failover: Arc<Failover>,
     participation: Participation,
     traces: Traces,
@@ -56,13 +54,12 @@ pub struct Participation {
 }
 
 impl PeerServer {
-    /// Creates a server that accepts the members known to `trust`. It records each caller in `heard`.
+    /// Creates a server that accepts the members known to `trust`.
     pub fn new(
         gossip: Arc<Gossip>,
         here: Arc<LocalView>,
         versions: Arc<MemberVersions>,
         trust: Trust,
-        heard: Arc<Heard>,
         failover: Arc<Failover>,
         participation: Participation,
     ) -> Self {
@@ -73,7 +70,6 @@ impl PeerServer {
             here,
             versions,
             trust,
-            heard,
             failover,
             participation,
             traces: Traces::default(),
@@ -125,7 +121,7 @@ impl PeerServer {
         if let Some(admission) = request.extensions().get::<Admission>() {
             admission.mark_verified();
         }
-        self.heard.from(from);
+        self.gossip.transport.heard.from(from);
         Ok(from)
     }
 

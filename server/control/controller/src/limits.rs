@@ -23,3 +23,12 @@ pub const PLACED_WITHIN: Duration = Duration::from_millis(500);
 /// Longest time for leadership transfers, in milliseconds, on request or at shutdown. At the bound: a node that is
 /// shutting down stops without them.
 pub const HANDOVER_MS_MAX: u64 = 2_000;
+
+/// Interval between two checks of whether a promoted member votes.
+pub const PROMOTION_POLL: Duration = Duration::from_millis(100);
+
+/// How long the result of a readiness check is used again. This bounds the requests that probes cause at other nodes.
+pub const READINESS_AGE_MAX: Duration = Duration::from_millis(250);
+/// How long a ready node may lag in one keyspace, as it does after the keyspace's creation or an election. A probe
+/// waits meanwhile. At the bound: the node is not ready.
+pub const READINESS_LAG_MAX: Duration = Duration::from_secs(2);

@@ -33,6 +33,8 @@
 //! | `placement/replacement.rs` | Chooses the next voters when some must go |
 //! | `controller/placement/move_replicas.rs` | Performs the steps for a keyspace, in its group and in the registry |
 //! | `controller/placement/system.rs` | Adds members to `system`; removes departed ones from it and from the roster |
+//! | `controller/placement/votes.rs` | Records when a new member has its votes |
+//! | `controller/membership/readiness.rs` | Decides whether the other nodes can rely on this one |
 //! | `consensus/group/reconfigure.rs` | The leader's check of a step, before the joint consensus |
 //! | `keyspace/reconciler.rs` | Starts a node's new replicas, and deletes those that it has left |
 //!
@@ -52,6 +54,7 @@
 
 mod error;
 mod overview;
+mod readiness;
 #[cfg(test)]
 mod simulation;
 
@@ -63,8 +66,8 @@ use std::{
 use holdfast_consensus::raft::NodeId;
 use holdfast_proto::v1::{ClusterEvent, JoinRequest, JoinResponse, Member, MemberState, Roster};
 
-pub use self::error::MembershipError;
 use self::overview::Overview;
+pub use self::{error::MembershipError, readiness::Readiness};
 use crate::{limits, placement::reports::Reports};
 use holdfast_keyspace::{
     ChangeError, Registry,
@@ -86,6 +89,8 @@ pub struct Membership {
     pub registry: Arc<Registry>,
     /// Observes the nodes and keyspaces for the safety checks.
     pub placement: Arc<Reports>,
+    /// The last result of [`Self::check_ready`].
+    pub readiness: Readiness,
 }
 
 /// A modified roster, with the original and its revision for the compare-and-swap.
@@ -167,17 +172,20 @@ impl Membership {
         })
     }
 
-    /// Reserves an id for the node that will join with this peer URL.
+    /// Reserves an id for the node that will join with this peer URL. With `must_vote`, it votes even as the second
+    /// node of the cluster.
     pub async fn add(
         &self,
         name: &str,
         peer_url: &str,
         state: MemberState,
+        must_vote: bool,
         deadline: Instant,
     ) -> Result<Member, MembershipError> {
         loop {
             let mut draft = self.draft(deadline).await?;
             let id = changes::reserve(&mut draft.roster, name, peer_url, state)?;
+            changes::update(&mut draft.roster, id, |member| member.must_vote = must_vote)?;
             let text = format!("an operator reserved member id {id} for {peer_url}");
             if let Some(roster) = self.commit(draft, id, &text, deadline).await? {
                 return Ok(roster.member(id).cloned().ok_or(RuleError::NotFound(id))?);
@@ -214,17 +222,59 @@ impl Membership {
         }
     }
 
-    /// Lets a member that was added as a learner hold replicas, if it has caught up.
-    pub async fn promote(&self, id: NodeId, deadline: Instant) -> Result<(), MembershipError> {
-        let roster = self.draft(deadline).await?.roster;
-        if roster.member(id).ok_or(RuleError::NotFound(id))?.state() != MemberState::Learner {
-            return Err(MembershipError::NoLearner(id));
+    /// Lets a learner hold replicas, and returns when it votes wherever placement wants it.
+    ///
+    /// The member first copies those keyspaces. If that lasts beyond `wait_until`, the result is
+    /// [`MembershipError::Behind`]. The promotion then continues, and the caller repeats the request.
+    pub async fn promote(
+        &self,
+        id: NodeId,
+        wait_until: Instant,
+        deadline: Instant,
+    ) -> Result<(), MembershipError> {
+        let mut is_first = true;
+        loop {
+            let mut draft = self.draft(deadline).await?;
+            let member = draft.roster.member(id).ok_or(RuleError::NotFound(id))?;
+            if !changes::can_be_promoted(member) {
+                // Unless the member was refused from the start, a concurrent request has ended the promotion.
+                let has_votes = !is_first && member.state() == MemberState::Active;
+                return has_votes
+                    .then_some(())
+                    .ok_or(MembershipError::NoLearner(id));
+            }
+            is_first = false;
+            let overview = Overview::take(self).await?;
+            if !member.must_vote || member.state() == MemberState::Learner {
+                if !overview.follows_system(id) {
+                    return Err(MembershipError::Behind(id));
+                }
+                changes::promote(&mut draft.roster, id)?;
+                let text = format!("member {id} is to vote: an operator promoted it");
+                self.commit(draft, id, &text, deadline).await?;
+            } else if overview.missing_vote(&draft.roster, id).is_none() {
+                changes::update(&mut draft.roster, id, |member| {
+                    (member.awaits_votes, member.must_vote) = (false, false);
+                })?;
+                let text = format!("member {id} is promoted");
+                if self.commit(draft, id, &text, deadline).await?.is_some() {
+                    return Ok(());
+                }
+            } else if Instant::now() + limits::PROMOTION_POLL < wait_until {
+                tokio::time::sleep(limits::PROMOTION_POLL).await;
+            } else {
+                return Err(MembershipError::Behind(id));
+            }
         }
-        if !Overview::take(self).await?.follows_system(id) {
-            return Err(MembershipError::Behind(id));
-        }
-        self.set_state(id, MemberState::Active, false, deadline)
-            .await
+    }
+
+    /// Returns whether a member runs and is a voter of some keyspace, as far as this node knows. Stopping such a member
+    /// can cost a quorum.
+    pub fn is_working_voter(&self, id: NodeId) -> bool {
+        let (system, contents) = (self.registry.system_keyspace(), self.registry.known());
+        let keyspaces = contents.iter().flat_map(|it| it.keyspaces.values());
+        keyspaces.chain([&system]).any(|it| it.voters.contains(&id))
+            && self.placement.observer.cluster().is_up(id)
     }
 
     /// Changes the name, zone or URLs of a member.

@@ -23,6 +23,7 @@ pub mod observe;
 pub mod reports;
 pub(crate) mod system;
 pub(crate) mod topology;
+pub(crate) mod votes;
 
 use std::{
     collections::BTreeMap,
@@ -218,7 +219,7 @@ impl Controller {
         let homes = homes::Writer::default();
         let mut next_pass = limits::PLACEMENT_BUSY_INTERVAL;
         let mut steps = JoinSet::new();
-        let mut freeing = JoinSet::new();
+        let (mut freeing, mut voting) = (JoinSet::new(), JoinSet::new());
         let busy = Busy::default();
         let system_group = Arc::new(SystemGroup::default());
         let (mut chores, mut recording) = (JoinSet::new(), JoinSet::new());
@@ -274,6 +275,11 @@ impl Controller {
                 let (controller, system, state) =
                     (self.clone(), system.clone(), system_group.clone());
                 chores.spawn(async move { controller.do_chore(&state, &system, chore).await });
+            }
+            let voters = votes::complete(&roster, &registry, &system_keyspace, &observed);
+            if !voters.is_empty() && is_idle(&mut voting) {
+                let (this, registry, version) = (self.clone(), registry.clone(), roster.version);
+                voting.spawn(async move { this.record_votes(&registry, version, &voters).await });
             }
             system_group.prepare(&mut observed);
             homes::restore(&registry, &observed, &mut memory.lock());

@@ -10,6 +10,9 @@ pub trait PlacementPeers: Send + Sync {
     /// Asks a node for the state of its groups and for its counts of client writes.
     fn placed(&self, node: NodeId) -> BoxFuture<Result<peer::PlacedResponse, TransportError>>;
 
+    /// Returns whether a request of `node` has reached this process at its peer address.
+    fn has_called(&self, node: NodeId) -> bool;
+
     /// Asks a node to transfer the leadership of a group.
     fn hand_over(
         &self,

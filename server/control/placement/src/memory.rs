@@ -26,6 +26,8 @@ pub struct Memory {
     pub(crate) keyspaces: BTreeMap<KeyspaceId, Record>,
     /// The nodes at the last planner run: id, zone, health, and whether the node was usable.
     known: Vec<(NodeId, String, State, bool)>,
+    /// The members that had to vote at the last planner run.
+    must_vote: BTreeSet<NodeId>,
     pub(crate) changes: Changes,
     /// The time of the last rate-limited leadership transfer.
     pub(crate) last_leader_move: Option<Duration>,
@@ -102,6 +104,10 @@ impl Memory {
             is_member || record.seats != Load::default() || record.leaders > 0
         });
         self.changes.see(&mut self.known, index);
+        if self.must_vote != observed.cluster.must_vote {
+            self.must_vote.clone_from(&observed.cluster.must_vote);
+            self.changes.usable += 1;
+        }
         if self.keyspaces.keys().eq(observed.keyspaces.keys()) {
             return;
         }

@@ -4,6 +4,7 @@
 //! - A voter that is permanently down stays if no node can take its place. An outage never lowers the number of voters:
 //!   the dead node may return with data that the others lose next.
 //! - An excluded voter goes even without a replacement, because an operator asked for it.
+//! - A single voter gets a second one only at an operator's request, because the loss of either then stops the keyspace.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +48,10 @@ pub(crate) fn next_voters(
         let cluster = index.cluster;
         let stays =
             |node: &NodeId| cluster.nodes.contains_key(node) && !cluster.excluded.contains(node);
-        let staying: BTreeSet<NodeId> = voters.iter().copied().filter(stays).collect();
+        let mut staying: BTreeSet<NodeId> = voters.iter().copied().filter(stays).collect();
+        if staying.len() == 1 {
+            staying.extend(spares(voters, index).find(|node| cluster.must_vote.contains(node)));
+        }
         if staying.is_empty() {
             voters.clone()
         } else {

@@ -82,6 +82,8 @@ pub struct Cluster {
     pub nodes: BTreeMap<NodeId, Node>,
     /// Members that must hold no replica. Their votes count until their replicas have moved.
     pub excluded: BTreeSet<NodeId>,
+    /// Members that vote even as the second node of a cluster, because an operator asked for it.
+    pub must_vote: BTreeSet<NodeId>,
     /// The measured network round trips between the zones.
     pub round_trips: RoundTrips,
 }

@@ -90,7 +90,7 @@ impl KeyspacesService {
 }
 
 /// Returns a slightly earlier deadline for waits that follow a change, so that time remains to send the response.
-fn before(deadline: Instant) -> Instant {
+pub(crate) fn before(deadline: Instant) -> Instant {
     let left = deadline.saturating_duration_since(Instant::now());
     deadline - (left / 4).min(Duration::from_secs(1))
 }

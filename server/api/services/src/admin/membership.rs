@@ -120,7 +120,7 @@ impl Membership for MembershipService {
         let member = match self
             .0
             .membership
-            .add(name, peer_url, MemberState::Active, deadline)
+            .add(name, peer_url, MemberState::Active, false, deadline)
             .await
         {
             // A retried request finds the member that its first attempt added. That member may have started by now.

@@ -1,9 +1,13 @@
 //! etcd's Cluster service: lists and changes the members, with etcd's errors.
 //!
-//! A removed member disappears from this list at once, although its replicas may still be moving.
+//! In etcd, a change of members is one step. Here it lasts until the replicas have moved, and the answers follow that:
+//!
+//! - A new member is a learner until it has its votes. Only then does a promotion succeed.
+//! - A removed member that runs is listed until it has lost its votes. Only then does the removal succeed.
 
 use std::{sync::Arc, time::Instant};
 
+use holdfast_consensus::group::GroupError;
 use holdfast_controller::membership::MembershipError;
 use holdfast_keyspace::roster::changes::RuleError;
 use holdfast_proto::etcdserverpb::{
@@ -17,7 +21,7 @@ use tonic::{Request, Response, Status};
 use crate::limits;
 use crate::{
     access::Caller,
-    admin::membership,
+    admin::{keyspaces::before, membership},
     context::{self, ServiceContext},
     forward::no_replica::Elsewhere,
     status::{self, Reply},
@@ -38,8 +42,12 @@ impl ClusterService {
         let members = roster
             .members
             .iter()
-            .filter(|member| !member.is_departing());
+            .filter(|member| self.is_listed(member));
         members.map(as_in_etcd).collect()
+    }
+
+    fn is_listed(&self, member: &v1::Member) -> bool {
+        !member.is_departing() || self.context.membership.is_working_voter(member.id)
     }
 
     /// Builds the header for a membership change. It has the keyspace's term, because clients discard a response with a
@@ -114,10 +122,11 @@ impl Cluster for ClusterService {
         } else {
             MemberState::Active
         };
+        let url = only_url(&asked.peer_ur_ls)?;
         let added = self
             .context
             .membership
-            .add("", only_url(&asked.peer_ur_ls)?, state, deadline)
+            .add("", url, state, !asked.is_learner, deadline)
             .await;
         Ok(Response::new(MemberAddResponse {
             member: Some(as_in_etcd(&added.map_err(refused)?)),
@@ -133,14 +142,8 @@ impl Cluster for ClusterService {
         Caller::of(request.extensions()).is_about(format_args!("member {}", request.get_ref().id));
         let (id, deadline) = (request.get_ref().id, context::deadline(request.metadata()));
         let header = self.header(&request).await;
-        if self
-            .context
-            .registry
-            .members
-            .now()
-            .member(id)
-            .is_some_and(v1::Member::is_departing)
-        {
+        let roster = self.context.registry.members.now();
+        if roster.member(id).is_some_and(|it| !self.is_listed(it)) {
             return Err(refused(RuleError::NotFound(id).into()));
         }
         let removed = self
@@ -148,12 +151,16 @@ impl Cluster for ClusterService {
             .membership
             .set_state(id, MemberState::Leaving, true, deadline);
         removed.await.map_err(refused)?;
-        // Wait for the replicas to move, because scripts usually stop the node next. Small keyspaces move within this
-        // wait.
+        // Wait for the replicas to move, because scripts usually stop the node next.
         let mut rosters = self.context.registry.members.subscribe();
-        let wait = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
-        let _ = tokio::time::timeout(wait, rosters.wait_for(|roster| roster.member(id).is_none()))
-            .await;
+        let gone = rosters.wait_for(|roster| roster.member(id).is_none());
+        let is_late = tokio::time::timeout_at(before(deadline).into(), gone)
+            .await
+            .is_err();
+        if is_late && self.context.membership.is_working_voter(id) {
+            // The removal continues, and the request can be repeated.
+            return Err(status::group(&GroupError::TimedOut));
+        }
         Ok(Response::new(MemberRemoveResponse {
             header,
             members: self.members(),
@@ -185,10 +192,10 @@ impl Cluster for ClusterService {
     ) -> Reply<MemberPromoteResponse> {
         Caller::of(request.extensions()).is_about(format_args!("member {}", request.get_ref().id));
         let deadline = context::deadline(request.metadata());
-        let promoted = self
-            .context
-            .membership
-            .promote(request.get_ref().id, deadline);
+        let promoted =
+            self.context
+                .membership
+                .promote(request.get_ref().id, before(deadline), deadline);
         promoted.await.map_err(refused)?;
         Ok(Response::new(MemberPromoteResponse {
             header: self.header(&request).await,
@@ -208,7 +215,7 @@ fn as_in_etcd(member: &v1::Member) -> Member {
             .unwrap_or_default(),
         peer_ur_ls: vec![member.peer_url.clone()],
         client_ur_ls: client_url.into_iter().collect(),
-        is_learner: member.state() == MemberState::Learner,
+        is_learner: member.state() == MemberState::Learner || member.awaits_votes,
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! Like any request, a probe applies to the keyspace that it names. If it names none and `default` was dropped, it
 //! applies to `system`. `/livez` never depends on another node, so a lost quorum does not make a supervisor restart
-//! this node.
+//! this node. The check `caught_up_voter` is Holdfast's own, and applies to all keyspaces.
 
 use std::{fmt::Write, sync::Arc, time::Instant};
 
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use holdfast_consensus::group::Group;
 use holdfast_keyspace::{DEFAULT, SYSTEM};
 use holdfast_proto::etcdserverpb::{AlarmType, RangeRequest};
+use holdfast_proto::v1::MemberState;
 use http::{Response, StatusCode, request::Parts};
 use serde_json::json;
 use tonic::{Status, body::Body};
@@ -29,6 +30,7 @@ pub(super) enum Check {
     LinearizableRead,
     NonLearner,
     DataCorruption,
+    CaughtUpVoter,
 }
 
 const LIVE: &[(&str, Check)] = &[("serializable_read", Check::SerializableRead)];
@@ -37,6 +39,7 @@ const READY: &[(&str, Check)] = &[
     ("serializable_read", Check::SerializableRead),
     ("linearizable_read", Check::LinearizableRead),
     ("non_learner", Check::NonLearner),
+    ("caught_up_voter", Check::CaughtUpVoter),
 ];
 
 /// The health probe that a URL path selects.
@@ -184,18 +187,26 @@ impl<'a> Target<'a> {
                 let confirmed = self.confirm_leader().await;
                 confirmed.map_err(|status| status.message().to_owned())
             }
-            Check::NonLearner => match &self.group {
-                Some(group) if (group.status().learners).contains(&self.context.config.node.id) => {
-                    Err("not supported for learner".to_owned())
-                }
-                _ => Ok(()),
-            },
+            Check::NonLearner if self.is_learner() => Err("not supported for learner".to_owned()),
+            Check::NonLearner => Ok(()),
+            Check::CaughtUpVoter => self.context.membership.check_ready().await,
             // A node that finds an outdated or damaged data directory refuses to take part in its cluster.
             Check::DataCorruption => match self.context.stays_out.read().as_deref() {
                 Some(why) => Err(format!("this node stays out: {why}")),
                 None => Ok(()),
             },
         }
+    }
+
+    /// Returns whether this node waits for a promotion, or is a learner of the keyspace.
+    fn is_learner(&self) -> bool {
+        let (me, roster) = (
+            self.context.config.node.id,
+            self.context.registry.members.now(),
+        );
+        let is_learner_of = |group: &Arc<Group>| group.status().learners.contains(&me);
+        roster.member(me).map(|member| member.state()) == Some(MemberState::Learner)
+            || self.group.as_ref().is_some_and(is_learner_of)
     }
 
     /// Reads one key of the local replica, if there is one.

@@ -57,7 +57,7 @@ pub enum MembershipError {
     /// The member to promote is not a learner.
     #[error("member {0} is not a learner")]
     NoLearner(NodeId),
-    /// The learner to promote has not caught up with the log of `system`.
+    /// The learner to promote has not caught up with `system`, or with a keyspace in which it is to vote.
     #[error("member {0} has not caught up")]
     Behind(NodeId),
     /// The requested pause exceeds [`limits::PAUSE_MAX`].

@@ -1,13 +1,13 @@
 //! The current state of all members and their replicas, and the checks of whether a member can safely be removed.
 
 use holdfast_consensus::raft::NodeId;
-use holdfast_placement::{Health, Home, Observation, Observed, wanted_voters};
+use holdfast_placement::{Health, Observation, Observed, wanted_voters};
 use holdfast_proto::v1::{
     Keyspace, ListMembersResponse, Member, MemberReplica, MemberStatus, Roster,
 };
 
 use super::{Membership, MembershipError};
-use crate::placement::{is_placed, system};
+use crate::placement::{is_placed, observe::NodeReports, votes};
 use holdfast_keyspace::{ChangeError, SYSTEM_GROUP};
 
 pub(super) struct Overview {
@@ -40,6 +40,13 @@ impl Membership {
 
 impl Overview {
     pub(super) async fn take(membership: &Membership) -> Result<Self, ChangeError> {
+        Ok(Self::with_reports(membership).await?.0)
+    }
+
+    /// Returns the overview, and the reports from which it was made.
+    pub(super) async fn with_reports(
+        membership: &Membership,
+    ) -> Result<(Self, NodeReports), ChangeError> {
         let Membership {
             registry,
             placement,
@@ -58,28 +65,23 @@ impl Overview {
         let mut keyspaces: Vec<Keyspace> = contents.keyspaces.values().cloned().collect();
         keyspaces.push(registry.system_keyspace());
         let wanted: Vec<&Keyspace> = keyspaces.iter().collect();
-        let observed =
-            placement
-                .observer
-                .observe(&wanted, placement.here.keyspaces(), &*placement.peers);
-        let mut observed = observed.await;
-        system::settle_home(&mut observed);
-        for seen in observed.keyspaces.values_mut() {
-            if let Some(home) = seen
-                .found_home
-                .clone()
-                .filter(|_| seen.spec.home == Home::Auto)
-            {
-                seen.spec.home = Home::Zone(home);
-            }
-        }
-        Ok(Self {
+        let (observer, here) = (&placement.observer, placement.here.keyspaces());
+        let reports = observer.ask_all(here, &*placement.peers).await;
+        let mut observed = observer.combine(&wanted, &reports);
+        votes::settle_homes(&mut observed);
+        let overview = Self {
             keyspaces,
             observed,
-        })
+        };
+        Ok((overview, reports))
     }
 
-    fn all(&self) -> impl Iterator<Item = (&Keyspace, &Observation)> {
+    /// Returns a keyspace in which the new member `id` still has to vote, or to take the place of its former id.
+    pub(super) fn missing_vote(&self, roster: &Roster, id: NodeId) -> Option<&Keyspace> {
+        votes::missing(roster.member(id)?, roster, &self.keyspaces, &self.observed)
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = (&Keyspace, &Observation)> {
         let keyspaces = self.keyspaces.iter();
         keyspaces.filter_map(|keyspace| {
             Some((keyspace, self.observed.keyspaces.get(&keyspace.group_id)?))
@@ -90,7 +92,7 @@ impl Overview {
         self.observed.cluster.is_up(node)
     }
 
-    fn is_caught_up(&self, seen: &Observation, node: NodeId) -> bool {
+    pub(super) fn is_caught_up(&self, seen: &Observation, node: NodeId) -> bool {
         let lag_max = self.observed.cluster.policy.lag_entries_max;
         self.is_up(node) && seen.lag_of(node).is_some_and(|lag| lag <= lag_max)
     }

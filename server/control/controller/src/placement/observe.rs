@@ -21,6 +21,9 @@ use holdfast_keyspace::{Keyspaces, SYSTEM_GROUP, placement_spec, roster::Members
 /// The value of the observer's clock at node start. It is above zero because peers may report older outages.
 const EPOCH_AGE: Duration = Duration::from_secs(365 * 24 * 3_600);
 
+/// What each node that has answered says about its groups.
+pub(crate) type NodeReports = BTreeMap<NodeId, peer::PlacedResponse>;
+
 /// Collects the state of the nodes and keyspaces, as seen from one node.
 pub struct Observer {
     /// The member id of this node.
@@ -50,6 +53,15 @@ impl Observer {
         keyspaces: &Keyspaces,
         peers: &dyn PlacementPeers,
     ) -> Observed {
+        self.combine(wanted, &self.ask_all(keyspaces, peers).await)
+    }
+
+    /// Returns the reports of all nodes that answer in time, including this one.
+    pub(crate) async fn ask_all(
+        &self,
+        keyspaces: &Keyspaces,
+        peers: &dyn PlacementPeers,
+    ) -> NodeReports {
         let nodes: Vec<NodeId> = self.members.now().nodes().map(|member| member.id).collect();
         let asked = nodes.into_iter().map(|node| async move {
             if node != self.node {
@@ -64,16 +76,19 @@ impl Observer {
                 }),
             )
         });
-        let reports = join_all(asked).await;
+        let reports = join_all(asked).await.into_iter();
+        reports
+            .filter_map(|(node, report)| Some((node, report?)))
+            .collect()
+    }
+
+    /// Returns the state of the `wanted` keyspaces that the reports show.
+    pub(crate) fn combine(&self, wanted: &[&Keyspace], reports: &NodeReports) -> Observed {
         let mut cluster = self.cluster();
-        let reports = reports
-            .into_iter()
-            .filter_map(|(node, reports)| Some((node, reports?)));
-        let reports: BTreeMap<NodeId, peer::PlacedResponse> = reports.collect();
-        topology::agree_on_outages(&mut cluster, &reports);
-        measure(&mut cluster, &reports);
-        mark_full_disks(&mut cluster, &reports);
-        combine_reports(wanted, cluster, &reports)
+        topology::agree_on_outages(&mut cluster, reports);
+        measure(&mut cluster, reports);
+        mark_full_disks(&mut cluster, reports);
+        combine_reports(wanted, cluster, reports)
     }
 }
 

@@ -61,6 +61,9 @@ pub(crate) fn cluster(
         if member.state() != MemberState::Active {
             cluster.excluded.insert(member.id);
         }
+        if member.must_vote {
+            cluster.must_vote.insert(member.id);
+        }
         if let Some((zone, round_trip)) = own_zone.zip(report.and_then(|report| report.round_trip))
         {
             cluster.round_trips.set(zone, &member.zone, round_trip);

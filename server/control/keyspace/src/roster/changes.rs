@@ -8,6 +8,7 @@
 //!
 //! - An id is assigned only once. A node that has lost data gets a new id, under which it has acknowledged nothing.
 //! - A node may set its data aside only for the cluster that owns the data, and only at its member's address.
+//! - A new id awaits its votes, and so does a promoted learner. The controller ends that wait.
 //! - Members that are not departing have different names and different peer URLs.
 
 use holdfast_config::{name_problem, url_problem};
@@ -171,6 +172,8 @@ pub fn admit(
         name,
         state: predecessor.state,
         first_id: predecessor.first_id,
+        awaits_votes: true,
+        must_vote: predecessor.must_vote,
         ..node
     };
     roster.has_changed = true;
@@ -253,6 +256,23 @@ pub fn set_state(roster: &mut Roster, id: NodeId, state: MemberState) -> Result<
     member_mut(roster, id)?.set_state(state);
     roster.has_changed = true;
     Ok(())
+}
+
+/// Returns whether a promotion applies to `member`: it is a learner, or no promotion has reported that it votes.
+pub fn can_be_promoted(member: &Member) -> bool {
+    match member.state() {
+        MemberState::Learner => true,
+        MemberState::Active => member.has_started() && (member.awaits_votes || member.must_vote),
+        MemberState::Draining | MemberState::Leaving | MemberState::Replaced => false,
+    }
+}
+
+/// Asks placement to give a member its votes. Repeating this changes nothing.
+pub fn promote(roster: &mut Roster, id: NodeId) -> Result<(), RuleError> {
+    let member = member_mut(roster, id)?;
+    member.awaits_votes |= member.state() == MemberState::Learner;
+    member.must_vote = true;
+    set_state(roster, id, MemberState::Active)
 }
 
 /// Changes the name, zone or URLs of a member.

@@ -83,3 +83,16 @@ fn the_only_voter_can_be_replaced() {
     ];
     assert_eq!(steps(&mut world, 5), expected);
 }
+
+#[test]
+fn the_second_node_votes_only_on_request_and_then_stays() {
+    let mut world = world("a: 1, b: 2", &[1]);
+    assert_eq!(steps(&mut world, 2), [""; 0]);
+    world.observed.cluster.must_vote.insert(2);
+    assert_eq!(
+        steps(&mut world, 2),
+        ["add learner 2", "change voters to 1 and 2"]
+    );
+    world.observed.cluster.must_vote.clear();
+    assert_eq!(steps(&mut world, 2), [""; 0]);
+}

@@ -233,3 +233,23 @@ fn a_node_with_tls_gets_the_id_that_was_reserved_without_it() {
     let admitted = admit(&mut roster, &request, FOUNDING_ID);
     assert_eq!(admitted, Ok(Admission::Joined(id)));
 }
+
+#[test]
+fn a_promotion_can_be_repeated_until_it_has_reported_its_success() {
+    let mut roster = three();
+    let id = reserve(&mut roster, "", "http://host-4:2380", MemberState::Learner).unwrap();
+    join(&mut roster, node(4, 4), None).unwrap();
+    promote(&mut roster, id).unwrap();
+    let promoted = roster.clone();
+    promote(&mut roster, id).unwrap();
+    assert_eq!(roster, promoted);
+    let member = member_mut(&mut roster, id).unwrap();
+    assert!(member.awaits_votes && member.state() == MemberState::Active);
+    member.awaits_votes = false;
+    assert!(
+        can_be_promoted(member),
+        "it got its votes between two calls"
+    );
+    member.must_vote = false;
+    assert!(!can_be_promoted(member));
+}

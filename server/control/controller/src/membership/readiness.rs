@@ -1,0 +1,188 @@
+//! Decides whether the other nodes can rely on this one, so that one of them may be stopped.
+//!
+//! A node is ready when all of this holds:
+//!
+//! - If it is a new member, it has its votes.
+//! - In `system` and in each keyspace in which it votes, the leader replicates to it, and it has caught up.
+//! - Since its start, each running peer has reached it. A peer may still use an old address of this node.
+//!
+//! A load balancer drops a node that is not ready, so a fault elsewhere must not make all nodes unready:
+//!
+//! - A keyspace without a leader does not count, and neither does a peer that is down.
+//! - A replica that moves to an old member counts only once it votes.
+//! - A short lag does not count for a node that is ready.
+//! - A peer that has reached this node once is not waited for again.
+
+use std::{collections::BTreeMap, time::Instant};
+
+use holdfast_consensus::raft::{GroupId, NodeId};
+use holdfast_keyspace::SYSTEM_GROUP;
+use tokio::sync::Mutex;
+
+use super::{Membership, overview::Overview};
+use crate::{limits, placement::observe::NodeReports};
+
+/// The state of the readiness check. It is locked during a check, so that concurrent probes share one result.
+#[derive(Default)]
+pub struct Readiness(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// The last result, and when it was found.
+    last: Option<(Result<(), String>, Instant)>,
+    /// Whether any check of this process has passed.
+    was_ready: bool,
+}
+
+/// Why a node is not ready, by group. A problem of the whole node is listed under `system`.
+type Problems = BTreeMap<GroupId, String>;
+
+impl Membership {
+    /// Succeeds if this node is a reachable, caught-up voter wherever it should be one. The error gives the reason.
+    pub async fn check_ready(&self) -> Result<(), String> {
+        let mut state = self.readiness.0.lock().await;
+        let is_ready = match &state.last {
+            Some((result, at)) if at.elapsed() < limits::READINESS_AGE_MAX => {
+                return result.clone();
+            }
+            last => matches!(last, Some((Ok(()), _))),
+        };
+        let until = Instant::now() + limits::READINESS_LAG_MAX;
+        let mut problems = self.problems(state.was_ready).await;
+        while is_ready && !problems.is_empty() && Instant::now() < until {
+            tokio::time::sleep(limits::READINESS_AGE_MAX).await;
+            let now = self.problems(state.was_ready).await;
+            problems.retain(|group, _| now.contains_key(group));
+        }
+        let result = problems.into_values().next().map_or(Ok(()), Err);
+        state.was_ready |= result.is_ok();
+        state.last = Some((result.clone(), Instant::now()));
+        result
+    }
+
+    async fn problems(&self, was_ready: bool) -> Problems {
+        let me = self.placement.node;
+        let (overview, reports) = match Overview::with_reports(self).await {
+            Ok(taken) => taken,
+            Err(error) => return [(SYSTEM_GROUP, error.to_string())].into(),
+        };
+        let mut problems = lagging(me, &overview, &reports, was_ready);
+        if let Some(keyspace) = overview.missing_vote(&self.registry.members.now(), me) {
+            let why = format!(
+                "this node is new, and keyspace {:?} does not have its new voters yet",
+                keyspace.name
+            );
+            problems.insert(keyspace.group_id, why);
+        }
+        let has_called = |peer| peer == me || self.placement.peers.has_called(peer);
+        if !was_ready && let Some(peer) = calling_peers(&reports).find(|peer| !has_called(*peer)) {
+            let why = format!("node {peer} has not reached this node at its peer URL yet");
+            problems.insert(SYSTEM_GROUP, why);
+        }
+        problems
+    }
+}
+
+/// Returns the nodes that run groups and call each peer regularly. Versions that report no outages may not call.
+fn calling_peers(reports: &NodeReports) -> impl Iterator<Item = NodeId> {
+    let calling = reports
+        .iter()
+        .filter(|(_, report)| report.outages.is_some() && !report.groups.is_empty());
+    calling.map(|(node, _)| *node)
+}
+
+/// Returns the groups that cannot rely on the replica of node `me`.
+fn lagging(me: NodeId, overview: &Overview, reports: &NodeReports, was_ready: bool) -> Problems {
+    let follows = |node: NodeId, id: GroupId| {
+        let mut groups = reports.get(&node).into_iter().flat_map(|it| &it.groups);
+        groups.any(|it| it.group_id == id && !it.elsewhere && !it.leader_is_silent)
+    };
+    let problems = overview.all().filter_map(|(keyspace, seen)| {
+        let (id, name) = (keyspace.group_id, &keyspace.name);
+        if id != SYSTEM_GROUP && !seen.voters.contains(&me) {
+            return None;
+        }
+        let why = match (seen.leader, seen.lag_of(me)) {
+            (Some(_), _) if overview.is_caught_up(seen, me) => return None,
+            (Some(_), Some(lag)) => {
+                format!("this node is {lag} entries behind in keyspace {name:?}")
+            }
+            (Some(leader), None) => {
+                format!("node {leader} leads keyspace {name:?} and does not replicate to this node")
+            }
+            // A leader whose report is only late must not make its followers unready.
+            (None, _) if was_ready && follows(me, id) => return None,
+            (None, _) => {
+                let other = reports.keys().find(|it| **it != me && follows(**it, id))?;
+                format!(
+                    "node {other} has a leader of keyspace {name:?} that this node does not reach"
+                )
+            }
+        };
+        Some((id, why))
+    });
+    problems.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_placement::{Health, Home, Node, Observation, Observed, PlacementSpec};
+    use holdfast_proto::{
+        peer::{PlacedGroup, PlacedResponse},
+        v1::Keyspace,
+    };
+
+    use super::*;
+
+    const ORDERS: GroupId = 7;
+
+    /// Returns whether node 3 lags in a keyspace of the nodes 1 to 3 that `change` describes. The nodes in `following`
+    /// report that they hear a leader.
+    fn lags(change: fn(&mut Observation), following: &[NodeId], was_ready: bool) -> bool {
+        let mut seen = Observation::new(PlacementSpec::new("orders", Home::Auto), 1..=3);
+        seen.leader = Some(1);
+        change(&mut seen);
+        let mut observed = Observed::default();
+        observed.keyspaces.insert(ORDERS, seen);
+        let (zone, health) = ("a".to_owned(), Health::Healthy);
+        observed.cluster.nodes.insert(3, Node { zone, health });
+        let overview = Overview {
+            keyspaces: vec![Keyspace {
+                group_id: ORDERS,
+                ..Keyspace::default()
+            }],
+            observed,
+        };
+        let report = |node| PlacedResponse {
+            groups: vec![PlacedGroup {
+                group_id: ORDERS,
+                leader_is_silent: !following.contains(&node),
+                ..PlacedGroup::default()
+            }],
+            ..PlacedResponse::default()
+        };
+        let reports = [(2, report(2)), (3, report(3))].into();
+        !lagging(3, &overview, &reports, was_ready).is_empty()
+    }
+
+    #[test]
+    fn a_voter_must_be_replicated_to_and_caught_up() {
+        assert!(lags(|_| {}, &[2], true));
+        assert!(lags(|it| it.lag = [(3, 1_001)].into(), &[2, 3], true));
+        assert!(!lags(|it| it.lag = [(3, 1_000)].into(), &[2, 3], true));
+    }
+
+    #[test]
+    fn a_replica_that_does_not_vote_yet_does_not_count() {
+        assert!(!lags(|it| it.voters = [1, 2, 4].into(), &[2], true));
+    }
+
+    #[test]
+    fn a_keyspace_without_a_leader_does_not_count_unless_another_node_has_one() {
+        let leaderless = |it: &mut Observation| it.leader = None;
+        assert!(!lags(leaderless, &[], false));
+        assert!(lags(leaderless, &[2], true));
+        assert!(!lags(leaderless, &[2, 3], true), "only a report is late");
+        assert!(lags(leaderless, &[2, 3], false), "its lag was never known");
+    }
+}
