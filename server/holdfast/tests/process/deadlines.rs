@@ -10,6 +10,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use crate::{
     crashes::steps::ensure,
     harness::{Cluster, Node, PATIENCE, Wire, run, until, within},
+    http::client::Http,
     protocol::requests::{
         PUT, RANGE, assert_refused, get_request, put_request, succeeds, with_timeout,
     },
@@ -60,6 +61,29 @@ fn without_a_quorum_requests_end_by_their_deadline() {
         cluster.verify(&history).await;
         history.extend(cluster.write(64, 200).await);
         cluster.verify(&history).await;
+    });
+}
+
+#[test]
+fn a_stream_ends_at_its_deadline() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let mut http = Http::connect(cluster.node(1)).await;
+        http.extra = "Grpc-Timeout: 500m\r\n";
+        for (path, body) in [
+            ("/v3/watch", r#"{"create_request":{"key":"YQ=="}}"#),
+            ("/v3/election/observe", r#"{"name":"YQ=="}"#),
+        ] {
+            let lines = tokio::time::timeout(PATIENCE, async {
+                http.send("POST", path, body).await;
+                http.body().await
+            });
+            let lines = lines.await.expect("the stream ends");
+            assert!(
+                lines.contains(r#""grpc_code":4,"http_code":504"#),
+                "{lines}"
+            );
+        }
     });
 }
 

@@ -3,17 +3,23 @@
 //! ```text
 //!   request  ─ grpc-timeout ─▶ until ─▶ services
 //!   response ◀─ DEADLINE_EXCEEDED at the deadline; the request's work is dropped
+//!   stream   ◀─ the same status, in its trailers
 //! ```
 //!
-//! The response is sent slightly early, so that it arrives before the client's own timeout.
+//! The response is sent slightly early, so that it arrives before the client's own timeout. etcd's Go client is the
+//! exception: programs compare its error with `context.DeadlineExceeded`, which it returns only after its own timeout.
 
 use std::{
-    task::Poll,
+    pin::Pin,
+    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
+use bytes::Bytes;
 use holdfast_proto::metadata::TIMEOUT;
-use http::{HeaderMap, HeaderValue, Response};
+use http::{HeaderMap, HeaderValue, Request, Response, header::USER_AGENT};
+use http_body::{Frame, SizeHint};
+use tokio::time::Sleep;
 use tonic::{Status, body::Body};
 
 use crate::limits;
@@ -47,10 +53,17 @@ pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
 }
 
 /// Returns the client's deadline minus a small margin, if the request has a timeout.
-pub(crate) fn of(headers: &HeaderMap) -> Option<Instant> {
-    timeout(headers)
-        .map(|allowed| allowed - limits::DEADLINE_MARGIN_MAX.min(allowed / 20))
-        .and_then(|allowed| Instant::now().checked_add(allowed))
+pub(crate) fn of<B>(request: &Request<B>) -> Option<Instant> {
+    let mut allowed = timeout(request.headers())?;
+    let agent = request.headers().get(USER_AGENT);
+    let is_go = agent
+        .and_then(|it| it.to_str().ok())
+        .is_some_and(|it| it.contains("grpc-go/"));
+    // Locks keep the margin: a lock that is granted just after the client's timeout stays held.
+    if !(is_go && request.uri().path().starts_with("/etcdserverpb.")) {
+        allowed -= limits::DEADLINE_MARGIN_MAX.min(allowed / 20);
+    }
+    Instant::now().checked_add(allowed)
 }
 
 /// Returns the response of `work`, or `DeadlineExceeded` if the deadline comes first.
@@ -85,16 +98,77 @@ pub(crate) async fn until<B: From<Body>, E>(
     .await
 }
 
+fn exceeded_status() -> Status {
+    Status::deadline_exceeded("etcdserver: context deadline exceeded")
+}
+
 /// Returns etcd's response for an exceeded deadline.
 fn exceeded<B: From<Body>>() -> Response<B> {
-    Status::deadline_exceeded("etcdserver: context deadline exceeded")
-        .into_http()
-        .map(B::from)
+    exceeded_status().into_http().map(B::from)
+}
+
+/// Ends the body of a response at the deadline, if there is one. This is what bounds a stream.
+pub(crate) fn ending_at<B>(deadline: Option<Instant>, response: Response<B>) -> Response<B>
+where
+    B: http_body::Body<Data = Bytes, Error = Status> + From<Body> + Send + 'static,
+{
+    let Some(deadline) = deadline else {
+        return response;
+    };
+    response.map(|body| {
+        B::from(Body::new(Ending {
+            body: Body::new(body),
+            deadline,
+            timer: None,
+        }))
+    })
+}
+
+struct Ending {
+    body: Body,
+    deadline: Instant,
+    /// Created when the body first has to wait.
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl http_body::Body for Ending {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let this = self.get_mut();
+        match Pin::new(&mut this.body).poll_frame(cx) {
+            Poll::Ready(Some(Ok(frame))) if frame.is_data() && Instant::now() >= this.deadline => {}
+            Poll::Ready(frame) => return Poll::Ready(frame),
+            Poll::Pending => {
+                let timer = || Box::pin(tokio::time::sleep_until(this.deadline.into()));
+                std::task::ready!(this.timer.get_or_insert_with(timer).as_mut().poll(cx));
+            }
+        }
+        this.body = Body::empty();
+        let mut trailers = HeaderMap::new();
+        let added = exceeded_status().add_header(&mut trailers);
+        Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        SizeHint::default()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use std::{convert::Infallible, sync::Arc};
+
+    use futures_util::{StreamExt, stream};
+    use http_body_util::{BodyExt, StreamBody};
 
     use super::*;
 
@@ -112,9 +186,30 @@ mod tests {
     }
 
     fn deadline(timeout: &str) -> Instant {
-        let mut headers = HeaderMap::new();
-        headers.insert(TIMEOUT, timeout.parse().expect("it is ASCII"));
-        of(&headers).expect("a timeout")
+        let request = Request::builder().header(TIMEOUT, timeout).body(());
+        of(&request.unwrap()).expect("a timeout")
+    }
+
+    #[test]
+    fn a_go_client_reaches_its_own_timeout_first() {
+        let timeout = Instant::now() + Duration::from_secs(1);
+        let request = Request::post("/etcdserverpb.KV/Put").header(TIMEOUT, "1S");
+        let request = request.header(USER_AGENT, "grpc-go/1.59.0").body(());
+        assert!(of(&request.unwrap()).unwrap() >= timeout);
+        assert!(deadline("1S") < Instant::now() + Duration::from_millis(991));
+    }
+
+    #[tokio::test]
+    async fn a_stream_ends_at_the_deadline_whether_it_is_silent_or_busy() {
+        for messages in [0, usize::MAX] {
+            let frames = stream::repeat_with(|| Ok::<_, Status>(Frame::data(Bytes::new())));
+            let body = Body::new(StreamBody::new(
+                frames.take(messages).chain(stream::pending()),
+            ));
+            let response = ending_at(Some(deadline("20m")), Response::new(body));
+            let all = response.into_body().collect().await.unwrap();
+            assert_eq!(all.trailers().unwrap()[GRPC_STATUS], "4");
+        }
     }
 
     fn code(answer: &Response<Body>) -> Option<&str> {
@@ -133,7 +228,7 @@ mod tests {
         let answer = until(deadline("20m"), work).await;
         assert_eq!(code(&answer.expect("infallible")), Some("4"));
         assert_eq!(Arc::strong_count(&held), 1, "the work is gone");
-        assert_eq!(of(&HeaderMap::new()), None, "no deadline, no end");
+        assert_eq!(of(&Request::new(())), None, "no deadline, no end");
     }
 
     #[tokio::test]

@@ -130,7 +130,7 @@ where
         if let Some(authority) = context::Authority::of(&request) {
             request.extensions_mut().insert(authority);
         }
-        let deadline = deadline::of(request.headers());
+        let deadline = deadline::of(&request);
         let plain = !request.headers().contains_key(protocol::ENCODING)
             && protocol::check_metadata(request.headers()).is_ok();
         let call = Call::of(request.uri().path()).filter(|_| plain);
@@ -139,7 +139,9 @@ where
         async move {
             match call {
                 Some(call) => within(deadline, pin!(self.plain(call, request, deadline))).await,
-                None => within(deadline, Box::pin(self.by_library(request, deadline))).await,
+                None => within(deadline, Box::pin(self.by_library(request, deadline)))
+                    .await
+                    .map(|response| deadline::ending_at(deadline, response)),
             }
         }
     }
