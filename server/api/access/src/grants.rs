@@ -23,23 +23,19 @@ struct KeyspaceGrants {
     writable: Ranges,
 }
 
-/// The exclusive end of a key range.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum End {
-    Before(Bytes),
-    Never,
-}
+/// A first key and an exclusive end. `None` is no end.
+type Range = (Bytes, Option<Bytes>);
 
 /// Key ranges. After `join`, they are sorted and neither overlap nor touch.
 #[derive(Debug, Default)]
-struct Ranges(Vec<(Bytes, End)>);
+struct Ranges(Vec<Range>);
 
 impl Ranges {
     fn push(&mut self, permission: &Permission) {
         let end = match &permission.range_end[..] {
-            b"" => End::Before([&permission.key[..], b"\0"].concat().into()),
-            b"\0" => End::Never,
-            _ => End::Before(permission.range_end.clone()),
+            b"" => Some([&permission.key[..], b"\0"].concat().into()),
+            b"\0" => None,
+            _ => Some(permission.range_end.clone()),
         };
         self.0.push((permission.key.clone(), end));
     }
@@ -47,9 +43,9 @@ impl Ranges {
     fn join(&mut self) {
         self.0.sort_unstable();
         self.0.dedup_by(|(start, end), (_, end_before)| {
-            let touches = End::Before(start.clone()) <= *end_before;
-            if touches && end > end_before {
-                *end_before = end.clone();
+            let touches = end_before.as_ref().is_none_or(|before| *start <= *before);
+            if touches {
+                *end_before = end_before.take().zip(end.take()).map(|(a, b)| a.max(b));
             }
             touches
         });
@@ -59,9 +55,9 @@ impl Ranges {
         let started = self.0.partition_point(|(start, _)| start <= key);
         match (self.0[..started].last(), end) {
             (None, _) => false,
-            (Some((_, End::Never)), _) => true,
+            (Some((_, None)), _) => true,
             (Some(_), b"\0") => false,
-            (Some((_, End::Before(limit))), _) => key < &limit[..] && end <= &limit[..],
+            (Some((_, Some(limit))), _) => key < &limit[..] && end <= &limit[..],
         }
     }
 }
@@ -111,13 +107,24 @@ impl Grants {
     /// Returns whether the caller may access every key of `used`.
     pub fn allows(&self, keyspace: &str, used: Use<'_>) -> bool {
         self.is_root
-            || self.keyspaces.get(keyspace).is_some_and(|grants| {
-                let ranges = match used.mode {
-                    Mode::Read => &grants.readable,
-                    Mode::Write => &grants.writable,
-                };
-                ranges.contain(used.key, used.end)
-            })
+            || (self.granted(keyspace, used.mode)).is_some_and(|it| it.contain(used.key, used.end))
+    }
+
+    /// Returns the ranges of keys that the caller may access. They are sorted, and neither overlap nor touch. An end is
+    /// exclusive, and `None` is no end.
+    pub fn ranges(&self, keyspace: &str, mode: Mode) -> &[Range] {
+        static ALL: [Range; 1] = [(Bytes::from_static(b"\0"), None)];
+        if self.is_root {
+            return &ALL;
+        }
+        self.granted(keyspace, mode).map_or(&[], |it| &it.0)
+    }
+
+    fn granted(&self, keyspace: &str, mode: Mode) -> Option<&Ranges> {
+        self.keyspaces.get(keyspace).map(|grants| match mode {
+            Mode::Read => &grants.readable,
+            Mode::Write => &grants.writable,
+        })
     }
 
     /// Returns whether the caller may access every key of a keyspace in this mode.

@@ -109,6 +109,45 @@ pub fn lease_keys<R: Reader>(
     Ok(keys)
 }
 
+/// Up to this many ranges, [`lease_is_within`] scans each gap between them. With more, it skips the gaps that it has
+/// found empty, but each scan may then pass the deletion markers of keys within a range.
+const RANGES_FEW: usize = 8;
+
+/// Returns whether all keys of a lease at `revisions.current` are within `ranges`. The ranges are sorted, and neither
+/// overlap nor touch. An end is exclusive, and `None` is no end.
+///
+/// It reads only the gaps between the ranges, so the number of keys within them does not matter. It may run
+/// concurrently with `apply`, like [`lease_keys`].
+pub fn lease_is_within<R: Reader>(
+    reader: &R,
+    revisions: Revisions,
+    lease: i64,
+    ranges: &[(Bytes, Option<Bytes>)],
+) -> Result<bool, StateError<R::Error>> {
+    // The gap that is checked next starts at `from`, and ends at the first range of `ahead`.
+    let (mut from, mut ahead) = (Some(&[][..]), ranges);
+    while let Some(gap_start) = from {
+        let gap_end = ahead.first().map(|(start, _)| &start[..]);
+        let stop = gap_end.filter(|_| ranges.len() <= RANGES_FEW);
+        let end = stop.map_or_else(|| end_of(lease), |key| record_key(lease, key));
+        let mut passed = usize::from(stop.is_some());
+        for item in reader.scan(&record_key(lease, gap_start), &end) {
+            let (attachment, _) = item.map_err(StateError::Read)?;
+            let key = attachment.get(PREFIX_BYTES..).unwrap_or_default();
+            if gap_end.is_some_and(|gap_end| key >= gap_end) {
+                passed = ahead.partition_point(|(start, _)| start <= key);
+                break;
+            }
+            if confirm(reader, &attachment, revisions.current)?.is_some() {
+                return Ok(false);
+            }
+        }
+        from = ahead[..passed].last().and_then(|(_, end)| end.as_deref());
+        ahead = &ahead[passed..];
+    }
+    Ok(true)
+}
+
 /// Returns whether the index entries of a lease's keys, including outdated ones, take at most `bytes_max`.
 pub fn is_small_lease<R: Reader>(
     reader: &R,

@@ -68,7 +68,7 @@ mod version;
 mod write;
 mod written_keys;
 
-pub use attachment::{is_small_lease, lease_keys};
+pub use attachment::{is_small_lease, lease_is_within, lease_keys};
 pub use census::{Sample, estimate_sizes, prefix_span, sizes};
 pub use deferred::Deferred;
 pub use error::{Corrupt, ReadError, StateError};

@@ -1,19 +1,72 @@
 //! Checks a caller's permissions for the keys of a request. The check runs on a node with a replica, because it may
 //! have to read which keys a lease has.
+//!
+//! The check of a lease looks only for keys outside the caller's permissions. So its cost does not grow with the keys
+//! that the caller may use, and it does not queue behind large reads.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use holdfast_access::{Grants, Mode, Policy, Refusal, Use, UsesKeys};
+use holdfast_access::{Grants, Identity, Mode, Policy, Refusal, Use, UsesKeys};
 use holdfast_consensus::group::Group;
 use holdfast_mvcc::{self as mvcc, StateError};
 use tonic::{Code, Status};
 
 use super::{Access, Caller};
 use crate::{
-    etcd::kv::large_reads::{self, Held, LargeReads},
-    status,
+    etcd::kv::large_reads::{self, Held, LargeReads, Reading, WalkError},
+    limits, status,
 };
+
+/// The question whether a caller may use all keys of some leases.
+#[derive(Clone)]
+struct LeaseCheck {
+    identity: Identity,
+    group: Arc<Group>,
+    mode: Mode,
+    /// `None` means all leases.
+    leases: Option<Vec<i64>>,
+}
+
+type Decision = Result<(), Refusal>;
+
+impl LeaseCheck {
+    fn read(&self, policy: &Policy, reading: &Reading) -> Result<Decision, StateError<WalkError>> {
+        let ranges = match policy.grants(&self.identity) {
+            Ok(grants) => grants.ranges(self.group.keyspace(), self.mode),
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        let (published, view, _pin) = self.group.read_pinned();
+        let state = reading.of(&view);
+        let named = self.leases.iter().flatten().map(|id| Ok(*id));
+        let all = self.leases.is_none().then(|| mvcc::leases(&state));
+        let all = all
+            .into_iter()
+            .flatten()
+            .map(|lease| lease.map(|(id, _)| id));
+        for id in named.chain(all) {
+            if !mvcc::lease_is_within(&state, published.revisions, id?, ranges)? {
+                return Ok(Err(Refusal::PermissionDenied));
+            }
+        }
+        Ok(Ok(()))
+    }
+
+    async fn decide(&self, policy: Arc<Policy>, reads: &LargeReads) -> Result<Decision, Status> {
+        let are_few = |leases: &Vec<i64>| leases.len() <= limits::SMALL_READ_KEYS_MAX;
+        let at_once = self.leases.as_ref().is_some_and(are_few).then(|| {
+            // An error is ignored here. It says that the read is not small, or the next attempt reports it.
+            self.read(&policy, &Reading::small_or_none()).ok()
+        });
+        if let Some(decision) = at_once.flatten() {
+            return Ok(decision);
+        }
+        let check = self.clone();
+        let read = reads.run_promptly(move |reading| check.read(&policy, reading));
+        let (decision, _held) = read.await?;
+        decision.map_err(|error| large_reads::refused(&error.into()))
+    }
+}
 
 impl Access {
     /// Succeeds if the caller may use all keys of the request. If the request attaches a key to a lease, the caller
@@ -96,7 +149,7 @@ impl Access {
         caller: &Caller,
         group: &Arc<Group>,
         mode: Mode,
-        leases: Option<Vec<i64>>,
+        mut leases: Option<Vec<i64>>,
         reads: &LargeReads,
     ) -> Result<(), Status> {
         if leases.as_ref().is_some_and(Vec::is_empty)
@@ -104,30 +157,35 @@ impl Access {
         {
             return Ok(());
         }
-        let (keys, _held) = Self::keys_of_leases(group, leases, reads).await?;
-        self.permit_each(caller, group.keyspace(), mode, &keys)
-            .await
+        if let Some(leases) = &mut leases {
+            leases.sort_unstable();
+            leases.dedup();
+        }
+        let check = LeaseCheck {
+            identity: caller.identity.clone(),
+            group: group.clone(),
+            mode,
+            leases,
+        };
+        if check.decide(self.policies.known(), reads).await?.is_ok() {
+            return Ok(());
+        }
+        // As in `Policies::decide`, a refusal is checked again against the latest policy.
+        let _ = Box::pin(self.policies.catch_up_soon()).await;
+        let decision = check.decide(self.policies.known(), reads).await?;
+        decision.map_err(status::refused)
     }
 
-    /// Returns the keys attached to these leases in the local replica. `None` means all leases.
-    pub(crate) async fn keys_of_leases(
+    /// Returns the keys attached to a lease in the local replica.
+    pub(crate) async fn keys_of_lease(
         group: &Arc<Group>,
-        leases: Option<Vec<i64>>,
+        lease: i64,
         reads: &LargeReads,
     ) -> Result<(Vec<Bytes>, Held), Status> {
         let replica = group.clone();
-        let read = reads.run(move |reading| {
+        let read = reads.run_promptly(move |reading| {
             let (published, view, _pin) = replica.read_pinned();
-            let state = reading.of(&view);
-            let all = || mvcc::leases(&state).map(|lease| Ok(lease?.0)).collect();
-            let mut leases = leases.map_or_else(all, Ok::<Vec<_>, StateError<_>>)?;
-            leases.sort_unstable();
-            leases.dedup();
-            let mut keys = Vec::new();
-            for id in leases {
-                keys.extend(mvcc::lease_keys(&state, published.revisions, id)?);
-            }
-            Ok::<_, StateError<_>>(keys)
+            mvcc::lease_keys(&reading.of(&view), published.revisions, lease)
         });
         let (keys, held) = read.await?;
         Ok((

@@ -154,7 +154,7 @@ impl KvService {
         if shape.is_small() {
             return Ok((read_small(&group, &request, &read)?, term, beside));
         }
-        let done = self.reads.run(move |reading| {
+        let done = self.reads.run_promptly(move |reading| {
             let snapshots_installed = group.raft().shared().snapshots_installed();
             let (published, view, pin) = group.read_pinned();
             let answer = read(&reading.of(&view), published.revisions, &request);
@@ -165,7 +165,8 @@ impl KvService {
             };
             (answer, pinned)
         });
-        let ((answer, pinned), held) = done.await?;
+        // Boxed, so that the future of a small read stays small.
+        let ((answer, pinned), held) = Box::pin(done).await?;
         beside.held = Some(held);
         beside.pinned = Some(pinned);
         Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside))

@@ -58,11 +58,14 @@ impl LeaseService {
         &self,
         group: Arc<Group>,
         deadline: Instant,
-        read: impl FnOnce(&Walked<'_>, Revisions) -> Result<A, StateError<WalkError>> + Send + 'static,
+        read: impl Fn(&Walked<'_>, Revisions) -> Result<A, StateError<WalkError>>
+        + Send
+        + Sync
+        + 'static,
     ) -> Result<(A, Held), Status> {
         let confirmed = group.linearizable(deadline).await;
         confirmed.map_err(|e| status::group(&e))?;
-        let done = self.context.reads.run(move |reading| {
+        let done = self.context.reads.run_promptly(move |reading| {
             let (published, view, _pin) = group.read_pinned();
             read(&reading.of(&view), published.revisions)
         });
@@ -94,14 +97,14 @@ impl LeaseService {
     /// Succeeds if the caller may delete the keys that are now attached to the lease. Adds the keys to the audit line.
     async fn permit_revocation(&self, request: &Request<LeaseRevokeRequest>) -> Result<(), Status> {
         let (access, caller) = (&self.context.access, Caller::of(request.extensions()));
-        let lease = Some(vec![request.get_ref().id]);
+        let lease = request.get_ref().id;
         if !access.audits_keys(caller) {
-            return self.permit(request, Mode::Write, lease).await;
+            return self.permit(request, Mode::Write, Some(vec![lease])).await;
         }
         let group = self.context.group(request).await?;
         let confirmed = group.linearizable(context::deadline(request.metadata()));
         confirmed.await.map_err(|e| status::group(&e))?;
-        let (keys, _held) = Access::keys_of_leases(&group, lease, &self.context.reads).await?;
+        let (keys, _held) = Access::keys_of_lease(&group, lease, &self.context.reads).await?;
         access.audit_keys(caller, Mode::Write, &keys);
         access
             .permit_each(caller, group.keyspace(), Mode::Write, &keys)

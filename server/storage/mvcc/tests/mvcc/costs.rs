@@ -4,11 +4,14 @@ use std::{cell::Cell, collections::BTreeMap, convert::Infallible};
 
 use bytes::Bytes;
 use holdfast_mvcc::{
-    Gaps, GcCursor, KeyCounts, Limits, Listing, Reader, StateMachine, Write, collect_garbage, range,
+    Gaps, GcCursor, KeyCounts, Limits, Listing, Reader, StateMachine, Write, collect_garbage,
+    lease_is_within, range,
 };
 use holdfast_proto::{
     command::command::Op,
-    etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest},
+    etcdserverpb::{
+        CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
+    },
 };
 
 use crate::untracked;
@@ -222,5 +225,50 @@ fn counts_stay_exact_when_buckets_are_joined() {
     (0..9000).for_each(|n| store.put(format!("q/{n:06}")));
     for first in [0, 1, 2, 4095, 4097, 8191, 8899] {
         assert_eq!(store.read_page(first, 0).0, 9000 - first as i64);
+    }
+}
+
+#[test]
+fn the_check_of_a_lease_reads_no_key_within_the_ranges_and_misses_none_outside() {
+    let mut store = Store::default();
+    store.apply(Op::SetSettings(holdfast_proto::command::Settings {
+        version: holdfast_mvcc::VERSION,
+        ..Default::default()
+    }));
+    let attach = |store: &mut Store, key: &str, lease| {
+        store.apply(Op::Put(PutRequest {
+            key: key.to_owned().into(),
+            lease,
+            ..Default::default()
+        }));
+    };
+    for id in [7, 8] {
+        store.apply(Op::LeaseGrant(LeaseGrantRequest { ttl: 60, id }));
+    }
+    attach(&mut store, "a", 8);
+    for n in 0..500 {
+        attach(&mut store, &format!("k{}/{n}", 2 + n % 2 * 3), 7);
+    }
+    let prefix = |n: &u8| (format!("k{n}/").into(), Some(format!("k{n}0").into()));
+    let few: Vec<(Bytes, Option<Bytes>)> = [2, 5].iter().map(prefix).collect();
+    let many: Vec<_> = [0, 1, 2, 3, 4, 5, 6, 7, 8].iter().map(prefix).collect();
+    let is_within = |store: &Store, ranges: &[_]| {
+        let revisions = store.machine().revisions();
+        store.scanned.set(0);
+        lease_is_within(store, revisions, 7, ranges).unwrap()
+    };
+    for ranges in [&few, &many] {
+        assert!(is_within(&store, ranges));
+        assert!(store.scanned.get() <= 2, "{}", store.scanned.get());
+    }
+    assert!(is_within(&store, &[("k".into(), None)]));
+    assert!(!is_within(&store, &[("k3".into(), None)]) && !is_within(&store, &[]));
+    for outside in ["a", "k2", "k20", "k30", "k50", "k80", "z"] {
+        for lease in [7, 8] {
+            attach(&mut store, outside, lease);
+            for ranges in [&few, &many] {
+                assert_eq!(is_within(&store, ranges), lease != 7, "{outside}");
+            }
+        }
     }
 }

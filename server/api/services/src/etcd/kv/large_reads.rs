@@ -13,8 +13,12 @@
 //! - All responses together hold at most [`limits::READ_MEMORY_BYTES_MAX`], except that one response may exceed it. So
 //!   even the largest read completes, and two reads never wait for each other.
 //! - A small response never waits for memory. Up to [`limits::READS_FOR_MEMORY_MAX`] reads that wait for memory release
-//!   their permits, so that they do not block a small response either.
+//!   their permits.
+//! - A small read does not wait for the permit of a large one. A request does not show how large its range is. So while
+//!   no permit is free, a read first gets a bounded trial, which never blocks.
 //! - The memory of large responses returns to the operating system when none is left.
+
+mod memory;
 
 use std::{
     cell::Cell,
@@ -24,7 +28,6 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     task::{Context, Poll, ready},
-    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -34,15 +37,13 @@ use holdfast_mvcc::{ReadError, Reader};
 use holdfast_store::state::{StateError, View};
 use http::Response;
 use http_body::Frame;
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Status, body::Body};
 
+use self::memory::Memory;
 use crate::limits;
 use crate::status;
-
-/// How often a read that waits for memory checks whether it was cancelled.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Why a scan of the state ended early.
 #[derive(Debug, thiserror::Error)]
@@ -56,6 +57,9 @@ pub(crate) enum WalkError {
     /// Other responses did not release enough memory in time.
     #[error("responses in flight use all the memory for reads")]
     NoMemory,
+    /// The read has left the bounds of its trial.
+    #[error("the read is not small")]
+    NotSmall,
 }
 
 /// Converts the error of a read to a gRPC status.
@@ -76,11 +80,36 @@ pub(crate) fn refused(error: &ReadError<WalkError>) -> Status {
 
 /// Runs a node's potentially large reads, and limits their concurrency and memory.
 pub struct LargeReads {
-    /// One permit for each large read that may run at a time.
-    working: Arc<Semaphore>,
-    /// One permit for each large read that may wait in the queue.
-    waiting: Semaphore,
+    large: Lane,
+    trials: Lane,
     memory: Arc<Memory>,
+}
+
+/// A queue of reads.
+struct Lane {
+    /// One permit for each read that may run at a time.
+    working: Arc<Semaphore>,
+    /// One permit for each read that may wait in the queue.
+    waiting: Semaphore,
+}
+
+impl Lane {
+    fn new(working_max: usize) -> Self {
+        Self {
+            working: Arc::new(Semaphore::new(working_max)),
+            waiting: Semaphore::new(limits::READS_FOR_A_PLACE_MAX),
+        }
+    }
+
+    async fn enter(&self) -> Result<OwnedSemaphorePermit, Status> {
+        let _queued = self
+            .waiting
+            .try_acquire()
+            .map_err(|_| status::group(&GroupError::Overloaded))?;
+        // Permits are granted in arrival order. A cancelled request leaves the queue.
+        let place = self.working.clone().acquire_owned().await;
+        place.map_err(|_| status::group(&GroupError::Stopped("reads have ended".into())))
+    }
 }
 
 impl Default for LargeReads {
@@ -92,34 +121,52 @@ impl Default for LargeReads {
 impl LargeReads {
     fn bounded(working_max: usize, bytes_max: usize) -> Self {
         Self {
-            working: Arc::new(Semaphore::new(working_max)),
-            waiting: Semaphore::new(limits::READS_FOR_A_PLACE_MAX),
-            memory: Arc::new(Memory {
-                bytes_max,
-                used: Mutex::default(),
-                freed: Condvar::new(),
-            }),
+            large: Lane::new(working_max),
+            trials: Lane::new(limits::READ_TRIALS_MAX),
+            memory: Arc::new(Memory::new(bytes_max)),
         }
     }
 
-    /// Runs a read on a blocking thread. Dropping the future cancels the read.
+    /// Runs a large read on a blocking thread. Dropping the future cancels the read.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Reading) -> T + Send + 'static,
     ) -> Result<(T, Held), Status> {
-        let place = {
-            let _queued = self
-                .waiting
-                .try_acquire()
-                .map_err(|_| status::group(&GroupError::Overloaded))?;
-            // Permits are granted in arrival order. A cancelled request leaves the queue.
-            let place = self.working.clone().acquire_owned().await;
-            place.map_err(|_| status::group(&GroupError::Stopped("reads have ended".into())))?
+        self.spawn(self.large.enter().await?, None, work).await
+    }
+
+    /// Like [`Self::run`], for a read that may be small. It may call `work` twice.
+    pub(crate) async fn run_promptly<T: Send + 'static>(
+        &self,
+        work: impl Fn(&Reading) -> T + Send + Sync + 'static,
+    ) -> Result<(T, Held), Status> {
+        if let Ok(place) = self.large.working.clone().try_acquire_owned() {
+            return self.spawn(place, None, work).await;
+        }
+        let work = Arc::new(work);
+        let first = work.clone();
+        let trial = move |reading: &Reading| {
+            let answer = first(reading);
+            (reading.trial_records.get() != Some(0)).then_some(answer)
         };
+        let (place, records) = (self.trials.enter().await?, limits::READ_TRIAL_RECORDS_MAX);
+        if let (Some(answer), held) = self.spawn(place, Some(records), trial).await? {
+            return Ok((answer, held));
+        }
+        self.run(move |reading| work(reading)).await
+    }
+
+    async fn spawn<T: Send + 'static>(
+        &self,
+        place: OwnedSemaphorePermit,
+        trial_records: Option<usize>,
+        work: impl FnOnce(&Reading) -> T + Send + 'static,
+    ) -> Result<(T, Held), Status> {
         let caller = Caller(Arc::default());
         let reading = Reading {
             place: Cell::new(Some(place)),
             given_up: Some(caller.0.clone()),
+            trial_records: Cell::new(trial_records),
             walked: Cell::new(0),
             kept: Cell::new(0),
             held: Held {
@@ -155,6 +202,8 @@ pub(crate) struct Reading {
     /// memory releases it and continues without one; the memory limit bounds the number of such reads.
     place: Cell<Option<OwnedSemaphorePermit>>,
     given_up: Option<Arc<AtomicBool>>,
+    /// The records that a trial may still scan. 0 once the trial has failed, and `None` if the read is no trial.
+    trial_records: Cell<Option<usize>>,
     /// Records scanned since the last check for cancellation.
     walked: Cell<usize>,
     /// Bytes of memory that the response uses so far.
@@ -169,6 +218,7 @@ impl Reading {
         Reading {
             place: Cell::new(None),
             given_up: None,
+            trial_records: Cell::new(None),
             walked: Cell::new(0),
             kept: Cell::new(0),
             held: Held {
@@ -177,6 +227,13 @@ impl Reading {
                 beyond: Cell::new(false),
             },
         }
+    }
+
+    /// Like [`Self::small`], for a read that is usually small. It fails after [`limits::WALK_RECORDS_MAX`] records.
+    pub(crate) fn small_or_none() -> Self {
+        let reading = Self::small();
+        reading.trial_records.set(Some(limits::WALK_RECORDS_MAX));
+        reading
     }
 
     /// Wraps a view of the store, so that scans check for cancellation and reserve memory for this read.
@@ -203,6 +260,19 @@ impl Reading {
         if self.is_given_up() {
             return Err(WalkError::GivenUp);
         }
+        self.spend(walked)
+    }
+
+    /// Counts records against the bound of a trial.
+    fn spend(&self, records: usize) -> Result<(), WalkError> {
+        let left = self
+            .trial_records
+            .get()
+            .map(|it| it.saturating_sub(records));
+        self.trial_records.set(left);
+        if left == Some(0) {
+            return Err(WalkError::NotSmall);
+        }
         Ok(())
     }
 
@@ -219,6 +289,8 @@ impl Reading {
         self.kept.set(kept);
         let reserved = self.held.bytes.get() + limits::READ_FREE_BYTES_MAX;
         if kept > reserved {
+            // A trial ends here, because it must not wait for memory.
+            self.spend(usize::MAX)?;
             // Reserve in large steps, so that the lock is rarely taken.
             let more = (kept - reserved).max(limits::READ_STEP_BYTES);
             let beyond = &self.held.beyond;
@@ -306,88 +378,6 @@ impl Reader for Walked<'_> {
 
     fn release(&self, bytes: usize) {
         self.reading.release(bytes);
-    }
-}
-
-/// The memory budget that the responses of all large reads share.
-struct Memory {
-    bytes_max: usize,
-    used: Mutex<Used>,
-    freed: Condvar,
-}
-
-/// The current use of the memory budget for reads.
-///
-/// - `bytes` is the sum over all [`Held`]. It exceeds the limit only while one of them has `beyond` set.
-#[derive(Default)]
-struct Used {
-    bytes: usize,
-    /// The number of reads that wait for memory. Each blocks a thread.
-    waiting: usize,
-    /// When memory was last released.
-    freed: Option<Instant>,
-    beyond: bool,
-}
-
-impl Used {
-    /// Reserves `bytes` if they fit the limit, or if this read can be the single read that exceeds it. Returns whether
-    /// they were reserved.
-    fn take(&mut self, bytes: usize, bytes_max: usize, beyond: &Cell<bool>) -> bool {
-        let fits = self.bytes + bytes <= bytes_max;
-        let may = fits || beyond.get() || !self.beyond;
-        if may {
-            if !fits {
-                self.beyond = true;
-                beyond.set(true);
-            }
-            self.bytes += bytes;
-        }
-        may
-    }
-
-    fn give_back(&mut self, bytes: usize) {
-        self.bytes -= bytes;
-        self.freed = Some(Instant::now());
-    }
-}
-
-impl Memory {
-    /// Returns whether one more read may release its concurrency permit while it waits for memory.
-    fn has_few_waiting(&self) -> bool {
-        self.used.lock().waiting < limits::READS_FOR_MEMORY_MAX
-    }
-
-    /// Reserves `bytes` without waiting. Returns whether it succeeded.
-    fn reserve_now(&self, bytes: usize, beyond: &Cell<bool>) -> bool {
-        self.used.lock().take(bytes, self.bytes_max, beyond)
-    }
-
-    /// Blocks until `bytes` are reserved. Fails if the request is cancelled, or if no memory was released for a whole
-    /// request timeout, which means that clients are not reading their responses.
-    fn reserve(
-        &self,
-        bytes: usize,
-        beyond: &Cell<bool>,
-        is_given_up: impl Fn() -> bool,
-    ) -> Result<(), WalkError> {
-        let begun = Instant::now();
-        let mut used = self.used.lock();
-        used.waiting += 1;
-        let reserved = loop {
-            if used.take(bytes, self.bytes_max, beyond) {
-                break Ok(());
-            }
-            self.freed.wait_for(&mut used, POLL_INTERVAL);
-            if is_given_up() {
-                break Err(WalkError::GivenUp);
-            }
-            let since = used.freed.map_or(begun, |freed| freed.max(begun));
-            if since.elapsed() > limits::REQUEST_TIMEOUT_DEFAULT {
-                break Err(WalkError::NoMemory);
-            }
-        };
-        used.waiting -= 1;
-        reserved
     }
 }
 

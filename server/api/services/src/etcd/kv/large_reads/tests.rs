@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use http_body::Body as _;
 
 use super::*;
@@ -50,7 +52,7 @@ async fn a_cancelled_read_ends_and_releases_its_permit() {
             reads.run(work).await.map(|_| ())
         }
     });
-    until(|| reads.working.available_permits() == 0).await;
+    until(|| reads.large.working.available_permits() == 0).await;
     let mut next = std::pin::pin!(reads.run(|_| "done"));
     let early = tokio::time::timeout(Duration::from_millis(50), &mut next).await;
     assert!(early.is_err(), "one at a time");
@@ -115,6 +117,28 @@ async fn reads_that_wait_for_memory_hold_up_no_small_one() {
         let filled = now(waits).await.expect("no panic").expect("a place");
         filled.expect("each read gets memory in turn");
     }
+}
+
+#[tokio::test]
+async fn only_a_read_that_proves_large_waits_for_a_permit() {
+    let reads = LargeReads::bounded(1, 100 * MIB);
+    let place = reads.large.enter().await.expect("a place");
+    let read = |records: usize, bytes: usize| {
+        reads.run_promptly(move |reading| {
+            (0..records).try_for_each(|_| reading.walk())?;
+            fill(reading, bytes)
+        })
+    };
+    let (answer, _) = now(read(1_000, MIB / 2)).await.expect("a trial");
+    answer.expect("it is small");
+    let (long, large) = (read(limits::READ_TRIAL_RECORDS_MAX, 0), read(0, 2 * MIB));
+    let queued = || limits::READS_FOR_A_PLACE_MAX - reads.large.waiting.available_permits();
+    let release = async {
+        until(|| queued() == 2).await;
+        drop(place);
+    };
+    let (long, large, ()) = now(async { tokio::join!(long, large, release) }).await;
+    assert!(long.expect("a place").0.is_ok() && large.expect("a place").0.is_ok());
 }
 
 #[tokio::test]
