@@ -17,9 +17,23 @@ pub const CERTIFICATE_WARNS_BEFORE: Duration = Duration::from_secs(14 * 24 * 360
 /// A TLS warning that still applies is logged again after this time.
 pub const WARNING_REPEATS_AFTER: Duration = Duration::from_secs(3600);
 
+/// Calls of one client connection that can last for ever, such as watches, keep-alives and waits for locks. At the
+/// bound: refused with `ResourceExhausted`.
+pub const LASTING_STREAMS_PER_CONNECTION_MAX: usize = 120_000;
+/// Such calls of all client connections of a node. At the bound: refused with `ResourceExhausted`.
+pub const LASTING_STREAMS_PER_NODE_MAX: usize = 1_000_000;
+/// HTTP/2 streams of one client connection that lasting calls cannot take.
+pub const SHORT_STREAMS_MIN: u32 = 8192;
 /// HTTP/2 streams (concurrent requests) of one client connection. At the bound: the client's HTTP/2 library waits for a
-/// stream to end.
-pub const STREAMS_PER_CONNECTION_MAX: u32 = 4096;
+/// short call to end.
+pub const STREAMS_PER_CONNECTION_MAX: u32 =
+    LASTING_STREAMS_PER_CONNECTION_MAX as u32 + SHORT_STREAMS_MIN;
+/// HTTP/2 streams of a connection that has never had a valid user, while authentication is on. At the bound: refused
+/// with `ResourceExhausted`.
+pub const UNVERIFIED_STREAMS_MAX: usize = 4096;
+/// Time for which a refused stream waits for its first message. h2 closes a connection on which many messages arrive
+/// for streams that have ended.
+pub const REFUSED_STREAM_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Requests of one connection that the client cancelled before the server accepted them. At the bound: the connection
 /// is closed. All streams of a connection can time out together. h2's default of 20 would then close the connection,
 /// and fail its other requests too.

@@ -15,6 +15,7 @@ mod gate;
 mod methods;
 mod permit;
 mod policies;
+mod streams;
 mod valve;
 
 use std::{io, sync::Arc};
@@ -30,6 +31,7 @@ pub(super) use self::{
     caller::{Caller, Origin},
     excuses::Excuses,
     gate::{AnsweredByPeer, Port},
+    streams::Place,
     valve::Throttled,
 };
 use crate::limits;

@@ -75,12 +75,14 @@ pub const JOIN_ANSWER_MAX: Duration = Duration::from_secs(2);
 /// Interval at which each peer is asked which groups it leads. A new leader may be noticed this much later.
 pub const LEADERS_ASKED_EVERY: Duration = Duration::from_millis(500);
 
-/// HTTP/2 flow control window of a relayed watch stream. The windows of all streams fit into the connection's window,
-/// so a slow stream blocks no other.
+/// HTTP/2 streams of one connection from a peer. All watch streams that the peer relays can share a connection.
+pub const PEER_STREAMS_MAX: u32 = LASTING_STREAMS_PER_NODE_MAX as u32 + SHORT_STREAMS_MIN;
+/// HTTP/2 flow control window of a relayed watch stream. While the stream's client does not read, the window counts
+/// against the memory for watchers.
 pub const WATCH_RELAY_WINDOW_BYTES: u32 = 500 * 1024;
-/// HTTP/2 flow control window of a connection for relayed watch streams.
-pub const WATCH_RELAY_CONNECTION_WINDOW_BYTES: u32 =
-    WATCH_RELAY_WINDOW_BYTES * STREAMS_PER_CONNECTION_MAX;
+/// HTTP/2 flow control window of a connection for relayed watch streams. It holds more full windows than the memory for
+/// watchers allows, so a slow stream blocks no other.
+pub const WATCH_RELAY_CONNECTION_WINDOW_BYTES: u32 = 4096 * WATCH_RELAY_WINDOW_BYTES;
 
 /// Most clients named in the warning about client certificates that could join the cluster.
 pub const SUSPECT_CLIENTS_MAX: usize = 8;

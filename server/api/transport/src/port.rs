@@ -99,7 +99,7 @@ pub(super) fn peer_builder() -> Server {
         .tcp_nodelay(true)
         .http2_keepalive_interval(Some(limits::CLIENT_KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(limits::CLIENT_KEEPALIVE_TIMEOUT))
-        .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
+        .max_concurrent_streams(limits::PEER_STREAMS_MAX)
         .http2_max_header_list_size(limits::METADATA_WIRE_BYTES_MAX)
         .http2_max_pending_accept_reset_streams(Some(limits::STREAMS_CANCELLED_MAX))
         .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)

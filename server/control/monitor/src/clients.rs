@@ -35,12 +35,12 @@ pub struct Connection {
     user: Mutex<String>,
     group: AtomicU64,
     requests: AtomicU64,
-    /// The group of each open stream.
-    streams: Mutex<Vec<(Stream, GroupId)>>,
+    /// The number of open streams of each kind and group. No number is 0.
+    streams: Mutex<HashMap<(Stream, GroupId), u64>>,
 }
 
 /// The kind of a long-lived gRPC stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Stream {
     /// A stream of etcd's `Watch` call.
     Watch,
@@ -90,8 +90,8 @@ impl Clients {
     pub(crate) fn watch_streams_by_group(&self) -> HashMap<GroupId, u64> {
         let mut counts = HashMap::new();
         for connection in self.all() {
-            for (stream, group) in connection.streams.lock().iter() {
-                *counts.entry(*group).or_default() += u64::from(*stream == Stream::Watch);
+            for ((stream, group), count) in connection.streams.lock().iter() {
+                *counts.entry(*group).or_default() += count * u64::from(*stream == Stream::Watch);
             }
         }
         counts
@@ -133,7 +133,10 @@ impl Connection {
 
     fn describe(&self, keyspaces: &HashMap<GroupId, &str>) -> v1::Connection {
         let streams = self.streams.lock();
-        let count = |kind| streams.iter().filter(|(it, _)| *it == kind).count() as u64;
+        let count = |kind| {
+            let of_kind = streams.iter().filter(|((it, _), _)| *it == kind);
+            of_kind.map(|(_, count)| count).sum()
+        };
         let keyspace = keyspaces.get(&self.group.load(Relaxed)).copied();
         v1::Connection {
             address: self.address.to_string(),
@@ -152,7 +155,7 @@ impl Listed {
     /// Counts a stream of this connection as open until the returned guard is dropped.
     pub fn open_stream(&self, stream: Stream, meter: &Meter) -> OpenStream {
         let entry = (stream, meter.group);
-        self.streams.lock().push(entry);
+        *self.streams.lock().entry(entry).or_default() += 1;
         OpenStream(self.connection.clone(), entry)
     }
 }
@@ -174,8 +177,10 @@ impl Drop for Listed {
 impl Drop for OpenStream {
     fn drop(&mut self) {
         let mut streams = self.0.streams.lock();
-        if let Some(at) = streams.iter().position(|entry| *entry == self.1) {
-            streams.swap_remove(at);
+        let count = streams.get_mut(&self.1).expect("the stream was counted");
+        *count -= 1;
+        if *count == 0 {
+            streams.remove(&self.1);
         }
     }
 }

@@ -15,7 +15,7 @@ use holdfast_monitor::clients::{Clients, Listed};
 use http::{Extensions, HeaderValue};
 use parking_lot::Mutex;
 
-use super::{excuses::Excuses, valve::Valve};
+use super::{excuses::Excuses, streams::Streams, valve::Valve};
 
 /// One connection of a client.
 pub(crate) struct Origin {
@@ -28,6 +28,7 @@ pub(crate) struct Origin {
     pub listed: Listed,
     /// Throttles reads from the connection while its caller is unauthenticated.
     pub valve: Arc<Valve>,
+    pub streams: Streams,
 }
 
 impl Origin {
@@ -39,12 +40,14 @@ impl Origin {
         clients: &Clients,
     ) -> Result<Arc<Self>, Exceeded> {
         let address = SocketAddr::new(address.ip().to_canonical(), address.port());
+        let valve = Arc::<Valve>::default();
         let origin = Self {
             address,
             listed: clients.open(address),
             identity,
             held: Mutex::default(),
-            valve: Arc::default(),
+            streams: Streams::new(address, valve.clone()),
+            valve,
         };
         origin.count_for(Client::Address(origin.address.ip()), quotas)?;
         Ok(Arc::new(origin))

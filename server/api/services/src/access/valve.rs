@@ -32,6 +32,7 @@ use crate::limits;
 #[derive(Default)]
 pub(crate) struct Valve {
     is_verified: AtomicBool,
+    was_opened: AtomicBool,
     /// The number of this connection's unauthenticated requests whose access check is still running.
     undecided: watch::Sender<usize>,
 }
@@ -45,7 +46,13 @@ impl Valve {
     pub(crate) fn open(&self) {
         if !self.is_verified.load(Relaxed) {
             self.is_verified.store(true, Relaxed);
+            self.was_opened.store(true, Relaxed);
         }
+    }
+
+    /// Returns whether any request of the connection had a valid user, or needed none.
+    pub(crate) fn was_opened(&self) -> bool {
+        self.was_opened.load(Relaxed)
     }
 
     /// Starts throttling the connection, and limits its read-ahead until the guard is dropped.

@@ -153,8 +153,8 @@ mod tests {
     const POST: &[u8] = b"\x83\x86\x84\x01\x01a";
 
     #[tokio::test]
-    async fn every_advertised_stream_can_send_small_frames_at_once() {
-        let streams = limits::STREAMS_PER_CONNECTION_MAX;
+    async fn every_stream_for_short_calls_can_send_small_frames_at_once() {
+        let streams = limits::SHORT_STREAMS_MIN;
         let (mut client, server) = tokio::io::duplex(1 << 20);
         let all_arrived = Arc::new(Barrier::new(streams as usize));
         let service = move |request: Request<Incoming>| {

@@ -17,14 +17,16 @@ use futures_util::FutureExt;
 use holdfast_gateway::{Bounds, Conversion, Gateway};
 use holdfast_proto::{FILE_DESCRIPTOR_SET, metadata::CLIENT_ID};
 use http::{Request, Response, header::USER_AGENT};
+use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use prost_reflect::DescriptorPool;
-use tonic::body::Body;
+use tokio::sync::Semaphore;
+use tonic::{Status, body::Body};
 use tower::Service;
 
 use super::{bodies, deadline, protocol::Served};
 use crate::{
-    access::{Caller, Origin, Port},
+    access::{Caller, Origin, Place, Port},
     context::ServiceContext,
     etcd::kv::fast_path::{Answer, FastPath},
     forward::{self, Kind},
@@ -47,6 +49,8 @@ pub(crate) struct NotServing;
 pub(crate) struct ClientPort<S> {
     grpc: Arc<Grpc<S>>,
     http: HttpApi,
+    /// One permit for each lasting stream that clients may still open.
+    streams: Arc<Semaphore>,
 }
 
 struct Grpc<S> {
@@ -118,6 +122,27 @@ async fn hold(context: &ServiceContext, origin: &Origin, time_max: Duration) -> 
     context.port.serves_within(time_max).await
 }
 
+/// Answers a request for which its connection has no stream left.
+async fn refused(mut request: Request<Incoming>, why: Status, waits: bool) -> Response<Answer> {
+    if waits {
+        let first = request.body_mut().frame();
+        let _ = tokio::time::timeout(limits::REFUSED_STREAM_WAIT_MAX, first).await;
+    }
+    let response = if http_api::is_grpc(&request) {
+        why.into_http()
+    } else {
+        holdfast_gateway::error(&why)
+    };
+    response.map(Answer::Library)
+}
+
+fn placed(place: Option<Arc<Place>>, response: Response<Answer>) -> Response<Answer> {
+    match place {
+        Some(place) => response.map(|body| Answer::Library(place.until_end_of(body))),
+        None => response,
+    }
+}
+
 fn counted(call: Option<Call>, response: Response<Answer>) -> Response<Answer> {
     match call {
         Some(call) => call.finish(response),
@@ -166,7 +191,12 @@ where
             exporter: Exporter::new(context.clone()),
             context,
         };
-        Self { grpc, http }
+        let streams = Arc::new(Semaphore::new(limits::LASTING_STREAMS_PER_NODE_MAX));
+        Self {
+            grpc,
+            http,
+            streams,
+        }
     }
 
     pub(crate) async fn answer(
@@ -175,6 +205,15 @@ where
         mut request: Request<Incoming>,
     ) -> Result<Response<Answer>, NotServing> {
         let context = &self.grpc.context;
+        let needs_users = || context.access.policies.may_be_enabled();
+        let place = match origin.streams.admit(&request, needs_users, &self.streams) {
+            Ok(place) => place,
+            Err(why) => {
+                // A caller without a user must not be able to keep further requests in memory.
+                let waits = origin.valve.was_opened() || !needs_users();
+                return Ok(Box::pin(refused(request, why, waits)).await);
+            }
+        };
         if !http_api::is_grpc(&request) {
             if !context.port.is_serving()
                 && http_api::needs_serving_node(request.uri().path())
@@ -187,7 +226,7 @@ where
             request.extensions_mut().insert(origin);
             // Boxed, so that the HTTP path does not enlarge the future of every gRPC call.
             let response = Box::pin(self.http.answer(request.map(Body::new))).await;
-            return Ok(response.map(Answer::Library));
+            return Ok(placed(place, response.map(Answer::Library)));
         }
         if !context.port.is_serving()
             && let Some(time_max) = hold_time(&request)
@@ -198,10 +237,11 @@ where
         let is_traced = call.as_ref().is_some_and(|call| call.span().is_some());
         if is_traced || !context.access.is_open_to(Port::Clients(&origin)) {
             let request = request.map(Body::new);
-            return Ok(Box::pin(self.grpc.guarded(&origin, call, request, None)).await);
+            let response = Box::pin(self.grpc.guarded(&origin, call, request, None)).await;
+            return Ok(placed(place, response));
         }
         origin.valve.open();
         let Ok(response) = self.grpc.fast_path.answer(request).await;
-        Ok(counted(call, response))
+        Ok(placed(place, counted(call, response)))
     }
 }
