@@ -1,5 +1,7 @@
 //! The Lock and Election services on real nodes.
 
+use std::time::{Duration, Instant};
+
 use holdfast_proto::{
     etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, lease_client::LeaseClient},
     v3electionpb::{
@@ -8,6 +10,8 @@ use holdfast_proto::{
     },
     v3lockpb::{LockRequest, LockResponse, UnlockRequest, lock_client::LockClient},
 };
+use holdfast_server::limits::{REQUEST_TIMEOUT_DEFAULT, lease::LOCK_SHARED_KEPT_FOR};
+use rand::RngExt;
 use tokio::task::JoinHandle;
 use tonic::Status;
 
@@ -15,7 +19,7 @@ use crate::{
     crashes::steps::{ensure, until_ok},
     elsewhere::{self, orders},
     harness::{Cluster, Node, PATIENCE, channel, run, until, within},
-    protocol::requests::{in_keyspace, range_request},
+    protocol::requests::{get_request, in_keyspace, range_request, with_timeout},
 };
 
 /// Grants the leases `1..=count` in a keyspace.
@@ -129,4 +133,125 @@ fn an_election_runs_through_a_node_without_a_replica() {
         let now = elections.leader(named()).await.unwrap().into_inner();
         assert_eq!(now.kv.unwrap().value, "c");
     });
+}
+
+#[test]
+fn waiters_that_retry_through_different_nodes_and_give_up_leave_the_queue() {
+    run(async |rng| {
+        let cluster = Cluster::start(rng).await;
+        grant(cluster.node(1), "default", 30).await;
+        lock(cluster.node(1), 1).await.unwrap().unwrap();
+        let begun = Instant::now();
+        cluster.client(1).await.put("key", "").await.unwrap();
+        let write = begun.elapsed().min(Duration::from_millis(20));
+        let mut nodes = [1, 2, 3].map(|id| LockClient::new(cluster.node(id).channel()));
+        for lease in 2..=30 {
+            for _ in 0..3 {
+                let name = "job".into();
+                let timeout = write.mul_f64(rng.random_range(0.05..1.0));
+                let request = with_timeout(LockRequest { name, lease }, timeout);
+                nodes[rng.random_range(0..3)]
+                    .lock(request)
+                    .await
+                    .unwrap_err();
+            }
+        }
+        until_contenders(cluster.node(1), &["job/1"]).await;
+    });
+}
+
+#[test]
+fn a_call_that_gives_up_spares_a_waiter_and_a_holder_with_its_lease() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let node = cluster.node(1);
+        grant(node, "default", 3).await;
+        let key = lock(node, 1).await.unwrap().unwrap().key;
+        let waiter = lock(node, 2);
+        until_contenders(node, &["job/1", "job/2"]).await;
+        let last = lock(node, 3);
+        until_contenders(node, &["job/1", "job/2", "job/3"]).await;
+        let second_call = lock(node, 2);
+        until(
+            "the second call has written the key",
+            PATIENCE,
+            async || {
+                let found = node.kv().range(get_request("job/2")).await.unwrap();
+                let version = found.get_ref().kvs[0].version;
+                ensure(version > 1, &version)
+            },
+        )
+        .await;
+        second_call.abort();
+        let mut locks = LockClient::new(node.channel());
+        let request = LockRequest {
+            name: "job".into(),
+            lease: 1,
+        };
+        let _ = locks
+            .lock(with_timeout(request, Duration::from_millis(1)))
+            .await;
+        // No event marks a deletion that does not happen.
+        tokio::time::sleep(LOCK_SHARED_KEPT_FOR * 3 / 2).await;
+        until_contenders(node, &["job/1", "job/2", "job/3"]).await;
+        locks.unlock(UnlockRequest { key }).await.unwrap();
+        assert_eq!(waiter.await.unwrap().unwrap().key, "job/2");
+        assert!(!last.is_finished());
+    });
+}
+
+#[test]
+fn a_node_that_stops_removes_its_waiters() {
+    run(async |rng| {
+        let mut cluster = Cluster::start(rng).await;
+        grant(cluster.node(1), "default", 2).await;
+        lock(cluster.node(1), 1).await.unwrap().unwrap();
+        let waiter = lock(cluster.node(2), 2);
+        until_contenders(cluster.node(1), &["job/1", "job/2"]).await;
+        cluster.node_mut(2).term().await;
+        waiter.await.unwrap().unwrap_err();
+        until_contenders(cluster.node(1), &["job/1"]).await;
+    });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "waits for the timeout of a write"]
+    fn a_key_that_is_written_after_its_call_has_failed_is_deleted() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let leader = cluster.leader().await;
+            grant(cluster.node(leader), "default", 2).await;
+            let key = lock(cluster.node(leader), 1).await.unwrap().unwrap().key;
+            let mut locks = LockClient::new(cluster.node(leader).channel());
+            locks.unlock(UnlockRequest { key }).await.unwrap();
+            let revision = async |node: &Node| {
+                let read = until_ok("a read", async || node.kv().range(get_request("job")).await);
+                read.await.into_inner().header.unwrap().revision
+            };
+            let before = revision(cluster.node(leader)).await;
+            for id in cluster.others(leader) {
+                cluster.node_mut(id).pause();
+            }
+            let request = LockRequest {
+                name: "job".into(),
+                lease: 2,
+            };
+            locks
+                .lock(with_timeout(request, 2 * REQUEST_TIMEOUT_DEFAULT))
+                .await
+                .unwrap_err();
+            for id in cluster.others(leader) {
+                cluster.node_mut(id).resume();
+            }
+            until("the key was written and deleted", PATIENCE, async || {
+                let now = revision(cluster.node(leader)).await;
+                ensure(now == before + 2, &now)
+            })
+            .await;
+            until_contenders(cluster.node(leader), &[]).await;
+        });
+    }
 }

@@ -4,6 +4,8 @@
 //! holds the lock. etcd's client libraries use the same keys, so they can share a queue with this service. A contender
 //! watches only its predecessor, so a release wakes one waiter.
 
+mod contender;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,10 +13,11 @@ use holdfast_consensus::{
     group::Group,
     watch::{Feed, KeyRange, Update, Watch},
 };
+use holdfast_mvcc::validate;
 use holdfast_proto::{
     etcdserverpb::{
-        Compare, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
-        ResponseHeader, TxnRequest, TxnResponse,
+        Compare, DeleteRangeRequest, LeaseGrantRequest, RangeRequest, RequestOp, ResponseHeader,
+        TxnRequest, TxnResponse,
         compare::{CompareResult, CompareTarget, TargetUnion},
         lease_server::Lease,
         range_request::{SortOrder, SortTarget},
@@ -28,8 +31,9 @@ use prost::Message;
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Status};
 
+use self::contender::Contender;
 use super::{kv::KvService, lease::LeaseService, watch::replica_lost};
-use crate::{access::Caller, context::ServiceContext, status};
+use crate::{access::Caller, context::ServiceContext, limits, status};
 
 /// The TTL of the lease that is granted to a lock or election request without a lease, as in etcd.
 const OWN_LEASE_TTL_SECONDS: i64 = 60;
@@ -94,13 +98,6 @@ pub(crate) fn delete(key: &Bytes) -> Operation {
     })
 }
 
-fn get(key: &Bytes) -> Operation {
-    Operation::RequestRange(RangeRequest {
-        key: key.clone(),
-        ..Default::default()
-    })
-}
-
 /// Returns the first key-value pair that the transaction's operation at `position` read.
 pub(crate) fn found(answer: &TxnResponse, position: usize) -> Option<&KeyValue> {
     match &answer.responses.get(position)?.response {
@@ -109,7 +106,7 @@ pub(crate) fn found(answer: &TxnResponse, position: usize) -> Option<&KeyValue> 
     }
 }
 
-pub(crate) fn revision(answer: &TxnResponse) -> i64 {
+fn revision(answer: &TxnResponse) -> i64 {
     answer.header.map_or(0, |header| header.revision)
 }
 
@@ -169,45 +166,26 @@ impl Queues {
         Ok(answer.map_err(as_in_etcd)?.into_inner())
     }
 
-    /// Joins the queue of a lock or election and waits until this contender is first. If the caller cancels, the
-    /// contender leaves the queue.
-    pub async fn acquire(self, name: Bytes, lease: i64, value: Bytes) -> Result<Holder, Status> {
-        let (mut sender, receiver) = oneshot::channel();
-        // Use a task, because the contender's key must be deleted even after the call is dropped.
-        holdfast_host::task::spawn(async move {
-            let (mut holder, written_at) = match self.join(&name, lease, value).await {
-                Ok(joined) => joined,
-                Err(status) => return drop(sender.send(Err(status))),
-            };
-            let key = holder.key.clone();
-            let mut may_be_held = holder.create_revision < written_at;
-            let waited = tokio::select! {
-                waited = self.wait_until_first(&name, &mut holder, &mut may_be_held) => waited,
-                () = sender.closed() => Err(Status::cancelled("etcdserver: request canceled")),
-            };
-            let is_first = waited.is_ok();
-            let is_notified = sender.send(waited.map(|()| holder)).is_ok();
-            if !(may_be_held || is_first && is_notified) {
-                // A retried call may have rewritten the key and may now hold the lock. Delete the key only if it is
-                // unchanged.
-                let unchanged = TargetUnion::ModRevision(written_at);
-                let unchanged = equal(&key, CompareTarget::Mod, unchanged);
-                // If the delete fails, the key is deleted when its lease ends.
-                let _ = self.txn(Some(unchanged), [delete(&key)]).await;
-            }
-        });
-        let answer = receiver.await;
-        answer.map_err(|_| Status::internal("holdfast: waiting for the lock failed"))?
+    /// Checks a write like one that the caller has sent itself.
+    async fn admit(&self, txn: TxnRequest) -> Result<(), Status> {
+        let limits = &self.context.config.limits;
+        validate::txn(&txn, limits.txn_ops_max).map_err(status::invalid)?;
+        validate::size(txn.encoded_len(), limits.request_bytes_max).map_err(status::invalid)?;
+        self.context.access.policies.confirm().await?;
+        self.context.permitted_group(&self.request(txn)).await?;
+        self.group.admit_request().map_err(|e| status::group(&e))?;
+        self.group.count_write();
+        Ok(())
     }
 
-    /// Writes the contender's key. A contender that is already in the queue keeps its place.
-    /// Returns the revision of the write too.
-    async fn join(
-        &self,
-        name: &[u8],
+    /// Joins the queue of a lock or election and waits until this contender is first. If the call fails or is dropped,
+    /// the contender leaves the queue.
+    pub async fn acquire(
+        self,
+        name: Bytes,
         mut lease: i64,
         value: Bytes,
-    ) -> Result<(Holder, i64), Status> {
+    ) -> Result<Holder, Status> {
         if lease == 0 {
             let grant = self.request(LeaseGrantRequest {
                 ttl: OWN_LEASE_TTL_SECONDS,
@@ -216,66 +194,35 @@ impl Queues {
             let leases = LeaseService::new(self.context.clone());
             lease = leases.lease_grant(grant).await?.get_ref().id;
         }
-        let sign = if lease < 0 { "-" } else { "" };
-        let suffix = format!("/{sign}{:x}", lease.unsigned_abs());
-        let key = Bytes::from([name, suffix.as_bytes()].concat());
-        let put = Operation::RequestPut(PutRequest {
-            key: key.clone(),
-            value,
-            lease,
-            ..Default::default()
-        });
-        let answer = self.txn(None, [put, get(&key)]).await?;
-        let holder = Holder {
-            header: answer.header,
-            create_revision: found(&answer, 1).map_or(0, |kv| kv.create_revision),
-            key,
-            lease,
-        };
-        Ok((holder, revision(&answer)))
-    }
-
-    /// Waits until no older contender remains. Clears `may_be_held` on seeing an older contender, because then no
-    /// earlier attempt of this call holds the lock.
-    async fn wait_until_first(
-        &self,
-        name: &[u8],
-        me: &mut Holder,
-        may_be_held: &mut bool,
-    ) -> Result<(), Status> {
-        let before_me = Operation::RequestRange(RangeRequest {
-            sort_order: if holdfast_planted::waits_only_for_holder() {
-                SortOrder::Ascend.into()
-            } else {
-                SortOrder::Descend.into()
-            },
-            max_create_revision: me.create_revision - 1,
-            keys_only: true,
-            ..first_of(name)
-        });
-        loop {
-            let still_there = created_at(&me.key, me.create_revision);
-            let answer = self.txn(Some(still_there), [before_me.clone()]).await?;
-            if !answer.succeeded {
-                return Err(Status::unknown("mutex: session is expired"));
+        let stopping = self.context.stopping.subscribe();
+        let mut contender = Contender::new(self, name, lease, value);
+        let (mut call, answer) = oneshot::channel();
+        let (taken, is_taken) = oneshot::channel();
+        // Use a task, because the contender's key must be deleted even after the call is dropped.
+        holdfast_host::task::spawn(async move {
+            match contender.acquire(&mut call).await {
+                Ok(holder) => {
+                    // The call can still be dropped while the answer is in the channel.
+                    if call.send(Ok(holder)).is_err() || is_taken.await.is_err() {
+                        contender.leave().await;
+                    }
+                }
+                Err(status) => {
+                    let leaving = holdfast_host::task::spawn(contender.leave());
+                    // A stopping node waits for its open calls, but not for its tasks.
+                    let is_stopping = *stopping.borrow();
+                    if is_stopping {
+                        let _ =
+                            tokio::time::timeout(limits::lease::LOCK_LEAVE_AT_STOP_MAX, leaving)
+                                .await;
+                    }
+                    let _ = call.send(Err(as_in_etcd(status)));
+                }
             }
-            let Some(before) = found(&answer, 0) else {
-                me.header = answer.header;
-                return Ok(());
-            };
-            *may_be_held = false;
-            let deletions = [&before.key, &me.key].map(|key| Watch {
-                range: KeyRange {
-                    key: Bytes::copy_from_slice(key),
-                    end: Bytes::new(),
-                },
-                next: revision(&answer) + 1,
-                no_put: true,
-                ..Watch::default()
-            });
-            self.next_events(name, &mut self.feed(deletions)).await?;
-            holdfast_planted::planted!(LockWithTwoHolders => return Ok(()));
-        }
+        });
+        let answer = answer.await;
+        let _ = taken.send(());
+        answer.map_err(|_| Status::internal("holdfast: waiting for the lock failed"))?
     }
 
     pub fn feed(&self, watches: impl IntoIterator<Item = Watch>) -> Feed {

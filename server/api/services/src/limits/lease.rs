@@ -11,3 +11,14 @@ pub const KEEP_ALIVE_BATCHES_MAX: usize = 4;
 /// Time between two leader checks on a keep-alive stream that requires a leader. Two failed checks in a row end the
 /// stream.
 pub const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a waiter for a lock lets another call with the same lease own their key, before it writes the key again.
+pub const LOCK_RECLAIM_AFTER: Duration = Duration::from_millis(300);
+/// How long after taking over the key of a lock a call may delete it. A call that still waits reclaims it before.
+pub const LOCK_SHARED_KEPT_FOR: Duration = Duration::from_secs(1);
+/// Time between two attempts to remove a waiter that gave up.
+pub const LOCK_LEAVE_PAUSE: Duration = Duration::from_millis(200);
+/// How long a node tries to remove a waiter that gave up. At the bound: its key stays until its lease ends.
+pub const LOCK_LEAVE_MAX: Duration = Duration::from_secs(600);
+/// How long a stopping node delays the error for a waiter, in order to remove it first. At the bound: it answers.
+pub const LOCK_LEAVE_AT_STOP_MAX: Duration = Duration::from_millis(1_500);
