@@ -17,6 +17,7 @@ mod responses;
 mod routes;
 #[cfg(test)]
 mod tests;
+mod unsent;
 
 use std::collections::HashMap;
 
@@ -39,6 +40,7 @@ pub use self::{
     requests::Bounds,
     responses::error,
     routes::only_reports,
+    unsent::{Outflow, Unsent},
 };
 use self::{requests::Requests, responses::Messages};
 
@@ -121,7 +123,9 @@ impl Gateway {
         }
         let messages = Messages::new(&answer.headers, body);
         let mut response = if method.is_server_streaming() {
-            responses::streamed(messages, method.output(), bad_request).await
+            let unsent = answer.extensions.get::<Unsent>().cloned();
+            let outflow = unsent.unwrap_or_default().outflow();
+            responses::streamed(messages, method.output(), bad_request, outflow).await
         } else {
             responses::unary(messages, method.output()).await
         };

@@ -1,4 +1,4 @@
-//! The bounds of the JSON gateway, and of the memory for request bodies.
+//! The bounds of the JSON gateway, and of the memory for request bodies and unsent responses.
 
 use std::time::Duration;
 
@@ -23,3 +23,14 @@ pub const BODY_SMALL_BYTES_MAX: usize = 16 << 10;
 pub const JSON_WHOLE_BYTES_MAX: usize = 1 << 20;
 /// The chunk size for a response that is converted to JSON in pieces.
 pub const JSON_CHUNK_BYTES: usize = 64 << 10;
+/// The largest message of a stream, and the largest field of a large response, that is converted in one step.
+pub const JSON_SMALL_BYTES_MAX: usize = 16 << 10;
+/// Bytes of watch responses, in gRPC and in JSON, that the connections of a node have not sent yet. At the bound: each
+/// stream has one piece of [`UNSENT_PIECE_BYTES_MIN`] at a time, and a line of JSON may take several HTTP chunks.
+pub const UNSENT_BYTES_MAX: usize = 64 << 20;
+/// Bytes of a stream's responses that are passed to the connection at a time.
+pub const UNSENT_PIECE_BYTES_MAX: usize = 64 << 10;
+/// Bytes of a stream's responses that are passed to the connection at a time while [`UNSENT_BYTES_MAX`] is reached.
+pub const UNSENT_PIECE_BYTES_MIN: usize = 4 << 10;
+/// The memory that a connection needs to queue one piece, beyond its bytes.
+pub const UNSENT_PIECE_OVERHEAD_BYTES: usize = 384;

@@ -1,10 +1,13 @@
 //! Turns a gRPC response into JSON.
 //!
 //! - Names are those of the `.proto` files. 64-bit integers are strings, bytes are base64, defaults are left out.
-//! - Each message of a stream is one HTTP chunk: `{"result":…}` or `{"error":…}`, and a newline.
-//! - A large message is converted field by field while it arrives, so it is never in memory as a whole.
+//! - Each message of a stream is one line: `{"result":…}` or `{"error":…}`. Some clients parse each HTTP chunk, so a line
+//!   is one chunk unless memory is short.
+//! - A large message is converted field by field while it arrives.
 
-use std::fmt::Display;
+mod fields;
+
+use std::{fmt::Display, future::poll_fn};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
@@ -17,9 +20,11 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tonic::{Code, Status, body::Body};
 
+use self::fields::Fields;
 use crate::{
     limits,
     reply::{JSON, response, whole},
+    unsent::Outflow,
 };
 
 /// Reads the messages of a gRPC response.
@@ -144,14 +149,9 @@ pub(super) async fn unary(mut messages: Messages, descriptor: MessageDescriptor)
         let length = messages.next_length().await?.ok_or_else(cut_off)?;
         if length > limits::JSON_WHOLE_BYTES_MAX {
             messages.take(PREFIX_BYTES).await?;
-            let fields = Fields {
-                messages,
-                descriptor,
-                bytes_left: length,
-                open: Open::Nothing,
-            };
+            let state = (Fields::new(descriptor, length), messages);
             // The HTTP status is sent before the chunks, so a later error can only close the connection.
-            return Ok(chunked(stream::try_unfold(fields, Fields::next_chunk)));
+            return Ok(chunked(stream::try_unfold(state, next_chunk)));
         }
         let message = messages.next().await?.ok_or_else(cut_off)?;
         // Read on to the trailers, which carry the gRPC status.
@@ -164,86 +164,18 @@ pub(super) async fn unary(mut messages: Messages, descriptor: MessageDescriptor)
     converted.unwrap_or_else(|status| error(&status))
 }
 
-/// Converts one large message to JSON field by field. It assumes that the elements of a repeated field are adjacent, as
-/// every encoder writes them.
-struct Fields {
-    messages: Messages,
-    descriptor: MessageDescriptor,
-    bytes_left: usize,
-    open: Open,
-}
-
-/// The brackets that are still open in the JSON written so far.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Open {
-    Nothing,
-    Object,
-    /// The outer object is open, and so is the list of the field with this protobuf key.
-    List(usize),
-}
-
-impl Fields {
-    async fn next_chunk(mut self) -> Result<Option<(Bytes, Self)>, Status> {
-        if self.bytes_left == 0 {
-            // Read on to the trailers, which carry the gRPC status.
-            return self.messages.next().await.map(|_| None);
-        }
-        let mut chunk = Vec::new();
-        while self.bytes_left > 0 && chunk.len() < limits::JSON_CHUNK_BYTES {
-            self.convert_field(&mut chunk).await?;
-        }
-        if self.bytes_left == 0 {
-            chunk.extend_from_slice(match self.open {
-                Open::Nothing => b"{}",
-                Open::Object => b"}",
-                Open::List(_) => b"]}",
-            });
-        }
-        Ok(Some((chunk.into(), self)))
+/// Returns the next chunk of a large unary response.
+async fn next_chunk(
+    (mut fields, mut messages): (Fields, Messages),
+) -> Result<Option<(Bytes, (Fields, Messages))>, Status> {
+    if fields.is_done() {
+        // Read on to the trailers, which carry the gRPC status.
+        return messages.next().await.map(|_| None);
     }
-
-    async fn convert_field(&mut self, chunk: &mut Vec<u8>) -> Result<(), Status> {
-        /// The maximum size of a protobuf field's key and length, which are two varints.
-        const HEAD_BYTES: usize = 20;
-        const VARINT: usize = 0;
-        const LENGTH_DELIMITED: usize = 2;
-        let head_bytes = self.bytes_left.min(HEAD_BYTES);
-        let mut head = self.messages.peek(head_bytes).await?;
-        let key = prost::decode_length_delimiter(&mut head).map_err(malformed)?;
-        let number = prost::decode_length_delimiter(&mut head).map_err(malformed)?;
-        let bytes = match key % 8 {
-            VARINT => head_bytes - head.len(),
-            LENGTH_DELIMITED => number.saturating_add(head_bytes - head.len()),
-            other => return Err(malformed(format_args!("wire type {other}"))),
-        };
-        self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(cut_off)?;
-        let field = self.messages.take(bytes).await?;
-
-        // One encoded field is a valid message. Its JSON is `{"name":value}`, `{"name":[element]}` or `{}`.
-        let mut json = Vec::new();
-        write_json(&self.descriptor, field, &mut json)?;
-        let member = &json[1..json.len() - 1];
-        if member.is_empty() {
-            return Ok(());
-        }
-        let (now, mut text) = match member.strip_suffix(b"]") {
-            Some(unclosed) => (Open::List(key), unclosed),
-            None => (Open::Object, member),
-        };
-        chunk.extend_from_slice(match self.open {
-            Open::Nothing => b"{",
-            Open::Object => b",",
-            Open::List(_) if self.open == now => {
-                let bracket = text.iter().position(|byte| *byte == b'[');
-                text = &text[bracket.map_or(0, |at| at + 1)..];
-                b","
-            }
-            Open::List(_) => b"],",
-        });
-        chunk.extend_from_slice(text);
-        self.open = now;
-        Ok(())
-    }
+    let mut chunk = Vec::new();
+    let converted = fields.convert(&mut messages, &mut chunk, limits::JSON_CHUNK_BYTES);
+    converted.await?;
+    Ok(Some((chunk.into(), (fields, messages))))
 }
 
 /// Builds the response of a server-streaming method. It waits for the first message, so that an early error sets the
@@ -252,11 +184,14 @@ pub(super) async fn streamed(
     messages: Messages,
     descriptor: MessageDescriptor,
     bad_request: mpsc::Receiver<Status>,
+    outflow: Outflow,
 ) -> Response<Body> {
     let mut lines = Lines {
         messages,
         descriptor,
         bad_request,
+        outflow,
+        unfinished: None,
     };
     let first = match lines.next().await {
         Ok(Some(first)) => first,
@@ -266,11 +201,13 @@ pub(super) async fn streamed(
     let rest = stream::unfold(Some(lines), async |lines| {
         let mut lines = lines?;
         match lines.next().await {
-            Ok(line) => Some((line?, Some(lines))),
-            Err(status) => Some((error_line(&status), None)),
+            Ok(chunk) => Some((Ok(chunk?), Some(lines))),
+            // Within a line, an error can only close the connection.
+            Err(status) if lines.unfinished.is_some() => Some((Err(status), None)),
+            Err(status) => Some((Ok(error_line(&status)), None)),
         }
     });
-    chunked(stream::iter([first]).chain(rest).map(Ok))
+    chunked(stream::iter([Ok(first)]).chain(rest))
 }
 
 /// Builds the last line of a failed stream. Clients of etcd 3.5 read `grpc_code`, later ones `code`.
@@ -291,21 +228,57 @@ struct Lines {
     descriptor: MessageDescriptor,
     /// Receives the error if a later request of the client's stream is refused.
     bad_request: mpsc::Receiver<Status>,
+    outflow: Outflow,
+    /// The message whose line was sent in part.
+    unfinished: Option<Fields>,
 }
 
 impl Lines {
+    /// Returns the next line, or the next part of a line for which there is no room.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
-        let message = tokio::select! {
+        let mut length = None;
+        if self.unfinished.is_none() {
+            length = self.next_length().await?;
+        }
+        let mut bytes = poll_fn(|cx| self.outflow.poll_room(cx)).await;
+        let mut json = Vec::new();
+        if let Some(fields) = &mut self.unfinished {
+            fields.convert(&mut self.messages, &mut json, bytes).await?;
+        } else {
+            let Some(length) = length else {
+                return Ok(None);
+            };
+            json.extend_from_slice(br#"{"result":"#);
+            self.messages.take(PREFIX_BYTES).await?;
+            if length <= limits::JSON_SMALL_BYTES_MAX {
+                let message = self.messages.take(length).await?;
+                write_json(&self.descriptor, message, &mut json)?;
+            } else {
+                if self.outflow.fits_whole(length) {
+                    bytes = usize::MAX;
+                }
+                let mut fields = Fields::new(self.descriptor.clone(), length);
+                fields.convert(&mut self.messages, &mut json, bytes).await?;
+                self.unfinished = Some(fields);
+            }
+        }
+        self.unfinished.take_if(|fields| fields.is_done());
+        if self.unfinished.is_none() {
+            json.extend_from_slice(b"}\n");
+        }
+        json.shrink_to_fit();
+        Ok(Some(self.outflow.piece(json)))
+    }
+
+    async fn next_length(&mut self) -> Result<Option<usize>, Status> {
+        let length = tokio::select! {
             biased;
-            message = self.messages.next() => message?,
+            length = self.messages.next_length() => length?,
             Some(refusal) = self.bad_request.recv() => return Err(refusal),
         };
-        let Some(message) = message else {
-            return self.bad_request.try_recv().map_or(Ok(None), Err);
-        };
-        let mut line = br#"{"result":"#.to_vec();
-        write_json(&self.descriptor, message, &mut line)?;
-        line.extend_from_slice(b"}\n");
-        Ok(Some(line.into()))
+        match length {
+            Some(length) => Ok(Some(length)),
+            None => self.bad_request.try_recv().map_or(Ok(None), Err),
+        }
     }
 }

@@ -5,9 +5,9 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use holdfast_proto::{
     FILE_DESCRIPTOR_SET,
-    etcdserverpb::{RangeResponse, ResponseHeader},
+    etcdserverpb::{RangeResponse, ResponseHeader, WatchResponse},
     framing::framed,
-    mvccpb::KeyValue,
+    mvccpb::{Event, KeyValue},
 };
 use holdfast_testing::fuzz;
 use http_body_util::BodyExt;
@@ -34,13 +34,18 @@ fn open_body(pieces: &[&'static str]) -> Body {
 
 /// Returns a gateway whose backend answers every call with `frames`, in small pieces, and then with `status`.
 fn scripted(frames: Bytes, status: Status) -> Gateway {
+    scripted_within(frames, status, Unsent::default())
+}
+
+fn scripted_within(frames: Bytes, status: Status, unsent: Unsent) -> Gateway {
     let grpc = move |_, _| {
         let mut trailers = HeaderMap::new();
         status.add_header(&mut trailers).unwrap();
         let data = frames.chunks(1000).map(Bytes::copy_from_slice);
         let all = data.map(Frame::data).chain([Frame::trailers(trailers)]);
         let all: Vec<Result<_, Status>> = all.map(Ok).collect();
-        let response = Response::new(Body::new(StreamBody::new(stream::iter(all))));
+        let mut response = Response::new(Body::new(StreamBody::new(stream::iter(all))));
+        response.extensions_mut().insert(unsent.clone());
         Box::pin(std::future::ready(response)) as BoxFuture<'static, _>
     };
     Gateway::new(&pool(), bounds(1 << 20), Box::new(grpc))
@@ -103,6 +108,59 @@ async fn a_large_message_is_converted_in_pieces_to_the_same_json() {
             expected["count"] = json!("1");
         }
         assert!(serde_json::from_slice::<Value>(&body).unwrap() == expected);
+    }
+}
+
+#[tokio::test]
+async fn a_line_is_one_chunk_or_small_pieces_of_the_same_json_if_memory_is_short() {
+    let event = |bytes: usize| {
+        let kv = Some(KeyValue {
+            key: "k".into(),
+            value: (0..bytes).map(|at| at as u8).collect(),
+            lease: 7,
+            ..Default::default()
+        });
+        let (r#type, prev_kv) = (1, kv.clone());
+        Event {
+            r#type,
+            kv,
+            prev_kv,
+        }
+    };
+    let response = WatchResponse {
+        header: Some(ResponseHeader::default()),
+        events: [200_000, 10, 10, 30_001, 30_002, 10_000].map(event).into(),
+        ..Default::default()
+    };
+    let frame = framed(&response).unwrap();
+    let descriptor = pool().get_message_by_name("etcdserverpb.WatchResponse");
+    let message = prost_reflect::DynamicMessage::decode(descriptor.unwrap(), frame.slice(5..));
+    let options = prost_reflect::SerializeOptions::new().use_proto_field_name(true);
+    let mut expected = br#"{"result":"#.to_vec();
+    let serializer = &mut serde_json::Serializer::new(&mut expected);
+    let written = message
+        .unwrap()
+        .serialize_with_options(serializer, &options);
+    written.unwrap();
+    expected.extend(b"}\n");
+
+    for (bytes_max, is_short) in [(limits::UNSENT_BYTES_MAX, false), (0, true)] {
+        let unsent = Unsent::new(bytes_max);
+        let gateway = scripted_within(frame.repeat(2).into(), Status::ok(""), unsent.clone());
+        let mut body = gateway.answer("watch", post("{}")).await.into_body();
+        let mut all = Vec::new();
+        while let Some(chunk) = body.frame().await {
+            let chunk = chunk.unwrap().into_data().unwrap();
+            assert!(unsent.in_use() >= chunk.len());
+            if is_short {
+                assert!(chunk.len() <= 2 * limits::JSON_SMALL_BYTES_MAX);
+                assert!(body.frame().now_or_never().is_none());
+            } else {
+                assert_eq!(chunk.len(), expected.len());
+            }
+            all.extend_from_slice(&chunk);
+        }
+        assert!(all == expected.repeat(2) && unsent.in_use() == 0);
     }
 }
 

@@ -15,7 +15,7 @@ use std::error::Error;
 
 use holdfast_consensus::raft::{NodeId, TransportError};
 use holdfast_monitor::traces::Span;
-use holdfast_proto::{etcdserverpb::watch_client::WatchClient, metadata::TRACEPARENT};
+use holdfast_proto::metadata::TRACEPARENT;
 use http::{Request, Response};
 use tonic::body::Body;
 use tower::Service;
@@ -23,11 +23,14 @@ use tower::Service;
 use super::{GrpcTransport, signature::Calls};
 
 impl GrpcTransport {
-    /// Returns a client for the Watch service of a peer.
-    pub fn watch_client(&self, to: NodeId) -> Result<WatchClient<Calls>, TransportError> {
-        let client = WatchClient::new(self.member(to)?.watches.clone());
-        // The peer bounds its responses. They can be large, because one response holds all events of a revision.
-        Ok(client.max_decoding_message_size(usize::MAX))
+    /// Opens a stream to the Watch service of a peer, on the connection for such streams.
+    pub async fn relay_watch(
+        &self,
+        to: NodeId,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, TransportError> {
+        let calls = self.member(to)?.watches.clone();
+        call(calls, to, request).await
     }
 
     /// Forwards a client's call to a peer. Returns when the response headers have arrived; the body is streamed.
@@ -41,21 +44,29 @@ impl GrpcTransport {
             Some(parent) => request.headers_mut().insert(TRACEPARENT, parent),
             None => request.headers_mut().remove(TRACEPARENT),
         };
-        let mut calls = self.member(to)?.calls.clone();
-        let answered = async {
-            std::future::poll_fn(|cx| Service::<Request<Body>>::poll_ready(&mut calls, cx)).await?;
-            calls.call(request).await
-        };
-        match answered.await {
-            Ok(answer) => Ok(answer.map(Body::new)),
-            Err(error) => {
-                let why = innermost(&error).to_string();
-                Err(if was_never_sent(&error) {
-                    TransportError::Unreachable { to, why }
-                } else {
-                    TransportError::Lost { to, why }
-                })
-            }
+        let calls = self.member(to)?.calls.clone();
+        call(calls, to, request).await
+    }
+}
+
+async fn call(
+    mut calls: Calls,
+    to: NodeId,
+    request: Request<Body>,
+) -> Result<Response<Body>, TransportError> {
+    let answered = async {
+        std::future::poll_fn(|cx| Service::<Request<Body>>::poll_ready(&mut calls, cx)).await?;
+        calls.call(request).await
+    };
+    match answered.await {
+        Ok(answer) => Ok(answer.map(Body::new)),
+        Err(error) => {
+            let why = innermost(&error).to_string();
+            Err(if was_never_sent(&error) {
+                TransportError::Unreachable { to, why }
+            } else {
+                TransportError::Lost { to, why }
+            })
         }
     }
 }

@@ -1,5 +1,7 @@
 //! Watches on real nodes deliver every event in order, across failovers, snapshots and moves of replicas.
 
+mod many_streams;
+mod memory;
 mod stream;
 
 use futures_util::StreamExt;
@@ -13,7 +15,7 @@ use holdfast_proto::{
     },
     mvccpb::Event,
 };
-use holdfast_server::limits::watch as limits;
+use holdfast_server::{config::Config, limits::watch as limits};
 use tonic::Code;
 
 use self::stream::{Stream, prefix, revision, show};
@@ -177,6 +179,26 @@ fn a_bad_watch_is_refused_and_the_stream_goes_on() {
         stream.cancel(0);
         assert!(stream.next().await.canceled);
         assert!(!stream.create(long).await.canceled);
+    });
+}
+
+#[test]
+fn progress_notifications_come_at_the_configured_interval() {
+    run(async |rng| {
+        let often = |config: &mut Config| config.limits.watch_progress_notify_interval_ms = 1;
+        let cluster = Cluster::start_of(rng, 1, often).await;
+        let mut stream = Stream::open(cluster.node(1), &[]).await;
+        let begun = std::time::Instant::now();
+        let watch = WatchCreateRequest {
+            progress_notify: true,
+            ..prefix("a", 0)
+        };
+        stream.create(watch).await;
+        for _ in 0..5 {
+            assert!(stream.next().await.events.is_empty());
+        }
+        // The interval is raised to 100 ms. With the default, this would take 25 s.
+        assert!((300..20_000).contains(&begun.elapsed().as_millis()));
     });
 }
 

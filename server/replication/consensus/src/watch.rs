@@ -10,7 +10,8 @@
 //!                                        ring of recent events      │
 //!                                                  ▲                │
 //!   state machine ── publishes a revision ──▶ Hub (one per group)   │
-//!         │                                        ▲ reads once     │
+//!         │                                        ▲ reads once   history that was read recently
+//!         │                                        │                ▲ reads once
 //!         └───────── writes ─────────────────▶ store: revision index and versions
 //! ```
 //!
@@ -20,10 +21,12 @@
 //! | --- | --- |
 //! | `api/watch.rs`, `api/watch/session.rs` | The Watch service. A session answers requests and checks permissions |
 //! | `api/watch/source.rs`, `api/watch/relay.rs` | Chooses between the local replica and a relay to another node |
-//! | `api/watch/body.rs` | Copies the encoded events to the connection |
-//! | `api/watch/budget.rs` | Bounds the watches and the history reads of a node |
+//! | `api/watch/outbox.rs`, `api/watch/body.rs` | Copies the encoded events to the connection |
+//! | `api/watch/budget.rs` | Bounds the watches of a node, and ends stalled streams whose memory is needed |
 //! | `watch/feed.rs`, `watch/watches.rs` | Selects the events of one stream, from the ring or from the store |
 //! | `watch/hub.rs` | Reads each new revision into the ring, and wakes the feeds that watch it |
+//! | `watch/history.rs`, `watch/segment.rs` | Reads past events once for all watches that are behind |
+//! | `watch/memory.rs` | Counts the memory of the events of a node, and caches history |
 //! | `watch/batch.rs` | Events that are encoded once and shared by watches |
 //! | `watch/range_index.rs` | Finds the watches of a key |
 //! | `mvcc/history.rs` | Reads the changes of a range of revisions, through the revision index |
@@ -42,14 +45,18 @@
 
 mod batch;
 mod feed;
+mod history;
 mod hub;
+mod memory;
 mod range_index;
+mod segment;
 mod watches;
 
 pub(crate) use self::hub::{Hub, HubSlot};
 pub use self::{
     batch::Selection,
     feed::{Feed, HistoryReads, Update},
+    memory::{Charge, Memory},
     range_index::KeyRange,
     watches::Watch,
 };

@@ -3,13 +3,14 @@
 //! ```text
 //!   requests ─▶ session (one task per stream) ─▶ source ─┬─ a replica here: holdfast_consensus::watch::Feed
 //!                   │ backpressure                       └─ none here: relay to a node that has one
-//!   client ◀── body: frames the responses
+//!   client ◀── body ◀── outbox: frames the responses
 //! ```
 //!
 //! When its source of events is lost, a session moves its watches to another source. The client does not notice.
 
 mod body;
 pub(crate) mod budget;
+mod outbox;
 mod relay;
 mod session;
 mod source;
@@ -19,7 +20,6 @@ use std::sync::Arc;
 use futures_util::stream;
 use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse, watch_server::Watch};
 use holdfast_transport::Forwarded;
-use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming, codegen::BoxStream};
 
 use self::{body::WatchBody, session::Session, source::Target};
@@ -70,14 +70,17 @@ impl Watch for WatchService {
         let (metadata, extensions, requests) = request.into_parts();
         let request = Request::from_parts(metadata, extensions, ());
         let target = self.target(&request).await?;
-        let (sender, responses) = mpsc::channel(1);
-        let counted = self.context.metrics.open_watch_stream();
-        let session = holdfast_host::task::spawn(async move {
+        let (budget, counted) = (
+            &self.context.watches,
+            self.context.metrics.open_watch_stream(),
+        );
+        let open = budget.open(|output| async move {
             let _counted = counted;
-            Session::new(target).run(requests, sender).await
+            output.end(Session::new(target).run(requests, &output).await);
         });
         let mut response = Response::new(Box::pin(stream::empty()) as BoxStream<_>);
-        WatchBody::new(responses, session).attach_to(&mut response);
+        WatchBody::new(open, budget.unsent.outflow()).attach_to(&mut response);
+        response.extensions_mut().insert(budget.unsent.clone());
         Ok(response)
     }
 }

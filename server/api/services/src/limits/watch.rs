@@ -19,7 +19,12 @@ pub const WATCH_PROGRESS_REQUESTS_MAX: usize = 1024;
 /// Compacted watches of one stream whose cancellation is still answered. At the bound: the lowest id is forgotten.
 pub const WATCH_COMPACTED_IDS_MAX: usize = 1024;
 
-/// Time between two progress notifications of a watch without events.
-pub const WATCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// Time for which a stream may send nothing while it holds events whose memory is needed. A socket takes more only
+/// when about 1 MiB of its buffer is free, so a client that reads slowly pauses too. At the bound: the stream ends with
+/// `Unavailable`.
+pub const WATCH_STALL_MAX: Duration = Duration::from_secs(3);
+
+/// Time between two requests with which a relay advances the positions of its idle watches.
+pub const WATCH_RELAY_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Time between two leader checks on a watch stream that requires a leader. Two failed checks in a row end the stream.
 pub const WATCH_LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);

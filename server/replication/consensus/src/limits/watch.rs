@@ -22,6 +22,25 @@ pub const WATCH_SELECTED_EVENTS_MAX: usize = 64 * 1024;
 /// Most bytes of the watched events of one revision, which must be in memory together. The watches that match a larger
 /// revision end as if it was compacted.
 pub const WATCH_REVISION_BYTES_MAX: usize = 256 * MIB;
+/// Bytes of keys in a segment of the history. At the bound: the segment ends.
+pub const WATCH_SEGMENT_KEY_BYTES_MAX: usize = 256 * KIB;
+/// Segments that a watch may find in memory and still go on to read the next one from the store. It keeps watches that
+/// catch up together within a part of the cache. At the bound: the watch waits for its next turn.
+pub const WATCH_SEGMENTS_AHEAD_MAX: usize = 32;
+/// Time for which what was read from the history stays in memory for further watches.
+pub const WATCH_CACHE_AGE_MAX: Duration = Duration::from_secs(60);
+/// The largest batch of events that counts as ordinary. Only a large revision makes a batch larger.
+pub const WATCH_ORDINARY_BYTES_MAX: usize = 2 * MIB;
+/// Bytes of all ordinary batches and segments of a node. At the bound: the cache is dropped, stalled streams are ended,
+/// and a stream that is behind or relayed gets [`WATCH_FREE_BYTES_MAX`] at a time, or waits for a larger revision.
+pub const WATCH_ORDINARY_MEMORY_BYTES_MAX: usize = 128 * MIB;
+/// Bytes of all large batches of a node. The batch that reaches the bound may exceed it. At the bound: stalled streams
+/// are ended, and a stream that is behind or relayed waits before its next large revision.
+pub const WATCH_LARGE_MEMORY_BYTES_MAX: usize = 64 * MIB;
+/// Bytes of events that a stream may load even if the memory is exhausted, so that small events never wait.
+pub const WATCH_FREE_BYTES_MAX: usize = 16 * KIB;
+/// Time after which a stream that waits for memory tries again.
+pub const WATCH_MEMORY_RETRY_AFTER: Duration = Duration::from_millis(200);
 /// Most watch streams of one node that read history at a time. Each read is followed by a pause of its own length, so
 /// together they take one core at most. At the bound: streams wait in a queue.
 pub const WATCH_HISTORY_READS_MAX: usize = 2;

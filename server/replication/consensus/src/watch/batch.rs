@@ -7,6 +7,7 @@ use holdfast_mvcc::{Change, History, Reader, StateError};
 use holdfast_proto::mvccpb::{Event, event::EventType};
 use prost::Message;
 
+use super::memory::{Charge, Memory};
 use crate::limits::watch as limits;
 
 /// Field number of `Event.prev_kv`. It is the last field, so an event without it is a prefix of the event with it.
@@ -25,12 +26,13 @@ pub(super) struct Batch {
     /// For each event: its key, its message without `prev_kv`, and the field `prev_kv`.
     bytes: Bytes,
     pub events: Vec<Entry>,
-    /// The first revision that has any change, watched or not.
+    /// The first revision that has any change, watched or not. Only the hub sets it.
     pub first: Option<i64>,
     /// The last revision that was read.
     pub through: i64,
     /// The events of revision `through` were too large, and are left out.
     pub too_large: bool,
+    charge: Option<Charge>,
 }
 
 /// One event of a batch: its revision, and the offsets of its parts in [`Batch::bytes`].
@@ -44,14 +46,15 @@ pub(super) struct Entry {
     end: u32,
 }
 
+/// Collects the events of a [`Batch`].
 #[derive(Default)]
-struct Builder {
+pub(super) struct Builder {
     bytes: Vec<u8>,
     events: Vec<Entry>,
 }
 
 impl Builder {
-    fn push(&mut self, mut event: Event) {
+    pub fn push(&mut self, mut event: Event) {
         let prev_kv = event.prev_kv.take();
         let kv = event.kv.as_ref();
         let key = self.offset();
@@ -76,17 +79,24 @@ impl Builder {
         u32::try_from(self.bytes.len()).expect("the limits keep a batch far below 4 GiB")
     }
 
-    fn size(&self) -> usize {
+    pub fn size(&self) -> usize {
         self.bytes.len() + size_of_val(&self.events[..])
     }
 
-    fn remove_revision(&mut self, revision: i64) {
+    pub fn is_empty(&self) -> bool {
+        self.events.is_empty()
+    }
+
+    /// Removes the events of `revision` and later ones.
+    pub fn remove_revision(&mut self, revision: i64) {
         let first = self.events.partition_point(|e| e.revision < revision);
-        self.bytes.truncate(self.events[first].key as usize);
+        if let Some(event) = self.events.get(first) {
+            self.bytes.truncate(event.key as usize);
+        }
         self.events.truncate(first);
     }
 
-    fn finish(mut self, first: Option<i64>, through: i64, too_large: bool) -> Batch {
+    pub fn finish(mut self, first: Option<i64>, through: i64, too_large: bool) -> Batch {
         holdfast_planted::planted!(EventsOutOfOrder => self.events.sort_by_key(|e| -e.revision));
         self.events.shrink_to_fit();
         Batch {
@@ -95,6 +105,7 @@ impl Builder {
             first,
             through,
             too_large,
+            charge: None,
         }
     }
 }
@@ -133,6 +144,12 @@ impl Batch {
         Ok(builder.finish(first, to, too_large))
     }
 
+    /// Counts the batch against `memory` for as long as it lives.
+    pub fn charged_to(mut self, memory: &Memory) -> Batch {
+        self.charge = Some(memory.charge(self.size()));
+        self
+    }
+
     /// Returns the bytes of memory that the batch takes.
     pub fn size(&self) -> usize {
         size_of::<Batch>() + self.bytes.len() + size_of_val(&self.events[..])
@@ -165,10 +182,10 @@ pub struct Selection {
 
 impl Selection {
     /// Wraps events that were relayed from another node.
-    pub fn of(events: Vec<Event>) -> Self {
+    pub fn of(events: Vec<Event>, memory: &Memory) -> Self {
         let mut builder = Builder::default();
         events.into_iter().for_each(|event| builder.push(event));
-        let batch = Arc::new(builder.finish(None, 0, false));
+        let batch = Arc::new(builder.finish(None, 0, false).charged_to(memory));
         let mut selection = Selection::default();
         (0..batch.events.len()).for_each(|at| selection.push(&batch, at, true));
         selection
@@ -190,6 +207,12 @@ impl Selection {
     /// Returns whether the selection has no event.
     pub fn is_empty(&self) -> bool {
         self.runs.is_empty()
+    }
+
+    /// Returns whether the selection keeps memory in a pool that is exhausted.
+    pub fn holds_scarce_memory(&self) -> bool {
+        let mut charges = self.runs.iter().filter_map(|run| run.batch.charge.as_ref());
+        charges.any(Charge::is_scarce)
     }
 
     /// Returns the encoded `Event` messages, in order.

@@ -6,18 +6,19 @@
 
 use std::{
     collections::BTreeMap,
-    sync::Arc,
+    sync::{Arc, Once},
     time::{Duration, Instant},
 };
 
 use holdfast_mvcc as mvcc;
-use holdfast_mvcc::Revisions;
 use holdfast_store::state::StateError;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::{
-    batch::{Batch, Interest, Selection},
+    batch::{Batch, Selection},
+    history::Step,
     hub::{FeedId, Hub},
+    memory::Memory,
     watches::{Source, Watch, Watches},
 };
 use crate::limits::watch as limits;
@@ -50,13 +51,36 @@ pub enum Update {
     },
 }
 
-/// Limits the CPU time that all watch streams of a node spend on reading past events from the store.
+/// Limits the CPU time that all watch streams of a node spend on reading past events, and the memory of their events.
 #[derive(Clone)]
-pub struct HistoryReads(Arc<Semaphore>);
+pub struct HistoryReads {
+    turns: Arc<Semaphore>,
+    memory: Memory,
+    /// The first read starts the task that drops old history from the cache.
+    expiring: Arc<Once>,
+}
 
 impl Default for HistoryReads {
     fn default() -> Self {
-        HistoryReads(Arc::new(Semaphore::new(limits::WATCH_HISTORY_READS_MAX)))
+        HistoryReads {
+            turns: Arc::new(Semaphore::new(limits::WATCH_HISTORY_READS_MAX)),
+            memory: Memory::default(),
+            expiring: Arc::new(Once::new()),
+        }
+    }
+}
+
+impl HistoryReads {
+    /// Returns the memory for events that all watchers of the node share.
+    pub fn memory(&self) -> &Memory {
+        &self.memory
+    }
+
+    async fn turn(&self) -> OwnedSemaphorePermit {
+        let expire = || drop(holdfast_host::task::spawn(self.memory.expire_cache()));
+        self.expiring.call_once(expire);
+        let turn = self.turns.clone().acquire_owned().await;
+        turn.expect("it is never closed")
     }
 }
 
@@ -83,6 +107,8 @@ pub struct Feed {
     /// The lowest revision with which the pending progress requests may be answered.
     progress_target: i64,
     notifications_due: bool,
+    /// Set while the history waits for memory: the time at which a timer wakes the feed to try again.
+    retry_at: Option<tokio::time::Instant>,
 }
 
 impl Feed {
@@ -90,7 +116,7 @@ impl Feed {
     pub fn new(hub: Arc<Hub>, history_reads: HistoryReads) -> Self {
         let wake = Arc::new(Notify::new());
         Feed {
-            id: hub.join(wake.clone()),
+            id: hub.join(wake.clone(), history_reads.memory()),
             hub,
             wake,
             history_reads,
@@ -98,6 +124,7 @@ impl Feed {
             progress_requests: 0,
             progress_target: 0,
             notifications_due: false,
+            retry_at: None,
         }
     }
 
@@ -161,9 +188,12 @@ impl Feed {
         // Read the ring before the history. A watch that then switches from the history to the ring is not behind the
         // ring's position.
         let through = self.read_ring(&mut updates).await;
-        if !self.watches.lock().behind.is_empty()
+        self.retry_at
+            .take_if(|at| *at <= tokio::time::Instant::now());
+        if self.retry_at.is_none()
+            && self.watches.lock().is_behind()
             && let Err(error) = self.read_history(&mut updates).await
-            // Deliver the events from the ring before reporting a failed history read. The next call gets the error
+            // Deliver the events that were read before reporting a failed history read. The next call gets the error
             // again.
             && updates.is_empty()
         {
@@ -172,9 +202,9 @@ impl Feed {
         if std::mem::take(&mut self.notifications_due) {
             self.notify_quiet_watches(through, &mut updates);
         }
-        if self.watches.lock().behind.is_empty() {
+        if !self.watches.lock().is_behind() {
             self.answer_progress_requests(through, &mut updates);
-        } else {
+        } else if self.retry_at.is_none() {
             self.wake.notify_one();
         }
         Ok(updates)
@@ -192,7 +222,7 @@ impl Feed {
         };
         let is_large = |batch: &Arc<Batch>| batch.events.len() > limits::WATCH_BATCH_CHANGES_MAX;
         let has_large = batches.iter().any(is_large);
-        let select = move |all: &mut Watches| all.select(Source::Ring, &batches, from, to);
+        let select = move |all: &mut Watches| all.select(&batches, from, to);
         let (through, selected) = if has_large {
             self.blocking(select).await
         } else {
@@ -214,79 +244,50 @@ impl Feed {
     }
 
     async fn read_history(&mut self, updates: &mut Vec<Update>) -> Result<(), HistoryError> {
-        let turn = self.history_reads.0.clone().acquire_owned().await;
-        let (turn, begun) = (turn.expect("it is never closed"), Instant::now());
+        let turn = self.history_reads.turn().await;
         let (published, view, _pin) = self.hub.shared.read_pinned();
-        let Revisions { current, compact } = published.revisions;
-        self.end_watches(compact, "", |next, _| next < compact, updates);
-        let from = self
-            .watches
-            .lock()
-            .behind()
-            .map(|(_, s)| s.watch.next)
-            .min();
-        let Some(from) = from else {
-            return Ok(());
-        };
-        debug_assert!(
-            from >= compact,
-            "a watch reads from revision {from}, before the compact revision {compact}"
-        );
+        let revisions = published.revisions;
+        let compacted = self.watches.lock().behind_before(revisions.compact);
+        for id in compacted {
+            updates.push(self.end_watch(id, revisions.compact, String::new()));
+        }
+        let (history, memory) = (self.hub.history.clone(), self.history_reads.memory.clone());
         let read = self.blocking(move |watches| {
-            let batch = Arc::new(Batch::read(&view, from, current, |change| {
-                let interest = watches.interest_in_history(change);
-                // Events up to the compact revision get no `prev_kv`, because the earlier versions are compacted.
-                if change.revision.main > compact {
-                    interest
-                } else {
-                    interest.min(Interest::Event)
-                }
-            })?);
-            let to = batch.through - i64::from(batch.too_large);
-            let selected = watches.select(Source::History, std::slice::from_ref(&batch), from, to);
-            Ok::<_, HistoryError>((batch, to, selected))
+            let (mut history, begun) = (history.lock(), Instant::now());
+            let read = watches.read_history(Step::new(&mut history, &memory, &view, revisions));
+            (read, begun.elapsed())
         });
-        let (batch, to, (mut through, selected)) = read.await?;
-        pause(turn, begun.elapsed());
-        updates.extend(events(through, selected));
-        if batch.too_large && through == to {
-            through = batch.through;
+        let (read, took) = read.await;
+        pause(turn, took);
+        for (id, through, selected) in read.selected {
+            updates.extend(events(through, [(id, selected)]));
+        }
+        if let Some((id, revision)) = read.too_large {
             let reason = format!(
-                "holdfast: the events of revision {through} exceed {} MiB; read the keys again, and watch from there",
+                "holdfast: the events of revision {revision} exceed {} MiB; read the keys again, and watch from there",
                 limits::WATCH_REVISION_BYTES_MAX >> 20
             );
-            self.end_watches(through + 1, &reason, |_, last| last == through, updates);
+            updates.push(self.end_watch(id, revision + 1, reason));
         }
-        let source = if through >= current {
-            Source::Ring
-        } else {
-            Source::History
-        };
-        self.watches.lock().advance_behind(through, source);
-        Ok(())
+        if read.lacks_memory {
+            // Do not wait here, because the stream's other watches and its requests go on.
+            let at = tokio::time::Instant::now() + limits::WATCH_MEMORY_RETRY_AFTER;
+            let wake = self.wake.clone();
+            self.retry_at = Some(at);
+            holdfast_host::task::spawn(async move {
+                tokio::time::sleep_until(at).await;
+                wake.notify_one();
+            });
+        }
+        read.error.map_or(Ok(()), Err)
     }
 
-    /// Ends each watch that reads history and satisfies `ends`. Its arguments are the watch's next revision and the
-    /// last revision that matched its range.
-    fn end_watches(
-        &mut self,
-        compact_revision: i64,
-        reason: &str,
-        ends: impl Fn(i64, i64) -> bool,
-        updates: &mut Vec<Update>,
-    ) {
-        let watches = self.watches.lock();
-        let ended = watches.behind();
-        let ended = ended.filter(|(_, slot)| ends(slot.watch.next, slot.last_match));
-        let ended: Vec<i64> = ended.map(|(id, _)| id).collect();
-        drop(watches);
-        for id in ended {
-            self.remove(id);
-            updates.push(Update::Compacted {
-                id,
-                compact_revision,
-                reason: reason.to_owned(),
-            });
+    fn end_watch(&mut self, id: i64, compact_revision: i64, reason: String) -> Update {
+        self.remove(id);
+        Update::Compacted {
+            id,
+            compact_revision,
+            reason,
         }
     }
 

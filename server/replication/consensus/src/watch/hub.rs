@@ -16,6 +16,8 @@ use tokio::{sync::Notify, task::JoinHandle};
 
 use super::{
     batch::{Batch, Interest},
+    history::Loaded,
+    memory::Memory,
     range_index::RangeIndex,
     watches::Watch,
 };
@@ -26,14 +28,18 @@ use crate::{
 
 /// Holds the watch hub of a group for as long as any watch stream uses it.
 #[derive(Default)]
-pub struct HubSlot(Mutex<Weak<Hub>>);
+pub struct HubSlot {
+    hub: Mutex<Weak<Hub>>,
+    /// Outlives the hub, so that watchers share it also if one ends before the next begins.
+    history: Arc<Mutex<Loaded>>,
+}
 
 impl HubSlot {
     /// Returns the group's watch hub. Starts it if none is running.
     pub fn get(&self, shared: &Arc<SharedState>) -> Arc<Hub> {
-        let mut slot = self.0.lock();
+        let mut slot = self.hub.lock();
         slot.upgrade().unwrap_or_else(|| {
-            let hub = Arc::new(Hub::start(shared.clone()));
+            let hub = Arc::new(Hub::start(shared.clone(), self.history.clone()));
             *slot = Arc::downgrade(&hub);
             hub
         })
@@ -43,6 +49,9 @@ impl HubSlot {
 /// Reads each new revision of a group once, and keeps the recent watched events for all watch streams.
 pub struct Hub {
     pub(super) shared: Arc<SharedState>,
+    /// Locked only on blocking threads, after the watches of a feed. It is held while the store is read, so that no two
+    /// feeds read the same changes.
+    pub(super) history: Arc<Mutex<Loaded>>,
     /// No other lock is taken while this one is held.
     state: Arc<Mutex<State>>,
     task: JoinHandle<()>,
@@ -60,6 +69,8 @@ struct State {
     index: RangeIndex<(FeedId, Interest)>,
     feeds: HashMap<FeedId, Position>,
     feeds_ever: u64,
+    /// The node's memory for watchers. The first feed brings it.
+    memory: Option<Memory>,
     /// The feeds to wake when the next batch is in the ring.
     waiting: HashSet<FeedId>,
     ring: VecDeque<(Instant, Arc<Batch>)>,
@@ -87,7 +98,7 @@ pub(super) struct Unread {
 }
 
 impl Hub {
-    fn start(shared: Arc<SharedState>) -> Self {
+    fn start(shared: Arc<SharedState>, history: Arc<Mutex<Loaded>>) -> Self {
         let (published, _, pin) = shared.read_pinned();
         let through = published.revisions.current;
         let state = Arc::new(Mutex::new(State {
@@ -98,14 +109,16 @@ impl Hub {
         let task = holdfast_host::task::spawn(follow(shared.clone(), state.clone(), pin));
         Hub {
             shared,
+            history,
             state,
             task,
         }
     }
 
     /// Adds a feed. `wake` is notified when it has something to read.
-    pub(super) fn join(&self, wake: Arc<Notify>) -> FeedId {
+    pub(super) fn join(&self, wake: Arc<Notify>, memory: &Memory) -> FeedId {
         let mut state = self.state.lock();
+        state.memory.get_or_insert_with(|| memory.clone());
         state.feeds_ever += 1;
         let feed = FeedId(state.feeds_ever);
         let (needs, last) = (None, 0);
@@ -304,7 +317,15 @@ async fn follow(shared: Arc<SharedState>, state: Arc<Mutex<State>>, mut _pin: Pi
         }
         let (now, view) = shared.read();
         let (to, marked) = (now.revisions.current, state.clone());
-        let read = move || Batch::read(&view, from, to, |change| marked.lock().mark(change));
+        let read = move || {
+            let batch = Batch::read(&view, from, to, |change| marked.lock().mark(change));
+            let memory = marked.lock().memory.clone();
+            // The hub never waits for memory. Its ring is bounded, and stalled streams are ended.
+            batch.map(|batch| match memory {
+                Some(memory) if !batch.events.is_empty() => batch.charged_to(&memory),
+                _ => batch,
+            })
+        };
         let through = match tokio::task::spawn_blocking(read).await {
             Ok(Ok(batch)) if batch.first == Some(from) => {
                 let through = batch.through;

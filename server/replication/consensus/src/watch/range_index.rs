@@ -7,7 +7,7 @@ use interavl::IntervalTree;
 
 /// A range of keys in etcd's notation. An empty `end` means `key` alone. An `end` of one zero byte means all keys from
 /// `key` on.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyRange {
     /// The first key of the range (inclusive).
     pub key: Bytes,
@@ -19,6 +19,15 @@ impl KeyRange {
     /// Returns whether the range can contain no key.
     pub fn is_empty(&self) -> bool {
         self.interval().is_some_and(|interval| interval.is_empty())
+    }
+
+    /// Returns whether the range contains `key`.
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        match &self.end[..] {
+            [] => key == self.key,
+            [0] => key >= &self.key[..],
+            end => key >= &self.key[..] && key < end,
+        }
     }
 
     /// Returns the range as an interval, or `None` for a single key.
@@ -51,8 +60,14 @@ impl Point {
     }
 }
 
-/// The values of one range, sorted, each with the number of times that it was inserted. Never empty.
-type Values<V> = Vec<(V, u32)>;
+/// The values of one range.
+struct Values<V> {
+    /// Sorted, each with the number of times that it was inserted. A removed value stays for a while with the number 0.
+    /// Otherwise the end of many streams that watch one key would move the list once for each.
+    counts: Vec<(V, u32)>,
+    /// The values whose number is not 0. Never 0 itself.
+    live: usize,
+}
 
 /// A multiset of ranges with a value each.
 pub(super) struct RangeIndex<V> {
@@ -72,29 +87,34 @@ impl<V> Default for RangeIndex<V> {
 impl<V: Copy + Ord> RangeIndex<V> {
     /// Adds a value for `range`, which must not be empty.
     pub fn insert(&mut self, range: &KeyRange, value: V) {
-        if let Some(values) = self.values(range) {
-            match values.binary_search_by_key(&value, |(value, _)| *value) {
-                Ok(at) => values[at].1 += 1,
-                Err(at) => values.insert(at, (value, 1)),
-            }
+        if let Some(Values { counts, live }) = self.values(range) {
+            let found = counts.binary_search_by_key(&value, |(value, _)| *value);
+            let at = found.unwrap_or_else(|at| {
+                counts.insert(at, (value, 0));
+                at
+            });
+            *live += usize::from(counts[at].1 == 0);
+            counts[at].1 += 1;
             return;
         }
+        let (counts, live) = (vec![(value, 1)], 1);
         match range.interval() {
-            Some(interval) => self.intervals.insert(interval, vec![(value, 1)]),
-            None => self.keys.insert(range.key.clone(), vec![(value, 1)]),
+            Some(interval) => self.intervals.insert(interval, Values { counts, live }),
+            None => self.keys.insert(range.key.clone(), Values { counts, live }),
         };
     }
 
     /// Undoes one [`Self::insert`].
     pub fn remove(&mut self, range: &KeyRange, value: V) {
-        let values = self.values(range).expect("the range was inserted");
-        let at = values.binary_search_by_key(&value, |(value, _)| *value);
+        let Values { counts, live } = self.values(range).expect("the range was inserted");
+        let at = counts.binary_search_by_key(&value, |(value, _)| *value);
         let at = at.expect("the value was inserted");
-        values[at].1 -= 1;
-        if values[at].1 == 0 {
-            values.remove(at);
+        counts[at].1 -= 1;
+        *live -= usize::from(counts[at].1 == 0);
+        if *live < counts.len() / 2 {
+            counts.retain(|(_, count)| *count > 0);
         }
-        if values.is_empty() {
+        if *live == 0 {
             match range.interval() {
                 Some(interval) => self.intervals.remove(&interval),
                 None => self.keys.remove(&range.key),
@@ -109,7 +129,7 @@ impl<V: Copy + Ord> RangeIndex<V> {
         let around = Point::before(key)..Point::after(key);
         let intervals = self.intervals.iter_overlaps(&around);
         for values in intervals.map(|(_, all)| all).chain(self.keys.get(key)) {
-            for (value, count) in values {
+            for (value, count) in values.counts.iter().filter(|(_, count)| *count > 0) {
                 each(*value);
                 insertions += count;
             }

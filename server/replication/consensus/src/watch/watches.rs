@@ -5,10 +5,11 @@ use std::{
     sync::Arc,
 };
 
-use holdfast_mvcc::Change;
+use holdfast_mvcc::{Reader, StateError};
 
 use super::{
-    batch::{Batch, Interest, Selection},
+    batch::{Batch, Entry, Interest, Selection},
+    history::{Step, Wanted},
     range_index::{KeyRange, RangeIndex},
 };
 use crate::limits::watch as limits;
@@ -38,6 +39,15 @@ impl Watch {
             Interest::Event
         }
     }
+
+    fn takes(&self, event: &Entry) -> bool {
+        let is_filtered = if event.is_deletion {
+            self.no_delete
+        } else {
+            self.no_put
+        };
+        self.next <= event.revision && !is_filtered
+    }
 }
 
 /// Where a watch gets its events: from the hub's ring of recent events, or from the history in the store.
@@ -52,20 +62,32 @@ pub(super) struct Slot {
     pub source: Source,
     /// The watch has received no event since the last round of progress notifications.
     pub is_quiet: bool,
-    /// The last revision in which a read of the history found a change in the watch's range.
-    pub last_match: i64,
+    /// The bytes of the next revision for which the last read of the history found no memory, or 0.
+    lacks: usize,
     selected: Selection,
+}
+
+/// The result of one step through the history.
+pub(super) struct HistoryRead<E> {
+    /// For each delivery: the watch, the revision up to which it is complete, and its events.
+    pub selected: Vec<(i64, i64, Selection)>,
+    /// A watch whose next revision is too large to be sent, and that revision.
+    pub too_large: Option<(i64, i64)>,
+    /// The step ended because there is no memory for the next revision of a watch.
+    pub lacks_memory: bool,
+    /// The step ended because the store failed. The events before that are in `selected`.
+    pub error: Option<StateError<E>>,
 }
 
 /// The watches of one stream, indexed by key range.
 ///
 /// - `index` has exactly the ranges of `slots`.
-/// - `behind` has exactly the ids of the slots whose source is the history.
+/// - `behind` has exactly the next revision and the id of the slots whose source is the history.
 /// - For the other slots, `next` is only a lower bound. The hub has their position, so idle watches cost nothing.
 #[derive(Default)]
 pub(super) struct Watches {
     pub slots: BTreeMap<i64, Slot>,
-    pub behind: BTreeSet<i64>,
+    behind: BTreeSet<(i64, i64)>,
     index: RangeIndex<i64>,
 }
 
@@ -73,13 +95,13 @@ impl Watches {
     pub fn insert(&mut self, id: i64, watch: Watch, source: Source) {
         self.index.insert(&watch.range, id);
         if source == Source::History {
-            self.behind.insert(id);
+            self.behind.insert((watch.next, id));
         }
         let slot = Slot {
             watch,
             source,
             is_quiet: true,
-            last_match: 0,
+            lacks: 0,
             selected: Selection::default(),
         };
         let replaced = self.slots.insert(id, slot);
@@ -89,13 +111,19 @@ impl Watches {
     pub fn remove(&mut self, id: i64) -> Option<Watch> {
         let slot = self.slots.remove(&id)?;
         self.index.remove(&slot.watch.range, id);
-        self.behind.remove(&id);
+        self.behind.remove(&(slot.watch.next, id));
         Some(slot.watch)
     }
 
-    /// Returns the watches that read past events from the store.
-    pub fn behind(&self) -> impl Iterator<Item = (i64, &Slot)> {
-        self.behind.iter().map(|id| (*id, &self.slots[id]))
+    /// Returns whether any watch reads past events from the store.
+    pub fn is_behind(&self) -> bool {
+        !self.behind.is_empty()
+    }
+
+    /// Returns the ids of the watches that read the history and need a revision before `revision`.
+    pub fn behind_before(&self, revision: i64) -> Vec<i64> {
+        let earlier = self.behind.range(..(revision, i64::MIN));
+        earlier.map(|(_, id)| *id).collect()
     }
 
     /// Switches all watches from the ring to the history in the store, because the ring has dropped the revision
@@ -105,42 +133,62 @@ impl Watches {
             if slot.source == Source::Ring {
                 slot.source = Source::History;
                 slot.watch.next = slot.watch.next.max(from);
-                self.behind.insert(*id);
+                self.behind.insert((slot.watch.next, *id));
             }
         }
     }
 
-    /// Records that the watches that read history have all events up to `through`. They continue with `source`.
-    pub fn advance_behind(&mut self, through: i64, source: Source) {
-        for id in &self.behind {
-            let slot = self.slots.get_mut(id).expect("the watch exists");
-            slot.watch.next = slot.watch.next.max(through + 1);
-            slot.source = source;
-        }
-        if source == Source::Ring {
-            self.behind.clear();
-        }
-    }
-
-    /// Returns how much of a change the watches that read history need.
-    pub fn interest_in_history(&mut self, change: &Change) -> Interest {
-        let mut most = Interest::None;
-        self.index.for_each_match(&change.key, |id| {
+    /// Advances the watches that read history until the step is over, always the one that is furthest behind. A watch
+    /// that reaches the current revision switches to the ring.
+    pub fn read_history<R: Reader>(&mut self, mut step: Step<'_, R>) -> HistoryRead<R::Error> {
+        let mut read = HistoryRead {
+            selected: Vec::new(),
+            too_large: None,
+            lacks_memory: false,
+            error: None,
+        };
+        while !step.is_over()
+            && read.too_large.is_none()
+            && let Some(&(next, id)) = self.behind.first()
+        {
             let slot = self.slots.get_mut(&id).expect("the watch exists");
-            if slot.source == Source::History && slot.watch.next <= change.revision.main {
-                slot.last_match = change.revision.main;
-                most = most.max(slot.watch.interest());
+            let (range, interest) = (&slot.watch.range, slot.watch.interest());
+            let page = match step.page(Wanted { range, interest }, next, &mut slot.lacks) {
+                Ok(Some(page)) => page,
+                stopped => {
+                    (read.lacks_memory, read.error) = (stopped.is_ok(), stopped.err());
+                    break;
+                }
+            };
+            let mut events = Selection::default();
+            if let Some(batch) = &page.batch {
+                for (at, event) in batch.events.iter().enumerate() {
+                    if event.revision <= page.through && slot.watch.takes(event) {
+                        events.push(batch, at, slot.watch.prev_kv);
+                    }
+                }
             }
-        });
-        most
+            if !events.is_empty() {
+                slot.is_quiet = false;
+                read.selected.push((id, page.through, events));
+            }
+            read.too_large = page.too_large.then_some((id, page.through + 1));
+            slot.watch.next = next.max(page.through + 1);
+            self.behind.pop_first();
+            if page.through < step.revisions.current {
+                self.behind.insert((slot.watch.next, id));
+            } else {
+                slot.source = Source::Ring;
+            }
+        }
+        read
     }
 
-    /// Selects the events of the revisions `from..=through` for the watches with this source.
+    /// Selects the events of the revisions `from..=through` for the watches that read the ring.
     ///
     /// Returns the last revision that was covered, and the events of each watch.
     pub fn select(
         &mut self,
-        source: Source,
         batches: &[Arc<Batch>],
         from: i64,
         mut through: i64,
@@ -158,12 +206,7 @@ impl Watches {
                 self.index.for_each_match(&batch.key(event), |id| {
                     let slot = self.slots.get_mut(&id).expect("the watch exists");
                     let watch = &slot.watch;
-                    let is_filtered = if event.is_deletion {
-                        watch.no_delete
-                    } else {
-                        watch.no_put
-                    };
-                    if slot.source == source && watch.next <= revision && !is_filtered {
+                    if slot.source == Source::Ring && watch.takes(event) {
                         if slot.selected.is_empty() {
                             matched.push(id);
                         }

@@ -3,29 +3,40 @@
 //! The relay is an ordinary client of that node's Watch service. It tracks the next revision of each watch, so that
 //! another node can take over. It disables fragments, so that it never stops in the middle of a revision. It requires a
 //! leader, so that a partitioned node closes the stream.
+//!
+//! A relay that would hold memory beyond the node's budget closes. The session opens another one when there is room.
+
+mod inbound;
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     time::Instant,
 };
 
-use futures_util::{FutureExt, StreamExt, stream};
+use bytes::Bytes;
+use futures_util::{FutureExt, StreamExt};
 use holdfast_access::Identity;
 use holdfast_consensus::{
     raft::NodeId,
-    watch::{Selection, Update, Watch},
+    watch::{Charge, Selection, Update, Watch},
 };
 use holdfast_proto::{
     etcdserverpb::{
         WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
         watch_create_request::FilterType, watch_request::RequestUnion,
     },
+    framing::framed,
     metadata::{HAS_LEADER, KEYSPACE},
 };
+use http::{Request, Version, header};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Status, Streaming, metadata::MetadataValue};
+use tonic::{Status, body::Body};
 
+pub(super) use self::inbound::Broken;
+use self::inbound::Inbound;
 use crate::{context::ServiceContext, limits};
 
 /// The watch id in the response to a progress request.
@@ -43,9 +54,9 @@ pub(super) struct Relay {
     /// The highest Raft term seen in a response.
     pub term: u64,
     requests: mpsc::Sender<Vec<WatchRequest>>,
-    responses: Streaming<WatchResponse>,
+    responses: Inbound,
     unsent: Vec<WatchRequest>,
-    received: Option<Result<Option<WatchResponse>, Status>>,
+    received: Option<Result<WatchResponse, Broken>>,
     /// Maps a watch's id on the remote node to the client's id and the watch. Remote ids are never reused.
     watches: BTreeMap<i64, (i64, Watch)>,
     remote_ids: HashMap<i64, i64>,
@@ -60,28 +71,36 @@ impl Relay {
     /// Opens a stream to the nearest node that serves the keyspace and has a leader.
     pub async fn open(context: &ServiceContext, keyspace: &str) -> Option<Relay> {
         for node in context.nearest_replicas(keyspace) {
-            let mut client = context.forwarder.peers.watch_client(node).ok()?;
             let (requests, unsent) = mpsc::channel::<Vec<WatchRequest>>(1);
-            let mut request = Request::new(ReceiverStream::new(unsent).flat_map(stream::iter));
-            let metadata = request.metadata_mut();
+            let frames = ReceiverStream::new(unsent).map(|requests| {
+                let frames: Vec<Bytes> = requests.iter().filter_map(framed).collect();
+                Ok::<_, Status>(Frame::data(Bytes::from(frames.concat())))
+            });
+            let request = Request::post("/etcdserverpb.Watch/Watch")
+                .version(Version::HTTP_2)
+                .header(header::CONTENT_TYPE, "application/grpc")
+                .header(header::TE, "trailers")
+                .header(KEYSPACE, keyspace)
+                .header(HAS_LEADER, "true");
+            let mut request = request.body(Body::new(StreamBody::new(frames))).ok()?;
             // Call as a node, because the local session checks the client's permission for each watch.
-            context
-                .access
-                .policies
-                .sign(&Identity::Node, metadata.as_mut());
-            metadata.insert(KEYSPACE, keyspace.parse().ok()?);
-            metadata.insert(HAS_LEADER, MetadataValue::from_static("true"));
+            let policies = &context.access.policies;
+            policies.sign(&Identity::Node, request.headers_mut());
+            let call = context.forwarder.peers.relay_watch(node, request).boxed();
             let patience = 2 * limits::LEADER_SILENCE_MAX;
             let opened = tokio::select! {
-                opened = tokio::time::timeout(patience, client.watch(request).boxed()) => opened,
+                opened = tokio::time::timeout(patience, call) => opened,
                 () = context.reporter.suspected(node) => continue,
             };
-            if let Ok(Ok(responses)) = opened {
+            if let Ok(Ok(response)) = opened
+                && Status::from_header_map(response.headers()).is_none()
+            {
+                let memory = context.watches.memory().clone();
                 return Some(Relay {
                     node,
                     term: 0,
                     requests,
-                    responses: responses.into_inner(),
+                    responses: Inbound::new(response.into_body(), memory),
                     unsent: Vec::new(),
                     received: None,
                     watches: BTreeMap::new(),
@@ -101,6 +120,24 @@ impl Relay {
         let header = context.header_elsewhere(keyspace, deadline).await?;
         self.term = self.term.max(header.raft_term);
         Ok(header.revision)
+    }
+
+    /// Sets aside memory for the first large response.
+    pub fn reserve(&mut self, reserved: Option<Charge>) {
+        self.responses.reserved = reserved;
+    }
+
+    /// Counts the responses that the connection buffers while the relay is not read. Returns when that memory is needed.
+    pub async fn until_in_the_way(&mut self) {
+        let pause = || tokio::time::sleep(limits::watch::WATCH_MEMORY_RETRY_AFTER);
+        // A client that reads also makes the relay wait, but only briefly.
+        pause().await;
+        let window_bytes = limits::WATCH_RELAY_WINDOW_BYTES as usize;
+        let memory = self.responses.memory.clone();
+        let _window = memory.charge(window_bytes);
+        while memory.has_room(window_bytes) && !self.responses.holds_scarce_memory() {
+            pause().await;
+        }
     }
 
     fn send(&mut self, request: RequestUnion) {
@@ -144,6 +181,8 @@ impl Relay {
     /// Requests progress, to advance the resume revision of idle watches. Otherwise a compaction would cancel them when
     /// the stream next moves to another node.
     pub fn refresh_positions(&mut self) {
+        // The response for which memory was set aside would have come by now.
+        self.responses.reserved = None;
         if self.askers.is_empty() {
             self.ask_progress(Asker::Relay);
         }
@@ -160,17 +199,16 @@ impl Relay {
             Ok(permit) = self.requests.reserve(), if !self.unsent.is_empty() => {
                 permit.send(std::mem::take(&mut self.unsent));
             }
-            received = self.responses.message() => self.received = Some(received),
+            received = self.responses.next() => self.received = Some(received),
         }
     }
 
     /// Converts the last received response into updates for the client. An error ends the relay.
-    pub fn updates(&mut self) -> Result<Vec<Update>, Status> {
+    pub fn updates(&mut self) -> Result<Vec<Update>, Broken> {
         let Some(received) = self.received.take() else {
             return Ok(Vec::new());
         };
-        let response = received?.ok_or_else(|| Status::unavailable("the stream ended"))?;
-        Ok(self.update(response).into_iter().collect())
+        Ok(self.update(received?).into_iter().collect())
     }
 
     fn update(&mut self, mut response: WatchResponse) -> Option<Update> {
@@ -211,7 +249,7 @@ impl Relay {
         Some(Update::Events {
             id: *id,
             through,
-            events: Selection::of(response.events),
+            events: Selection::of(response.events, &self.responses.memory),
         })
     }
 

@@ -20,13 +20,13 @@ use holdfast_proto::etcdserverpb::{
     watch_request::RequestUnion,
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, mpsc},
+    sync::OwnedSemaphorePermit,
     time::{Instant, Interval, MissedTickBehavior},
 };
 use tonic::{Code, Status, Streaming};
 
 use super::{
-    body::Outgoing,
+    outbox::{Outgoing, Sender},
     relay::ALL_WATCHES,
     source::{Interrupted, Source, Target},
 };
@@ -103,30 +103,32 @@ impl Session {
     }
 
     /// Serves the stream. Returns the status that ends it.
-    pub async fn run(
-        mut self,
-        requests: Streaming<WatchRequest>,
-        output: mpsc::Sender<Vec<Outgoing>>,
-    ) -> Status {
+    pub async fn run(mut self, requests: Streaming<WatchRequest>, output: &Sender) -> Status {
         // To save memory, do not batch the requests of an unauthenticated caller.
         let at_once = match self.target.caller.unverified {
             None => bounds::WATCH_REQUESTS_AT_ONCE_MAX,
             Some(_) => 1,
         };
         let mut requests = requests.ready_chunks(at_once);
-        let mut watches = BTreeMap::new();
+        let (mut watches, mut reserved) = (BTreeMap::new(), None);
         loop {
             let opened = Instant::now();
-            let mut source = match self.target.open().await {
+            let mut source = match Box::pin(self.target.open()).await {
                 Ok(source) => source,
                 Err(status) => return status,
             };
+            source.reserve(reserved.take());
             for (id, watch) in watches {
                 source.add(id, watch);
             }
             (0..self.progress_requests).for_each(|_| source.request_progress());
-            match self.serve(&mut source, &mut requests, &output).await {
+            match self.serve(&mut source, &mut requests, output).await {
                 Interrupted::Lost => watches = source.into_watches(),
+                Interrupted::Suspended(bytes) => {
+                    watches = source.into_watches();
+                    output.room().await;
+                    reserved = self.target.wait_for_memory(bytes).await;
+                }
                 Interrupted::Fatal(status) => return status,
             }
             // Pause, so that this loop does not spin when each new source of events fails at once.
@@ -138,10 +140,10 @@ impl Session {
         &mut self,
         source: &mut Source,
         requests: &mut Requests,
-        output: &mpsc::Sender<Vec<Outgoing>>,
+        output: &Sender,
     ) -> Interrupted {
         let mut lost = source.lost(&self.target);
-        let mut ticks = every(bounds::WATCH_PROGRESS_INTERVAL);
+        let mut ticks = every(source.tick_interval(&self.target));
         let mut leader_checks = every(bounds::WATCH_LEADER_CHECK_INTERVAL);
         let mut was_leaderless = false;
         let mut policies = self.target.context.access.policies.changes();
@@ -149,14 +151,12 @@ impl Session {
         policies.mark_changed();
         let is_relay = matches!(source, Source::Relay(_));
         loop {
-            let permit = tokio::select! {
+            tokio::select! {
                 biased;
                 () = &mut lost => return Interrupted::Lost,
-                permit = output.reserve() => match permit {
-                    Ok(permit) => permit,
-                    Err(_) => return Interrupted::Fatal(Status::cancelled("the client has gone")),
-                },
-            };
+                () = output.room() => {}
+                () = source.until_in_the_way() => return Interrupted::Suspended(0),
+            }
             let takes_requests = !self.requests_ended && source.takes_requests();
             let step = tokio::select! {
                 () = &mut lost => return Interrupted::Lost,
@@ -167,7 +167,8 @@ impl Session {
                 }
                 next = requests.next(), if takes_requests => {
                     self.requests_ended = next.is_none();
-                    let answered = self.answer(source, next.unwrap_or_default()).await;
+                    // Boxed, because an idle stream would keep the memory of this large future.
+                    let answered = Box::pin(self.answer(source, next.unwrap_or_default())).await;
                     answered.map_err(Interrupted::Fatal)
                 }
                 _ = ticks.tick(), if self.notifies || is_relay => {
@@ -183,7 +184,7 @@ impl Session {
                 }
             };
             if !self.responses.is_empty() {
-                permit.send(std::mem::take(&mut self.responses));
+                output.send(std::mem::take(&mut self.responses));
             }
             if let Err(interrupted) = step {
                 return interrupted;

@@ -10,11 +10,11 @@ use futures_util::future::BoxFuture;
 use holdfast_consensus::{
     group::Group,
     raft::GroupId,
-    watch::{Feed, Update, Watch},
+    watch::{Charge, Feed, Update, Watch},
 };
 use tonic::Status;
 
-use super::relay::Relay;
+use super::relay::{Broken, Relay};
 use crate::{access::Caller, context::ServiceContext, limits, port::phase::Phase, status};
 
 /// The keyspace, caller and options of a watch stream.
@@ -64,6 +64,8 @@ fn healthy_replica(context: &ServiceContext, id: GroupId) -> Option<Arc<Group>> 
 pub(super) enum Interrupted {
     /// The source of events was lost. The watches can continue on another replica or relay.
     Lost,
+    /// A relay gives up its memory. The watches continue when the client reads and this many bytes have room.
+    Suspended(usize),
     /// The watch stream ends with this status.
     Fatal(Status),
 }
@@ -74,6 +76,18 @@ pub(super) enum Source {
 }
 
 impl Target {
+    /// Waits until `bytes` of events have room, and reserves them. Returns `None` if the node stops first.
+    pub async fn wait_for_memory(&self, bytes: usize) -> Option<Charge> {
+        let memory = self.context.watches.memory();
+        while !memory.has_room(bytes) {
+            if self.context.port.phase() >= Phase::Out {
+                return None;
+            }
+            tokio::time::sleep(limits::watch::WATCH_MEMORY_RETRY_AFTER).await;
+        }
+        (bytes > 0).then(|| memory.charge(bytes))
+    }
+
     /// Opens a source of events: the local replica, or a relay to another node. Retries until a timeout.
     pub async fn open(&self) -> Result<Source, Status> {
         let context = &self.context;
@@ -194,8 +208,34 @@ impl Source {
         }
     }
 
-    /// Sends progress notifications, or refreshes a relay's resume revisions. Called every
-    /// [`limits::watch::WATCH_PROGRESS_INTERVAL`].
+    /// Gives a new relay the memory that the previous one has waited for.
+    pub fn reserve(&mut self, reserved: Option<Charge>) {
+        if let Source::Relay(relay) = self {
+            relay.reserve(reserved);
+        }
+    }
+
+    /// Waits until a source that is not read must close to free its memory. A replica holds none for the stream.
+    pub async fn until_in_the_way(&mut self) {
+        match self {
+            Source::Local { .. } => std::future::pending().await,
+            Source::Relay(relay) => Box::pin(relay.until_in_the_way()).await,
+        }
+    }
+
+    /// Returns the time between two calls of [`Self::tick`].
+    pub fn tick_interval(&self, target: &Target) -> Duration {
+        match self {
+            Source::Local { .. } => target
+                .context
+                .config
+                .limits
+                .watch_progress_notify_interval(),
+            Source::Relay(_) => limits::watch::WATCH_RELAY_REFRESH_INTERVAL,
+        }
+    }
+
+    /// Sends progress notifications, or refreshes a relay's resume revisions.
     pub fn tick(&mut self) {
         match self {
             Source::Local { feed, .. } => feed.notify_progress(),
@@ -219,9 +259,12 @@ impl Source {
                 }
                 Interrupted::Fatal(status::not_served(error))
             }),
-            Source::Relay(relay) => relay.updates().map_err(|status| match status.code() {
-                tonic::Code::NotFound => Interrupted::Fatal(status),
-                _ => Interrupted::Lost,
+            Source::Relay(relay) => relay.updates().map_err(|broken| match broken {
+                Broken::Ended(status) if status.code() == tonic::Code::NotFound => {
+                    Interrupted::Fatal(status)
+                }
+                Broken::Ended(_) => Interrupted::Lost,
+                Broken::NoMemory(bytes) => Interrupted::Suspended(bytes),
             }),
         }
     }

@@ -404,6 +404,11 @@ fn node(families: &mut Families, context: &ServiceContext) {
         "Watches, as they count against the node's limit.",
         Some(context.watches.in_use() as f64),
     );
+    families.gauge(
+        "holdfast_watch_memory_bytes",
+        "Events that are held for watchers: cached, waiting to be sent, or copied to a connection.",
+        Some(context.watches.bytes_in_use() as f64),
+    );
     let peers = context.reporter.report().into_iter();
     let peers = peers.filter(|report| report.node != node.id);
     families.gauges(

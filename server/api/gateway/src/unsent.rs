@@ -1,0 +1,148 @@
+//! Bounds the memory of stream responses that were passed to their connections, but are not sent yet.
+//!
+//! A connection buffers several hundred KiB for each stream, and cannot be made to give them back. So nothing is refused
+//! at the bound. Instead, each stream gets only one small piece at a time. A client that reads still makes progress.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use futures_util::task::AtomicWaker;
+
+use crate::limits;
+
+/// The unsent bytes of many streams. Clones share one count.
+///
+/// A service adds it to the extensions of its response, so that the gateway's JSON counts too.
+#[derive(Clone)]
+pub struct Unsent {
+    bytes: Arc<AtomicUsize>,
+    bytes_max: usize,
+}
+
+/// The unsent bytes of one stream.
+pub struct Outflow(Arc<Flow>);
+
+struct Flow {
+    all: Unsent,
+    pieces: AtomicUsize,
+    /// Woken when the last piece was sent.
+    waker: AtomicWaker,
+}
+
+/// Bytes that count as unsent until the connection drops them.
+struct Piece(Vec<u8>, Arc<Flow>);
+
+impl Default for Unsent {
+    fn default() -> Self {
+        Self::new(limits::UNSENT_BYTES_MAX)
+    }
+}
+
+impl Unsent {
+    /// Creates a count with the bound `bytes_max`.
+    pub fn new(bytes_max: usize) -> Self {
+        let bytes = Arc::default();
+        Unsent { bytes, bytes_max }
+    }
+
+    /// Returns the bytes that are not sent yet.
+    pub fn in_use(&self) -> usize {
+        self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// Adds a stream.
+    pub fn outflow(&self) -> Outflow {
+        Outflow(Arc::new(Flow {
+            all: self.clone(),
+            pieces: AtomicUsize::new(0),
+            waker: AtomicWaker::new(),
+        }))
+    }
+}
+
+impl Outflow {
+    /// Waits until the stream may pass another piece to its connection. Returns the size of that piece.
+    pub fn poll_room(&self, cx: &mut Context<'_>) -> Poll<usize> {
+        let flow = &*self.0;
+        if flow.all.in_use() < flow.all.bytes_max {
+            return Poll::Ready(limits::UNSENT_PIECE_BYTES_MAX);
+        }
+        flow.waker.register(cx.waker());
+        match flow.pieces.load(Ordering::Acquire) {
+            0 => Poll::Ready(limits::UNSENT_PIECE_BYTES_MIN),
+            _ => Poll::Pending,
+        }
+    }
+
+    /// Returns whether there is room to pass on the JSON of a message of this size in one piece. Very large messages
+    /// leave half of the memory to the others.
+    pub(crate) fn fits_whole(&self, message_bytes: usize) -> bool {
+        let all = &self.0.all;
+        if message_bytes <= limits::JSON_WHOLE_BYTES_MAX {
+            return all.in_use() < all.bytes_max;
+        }
+        all.in_use() + limits::JSON_EXPANSION_MAX * message_bytes <= all.bytes_max / 2
+    }
+
+    /// Counts `bytes` as unsent until the result is dropped.
+    pub fn piece(&self, bytes: Vec<u8>) -> Bytes {
+        let (flow, piece) = (&*self.0, Piece(bytes, self.0.clone()));
+        flow.all.bytes.fetch_add(piece.size(), Ordering::Relaxed);
+        flow.pieces.fetch_add(1, Ordering::Relaxed);
+        Bytes::from_owner(piece)
+    }
+}
+
+impl Piece {
+    fn size(&self) -> usize {
+        self.0.capacity() + limits::UNSENT_PIECE_OVERHEAD_BYTES
+    }
+}
+
+impl AsRef<[u8]> for Piece {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+impl Drop for Piece {
+    fn drop(&mut self) {
+        let flow = &*self.1;
+        flow.all.bytes.fetch_sub(self.size(), Ordering::Relaxed);
+        if flow.pieces.fetch_sub(1, Ordering::Release) == 1 {
+            flow.waker.wake();
+        }
+    }
+}
+
+#[cfg(test)]
+#[test]
+fn at_the_bound_a_stream_gets_one_small_piece_at_a_time() {
+    let (unsent, cx) = (
+        Unsent::new(1000),
+        &mut Context::from_waker(std::task::Waker::noop()),
+    );
+    let (stalled, reader) = (unsent.outflow(), unsent.outflow());
+    let (large, small) = (
+        limits::UNSENT_PIECE_BYTES_MAX,
+        limits::UNSENT_PIECE_BYTES_MIN,
+    );
+    let held = stalled.piece(vec![0; 1000]);
+    assert_eq!(stalled.poll_room(cx), Poll::Pending);
+    assert_eq!(reader.poll_room(cx), Poll::Ready(small));
+    let piece = reader.piece(vec![0]);
+    assert_eq!(reader.poll_room(cx), Poll::Pending);
+    drop(piece);
+    assert_eq!(reader.poll_room(cx), Poll::Ready(small));
+    drop(held);
+    assert_eq!(
+        (reader.poll_room(cx), unsent.in_use()),
+        (Poll::Ready(large), 0)
+    );
+}

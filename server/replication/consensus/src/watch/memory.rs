@@ -1,0 +1,223 @@
+//! Counts the memory of the events that a node holds for its watchers.
+//!
+//! ```text
+//!   ring, history, relay ── charge ──▶ pool of ordinary batches ┐ exhausted:  1. the cache is dropped
+//!                                      pool of large revisions  ┘             2. a shortage is reported
+//! ```
+//!
+//! - Events are counted once, however many streams share them.
+//! - A pool has room while it is below its bound. So a revision that is larger than the pool can still be sent.
+//! - Large revisions have their own pool, so that a client that reads one slowly delays no ordinary event.
+//! - Nothing here waits. The owner of the streams answers a shortage by ending those that have stalled.
+
+use std::{
+    any::Any,
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Instant,
+};
+
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+
+use crate::limits::watch as limits;
+
+/// The memory for events that all watchers of a node share. Clones share it too.
+#[derive(Clone)]
+pub struct Memory(Arc<Pools>);
+
+struct Pools {
+    ordinary: Pool,
+    large: Pool,
+    shortage: Notify,
+}
+
+struct Pool {
+    usage: Arc<Usage>,
+    /// No other lock is taken while this one is held.
+    cache: Mutex<Cache>,
+}
+
+struct Usage {
+    bytes: AtomicUsize,
+    bytes_max: usize,
+}
+
+/// Keeps what was read from the history alive for later watchers, oldest first. It takes at most half of its pool.
+#[derive(Default)]
+struct Cache {
+    items: VecDeque<(Instant, usize, Arc<dyn Any + Send + Sync>)>,
+    bytes: usize,
+}
+
+/// Bytes that count against the [`Memory`] until this is dropped.
+pub struct Charge {
+    usage: Arc<Usage>,
+    bytes: usize,
+}
+
+impl Usage {
+    fn is_exhausted(&self) -> bool {
+        self.bytes.load(Relaxed) >= self.bytes_max
+    }
+}
+
+impl Cache {
+    /// Drops the oldest items while `must_go` holds. It gets the time of the oldest item and the size of the cache.
+    fn trim(&mut self, must_go: impl Fn(Instant, usize) -> bool) {
+        while let Some((added, bytes, _)) = self.items.front()
+            && must_go(*added, self.bytes)
+        {
+            self.bytes -= bytes;
+            self.items.pop_front();
+        }
+    }
+}
+
+impl Default for Memory {
+    fn default() -> Self {
+        Self::new(
+            limits::WATCH_ORDINARY_MEMORY_BYTES_MAX,
+            limits::WATCH_LARGE_MEMORY_BYTES_MAX,
+        )
+    }
+}
+
+impl Memory {
+    /// Creates a budget with these bounds for ordinary batches and for large revisions.
+    pub fn new(ordinary_bytes_max: usize, large_bytes_max: usize) -> Self {
+        let pool = |bytes_max| Pool {
+            usage: Arc::new(Usage {
+                bytes: AtomicUsize::new(0),
+                bytes_max,
+            }),
+            cache: Mutex::default(),
+        };
+        Memory(Arc::new(Pools {
+            ordinary: pool(ordinary_bytes_max),
+            large: pool(large_bytes_max),
+            shortage: Notify::new(),
+        }))
+    }
+
+    fn pool(&self, bytes: usize) -> &Pool {
+        if bytes > limits::WATCH_ORDINARY_BYTES_MAX {
+            &self.0.large
+        } else {
+            &self.0.ordinary
+        }
+    }
+
+    /// Returns the bytes that are charged, including the cache.
+    pub fn in_use(&self) -> usize {
+        self.0.ordinary.usage.bytes.load(Relaxed) + self.0.large.usage.bytes.load(Relaxed)
+    }
+
+    /// Returns whether events of this size may be loaded now. Reports a shortage if not.
+    pub fn has_room(&self, bytes: usize) -> bool {
+        bytes <= limits::WATCH_FREE_BYTES_MAX || self.make_room(self.pool(bytes))
+    }
+
+    fn make_room(&self, pool: &Pool) -> bool {
+        if !pool.usage.is_exhausted() {
+            return true;
+        }
+        pool.cache.lock().trim(|_, _| pool.usage.is_exhausted());
+        let is_exhausted = pool.usage.is_exhausted();
+        if is_exhausted {
+            self.0.shortage.notify_one();
+        }
+        !is_exhausted
+    }
+
+    /// Counts bytes, even if there is no room. Reports a shortage in that case.
+    pub fn charge(&self, bytes: usize) -> Charge {
+        let pool = self.pool(bytes);
+        self.make_room(pool);
+        pool.usage.bytes.fetch_add(bytes, Relaxed);
+        let usage = pool.usage.clone();
+        Charge { usage, bytes }
+    }
+
+    /// Waits until memory was needed while a pool was exhausted. Only one task may wait.
+    pub async fn shortage(&self) {
+        self.0.shortage.notified().await;
+    }
+
+    /// Keeps `item`, which has a charge of `bytes`, alive until it is old or its memory is needed.
+    pub(super) fn cache(&self, item: Arc<dyn Any + Send + Sync>, bytes: usize) {
+        let pool = self.pool(bytes);
+        let bytes_max = pool.usage.bytes_max / 2;
+        if bytes <= bytes_max {
+            let mut cache = pool.cache.lock();
+            cache.items.push_back((Instant::now(), bytes, item));
+            cache.bytes += bytes;
+            cache.trim(|_, bytes| bytes > bytes_max);
+        }
+    }
+
+    /// Returns a future that drops old items from the cache, for as long as this budget exists.
+    pub(super) fn expire_cache(&self) -> impl Future<Output = ()> + use<> {
+        let pools = Arc::downgrade(&self.0);
+        async move {
+            loop {
+                tokio::time::sleep(limits::WATCH_CACHE_AGE_MAX / 4).await;
+                let Some(pools) = pools.upgrade() else { return };
+                for pool in [&pools.ordinary, &pools.large] {
+                    let mut cache = pool.cache.lock();
+                    cache.trim(|added, _| added.elapsed() >= limits::WATCH_CACHE_AGE_MAX);
+                }
+            }
+        }
+    }
+}
+
+impl Charge {
+    /// Returns whether the pool of this charge is exhausted.
+    pub fn is_scarce(&self) -> bool {
+        self.usage.is_exhausted()
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.usage.bytes.fetch_sub(self.bytes, Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    const ORDINARY: usize = limits::WATCH_ORDINARY_BYTES_MAX;
+
+    #[test]
+    fn the_cache_gives_way_before_a_shortage_is_reported() {
+        let memory = Memory::new(4 * ORDINARY, ORDINARY);
+        for _ in 0..5 {
+            memory.cache(Arc::new(memory.charge(ORDINARY)), ORDINARY);
+        }
+        assert_eq!(memory.in_use(), 2 * ORDINARY);
+        let held: Vec<_> = (0..4).map(|_| memory.charge(ORDINARY)).collect();
+        assert_eq!(memory.in_use(), 4 * ORDINARY);
+        assert!(memory.shortage().now_or_never().is_none());
+        assert!(!memory.has_room(ORDINARY) && memory.has_room(limits::WATCH_FREE_BYTES_MAX));
+        assert!(memory.shortage().now_or_never().is_some());
+        drop(held);
+        assert_eq!(memory.in_use(), 0);
+    }
+
+    #[test]
+    fn a_revision_above_the_bound_is_admitted_alone_and_delays_no_ordinary_batch() {
+        let memory = Memory::new(4 * ORDINARY, 4 * ORDINARY);
+        assert!(memory.has_room(100 * ORDINARY));
+        let (large, ordinary) = (memory.charge(100 * ORDINARY), memory.charge(ORDINARY));
+        assert!(large.is_scarce() && !memory.has_room(ORDINARY + 1));
+        assert!(!ordinary.is_scarce() && memory.has_room(ORDINARY));
+    }
+}
