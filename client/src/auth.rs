@@ -7,12 +7,17 @@ use bytes::Bytes;
 use holdfast_proto::{
     authpb::{Permission, UserAddOptions},
     etcdserverpb::{self as pb, AuthStatusResponse, KeyspacePermission},
-    v1::{BackupAccounts, BackupAccountsRequest, RotateSecretRequest},
+    v1::{
+        BackupAccounts, BackupAccountsRequest, GetDefaultKeyspaceRequest, RotateSecretRequest,
+        SetDefaultKeyspaceRequest,
+    },
 };
 
 use crate::{
     client::{Client, DEFAULT_KEYSPACE},
+    endpoint::ServerKind,
     error::{Effect, Error, ErrorKind, Result},
+    rpc::Confirmed,
 };
 
 /// The credential with which a new user authenticates.
@@ -44,6 +49,11 @@ impl Client {
 
     /// Returns all users and roles, including password hashes. Requires the role `root`. etcd does not support this.
     pub async fn accounts(&self) -> Result<BackupAccounts> {
+        self.run(Confirmed(BackupAccountsRequest {})).await
+    }
+
+    /// Like [`accounts`](Self::accounts), but a node without a quorum answers with the users that it last knew.
+    pub async fn accounts_without_quorum(&self) -> Result<BackupAccounts> {
         self.run(BackupAccountsRequest {}).await
     }
 
@@ -109,6 +119,46 @@ impl Client {
     pub async fn user_get(&self, name: &str) -> Result<Vec<String>> {
         let name = name.to_owned();
         Ok(self.run(pb::AuthUserGetRequest { name }).await?.roles)
+    }
+
+    /// Sets the keyspace of a user's requests that name none, or clears it with `None`. This grants no permission. etcd
+    /// does not support this.
+    pub async fn user_set_default_keyspace(
+        &self,
+        user: &str,
+        keyspace: Option<&str>,
+    ) -> Result<()> {
+        if keyspace == Some("") {
+            let kind = ErrorKind::InvalidKeyspace(String::new());
+            return Err(Error::new(kind, Effect::None));
+        }
+        let request = SetDefaultKeyspaceRequest {
+            user: user.to_owned(),
+            keyspace: keyspace.unwrap_or_default().to_owned(),
+        };
+        self.run(request).await.map(drop)
+    }
+
+    /// Returns the default keyspace of a user. With etcd and with older nodes, no user has one.
+    pub async fn user_default_keyspace(&self, user: &str) -> Result<Option<String>> {
+        if self.server_kind() == ServerKind::Etcd {
+            return Ok(None);
+        }
+        let user = user.to_owned();
+        match self.run(GetDefaultKeyspaceRequest { user }).await {
+            Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => Ok(None),
+            answer => Ok(Some(answer?.keyspace).filter(|name| !name.is_empty())),
+        }
+    }
+
+    /// Returns the name of this handle's keyspace. If the handle names none, it asks for the default keyspace of its
+    /// user.
+    pub async fn keyspace_name(&self) -> Result<String> {
+        if let Some(name) = self.keyspace_metadata().and_then(|it| it.to_str().ok()) {
+            return Ok(name.to_owned());
+        }
+        let own = self.user_default_keyspace("").await?;
+        Ok(own.unwrap_or_else(|| DEFAULT_KEYSPACE.to_owned()))
     }
 
     /// Grants a role to a user.

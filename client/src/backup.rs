@@ -17,7 +17,7 @@ use crate::{
     channel::Channel,
     client::Client,
     error::{Effect, Error, Result},
-    rpc::{Class, Rpc},
+    rpc::{Class, Confirmed, Rpc},
     verdict::judge,
 };
 
@@ -61,8 +61,18 @@ impl Rpc for SnapshotRequest {
 }
 
 impl Client {
-    /// Streams a snapshot of this client's whole keyspace, regardless of its namespace.
+    /// Streams a snapshot of this client's whole keyspace, regardless of its namespace. With Holdfast, it has every write
+    /// that was acknowledged before.
     pub async fn snapshot(&self) -> Result<SnapshotStream> {
+        Ok(SnapshotStream {
+            responses: self.run(Confirmed(SnapshotRequest {})).await?,
+            timeout: self.timeout().max(SILENCE_MIN),
+        })
+    }
+
+    /// Like [`snapshot`](Self::snapshot), but a node without a quorum sends what its own replica has. That can lack
+    /// acknowledged writes.
+    pub async fn snapshot_without_quorum(&self) -> Result<SnapshotStream> {
         Ok(SnapshotStream {
             responses: self.run(SnapshotRequest {}).await?,
             timeout: self.timeout().max(SILENCE_MIN),

@@ -39,7 +39,7 @@ use crate::{
 /// The future of a request.
 pub type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// The name of the keyspace that a client uses by default.
+/// The name of the keyspace that a client uses if it names none, and its user has no default keyspace.
 pub const DEFAULT_KEYSPACE: &str = "default";
 
 /// The maximum number of keyspaces whose state the client caches. At this limit, it discards the keyspaces without a
@@ -274,8 +274,7 @@ impl Client {
     /// `to_node` is 0, Holdfast chooses the node; etcd requires an id.
     pub async fn transfer_leader(&self, to_node: u64) -> Result<u64> {
         if self.server_kind() != ServerKind::Etcd {
-            let name = self.scope.keyspace.as_ref().and_then(|k| k.to_str().ok());
-            let keyspace = name.unwrap_or(DEFAULT_KEYSPACE).to_owned();
+            let keyspace = self.keyspace_name().await?;
             return Ok(self
                 .run(TransferLeaderRequest { keyspace, to_node })
                 .await?

@@ -14,6 +14,7 @@ use holdfast_proto::{
         cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
         maintenance_client::MaintenanceClient, request_op::Request as Op,
     },
+    metadata::MAX_STALENESS,
     v1::{
         self, AlterKeyspaceRequest, AlterKeyspaceResponse, BackupLocationRequest,
         BackupLocationResponse, BeginRestoreRequest, BeginRestoreResponse, CreateKeyspaceRequest,
@@ -28,10 +29,10 @@ use holdfast_proto::{
         admin_client::AdminClient, backups_client::BackupsClient,
         keyspaces_client::KeyspacesClient, membership_client::MembershipClient,
         monitor_client::MonitorClient, placement_client::PlacementClient,
-        sessions_client::SessionsClient, tokens_client::TokensClient,
+        sessions_client::SessionsClient, tokens_client::TokensClient, users_client::UsersClient,
     },
 };
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, metadata::MetadataValue};
 
 use crate::channel::Channel;
 
@@ -69,6 +70,27 @@ pub(crate) trait Rpc: Clone + Send + Sync + 'static {
         channel: Channel,
         request: Request<Self>,
     ) -> impl Future<Output = Result<Response<Self::Response>, Status>> + Send;
+}
+
+/// A request that a node refuses without a quorum, instead of answering from its own replica.
+#[derive(Clone)]
+pub(crate) struct Confirmed<R>(pub R);
+
+impl<R: Rpc> Rpc for Confirmed<R> {
+    type Response = R::Response;
+
+    fn class(&self) -> Class {
+        self.0.class()
+    }
+
+    fn send(
+        channel: Channel,
+        mut request: Request<Self>,
+    ) -> impl Future<Output = Result<Response<Self::Response>, Status>> + Send {
+        let current = MetadataValue::from_static("0ms");
+        request.metadata_mut().insert(MAX_STALENESS, current);
+        R::send(channel, request.map(|confirmed| confirmed.0))
+    }
 }
 
 macro_rules! rpc {
@@ -126,6 +148,8 @@ rpc!(etcd::MemberPromoteRequest => etcd::MemberPromoteResponse, ClusterClient.me
 rpc!(etcd::AuthEnableRequest => etcd::AuthEnableResponse, AuthClient.auth_enable, |_| Class::Idempotent);
 rpc!(etcd::AuthDisableRequest => etcd::AuthDisableResponse, AuthClient.auth_disable, |_| Class::Idempotent);
 rpc!(v1::RotateSecretRequest => v1::RotateSecretResponse, TokensClient.rotate_secret, |_| Class::Idempotent);
+rpc!(v1::SetDefaultKeyspaceRequest => v1::SetDefaultKeyspaceResponse, UsersClient.set_default_keyspace, |_| Class::Idempotent);
+rpc!(v1::GetDefaultKeyspaceRequest => v1::GetDefaultKeyspaceResponse, UsersClient.get_default_keyspace, |_| Class::Read);
 rpc!(etcd::AuthStatusRequest => etcd::AuthStatusResponse, AuthClient.auth_status, |_| Class::Read);
 rpc!(etcd::AuthenticateRequest => etcd::AuthenticateResponse, AuthClient.authenticate, |_| Class::Read);
 rpc!(etcd::AuthUserAddRequest => etcd::AuthUserAddResponse, AuthClient.user_add, |_| Class::Once);

@@ -51,7 +51,7 @@ pub struct Global {
     pub password: Option<String>,
     #[arg(skip)]
     pub token: Option<http::HeaderValue>,
-    /// Keyspace to use [default: default]
+    /// Keyspace to use [default: that of the user, or default]
     #[arg(long, global = true, env = "HOLDFAST_KEYSPACE", value_name = "NAME")]
     pub keyspace: Option<String>,
     /// Prefer the nodes of this zone [default: the nearest zone]

@@ -1,5 +1,6 @@
 //! The commands `auth`, `user` and `role`, with the arguments and the output of etcdctl.
 
+mod default_keyspace;
 mod role;
 
 use std::io::{self, IsTerminal};
@@ -26,7 +27,8 @@ const AUTH_EXAMPLES: &str = "Examples:
 
 const USER_EXAMPLES: &str = "Examples:
   echo secret | holdfastctl user add ann
-  holdfastctl user add orders --no-password
+  holdfastctl user add orders --no-password --default-keyspace orders
+  holdfastctl user set-default-keyspace orders --clear
   holdfastctl user list
   holdfastctl user delete ann
   holdfastctl user delete orders";
@@ -68,12 +70,15 @@ pub enum UserCommand {
         /// The password. With this option, the name may contain a colon
         #[arg(long, value_name = "PASSWORD")]
         new_user_password: Option<String>,
+        /// The keyspace of this user's requests that name none
+        #[arg(long, value_name = "KEYSPACE")]
+        default_keyspace: Option<String>,
         #[command(flatten)]
         input: Input,
     },
     /// Delete a user
     Delete { name: String },
-    /// Show the roles of a user
+    /// Show the roles and the default keyspace of a user
     Get {
         name: String,
         /// Also show the permissions of each role
@@ -87,6 +92,15 @@ pub enum UserCommand {
         name: String,
         #[command(flatten)]
         input: Input,
+    },
+    /// Set the keyspace of a user's requests that name none. Restart the user's clients afterwards
+    SetDefaultKeyspace {
+        name: String,
+        #[arg(value_name = "KEYSPACE", required_unless_present = "clear")]
+        default_keyspace: Option<String>,
+        /// Use the keyspace `default` again
+        #[arg(long, conflicts_with = "default_keyspace")]
+        clear: bool,
     },
     /// Give a role to a user
     GrantRole { name: String, role: String },
@@ -202,27 +216,34 @@ async fn user(client: &Client, command: UserCommand, screen: &mut Screen) -> Res
     match command {
         UserCommand::Add {
             name,
-            no_password: true,
-            ..
-        } => {
-            client.user_add(&name, Password::None).await?;
-            done(screen, format!("User {name} created"))
-        }
-        UserCommand::Add {
-            name,
+            no_password,
             new_user_password,
+            default_keyspace,
             input,
-            ..
         } => {
             let (name, password) = match (new_user_password, name.split_once(':')) {
-                (Some(password), _) => (&*name, password),
-                (None, Some((name, password))) => (name, password.to_owned()),
-                (None, None) => (&*name, input.new_password(&name)?),
+                _ if no_password => (&*name, None),
+                (Some(password), _) => (&*name, Some(password)),
+                (None, Some((name, password))) => (name, Some(password.to_owned())),
+                (None, None) => (&*name, Some(input.new_password(&name)?)),
             };
-            client
-                .user_add(name, Password::Text(not_empty(&password)?))
-                .await?;
+            let password = password.as_deref().map(not_empty).transpose()?;
+            let password = password.map_or(Password::None, Password::Text);
+            client.user_add(name, password).await?;
+            if let Some(keyspace) = &default_keyspace {
+                default_keyspace::give_to_new(client, name, keyspace).await?;
+            }
             done(screen, format!("User {name} created"))
+        }
+        UserCommand::SetDefaultKeyspace {
+            name,
+            default_keyspace,
+            ..
+        } => {
+            let keyspace = default_keyspace.as_deref();
+            client.user_set_default_keyspace(&name, keyspace).await?;
+            default_keyspace::warn_if_unusable(client, &name).await;
+            done(screen, format!("User {name} updated"))
         }
         UserCommand::Delete { name } => {
             client.user_delete(&name).await?;
@@ -230,10 +251,17 @@ async fn user(client: &Client, command: UserCommand, screen: &mut Screen) -> Res
         }
         UserCommand::Get { name, detail } => {
             let roles = client.user_get(&name).await?;
+            let keyspace = client.user_default_keyspace(&name).await?;
             if screen.format == Format::Json {
-                return screen.json(&json!({ "roles": roles }));
+                return screen.json(&match keyspace {
+                    Some(keyspace) => json!({ "roles": roles, "default_keyspace": keyspace }),
+                    None => json!({ "roles": roles }),
+                });
             }
             screen.line(shown(&format!("User: {name}")))?;
+            if let Some(keyspace) = keyspace {
+                screen.line(shown(&format!("Default keyspace: {keyspace}")))?;
+            }
             if !detail {
                 return screen.line(shown(format!("Roles: {}", roles.join(" ")).trim_end()));
             }
@@ -253,6 +281,7 @@ async fn user(client: &Client, command: UserCommand, screen: &mut Screen) -> Res
         }
         UserCommand::GrantRole { name, role } => {
             client.user_grant_role(&name, &role).await?;
+            default_keyspace::warn_if_unusable(client, &name).await;
             done(screen, format!("Role {role} is granted to user {name}"))
         }
         UserCommand::RevokeRole { name, role } => {

@@ -173,7 +173,7 @@ impl<'a> Mirror<'a> {
             None if args.no_dest_prefix => Bytes::new(),
             None => prefix.clone(),
         };
-        let keyspace = global.keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
+        let keyspace = &source.keyspace_name().await?;
         let target = connect(source, keyspace, global, args).await?;
         super::restore::accounts::warn_if_mirror_opens(source, &target, global).await;
         let origin = format!(
@@ -321,7 +321,7 @@ async fn connect(
         ours.iter().any(|member| theirs.contains(member))
     };
     let is_etcd = |client: &Client| client.server_kind() == ServerKind::Etcd;
-    let dest_keyspace = args.dest_keyspace.as_deref().unwrap_or(DEFAULT_KEYSPACE);
+    let dest_keyspace = &*target.keyspace_name().await?;
     for (client, name) in [(source, keyspace), (&target, dest_keyspace)] {
         if is_etcd(client) && name != DEFAULT_KEYSPACE {
             return Err(Failure::usage(format!(

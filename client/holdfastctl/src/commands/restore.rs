@@ -143,6 +143,8 @@ pub async fn run(
         let prefix = screen.encoding.decode_arg(prefix)?;
         let history = own.choose_for_undelete(&archive, keyspace, args.history.first(), at);
         let history = history.await.map_err(failed)?;
+        // Name the keyspace, because the user may have another default keyspace.
+        let client = client.keyspace(keyspace)?;
         return undelete::run(&client, &history, &prefix, at, screen).await;
     }
     let chosen = own.choose(&archive, &names, &args.history, at, args.all);

@@ -15,7 +15,7 @@ use holdfast_backup::{
     format::{Decoder, Encoder, Part},
     time,
 };
-use holdfast_client::{Bytes, Client, DEFAULT_KEYSPACE};
+use holdfast_client::{Bytes, Client, DEFAULT_KEYSPACE, SnapshotStream};
 use serde_json::{Value, json};
 
 use super::restore::{
@@ -46,7 +46,8 @@ Examples:
 pub enum SnapshotCommand {
     /// Save a keyspace to a file, without blocking writes
     ///
-    /// The file appears only when it is complete and checked.
+    /// The file appears only when it is complete and checked. If no node has a quorum within --timeout, the command
+    /// warns and saves what one node has.
     Save {
         /// The file to write
         file: PathBuf,
@@ -194,6 +195,56 @@ fn create_private(path: &OsStr) -> io::Result<File> {
         .open(path)
 }
 
+/// Prefers answers that a quorum has confirmed, and takes those of one node once that has failed.
+#[derive(Default)]
+struct Quorum {
+    is_lost: bool,
+}
+
+impl Quorum {
+    /// Calls `ask`, whose argument says whether the answer needs a quorum.
+    async fn ask<T, F>(&mut self, ask: impl Fn(bool) -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = holdfast_client::Result<T>>,
+    {
+        if self.is_lost {
+            return Ok(ask(false).await?);
+        }
+        match ask(true).await {
+            Err(error) if error.is_retryable() => {
+                let answer = ask(false).await?;
+                self.is_lost = true;
+                warn(format_args!(
+                    "warning: no quorum has answered ({error}), so the snapshot may lack acknowledged writes"
+                ));
+                Ok(answer)
+            }
+            answer => Ok(answer?),
+        }
+    }
+
+    async fn snapshot(&mut self, client: &Client) -> Result<SnapshotStream, Failure> {
+        let ask = |needs_quorum| async move {
+            if needs_quorum {
+                client.snapshot().await
+            } else {
+                client.snapshot_without_quorum().await
+            }
+        };
+        self.ask(ask).await
+    }
+}
+
+/// Returns the names of the keyspaces that serve clients.
+async fn names(client: &Client, needs_quorum: bool) -> holdfast_client::Result<Vec<String>> {
+    if !needs_quorum {
+        let known = client.activity().await?.keyspaces.into_iter();
+        return Ok(known.map(|it| it.name).collect());
+    }
+    let all = client.keyspaces().await?.into_iter();
+    Ok(all.filter(|it| !it.is_staged).map(|it| it.name).collect())
+}
+
 async fn save(
     client: &Client,
     path: &Path,
@@ -225,7 +276,7 @@ async fn save(
         copy_all(client, &mut write).await?;
     } else {
         // The bytes are not decoded here, so this also saves a snapshot of etcd.
-        let mut stream = client.snapshot().await?;
+        let mut stream = Quorum::default().snapshot(client).await?;
         while let Some(bytes) = stream.message().await? {
             write(&bytes)?;
         }
@@ -245,15 +296,16 @@ async fn copy_all(
     client: &Client,
     write: &mut impl FnMut(&[u8]) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let mut encoder = Encoder::default();
-    let mut accounts = accounts::for_snapshot(client).await?;
-    for keyspace in client.keyspaces().await? {
-        if keyspace.is_staged {
-            continue;
-        }
-        let name = keyspace.name;
+    let (mut encoder, mut quorum) = (Encoder::default(), Quorum::default());
+    let mut accounts = quorum
+        .ask(|needs_quorum| accounts::for_snapshot(client, needs_quorum))
+        .await?;
+    for name in quorum
+        .ask(|needs_quorum| names(client, needs_quorum))
+        .await?
+    {
         let broken = |error| io::Error::other(format!("the snapshot of {name:?}: {error}"));
-        let mut stream = client.keyspace(&name)?.snapshot().await?;
+        let mut stream = quorum.snapshot(&client.keyspace(&name)?).await?;
         let mut decoder = Decoder::default();
         while let Some(bytes) = stream.message().await? {
             decoder.push(&bytes);

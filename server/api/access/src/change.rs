@@ -29,6 +29,11 @@ pub enum Change {
         user: String,
         password_hash: String,
     },
+    /// An empty keyspace clears the setting.
+    SetDefaultKeyspace {
+        user: String,
+        keyspace: String,
+    },
     GrantRole {
         user: String,
         role: String,
@@ -70,6 +75,11 @@ fn end_tokens_before(record: &mut PolicyRecord, revision: u64) {
     }
 }
 
+pub(crate) fn has_default_keyspaces(record: &PolicyRecord) -> bool {
+    let mut users = record.users.values();
+    users.any(|user| !user.default_keyspace.is_empty())
+}
+
 fn user_mut<'a>(record: &'a mut PolicyRecord, name: &str) -> Result<&'a mut UserRecord, Refusal> {
     record.users.get_mut(name).ok_or(Refusal::UserNotFound)
 }
@@ -105,6 +115,7 @@ impl Change {
             }
             Self::Disable if !is_enabled => return Ok(()),
             Self::Disable => {
+                refuse_if(has_default_keyspaces(record), Refusal::HasDefaultKeyspaces)?;
                 record.is_enabled = false;
                 end_tokens_before(record, next);
             }
@@ -143,6 +154,13 @@ impl Change {
                     user.password_hash.clone_from(password_hash);
                 }
                 user.tokens_from = next;
+            }
+            Self::SetDefaultKeyspace { user, keyspace } => {
+                let user = user_mut(record, user)?;
+                if user.default_keyspace == *keyspace {
+                    return Ok(());
+                }
+                user.default_keyspace.clone_from(keyspace);
             }
             Self::GrantRole { user, role } => {
                 let is_known = role == ROOT || record.roles.contains_key(role);
@@ -229,6 +247,9 @@ impl fmt::Display for Change {
             Self::AddUser { user, .. } => write!(f, "add user {user}"),
             Self::DeleteUser { user } => write!(f, "delete user {user}"),
             Self::SetPassword { user, .. } => write!(f, "change the password of user {user}"),
+            Self::SetDefaultKeyspace { user, keyspace } => {
+                write!(f, "set the default keyspace of user {user} to {keyspace:?}")
+            }
             Self::GrantRole { user, role } => write!(f, "grant role {role} to user {user}"),
             Self::RevokeRole { user, role } => write!(f, "revoke role {role} from user {user}"),
             Self::AddRole { role } => write!(f, "add role {role}"),

@@ -9,7 +9,7 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use holdfast_proto::registry::{PolicyRecord, UserRecord};
 use ring::hmac;
 
-use crate::{Grants, Identity, ROOT, Refusal};
+use crate::{Grants, Identity, ROOT, Refusal, change};
 
 /// In a client id, separates the retry table's id from the signature that binds it to a user.
 const OWNER_SEPARATOR: char = '~';
@@ -54,6 +54,18 @@ impl Policy {
     /// Returns whether authentication is on.
     pub fn is_enabled(&self) -> bool {
         self.record.is_enabled
+    }
+
+    /// Returns whether [`Self::default_keyspace`] has an answer for any user. It reads all users.
+    pub fn has_default_keyspaces(&self) -> bool {
+        self.is_enabled() && change::has_default_keyspaces(&self.record)
+    }
+
+    /// Returns the keyspace for the caller's requests that name none, if its user has one and authentication is on.
+    pub fn default_keyspace(&self, identity: &Identity) -> Option<&str> {
+        let name = identity.user().filter(|_| self.is_enabled())?;
+        let keyspace = &self.record.users.get(&**name)?.default_keyspace;
+        (!keyspace.is_empty()).then_some(keyspace)
     }
 
     /// Returns the rights of a caller. While authentication is off, every caller has all rights.

@@ -56,4 +56,14 @@ pub enum Refusal {
         limits::POLICY_BYTES_MAX
     )]
     PolicyTooLarge,
+    #[error(
+        "holdfast: without authentication, users with a default keyspace would silently use `default`; first run \
+         `holdfastctl user set-default-keyspace NAME --clear` for each"
+    )]
+    HasDefaultKeyspaces,
+    #[error(
+        "holdfast: the default keyspace of this user has changed; restart the client, because its revisions and \
+         leases belong to the old keyspace"
+    )]
+    DefaultKeyspaceChanged,
 }

@@ -201,12 +201,11 @@ impl Backups {
         }))
     }
 
-    /// Streams a snapshot that contains every write acknowledged so far. Returns its revision and its chunks. Each
-    /// chunk has a flag that marks the last one.
+    /// Starts a snapshot of what the local replica has applied. Returns its revision and its chunks. The flag of a chunk
+    /// says whether it is the last.
     pub async fn snapshot(
         &self,
         group: &Arc<Group>,
-        deadline: Instant,
     ) -> Result<
         (
             i64,
@@ -216,7 +215,6 @@ impl Backups {
     > {
         let place = self.snapshots.clone().try_acquire_owned();
         let place = place.map_err(|_| GroupError::Overloaded)?;
-        group.linearizable(deadline).await?;
         let export = Export::begin(group, &self.registry, self.pace.clone()).await?;
         let revision = export.header().revision;
         // A separate task owns the export, so that the pin is released even if the client stops reading.

@@ -1,9 +1,12 @@
 //! Authentication and permissions hold on every node, and for gRPC, the JSON gateway and the peer port.
 
 mod audit;
+mod default_keyspaces;
 mod floods;
+mod leases;
 mod limits;
 mod methods;
+mod no_quorum;
 mod tokens;
 
 use std::time::Duration;

@@ -141,15 +141,23 @@ pub async fn warn_if_mirror_opens(source: &Client, destination: &Client, global:
 
 /// Fetches the users and roles for a snapshot of all keyspaces. Returns `None` if the node's version cannot export
 /// them.
-pub async fn for_snapshot(client: &Client) -> Result<Option<BackupAccounts>, Failure> {
-    match client.accounts().await {
+pub async fn for_snapshot(
+    client: &Client,
+    needs_quorum: bool,
+) -> holdfast_client::Result<Option<BackupAccounts>> {
+    let accounts = if needs_quorum {
+        client.accounts().await
+    } else {
+        client.accounts_without_quorum().await
+    };
+    match accounts {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => {
             warn(
                 "warning: the snapshot has no users or roles, because the node runs an older version",
             );
             Ok(None)
         }
-        accounts => Ok(Some(accounts?)),
+        accounts => accounts.map(Some),
     }
 }
 
@@ -309,6 +317,21 @@ async fn import(client: &Client, accounts: &BackupAccounts) -> Result<(), Failur
         } else {
             let password = Password::Hash(&user.password_hash);
             client.user_add(name, password).await?;
+        }
+        let keyspace = &user.default_keyspace;
+        if !keyspace.is_empty()
+            && client.user_default_keyspace(name).await?.as_ref() != Some(keyspace)
+        {
+            // A user without roles is new, or is left from an interrupted import. So none of its clients is moved.
+            if client.user_get(name).await?.is_empty() {
+                client
+                    .user_set_default_keyspace(name, Some(keyspace))
+                    .await?;
+            } else {
+                warn(format_args!(
+                    "user {name:?} does not get the default keyspace {keyspace:?} that it has in the backup"
+                ));
+            }
         }
         // Skip roles that do not exist, because they allow nothing. Only the role `root` works without being created.
         let granted = user.roles.iter();

@@ -3,7 +3,8 @@
 //! - A refusal is checked again against the latest policy. So a grant works on every node as soon as it is
 //!   acknowledged.
 //! - A request for data is allowed only by a copy that is at most `auth.staleness_max_ms` old. This bounds how long a
-//!   revoked permission can still work.
+//!   revoked permission can still work. Only a snapshot is exempt.
+//! - A node that has been without a quorum for some time does not wait for one.
 //! - A cluster that has never used authentication has no overhead, and its requests need no quorum of `system`.
 
 use std::{
@@ -15,10 +16,11 @@ use std::{
 };
 
 use holdfast_access::{Change, Identity, Policy, Refusal, limits::POLICY_BYTES_MAX};
-use holdfast_consensus::group::Group;
+use holdfast_consensus::group::{Group, GroupError};
 use holdfast_keyspace::{ChangeError, Registry, roster::features};
 use holdfast_proto::metadata::CALLER;
 use http::{HeaderMap, HeaderValue};
+use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
 use tonic::Status;
@@ -43,6 +45,11 @@ pub struct Policies {
     read_at: AtomicI64,
     /// Whether the copy of the policy has been confirmed as current at least once since the node started.
     was_current: AtomicBool,
+    /// Whether a user of the copy has a default keyspace. Requests read it without a lock.
+    has_default_keyspaces: AtomicBool,
+    started: Instant,
+    /// When a wait for the quorum of `system` last ended because the quorum was lost.
+    gave_up_at: Mutex<Option<Instant>>,
 }
 
 fn unknown(why: impl std::fmt::Display) -> Status {
@@ -59,12 +66,20 @@ impl Policies {
             stored: watch::Sender::default(),
             read_at: AtomicI64::new(0),
             was_current: AtomicBool::new(false),
+            has_default_keyspaces: AtomicBool::new(false),
+            started: Instant::now(),
+            gave_up_at: Mutex::default(),
         }
     }
 
     /// Returns the local copy of the policy, which may be stale.
     pub(crate) fn known(&self) -> Arc<Policy> {
         self.stored.borrow().policy.clone()
+    }
+
+    /// Returns whether any user has a default keyspace in the local copy of the policy.
+    pub(super) fn has_default_keyspaces(&self) -> bool {
+        self.has_default_keyspaces.load(Ordering::Relaxed)
     }
 
     /// Returns a receiver that is notified of each new policy.
@@ -97,10 +112,13 @@ impl Policies {
             Registry::policy_after(system, known_at).map_err(unknown)?
         {
             let policy = Arc::new(Policy::new(record));
+            let has_defaults = policy.has_default_keyspaces();
             self.stored.send_if_modified(|stored| {
                 let is_newer = written_at > stored.written_at;
                 if is_newer {
                     *stored = Stored { policy, written_at };
+                    self.has_default_keyspaces
+                        .store(has_defaults, Ordering::Relaxed);
                 }
                 is_newer
             });
@@ -139,14 +157,72 @@ impl Policies {
             return Ok(());
         }
         let (system, deadline) = (self.system()?, Instant::now() + limits::LEADER_SILENCE_MAX);
-        let confirmed = Box::pin(system.no_staler_than(self.staleness_max, deadline)).await;
-        confirmed.map_err(|refused| unknown(refused.why))?;
+        let confirmed = Box::pin(async {
+            tokio::select! {
+                biased;
+                confirmed = system.no_staler_than(self.staleness_max, deadline) => {
+                    confirmed.map(drop).map_err(|refused| refused.why)
+                }
+                () = self.quorum_lost(&system) => Err(GroupError::NoLeader),
+            }
+        });
+        confirmed.await.map_err(|why| {
+            unknown(format_args!(
+                "{why}; no quorum has confirmed them within auth.staleness_max_ms ({:?}); restore the quorum, or raise \
+                 that setting to serve longer without one",
+                self.staleness_max
+            ))
+        })?;
         self.refresh(&system)?;
         if self.stored.borrow().policy.is_enabled() {
             return Ok(());
         }
         // The auth feature is enabled just before authentication is switched on, so a stale copy may wrongly say "off".
-        self.catch_up(deadline).await
+        Box::pin(self.catch_up_soon()).await
+    }
+
+    /// Waits until `system` has been without a quorum for longer than a failover takes.
+    async fn quorum_lost(&self, system: &Group) {
+        let unconfirmed = system.staleness().unwrap_or_else(|| self.started.elapsed());
+        if unconfirmed < limits::QUORUM_LOST_AFTER {
+            return std::future::pending().await;
+        }
+        // Some requests still wait a moment. A node that was only paused finds its leader again in that time.
+        let gave_up_at = *self.gave_up_at.lock();
+        let has_just_waited =
+            gave_up_at.is_some_and(|at| at.elapsed() < limits::LEADER_SILENCE_MAX);
+        if !(has_just_waited && system.leader_is_lost()) {
+            system.leader_lost().await;
+            *self.gave_up_at.lock() = Some(Instant::now());
+        }
+    }
+
+    /// Like [`Self::confirm`], but without a quorum it accepts a stale copy that has authentication on.
+    pub(super) async fn confirm_if_possible(&self) -> Result<(), Status> {
+        match self.confirm().await {
+            Err(_) if self.is_known_to_be_enabled() => Ok(()),
+            confirmed => confirmed,
+        }
+    }
+
+    fn is_known_to_be_enabled(&self) -> bool {
+        // Update the copy first, because the replica may have started only a moment ago.
+        let refreshed = self.system().and_then(|system| self.refresh(&system));
+        refreshed.is_ok() && self.known().is_enabled()
+    }
+
+    /// Returns the latest policy if a quorum answers soon, and otherwise the local copy. Operators must be able to sign
+    /// in to a cluster without a quorum.
+    pub(crate) async fn newest_or_known(&self) -> Result<Arc<Policy>, Status> {
+        if !self.may_be_enabled() && self.registry.system().is_none() {
+            return Ok(self.known());
+        }
+        let caught_up = self.catch_up_soon().await;
+        let policy = self.known();
+        match caught_up {
+            Err(status) if !policy.is_enabled() && self.may_be_enabled() => Err(status),
+            _ => Ok(policy),
+        }
     }
 
     /// Succeeds if the node has a copy of the policy, however stale. This suffices for status requests, which must work
@@ -168,6 +244,16 @@ impl Policies {
         Ok(())
     }
 
+    /// Like [`Self::catch_up`], but waits no longer than an election takes.
+    pub(super) async fn catch_up_soon(&self) -> Result<(), Status> {
+        let system = self.system()?;
+        tokio::select! {
+            biased;
+            caught_up = self.catch_up(Instant::now() + limits::LEADER_SILENCE_MAX) => caught_up,
+            () = self.quorum_lost(&system) => Err(status::no_leader()),
+        }
+    }
+
     /// Runs the permission check `ask` on the local policy. After a refusal, fetches the latest policy and checks
     /// again. The refusal stands if the latest policy cannot be fetched in time.
     pub(crate) async fn decide<T>(
@@ -177,7 +263,7 @@ impl Policies {
         if let Ok(allowed) = ask(&self.known()) {
             return Ok(allowed);
         }
-        let _ = Box::pin(self.catch_up(Instant::now() + limits::LEADER_SILENCE_MAX)).await;
+        let _ = Box::pin(self.catch_up_soon()).await;
         ask(&self.known())
     }
 
@@ -217,7 +303,7 @@ impl Policies {
                     | Change::AddRole { .. }
                     | Change::GrantRole { .. }
                     | Change::GrantPermission { .. }
-            );
+            ) || matches!(change, Change::SetDefaultKeyspace { keyspace, .. } if !keyspace.is_empty());
             if adds && record.encoded_len() > POLICY_BYTES_MAX {
                 return Err(status::refused(Refusal::PolicyTooLarge));
             }

@@ -4,9 +4,11 @@ use std::{sync::Arc, time::Instant};
 
 use futures_util::{StreamExt, TryStreamExt};
 use holdfast_archiver::{BackupError, Begun, RestoreError, accounts_of};
+use holdfast_consensus::group::Group;
 use holdfast_keyspace::ChangeError;
 use holdfast_proto::{
     etcdserverpb::{SnapshotRequest, SnapshotResponse},
+    metadata::MAX_STALENESS,
     v1::{
         ArchiveIdRequest, ArchiveIdResponse, BackupLocationRequest, BackupLocationResponse,
         BeginRestoreRequest, BeginRestoreResponse, LoadRequest, LoadResponse, RaiseRevisionRequest,
@@ -57,6 +59,34 @@ async fn until_over(
     Err(status::registry(ChangeError::Deletion(name.to_owned())))
 }
 
+/// Returns whether the client refuses an answer that no quorum has confirmed.
+fn needs_quorum<T>(request: &Request<T>) -> bool {
+    request.metadata().contains_key(MAX_STALENESS)
+}
+
+/// Waits until the replica has all acknowledged writes. Without a quorum, the replica may be the last copy of the data.
+/// So it is then taken as it is, unless the client `needs_quorum`.
+async fn settle(group: &Group, needs_quorum: bool, deadline: Instant) -> Result<(), Status> {
+    let lost = async {
+        tokio::time::sleep(limits::LEADER_SILENCE_MAX).await;
+        group.leader_lost().await;
+    };
+    tokio::select! {
+        confirmed = group.linearizable(deadline) => {
+            if confirmed.is_ok() || needs_quorum || !group.leader_is_lost() {
+                return confirmed.map_err(|error| status::group(&error));
+            }
+        }
+        () = lost, if !needs_quorum => {}
+    }
+    let keyspace = group.keyspace();
+    tracing::warn!(
+        keyspace,
+        "a snapshot is taken without a quorum, so it may lack acknowledged writes"
+    );
+    Ok(())
+}
+
 /// Answers `Maintenance.Snapshot`.
 pub(crate) async fn snapshot(
     context: &ServiceContext,
@@ -64,7 +94,8 @@ pub(crate) async fn snapshot(
 ) -> Result<Response<BoxStream<SnapshotResponse>>, Status> {
     let group = context.group(&request).await?;
     let deadline = context::deadline(request.metadata());
-    let snapshot = context.backups.snapshot(&group, deadline).await;
+    settle(&group, needs_quorum(&request), deadline).await?;
+    let snapshot = context.backups.snapshot(&group).await;
     let (revision, pieces) = snapshot.map_err(not_saved)?;
     let header = Some(context.header(revision, group.leadership().borrow().term));
     let responses = pieces.map_ok(move |(blob, is_last)| SnapshotResponse {
@@ -83,8 +114,12 @@ impl Backups for BackupsService {
         request: Request<holdfast_proto::v1::BackupAccountsRequest>,
     ) -> Reply<holdfast_proto::v1::BackupAccounts> {
         let policies = &self.0.access.policies;
-        let deadline = context::deadline(request.metadata());
-        policies.catch_up(deadline).await?;
+        if needs_quorum(&request) {
+            let deadline = context::deadline(request.metadata());
+            policies.catch_up(deadline).await?;
+        } else {
+            policies.newest_or_known().await?;
+        }
         // The access check used a possibly stale policy. The caller must be root in the policy version whose password
         // hashes it receives.
         let (policy, caller) = (policies.known(), Caller::of(request.extensions()));

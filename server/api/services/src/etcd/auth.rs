@@ -1,6 +1,8 @@
 //! etcd's Auth service and Holdfast's Tokens service: users, roles, permissions and tokens. `access/gate.rs` has
 //! already checked that the caller may call the method.
 
+mod users;
+
 use std::{
     sync::Arc,
     time::{Instant, SystemTime},
@@ -15,7 +17,6 @@ use holdfast_proto::{
 };
 use tonic::{Request, Response, Status};
 
-use crate::limits;
 use crate::{
     access::Caller,
     admin::membership::{self, MembershipService},
@@ -70,23 +71,6 @@ impl AuthService {
             .catch_up(context::deadline(request.metadata()))
             .await?;
         Ok(policies.known())
-    }
-
-    /// Returns the latest auth policy if a quorum answers soon, and otherwise the local copy. Operators must be able to
-    /// sign in to a cluster without a quorum.
-    async fn newest_or_known(&self) -> Result<Arc<Policy>, Status> {
-        let policies = &self.0.access.policies;
-        if !policies.may_be_enabled() && self.0.registry.system().is_none() {
-            return Ok(policies.known());
-        }
-        let caught_up = policies
-            .catch_up(Instant::now() + limits::LEADER_SILENCE_MAX)
-            .await;
-        let policy = policies.known();
-        match caught_up {
-            Err(status) if !policy.is_enabled() && policies.may_be_enabled() => Err(status),
-            _ => Ok(policy),
-        }
     }
 
     /// Enables the cluster's auth feature. This ensures that no node runs an older version, which would admit every
@@ -149,7 +133,7 @@ impl Auth for AuthService {
         &self,
         request: Request<pb::AuthStatusRequest>,
     ) -> Reply<pb::AuthStatusResponse> {
-        let policy = self.newest_or_known().await?;
+        let policy = self.0.access.policies.newest_or_known().await?;
         Ok(Response::new(pb::AuthStatusResponse {
             header: self.header(&request),
             enabled: policy.is_enabled(),
@@ -164,7 +148,7 @@ impl Auth for AuthService {
         let (access, pb::AuthenticateRequest { name, password }) =
             (&self.0.access, request.get_ref());
         Caller::of(request.extensions()).is_about(format_args!("user {name}"));
-        let policy = self.newest_or_known().await?;
+        let policy = access.policies.newest_or_known().await?;
         if !policy.is_enabled() {
             // An etcd client that has a user name continues without a token after exactly this error.
             return Err(status::refused(Refusal::NotEnabled));

@@ -229,3 +229,25 @@ fn a_mirror_from_a_protected_cluster_to_an_open_one_warns() {
         assert!(!said.contains(OPEN), "{said}");
     });
 }
+
+#[test]
+fn a_snapshot_carries_the_default_keyspace_of_a_user() {
+    run(async |rng| {
+        let (old, new) = (start(rng, 1, |_| {}).await, start(rng, 1, |_| {}).await);
+        let add = "user add ann:secret --default-keyspace";
+        refused(&old, &format!("{add} No_Name"), 1, "No_Name").await;
+        let said = warnings(&old, &format!("{add} orders")).await;
+        assert!(
+            said.contains("does not exist") && said.contains("auth enable"),
+            "{said}"
+        );
+        let file = old.dir().join("all").display().to_string();
+        ctl(&old, &format!("snapshot save --all {file}")).await;
+        ctl(&new, &format!("snapshot restore --users-only {file}")).await;
+        let ann = try_ctl(&new, "user get ann").await.unwrap();
+        assert_eq!(ann["default_keyspace"], "orders");
+        ctl(&new, "user set-default-keyspace ann --clear").await;
+        let ann = try_ctl(&new, "user get ann").await.unwrap();
+        assert!(ann["default_keyspace"].is_null());
+    });
+}
