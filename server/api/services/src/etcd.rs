@@ -1,7 +1,8 @@
 //! The services of etcd's v3 API, one module each.
 //!
-//! `contenders` is the queue behind both locks and elections.
+//! `contenders` is the queue behind both locks and elections. `alarms` serves Maintenance and the probes.
 
+pub(crate) mod alarms;
 pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod election;

@@ -1,14 +1,23 @@
-//! The limits of a keyspace: bytes of data, and requests per second.
+//! The limits of a keyspace: bytes of data and of one request, requests per second, and alarms.
 
 use std::time::{Duration, Instant};
 
 use holdfast_client::{Client, proto::v1::KeyspaceSettings};
+use holdfast_proto::{
+    etcdserverpb::{
+        AlarmMember, AlarmRequest, AlarmType, StatusRequest, alarm_request::AlarmAction,
+    },
+    metadata::REASON,
+};
 use tonic::{Code, Status};
 
 use crate::{
-    crashes::steps::until_ok,
-    harness::{Cluster, PATIENCE, run, until},
-    protocol::requests::{in_keyspace, put_request, serializable_get},
+    crashes::steps::{ensure, until_ok},
+    harness::{Cluster, Node, PATIENCE, run, until},
+    http::client::Http,
+    protocol::requests::{
+        assert_refused, delete_request, in_keyspace, put_request, serializable_get,
+    },
 };
 
 const OWNER: &str = "shop@example.com";
@@ -27,6 +36,96 @@ async fn put(cluster: &Cluster, node: u64, number: u64) -> Result<(), Status> {
     let put = put_request(format!("key-{number:08}"), vec![b'v'; 16 << 10]);
     let mut kv = cluster.node(node).kv();
     kv.put(in_keyspace("small", put)).await.map(drop)
+}
+
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+
+fn reason(status: &Status) -> String {
+    let reason = status.metadata().get_bin(REASON).unwrap();
+    String::from_utf8(reason.to_bytes().unwrap().into()).unwrap()
+}
+
+async fn alarm(node: &Node, action: AlarmAction, alarm: AlarmMember) -> Vec<AlarmMember> {
+    let request = AlarmRequest {
+        action: action.into(),
+        member_id: alarm.member_id,
+        alarm: alarm.alarm,
+    };
+    let answer = node
+        .maintenance()
+        .alarm(in_keyspace("small", request))
+        .await;
+    answer.unwrap().into_inner().alarms
+}
+
+async fn alarms(node: &Node) -> Vec<AlarmMember> {
+    alarm(node, AlarmAction::Get, AlarmMember::default()).await
+}
+
+/// Checks that an alarm fails `/health` of the keyspace `small`, and no other probe.
+async fn assert_only_health_fails(node: &Node, kind: &str) {
+    let mut http = Http::connect(node).await;
+    assert_eq!(http.get("/health").await.0, 200);
+    http.extra = "Holdfast-Keyspace: small\r\n";
+    let failed = format!(r#"{{"health":"false","reason":"ALARM {kind}"}}"#);
+    assert_eq!(http.get("/health").await, (503, failed));
+    for path in [&format!("/health?exclude={kind}"), "/livez"] {
+        assert_eq!(http.get(path).await.0, 200, "{path}");
+    }
+}
+
+#[test]
+fn an_alarm_that_is_raised_by_hand_holds_until_it_is_disarmed() {
+    run(async |rng| {
+        let mut cluster = Cluster::start(rng).await;
+        create(&cluster.client(1).await, "small", Default::default()).await;
+        for (kind, code, message) in [
+            (AlarmType::Nospace, Code::ResourceExhausted, NO_SPACE),
+            (
+                AlarmType::Corrupt,
+                Code::DataLoss,
+                "etcdserver: corrupt cluster",
+            ),
+        ] {
+            let raised = AlarmMember {
+                member_id: 7,
+                alarm: kind.into(),
+            };
+            assert_eq!(
+                alarm(cluster.node(1), AlarmAction::Activate, raised).await,
+                [raised]
+            );
+            for id in 1..=3 {
+                assert_refused(put(&cluster, id, 0).await, code, message);
+                assert_eq!(alarms(cluster.node(id)).await, [raised]);
+                assert_only_health_fails(cluster.node(id), kind.as_str_name()).await;
+            }
+            let mut kv = cluster.node(2).kv();
+            kv.put(put_request("other", "")).await.unwrap();
+            let deleted = kv
+                .delete_range(in_keyspace("small", delete_request("key")))
+                .await;
+            assert_eq!(deleted.is_ok(), kind == AlarmType::Nospace);
+            if kind == AlarmType::Corrupt {
+                cluster.kill_all();
+                cluster.start_all_and_wait().await;
+                until("the alarm has survived", PATIENCE, async || {
+                    let answer = put(&cluster, 1, 0).await;
+                    assert!(answer.is_err());
+                    ensure(answer.as_ref().is_err_and(|it| it.code() == code), &answer)
+                })
+                .await;
+            }
+            for expected in [vec![raised], vec![]] {
+                assert_eq!(
+                    alarm(cluster.node(3), AlarmAction::Deactivate, raised).await,
+                    expected
+                );
+            }
+            put(&cluster, 2, 0).await.unwrap();
+            assert_eq!(alarms(cluster.node(1)).await, []);
+        }
+    });
 }
 
 #[test]
@@ -52,10 +151,22 @@ fn a_full_keyspace_refuses_puts_until_a_compaction_frees_space() {
         assert!(written >= 60, "{written} of about 64 fit");
         for node in 1..=3 {
             let refused = put(&cluster, node, written).await.unwrap_err();
-            assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+            assert_eq!(
+                (refused.code(), refused.message()),
+                (Code::ResourceExhausted, NO_SPACE)
+            );
+            let node = cluster.node(node);
+            let kinds = Vec::from_iter(alarms(node).await.iter().map(AlarmMember::alarm));
+            assert_eq!(kinds, [AlarmType::Nospace]);
+            let status = node
+                .maintenance()
+                .status(in_keyspace("small", StatusRequest {}))
+                .await;
+            let errors = status.unwrap().into_inner().errors;
+            assert!(errors.concat().contains("alarm:NOSPACE"), "{errors:?}");
+            assert_only_health_fails(node, "NOSPACE").await;
         }
-        let reply = refused.message();
-        assert!(reply.starts_with("etcdserver: mvcc: database space exceeded: "));
+        let reply = reason(&refused);
         for what in ["\"small\"", "1048576", "bytes_max", OWNER] {
             assert!(reply.contains(what), "{reply}");
         }
@@ -69,6 +180,7 @@ fn a_full_keyspace_refuses_puts_until_a_compaction_frees_space() {
         let revision = deleted.header.unwrap().revision;
         small.compact(revision).await.unwrap();
         until_ok("a put succeeds again", async || put(&cluster, 2, 0).await).await;
+        assert_eq!(alarms(cluster.node(3)).await, []);
         let none = KeyspaceSettings::default();
         let altered = client.alter_keyspace("small", none, &["bytes_max"]).await;
         assert_eq!(altered.unwrap().settings.unwrap().bytes_max, 0);
@@ -99,8 +211,9 @@ fn a_node_limits_the_request_rate_of_a_keyspace_and_says_when_to_retry() {
         // The wait probes every 20 ms, which is 50 requests per second.
         let refused = refused.await;
         assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+        assert_eq!(refused.message(), "etcdserver: too many requests");
         for what in ["\"slow\"", "5 requests a second", OWNER, "ask again in"] {
-            assert!(refused.message().contains(what), "{refused}");
+            assert!(reason(&refused).contains(what), "{refused}");
         }
         let wait = refused.metadata().get("grpc-retry-pushback-ms").unwrap();
         let wait: u64 = wait.to_str().unwrap().parse().unwrap();
@@ -115,5 +228,28 @@ fn a_node_limits_the_request_rate_of_a_keyspace_and_says_when_to_retry() {
         for _ in 0..10 {
             slow.put("key", "1").await.unwrap();
         }
+    });
+}
+
+#[test]
+fn a_put_of_a_raised_size_limit_reaches_all_replicas() {
+    run(async |rng| {
+        const BYTES: usize = 10 << 20;
+        let cluster = Cluster::start_with(rng, |config| {
+            config.limits.request_bytes_max = BYTES;
+            config.storage.log_segment_bytes = 2 * BYTES as u64;
+        })
+        .await;
+        let mut kv = cluster.node(cluster.follower().await).kv();
+        kv.put(put_request("key", vec![b'v'; BYTES - 16]))
+            .await
+            .unwrap();
+        let refused = kv.put(put_request("key", vec![b'v'; BYTES])).await;
+        assert_refused(
+            refused,
+            Code::InvalidArgument,
+            "etcdserver: request is too large",
+        );
+        cluster.same_hash(&[1, 2, 3]).await;
     });
 }

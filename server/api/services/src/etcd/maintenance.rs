@@ -1,16 +1,13 @@
 //! etcd's Maintenance service: status, alarms, hashes, snapshots and leadership.
 //!
-//! Status and alarms describe the node that is asked. A node without a replica forwards a hash or a snapshot.
+//! The status describes the node that is asked. A node without a replica forwards a hash or a snapshot.
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{sync::Arc, time::Instant};
 
-use holdfast_consensus::{
-    group::{Group, HandOverError},
-    raft::{Broken, NodeId},
-};
+use holdfast_consensus::group::{Group, HandOverError};
 use holdfast_mvcc as mvcc;
 use holdfast_proto::etcdserverpb::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
+    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
     DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
     MoveLeaderRequest, MoveLeaderResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
     StatusRequest, StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
@@ -18,7 +15,9 @@ use holdfast_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status, codegen::BoxStream};
 
+pub(crate) use super::alarms::of_nodes as known_alarms;
 use super::{
+    alarms,
     kv::large_reads::{self, LargeReads},
     version,
 };
@@ -66,6 +65,19 @@ impl MaintenanceService {
         })
     }
 
+    /// Returns the alarms in the text format of etcd's status.
+    fn alarm_lines(&self, keyspace: &str) -> Vec<String> {
+        let alarms = alarms::all(&self.context, keyspace).into_iter();
+        let lines = alarms.map(|it| {
+            format!(
+                "memberID:{} alarm:{} ",
+                it.member_id,
+                it.alarm().as_str_name()
+            )
+        });
+        lines.collect()
+    }
+
     /// Builds this node's status for a keyspace that has no replica here.
     async fn status_without_replica(&self, keyspace: &str, why: &str) -> StatusResponse {
         let header = self.context.header_if_known(keyspace).await;
@@ -78,7 +90,7 @@ impl MaintenanceService {
             header: Some(header),
             leader: leader.unwrap_or(0),
             raft_term: header.raft_term,
-            errors: vec![why.to_owned()],
+            errors: [vec![why.to_owned()], self.alarm_lines(keyspace)].concat(),
             ..versions()
         }
     }
@@ -93,41 +105,10 @@ fn versions() -> StatusResponse {
     }
 }
 
-/// Returns the NOSPACE and CORRUPT alarms that node `this` knows for the members of a group.
-pub(crate) fn known_alarms(this: NodeId, group: &Group) -> Vec<AlarmMember> {
-    let disk_space = group.raft().disk_space();
-    // A node knows the state of the followers only while it is their leader.
-    let (mut short, broken) = if group.leadership().borrow().leader == Some(this) {
-        (disk_space.short_peers(), group.raft().lost_acks())
-    } else {
-        Default::default()
-    };
-    if disk_space.is_short() {
-        short.insert(this);
-    }
-    alarms(short, &broken)
-}
-
 /// Returns whether `text` has the form `X.Y` or `X.Y.Z`.
 fn is_version(text: &str) -> bool {
     let mut numbers = text.split('.');
     matches!(numbers.clone().count(), 2 | 3) && numbers.all(|n| n.parse::<u32>().is_ok())
-}
-
-/// Builds the list of alarms:
-/// - NOSPACE for each node in `short`, whose disk is nearly full. A node knows this about itself, and a leader also
-///   about its followers.
-/// - CORRUPT for each node in `broken`, whose log lacks entries that it had acknowledged to this leader.
-fn alarms(short: BTreeSet<NodeId>, broken: &[Broken]) -> Vec<AlarmMember> {
-    let of = |alarm: AlarmType| {
-        move |member_id| AlarmMember {
-            member_id,
-            alarm: alarm.into(),
-        }
-    };
-    let short = short.into_iter().map(of(AlarmType::Nospace));
-    let broken = broken.iter().map(|broken| broken.node);
-    short.chain(broken.map(of(AlarmType::Corrupt))).collect()
 }
 
 /// Transfers the leadership at a client's request. Returns the new leader.
@@ -159,26 +140,24 @@ impl Maintenance for MaintenanceService {
             decided.await.map_err(status::refused)?;
         }
         let replica = self.replica(&request).await?;
-        // Alarms describe nodes, so without a replica use the `system` group, which every node runs.
-        let group = replica.clone().ok();
-        let group = group.or_else(|| self.context.registry.system());
-        if request.get_ref().action() == AlarmAction::Activate {
-            return Err(status::unsupported("raising an alarm by hand"));
-        }
-        // An alarm clears itself when its cause ends, so a request to deactivate one does nothing.
-        let asked = request.get_ref();
-        let mut alarms = match (asked.action(), group) {
-            (AlarmAction::Get, Some(group)) => known_alarms(self.context.config.node.id, &group),
-            _ => Vec::new(),
+        let keyspace = replica
+            .as_ref()
+            .map_or_else(String::as_str, |it| it.keyspace());
+        let (context, asked) = (&*self.context, request.get_ref());
+        alarms::refresh(context, keyspace).await;
+        let alarms = if asked.action() == AlarmAction::Get {
+            let mut alarms = alarms::all(context, keyspace);
+            let corrupt = context.integrity.corrupt_nodes().into_iter();
+            alarms.extend(corrupt.map(|node| alarms::alarm(node, AlarmType::Corrupt)));
+            alarms.retain(|it| asked.alarm() == AlarmType::None || it.alarm == asked.alarm);
+            alarms
+        } else {
+            let alarm = alarms::alarm(asked.member_id, asked.alarm());
+            let is_raised = asked.action() == AlarmAction::Activate;
+            let deadline = context::deadline(request.metadata());
+            let is_set = alarms::set(context, keyspace, alarm, is_raised, deadline).await?;
+            Vec::from_iter(is_set.then_some(alarm))
         };
-        if asked.action() == AlarmAction::Get {
-            let alarm = AlarmType::Corrupt.into();
-            let corrupt = self.context.integrity.corrupt_nodes().into_iter();
-            alarms.extend(corrupt.map(|member_id| AlarmMember { member_id, alarm }));
-        }
-        if asked.alarm() != AlarmType::None {
-            alarms.retain(|alarm| alarm.alarm == asked.alarm);
-        }
         Ok(Response::new(AlarmResponse {
             header: self.header(&replica).await,
             alarms,
@@ -219,12 +198,7 @@ impl Maintenance for MaintenanceService {
         } else if leader.is_none() {
             errors.push("etcdserver: no leader".to_string());
         }
-        let alarms = known_alarms(self.context.config.node.id, &group).into_iter();
-        // Use etcd's text format for alarms.
-        errors.extend(alarms.map(|alarm| {
-            let (id, alarm) = (alarm.member_id, alarm.alarm().as_str_name());
-            format!("memberID:{id} alarm:{alarm} ")
-        }));
+        errors.extend(self.alarm_lines(group.keyspace()));
         let broken = group.raft().lost_acks();
         errors.extend(broken.iter().map(|broken| format!("holdfast: {broken}")));
         let term = state.leadership.term;
@@ -310,33 +284,5 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(MoveLeaderResponse {
             header: self.header(&replica).await,
         }))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use holdfast_consensus::raft::Reach;
-
-    use super::*;
-
-    #[test]
-    fn a_full_disk_and_lost_entries_raise_different_alarms() {
-        let lost = Broken {
-            node: 3,
-            group: 1,
-            acked: Reach { term: 2, index: 9 },
-            conflict: 5,
-        };
-        let alarm = |member_id, alarm: AlarmType| AlarmMember {
-            member_id,
-            alarm: alarm.into(),
-        };
-        let nospace = |node| alarm(node, AlarmType::Nospace);
-        let corrupt = |node| alarm(node, AlarmType::Corrupt);
-        assert_eq!(alarms([].into(), &[]), []);
-        assert_eq!(
-            alarms([1, 3].into(), &[lost]),
-            [nospace(1), nospace(3), corrupt(3)]
-        );
     }
 }
