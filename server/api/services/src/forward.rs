@@ -44,10 +44,9 @@ use http::{HeaderMap, HeaderValue, Request, Response, header};
 use http_body::{Frame, SizeHint};
 use http_body_util::{BodyExt, Full, Limited};
 use prost::Message;
-use tokio::sync::OwnedSemaphorePermit;
 use tonic::{Code, Status, body::Body};
 
-use self::no_replica::Elsewhere;
+use self::{connections::Place, no_replica::Elsewhere};
 use super::{
     access::AnsweredByPeer,
     context::{ServiceContext, wants_leader},
@@ -223,10 +222,10 @@ impl ServiceContext {
         frame: Bytes,
         deadline: Option<Instant>,
     ) -> Result<Response<Body>, Status> {
-        let Some((place, _room)) = self.forwarder.enter(frame.len()) else {
+        let kind = Kind::of(path, &frame);
+        let Some((place, _room)) = self.forwarder.enter(path, kind, &frame) else {
             return Err(status::group(&GroupError::Overloaded));
         };
-        let kind = Kind::of(path, &frame);
         if kind == Kind::Near && self.will_answer_stale_reads(elsewhere.keyspace()) {
             return Err(self.unknown_keyspace(elsewhere.keyspace()));
         }
@@ -241,7 +240,7 @@ impl ServiceContext {
         let mut outcome_unknown = false;
         loop {
             for node in self.candidates(elsewhere.keyspace(), kind) {
-                let call = call(path, &headers, &frame, deadline);
+                let call = place.route(call(path, &headers, &frame, deadline));
                 let answered = tokio::select! {
                     // Prefer a response that has already arrived, even if the node is now suspected.
                     biased;
@@ -445,7 +444,7 @@ fn timeout(left: Duration) -> HeaderValue {
 struct ForwardedBody {
     body: Body,
     /// Counts the request against the limit on forwarded requests until the whole response is sent.
-    _place: OwnedSemaphorePermit,
+    _place: Place,
 }
 
 impl http_body::Body for ForwardedBody {

@@ -126,6 +126,16 @@ pub const LISTING_PIN_MAX: Duration = Duration::from_secs(60);
 
 /// Requests that this node has forwarded and whose responses are not completely sent. At the bound: refused at once.
 pub const PASSED_REQUESTS_MAX: usize = 4096;
+/// Those of the forwarded requests whose response can be large. At the bound: refused at once, so that slow readers
+/// leave capacity for writes and keep-alives.
+pub const PASSED_READS_MAX: usize = PASSED_REQUESTS_MAX / 4 * 3;
+/// Those of these reads that get a full flow control window. They cannot fill the window of their connection. At the
+/// bound: a read uses another connection, with a small window for each stream.
+pub const PASSED_WIDE_READS_MAX: usize =
+    (PEER_CONNECTION_WINDOW_BYTES / PEER_STREAM_WINDOW_BYTES) as usize / 4 * 3;
+const _: () = assert!(
+    PASSED_READS_MAX * NARROW_WINDOW_BYTES as usize <= PEER_CONNECTION_WINDOW_BYTES as usize
+);
 /// Total bytes of forwarded requests that have no response yet. At the bound: refused at once.
 pub const PASSED_BYTES_MAX: usize = 64 * MIB as usize;
 /// Delay before forwarding is retried after every replica has failed to answer.

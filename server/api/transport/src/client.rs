@@ -65,6 +65,7 @@ pub(super) struct PeerConnection {
     heartbeats: Link<Heartbeats>,
     forwards: Link<Forwards>,
     pub(super) calls: Calls,
+    pub(super) narrow_calls: Calls,
     pub(super) watches: Calls,
 }
 
@@ -208,6 +209,7 @@ impl PeerConnection {
                 .max_encoding_message_size(message_max)
         };
         let client = connect();
+        let narrow = (endpoint.clone()).initial_stream_window_size(limits::NARROW_WINDOW_BYTES);
         let batch_bytes_max = limits::FORWARD_BATCH_BYTES_MAX as usize;
         Ok(Self {
             heartbeats: Link::new(
@@ -229,6 +231,7 @@ impl PeerConnection {
             unreached: Arc::default(),
             snapshots: connect(),
             calls: Calls::new(dialer.channel(&endpoint), Signature::new(sender, peer.id)),
+            narrow_calls: Calls::new(dialer.channel(&narrow), Signature::new(sender, peer.id)),
             watches: for_watches(endpoint, dialer, Signature::new(sender, peer.id)),
         })
     }

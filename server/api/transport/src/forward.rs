@@ -44,7 +44,10 @@ impl GrpcTransport {
             Some(parent) => request.headers_mut().insert(TRACEPARENT, parent),
             None => request.headers_mut().remove(TRACEPARENT),
         };
-        let calls = self.member(to)?.calls.clone();
+        let calls = match request.extensions().get::<Narrow>() {
+            Some(Narrow) => self.member(to)?.narrow_calls.clone(),
+            None => self.member(to)?.calls.clone(),
+        };
         call(calls, to, request).await
     }
 }
@@ -90,3 +93,7 @@ fn was_never_sent(error: &(dyn Error + 'static)) -> bool {
 /// A request extension that marks a client request as forwarded by another node.
 #[derive(Clone, Copy)]
 pub struct Forwarded;
+
+/// A request extension that sends a call over the connection whose streams have small flow control windows.
+#[derive(Clone, Copy)]
+pub struct Narrow;

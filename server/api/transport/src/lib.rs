@@ -50,7 +50,7 @@ pub use tonic::transport::Error as AddressError;
 
 pub use self::{
     client::GrpcTransport,
-    forward::Forwarded,
+    forward::{Forwarded, Narrow},
     gate::Gate,
     hello::{DataLoss, Introduction},
     port::PeerPort,

@@ -49,6 +49,10 @@ pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 * MIB as u32;
 /// unread bytes use memory.
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 64 * PEER_STREAM_WINDOW_BYTES;
 
+/// HTTP/2 flow control window of a forwarded read while many others are in flight. The windows of all such reads fit
+/// into the connection's window, so a slow client blocks no other.
+pub const NARROW_WINDOW_BYTES: u32 = 128 * 1024;
+
 /// Timeout of the startup handshake with a peer. After it the handshake is sent again.
 pub const HELLO_WAIT_MAX: Duration = Duration::from_secs(2);
 /// After a quorum has confirmed a starting node's data, the node waits for objections from the other members until this

@@ -1,18 +1,63 @@
 //! Holds the connections for forwarded requests, and bounds the number and the bytes of these requests.
 //!
 //! A request beyond a bound is refused at once. The parent module chooses the node and sends the request.
+//!
+//! The response to a slow client stays in the flow control window of its stream. So reads that can be large get only a
+//! part of the requests, and a part of the window of the connection. They never block another request.
 
-use holdfast_transport::GrpcTransport;
 use std::sync::Arc;
 
+use bytes::Bytes;
+use holdfast_proto::{
+    etcdserverpb::{RangeRequest, TxnRequest},
+    framing::PREFIX_BYTES,
+};
+use holdfast_transport::{GrpcTransport, Narrow};
+use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::limits;
+use super::{Kind, LEASE_LEASES, LEASE_TIME_TO_LIVE, RANGE, RANGE_STREAM, SNAPSHOT, TXN};
+use crate::{etcd::kv::read_shape::ReadShape, limits};
+
+/// The reservations of a forwarded request, to hold until its response is sent.
+pub(super) struct Place {
+    _request: OwnedSemaphorePermit,
+    read: Option<OwnedSemaphorePermit>,
+    wide: Option<OwnedSemaphorePermit>,
+}
+
+impl Place {
+    /// Chooses the connection of a call.
+    pub(super) fn route<B>(&self, mut call: http::Request<B>) -> http::Request<B> {
+        if self.read.is_some() && self.wide.is_none() {
+            call.extensions_mut().insert(Narrow);
+        }
+        call
+    }
+}
+
+/// Returns whether a call is a read whose response can be large. A compressed message is not decoded.
+fn can_be_large(path: &str, kind: Kind, frame: &Bytes) -> bool {
+    let is_plain = frame.first() == Some(&0) && frame.len() >= PREFIX_BYTES;
+    let message = || is_plain.then(|| frame.slice(PREFIX_BYTES..));
+    let shape = match path {
+        _ if kind == Kind::Write => return false,
+        RANGE => {
+            message().and_then(|it| Some(ReadShape::of_range(&RangeRequest::decode(it).ok()?)))
+        }
+        TXN => message().and_then(|it| Some(ReadShape::of_txn(&TxnRequest::decode(it).ok()?))),
+        RANGE_STREAM | SNAPSHOT | LEASE_LEASES | LEASE_TIME_TO_LIVE => None,
+        _ => return false,
+    };
+    !shape.is_some_and(ReadShape::is_small)
+}
 
 /// The connections and the budget for forwarded requests.
 pub struct Forwarder {
     pub(crate) peers: Arc<GrpcTransport>,
     requests: Arc<Semaphore>,
+    reads: Arc<Semaphore>,
+    wide_reads: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
 }
 
@@ -22,18 +67,31 @@ impl Forwarder {
         Self {
             peers,
             requests: Arc::new(Semaphore::new(limits::PASSED_REQUESTS_MAX)),
+            reads: Arc::new(Semaphore::new(limits::PASSED_READS_MAX)),
+            wide_reads: Arc::new(Semaphore::new(limits::PASSED_WIDE_READS_MAX)),
             bytes: Arc::new(Semaphore::new(limits::PASSED_BYTES_MAX)),
         }
     }
 
-    /// Reserves capacity to forward a request, without waiting. Returns a request permit, to hold until the response is
-    /// sent, and a permit for the bytes, to hold until the response arrives.
-    pub(crate) fn enter(
+    /// Reserves capacity to forward a request, without waiting. Also returns a permit for the bytes, to hold until the
+    /// response arrives.
+    pub(super) fn enter(
         &self,
-        bytes: usize,
-    ) -> Option<(OwnedSemaphorePermit, OwnedSemaphorePermit)> {
-        let bytes = u32::try_from(bytes.min(limits::PASSED_BYTES_MAX)).ok()?;
-        let place = self.requests.clone().try_acquire_owned().ok()?;
+        path: &str,
+        kind: Kind,
+        frame: &Bytes,
+    ) -> Option<(Place, OwnedSemaphorePermit)> {
+        let take = |permits: &Arc<Semaphore>| permits.clone().try_acquire_owned().ok();
+        let mut place = Place {
+            _request: take(&self.requests)?,
+            read: None,
+            wide: None,
+        };
+        if can_be_large(path, kind, frame) {
+            place.read = Some(take(&self.reads)?);
+            place.wide = take(&self.wide_reads);
+        }
+        let bytes = u32::try_from(frame.len().min(limits::PASSED_BYTES_MAX)).ok()?;
         let bytes_permit = self.bytes.clone().try_acquire_many_owned(bytes).ok()?;
         Some((place, bytes_permit))
     }
