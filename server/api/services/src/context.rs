@@ -204,13 +204,22 @@ impl ServiceContext {
         Ok(group)
     }
 
-    /// Returns the keyspace that a request names in its metadata, or else in its host name. Without either, returns
-    /// `default`.
+    /// Returns the keyspace of a request that has passed the gate.
     pub(super) fn named<'a>(
         &self,
         headers: &'a HeaderMap,
         extensions: &'a Extensions,
     ) -> Result<&'a str, Status> {
+        let name = self.name_in(headers, extensions)?;
+        Ok(name.unwrap_or(holdfast_keyspace::DEFAULT))
+    }
+
+    /// Returns the keyspace that a request names in its metadata, or else in its host name.
+    pub(super) fn name_in<'a>(
+        &self,
+        headers: &'a HeaderMap,
+        extensions: &'a Extensions,
+    ) -> Result<Option<&'a str>, Status> {
         let name = match headers.get(KEYSPACE) {
             Some(name) => {
                 let name = name.to_str();
@@ -221,8 +230,7 @@ impl ServiceContext {
                 let domains = &self.config.node.keyspace_domains;
                 planted!(AuthorityFallsBack => return Ok(authority
                     .and_then(|authority| authority.keyspace(domains))
-                    .filter(|name| self.keyspaces.by_name(name).is_some())
-                    .unwrap_or(holdfast_keyspace::DEFAULT)));
+                    .filter(|name| self.keyspaces.by_name(name).is_some())));
                 authority.and_then(|authority| authority.keyspace(domains))
             }
         };
@@ -230,18 +238,18 @@ impl ServiceContext {
             Some(holdfast_keyspace::SYSTEM) => {
                 Err(status::reserved_keyspace(holdfast_keyspace::SYSTEM))
             }
-            name => Ok(name.unwrap_or(holdfast_keyspace::DEFAULT)),
+            name => Ok(name),
         }
     }
 
     /// Returns the keyspace name of an HTTP request that has not reached a service yet. Returns an empty string if the
     /// name is refused.
-    pub(super) fn named_by<B>(&self, request: &mut http::Request<B>) -> String {
+    pub(super) fn named_by<B>(&self, request: &mut http::Request<B>) -> Option<String> {
         if let Some(authority) = Authority::of(request) {
             request.extensions_mut().insert(authority);
         }
-        let name = self.named(request.headers(), request.extensions());
-        name.unwrap_or_default().to_owned()
+        let name = self.name_in(request.headers(), request.extensions());
+        name.unwrap_or(Some("")).map(str::to_owned)
     }
 
     /// Returns the group of a request after checking that the caller may use all keys of the request.

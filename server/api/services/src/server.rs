@@ -358,7 +358,7 @@ where
             let keyspace = context.named_by(&mut request);
             Ok(context
                 .access
-                .guard(Port::Peers, &keyspace, request, serve)
+                .guard(Port::Peers, keyspace.as_deref(), request, serve)
                 .await)
         };
         match span {

@@ -2,15 +2,17 @@
 //! extensions.
 
 use std::{
+    borrow::Cow,
     fmt::Display,
     net::SocketAddr,
     sync::{Arc, LazyLock},
 };
 
 use holdfast_access::{
-    Client, Exceeded, Held, Identity, Quotas, Refusal, Resource,
+    Client, Exceeded, Held, Identity, Policy, Quotas, Refusal, Resource,
     audit::{self, Entry},
 };
+use holdfast_keyspace::DEFAULT;
 use holdfast_monitor::clients::{Clients, Listed};
 use http::{Extensions, HeaderValue};
 use parking_lot::Mutex;
@@ -76,6 +78,8 @@ pub(crate) struct Caller {
     /// callers.
     pub unverified: Option<Refusal>,
     pub excuses: Arc<Excuses>,
+    /// The keyspace that the gate chose, if the request named none.
+    pub(super) implied_keyspace: Option<Cow<'static, str>>,
 }
 
 impl Caller {
@@ -83,6 +87,19 @@ impl Caller {
     pub fn of(extensions: &Extensions) -> &Arc<Self> {
         static ANONYMOUS: LazyLock<Arc<Caller>> = LazyLock::new(Arc::default);
         extensions.get().unwrap_or(&ANONYMOUS)
+    }
+
+    /// Fails if the request named no keyspace, and `policy` would now choose another one for it.
+    pub fn check_keyspace(&self, policy: &Policy) -> Result<(), Refusal> {
+        let Some(implied) = self.implied_keyspace.as_deref() else {
+            return Ok(());
+        };
+        let is_same = implied == policy.default_keyspace(&self.identity).unwrap_or(DEFAULT);
+        // A user who was deleted gets the usual refusal from the check of its permissions.
+        if is_same || policy.grants(&self.identity).is_err() {
+            return Ok(());
+        }
+        Err(Refusal::DefaultKeyspaceChanged)
     }
 
     /// Records the subject of the request, such as a user or a member, in its audit entry. Do not pass keys.

@@ -1,9 +1,13 @@
 //! The gate, which is the first step of every gRPC call on both ports. It identifies the caller, applies rate limits,
 //! checks the permission for the method, and starts the audit line.
 //!
+//! A request that names no keyspace gets the default keyspace of its user here, as metadata. So services and other nodes
+//! treat it like a request that named it.
+//!
 //! The gate reads only the headers. The body of a refused request is never parsed or kept.
 
 use std::{
+    borrow::Cow,
     sync::Arc,
     time::{Instant, SystemTime},
 };
@@ -14,7 +18,7 @@ use holdfast_access::{
     audit::{self, Entry},
 };
 use holdfast_keyspace::DEFAULT;
-use holdfast_proto::metadata::{CALLER, CALLER_ADDRESS, TOKEN};
+use holdfast_proto::metadata::{CALLER, CALLER_ADDRESS, KEYSPACE, TOKEN};
 use http::{HeaderMap, HeaderValue, Request, Response, header::AUTHORIZATION, request::Parts};
 use tonic::{Status, body::Body};
 
@@ -43,6 +47,21 @@ pub(crate) enum Port<'a> {
 #[derive(Clone, Copy)]
 pub(crate) struct AnsweredByPeer;
 
+/// The sender of a request and its keyspace, according to one version of the policy.
+struct Claim<'a> {
+    identity: Identity,
+    /// The keyspace that the request names.
+    named: Option<&'a str>,
+    /// The default keyspace of the user. Set only if the request names none.
+    of_user: Option<String>,
+}
+
+impl Claim<'_> {
+    fn keyspace(&self) -> &str {
+        self.named.or(self.of_user.as_deref()).unwrap_or(DEFAULT)
+    }
+}
+
 fn token_in(headers: &HeaderMap) -> Option<&HeaderValue> {
     headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION))
 }
@@ -60,11 +79,11 @@ impl Access {
     }
 
     /// Checks a request's identity, rate limits and permission for the method. Calls `serve` if they pass, and
-    /// otherwise returns the refusal.
+    /// otherwise returns the refusal. `named` is the keyspace that the request names.
     pub(crate) async fn guard<B, A, F>(
         &self,
         port: Port<'_>,
-        keyspace: &str,
+        named: Option<&str>,
         request: Request<B>,
         serve: impl FnOnce(Request<B>) -> F,
     ) -> Response<A>
@@ -82,22 +101,24 @@ impl Access {
         let (mut head, body) = request.into_parts();
         let excuses = head.extensions.get::<Arc<Excuses>>();
         let excuses = excuses.cloned().unwrap_or_default();
-        let audited = self.audited(port, method, keyspace, &head.headers);
-        let note = |identity: &Identity| {
+        // The client may cancel during any wait below, so first identify it with the local copy of the policy.
+        let claim = self.claim(port, &self.policies.known(), named, &head.headers);
+        let audited = self.audited(port, method, claim.keyspace(), &head.headers);
+        let note = |claim: &Claim<'_>| {
             let reaches = self
                 .policies
                 .known()
-                .check(identity, |it| it.reaches(keyspace));
+                .check(&claim.identity, |it| it.reaches(claim.keyspace()));
             excuses.set_outsider(reaches.is_err());
             if let Some(audited) = &audited {
-                audited.entry.lock().user = identity.user().cloned();
+                let mut entry = audited.entry.lock();
+                entry.user = claim.identity.user().cloned();
+                claim.keyspace().clone_into(&mut entry.keyspace);
             }
         };
-        // The client may cancel during any wait below, so first identify it with the local copy of the policy.
-        let claimed = self.identify(port, &self.policies.known(), &head.headers);
-        note(&claimed);
+        note(&claim);
         let closed = match port {
-            Port::Clients(origin) if self.unverified(&claimed).is_some() => {
+            Port::Clients(origin) if self.unverified(&claim.identity).is_some() => {
                 Some(origin.valve.close())
             }
             Port::Clients(origin) => {
@@ -106,8 +127,15 @@ impl Access {
             }
             Port::Peers => None,
         };
-        let (identity, admitted) = self.admit(port, method.1, keyspace, &head.headers).await;
-        note(&identity);
+        let (claim, admitted) = self.admit(port, method.1, claim, &head.headers).await;
+        note(&claim);
+        let (identity, of_user) = (claim.identity, claim.of_user);
+        if let Some(keyspace) = &of_user {
+            // A name that is no valid metadata becomes an unknown keyspace, and not `default`.
+            let name = HeaderValue::from_str(keyspace).unwrap_or(HeaderValue::from_static(""));
+            head.headers.insert(KEYSPACE, name);
+        }
+        let implied = of_user.map_or(Cow::Borrowed(DEFAULT), Cow::Owned);
         let is_open = matches!(method.1, Who::Anyone | Who::Watcher);
         let has_token = matches!(
             identity,
@@ -125,6 +153,7 @@ impl Access {
             },
             unverified: is_open.then(|| self.unverified(&identity)).flatten(),
             excuses,
+            implied_keyspace: named.is_none().then_some(implied),
             identity,
         });
         // Refused requests count against the rate limits too, so that guessing credentials is also limited.
@@ -203,41 +232,66 @@ impl Access {
         }
     }
 
-    async fn admit(
+    fn claim<'a>(
+        &self,
+        port: Port<'_>,
+        policy: &Policy,
+        named: Option<&'a str>,
+        headers: &HeaderMap,
+    ) -> Claim<'a> {
+        let identity = self.identify(port, policy, headers);
+        let of_user = named.is_none().then(|| policy.default_keyspace(&identity));
+        Claim {
+            of_user: of_user.flatten().map(str::to_owned),
+            identity,
+            named,
+        }
+    }
+
+    /// Returns the default keyspace of the user of a request that has not reached the gate yet.
+    pub(crate) fn default_keyspace(&self, origin: &Origin, headers: &HeaderMap) -> Option<String> {
+        if !self.policies.has_default_keyspaces() {
+            return None;
+        }
+        let claim = self.claim(Port::Clients(origin), &self.policies.known(), None, headers);
+        claim.of_user
+    }
+
+    /// Checks the permission for a method. Returns the claim according to the policy that has decided.
+    async fn admit<'a>(
         &self,
         port: Port<'_>,
         who: Who,
-        keyspace: &str,
+        mut claim: Claim<'a>,
         headers: &HeaderMap,
-    ) -> (Identity, Result<(), Status>) {
+    ) -> (Claim<'a>, Result<(), Status>) {
         let confirmed = match who {
             Who::Anyone => Ok(()),
             Who::Observer | Who::RootObserver => self.policies.confirm_any().await,
+            Who::Rescuer => self.policies.confirm_if_possible().await,
             Who::Watcher | Who::User | Who::Root => self.policies.confirm().await,
         };
         if confirmed.is_err() {
-            return (
-                self.identify(port, &self.policies.known(), headers),
-                confirmed,
-            );
+            let known = self.claim(port, &self.policies.known(), claim.named, headers);
+            return (known, confirmed);
         }
-        let mut identity = Identity::Anonymous;
         let decided = self.policies.decide(|policy| {
-            identity = self.identify(port, policy, headers);
+            claim = self.claim(port, policy, claim.named, headers);
+            let (identity, keyspace) = (&claim.identity, claim.keyspace());
             match who {
                 Who::Anyone => Ok(()),
-                Who::Watcher | Who::Observer => policy.check(&identity, |_| true),
+                Who::Watcher | Who::Observer => policy.check(identity, |_| true),
                 // Some requests name no key, such as the grant of a lease. etcd allows them to every user.
                 Who::User => {
-                    policy.check(&identity, |it| keyspace == DEFAULT || it.reaches(keyspace))
+                    policy.check(identity, |it| keyspace == DEFAULT || it.reaches(keyspace))
                 }
-                Who::Root | Who::RootObserver => policy.check_root(&identity),
+                Who::Root | Who::RootObserver | Who::Rescuer => policy.check_root(identity),
             }
         });
         let decided: Result<(), Refusal> = decided.await;
         match who {
-            Who::Watcher => (identity, Ok(())),
-            _ => (identity, decided.map_err(status::refused)),
+            Who::Watcher => (claim, Ok(())),
+            _ => (claim, decided.map_err(status::refused)),
         }
     }
 

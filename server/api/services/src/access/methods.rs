@@ -2,7 +2,7 @@
 
 use holdfast_config::AuditKind::{self, Admin, Auth, Read, Status, Write};
 
-use self::Who::{Anyone, Observer, Root, RootObserver, User, Watcher};
+use self::Who::{Anyone, Observer, Rescuer, Root, RootObserver, User, Watcher};
 
 /// Who may call a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +21,9 @@ pub(super) enum Who {
     /// A user with the role `root`. The node's copy of the auth policy may be stale, so the call works without a
     /// quorum.
     RootObserver,
+    /// A user with the role `root`. The node's copy of the auth policy may be stale only while no quorum confirms it,
+    /// so that the data can be saved then.
+    Rescuer,
 }
 
 /// A gRPC method's path, who may call the method, and its category in the audit log.
@@ -75,7 +78,7 @@ const METHODS: &[Method] = &[
     ("/etcdserverpb.Maintenance/Defragment", Root, Admin),
     ("/etcdserverpb.Maintenance/Hash", Root, Admin),
     ("/etcdserverpb.Maintenance/HashKV", Root, Admin),
-    ("/etcdserverpb.Maintenance/Snapshot", Root, Admin),
+    ("/etcdserverpb.Maintenance/Snapshot", Rescuer, Admin),
     ("/etcdserverpb.Maintenance/MoveLeader", Root, Admin),
     ("/etcdserverpb.Maintenance/Downgrade", Root, Admin),
     ("/holdfast.v1.Admin/Nodes", Observer, Status),
@@ -88,7 +91,7 @@ const METHODS: &[Method] = &[
     ("/holdfast.v1.Admin/DebugDropGroups", Root, Admin),
     ("/holdfast.v1.Admin/DebugStopGroups", Root, Admin),
     ("/holdfast.v1.Admin/DebugStartGroups", Root, Admin),
-    ("/holdfast.v1.Backups/Accounts", Root, Admin),
+    ("/holdfast.v1.Backups/Accounts", Rescuer, Admin),
     ("/holdfast.v1.Backups/BeginRestore", Root, Admin),
     ("/holdfast.v1.Backups/Restore", Root, Admin),
     ("/holdfast.v1.Backups/RaiseRevision", Root, Admin),
@@ -124,6 +127,8 @@ const METHODS: &[Method] = &[
     ("/holdfast.v1.Placement/Explain", Observer, Status),
     ("/holdfast.v1.Placement/WhatIf", Observer, Status),
     ("/holdfast.v1.Tokens/RotateSecret", Root, Auth),
+    ("/holdfast.v1.Users/SetDefaultKeyspace", Root, Auth),
+    ("/holdfast.v1.Users/GetDefaultKeyspace", Observer, Auth),
     ("/grpc.health.v1.Health/Check", Anyone, Status),
     ("/grpc.health.v1.Health/Watch", Anyone, Status),
     (

@@ -113,6 +113,8 @@ impl Access {
         if ask(&self.policies.known()).is_ok() {
             return Ok(());
         }
+        // A newer policy may also choose another keyspace, and must then allow nothing in this one.
+        let ask = |policy: &Policy| ask(policy).and_then(|()| caller.check_keyspace(policy));
         caller.excuses.during(self.policies.decide(ask)).await
     }
 

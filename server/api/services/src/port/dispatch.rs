@@ -77,7 +77,7 @@ where
         let serve = |request| self.admitted(request, json);
         let keyspace = self.context.named_by(&mut request);
         let access = &self.context.access;
-        let answer = pin!(access.guard(Port::Clients(origin), &keyspace, request, serve));
+        let answer = pin!(access.guard(Port::Clients(origin), keyspace.as_deref(), request, serve));
         let response = match call.as_ref().and_then(Call::span) {
             Some(span) => span.around(answer).await,
             None => answer.await,

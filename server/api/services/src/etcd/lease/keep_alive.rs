@@ -147,7 +147,10 @@ impl Keyspace {
     /// Renews a batch of leases. Retries while the keyspace is unavailable, up to the default request timeout.
     async fn renew(&self, ids: Vec<i64>) -> Result<Answers, Status> {
         let has_token = self.context.access.check_token(&self.caller);
-        has_token.map_err(status::refused)?;
+        let is_same = self
+            .caller
+            .check_keyspace(&self.context.access.policies.known());
+        has_token.and(is_same).map_err(status::refused)?;
         let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
         loop {
             let answers = self.renew_once(&ids, deadline).await;

@@ -163,7 +163,8 @@ impl Session {
                 () = source.ready() => self.deliver(source).await,
                 _ = policies.changed() => {
                     self.end_forbidden(source);
-                    Ok(())
+                    let is_same = self.target.caller.check_keyspace(&self.checked);
+                    is_same.map_err(|changed| Interrupted::Fatal(status::refused(changed)))
                 }
                 next = requests.next(), if takes_requests => {
                     self.requests_ended = next.is_none();

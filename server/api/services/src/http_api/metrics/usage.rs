@@ -60,8 +60,12 @@ impl Usage {
             if let Some(authority) = Authority::of(request) {
                 request.extensions_mut().insert(authority);
             }
-            let keyspace = context.named(request.headers(), request.extensions());
-            context.monitor.traffic.meter(keyspace.ok()?)
+            let headers = request.headers();
+            let named = context.name_in(headers, request.extensions()).ok()?;
+            let of_user = || context.access.default_keyspace(origin, headers);
+            let of_user = named.is_none().then(of_user).flatten();
+            let keyspace = named.or(of_user.as_deref());
+            (context.monitor.traffic).meter(keyspace.unwrap_or(holdfast_keyspace::DEFAULT))
         });
         let (meter, headers) = (meter.flatten(), request.headers());
         let agent = || headers.get(USER_AGENT)?.to_str().ok();
