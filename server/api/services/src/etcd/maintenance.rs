@@ -15,7 +15,6 @@ use holdfast_proto::etcdserverpb::{
 };
 use tonic::{Request, Response, Status, codegen::BoxStream};
 
-pub(crate) use super::alarms::of_nodes as known_alarms;
 use super::{
     alarms,
     kv::large_reads::{self, LargeReads},

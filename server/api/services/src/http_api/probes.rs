@@ -18,7 +18,7 @@ use tonic::{Status, body::Body};
 use super::{JSON, TEXT, whole};
 use crate::{
     context::{Authority, ServiceContext},
-    etcd::maintenance,
+    etcd::alarms,
     forward::no_replica::Elsewhere,
     limits, status,
 };
@@ -167,7 +167,7 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Returns this node's own alarms. Alarms describe nodes, so any local group can supply them.
+    /// Returns the alarms of the keyspace, and those of this node, which any local group can supply.
     fn alarms(&self) -> Vec<AlarmType> {
         let group = self.group.clone();
         let Some(group) = group.or_else(|| self.context.registry.system()) else {
@@ -175,9 +175,12 @@ impl<'a> Target<'a> {
         };
         // A follower's alarm must not remove its healthy leader from a load balancer.
         let me = self.context.config.node.id;
-        let alarms = maintenance::known_alarms(me, &group).into_iter();
-        let own = alarms.filter(|alarm| alarm.member_id == me);
-        own.map(|alarm| alarm.alarm()).collect()
+        let mut all = alarms::of_nodes(me, &group);
+        all.retain(|alarm| alarm.member_id == me);
+        if let Ok(name) = &self.name {
+            all.extend(alarms::of_keyspace(self.context, name));
+        }
+        all.iter().map(|alarm| alarm.alarm()).collect()
     }
 
     async fn check(&self, check: Check) -> Result<(), String> {
