@@ -172,8 +172,9 @@ mod tests {
         for id in (0..streams).map(|n| 2 * n + 1) {
             for mut frame in [
                 frame(HEADERS, END_HEADERS, POST),
-                frame(DATA, 0, &[0, 0, 0, 0, 3]),
-                frame(DATA, 0, b"key"),
+                // All messages together fit the initial window of the connection.
+                frame(DATA, 0, &[0, 0, 0, 0, 1]),
+                frame(DATA, 0, b"k"),
                 frame(DATA, END_STREAM, &[]),
             ] {
                 frame[5..FRAME_HEADER].copy_from_slice(&id.to_be_bytes());

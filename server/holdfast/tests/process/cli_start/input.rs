@@ -217,12 +217,13 @@ fn etcd_flags_with_the_same_meaning_are_accepted() {
         "--listen-client-urls http://0.0.0.0:3379 --advertise-client-urls http://192.0.2.1:3379 \
          --listen-peer-urls http://0.0.0.0:3380 --initial-advertise-peer-urls http://192.0.2.1:3380 \
          --initial-cluster-token one --heartbeat-interval 100 --max-request-bytes 2097152 \
-         --max-txn-ops 7 --initial-cluster-state new",
+         --max-txn-ops 7 --initial-cluster-state new --experimental-watch-progress-notify-interval=1s",
     );
     let ours = flags(
         "--client-addr 0.0.0.0:3379 --advertise-client-url http://192.0.2.1:3379 \
          --peer-addr 0.0.0.0:3380 --advertise-peer-url http://192.0.2.1:3380 \
-         --cluster-name one --heartbeat-interval-ms 100 --request-bytes-max 2MiB --txn-ops-max 7",
+         --cluster-name one --heartbeat-interval-ms 100 --request-bytes-max 2MiB --txn-ops-max 7 \
+         --watch-progress-notify-interval 1s",
     );
     assert_eq!(accepted(&etcd), accepted(&ours));
 }
