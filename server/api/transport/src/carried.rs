@@ -10,10 +10,10 @@ use holdfast_consensus::raft::transport::{BoxFuture, BoxStream};
 use holdfast_proto::peer::{self, peer_client::PeerClient};
 use tonic::{Status, Streaming};
 
-use super::{link::Carried, signature::Calls};
+use super::{link::Carried, signature::Calls, traffic::Counted};
 use crate::limits;
 
-pub(super) type Client = PeerClient<Calls>;
+pub(super) type Client = PeerClient<Counted<Calls>>;
 
 /// A newtype for a boxed stream. With a bare trait object, the compiler cannot prove that the gRPC call is `Send`.
 pub(super) struct Messages<T>(pub(super) BoxStream<T>);

@@ -26,6 +26,7 @@ use super::{
     carried::{Client, Forwards, Heartbeats, Messages},
     link::Link,
     signature::{Calls, Sender, Signature},
+    traffic::{Counted, Traffic},
     trust::Trust,
     until_error,
 };
@@ -67,6 +68,7 @@ pub(super) struct PeerConnection {
     pub(super) calls: Calls,
     pub(super) narrow_calls: Calls,
     pub(super) watches: Calls,
+    pub(super) traffic: Traffic,
 }
 
 impl GrpcTransport {
@@ -111,6 +113,15 @@ impl GrpcTransport {
         *self.peers.write() = peers;
         self.addresses.send_replace(addresses);
         Ok(())
+    }
+
+    /// Returns the counters of each peer.
+    pub fn traffic(&self) -> Vec<(NodeId, Traffic)> {
+        let peers = self.peers.read();
+        peers
+            .iter()
+            .map(|(id, peer)| (*id, peer.traffic.clone()))
+            .collect()
     }
 
     /// Sends the startup handshake, in which the peer checks that this node has lost no data.
@@ -201,10 +212,11 @@ impl PeerConnection {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES);
+        let traffic = Traffic::default();
         let connect = || {
             let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
-            let channel = dialer.channel(&endpoint);
-            PeerClient::with_interceptor(channel, Signature::new(sender, peer.id))
+            let calls = Calls::new(dialer.channel(&endpoint), Signature::new(sender, peer.id));
+            PeerClient::new(Counted::client(calls, traffic.clone()))
                 .max_decoding_message_size(message_max)
                 .max_encoding_message_size(message_max)
         };
@@ -233,6 +245,7 @@ impl PeerConnection {
             calls: Calls::new(dialer.channel(&endpoint), Signature::new(sender, peer.id)),
             narrow_calls: Calls::new(dialer.channel(&narrow), Signature::new(sender, peer.id)),
             watches: for_watches(endpoint, dialer, Signature::new(sender, peer.id)),
+            traffic,
         })
     }
 }

@@ -40,6 +40,7 @@ pub mod server;
 mod signature;
 #[cfg(test)]
 mod tests;
+pub mod traffic;
 pub mod trust;
 
 use futures_util::Stream;

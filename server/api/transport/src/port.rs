@@ -26,7 +26,7 @@ use tonic::{
 };
 use tower::Service;
 
-use super::{Forwarded, PeerServer};
+use super::{Forwarded, PeerServer, traffic::Counted};
 use crate::limits;
 
 /// The services of the peer port, before it listens.
@@ -43,6 +43,9 @@ impl PeerPort {
             .max_decoding_message_size(limits::PEER_MESSAGE_BYTES_MAX as usize)
             // Replies to forwarded writes may be larger. The producers of all other replies bound their size.
             .max_encoding_message_size(usize::MAX);
+        let transport = gossip.transport.clone();
+        let traffic = move |from| Some(transport.peer(from).ok()?.traffic.clone());
+        let service = Counted::server(service, traffic);
         let routes = Routes::new(service).add_service(RostersServer::from_arc(gossip));
         Self { server, routes }
     }

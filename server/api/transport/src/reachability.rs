@@ -7,7 +7,7 @@
 //! address or the network works in only one direction.
 
 use std::{
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -87,6 +87,11 @@ async fn watch_one(transport: &GrpcTransport, peer: PeerAddress) -> Option<()> {
     loop {
         ticks.tick().await;
         let answer = transport.probe(peer.id).await;
+        if answer.is_err()
+            && let Ok(connection) = transport.peer(peer.id)
+        {
+            connection.traffic.failures.fetch_add(1, Ordering::Relaxed);
+        }
         let trouble = match &answer {
             Ok(()) => None,
             Err(TransportError::Refused { .. }) => Some(Trouble::Refuses),

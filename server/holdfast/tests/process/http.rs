@@ -240,6 +240,8 @@ fn probes_and_metrics_follow_the_quorum() {
                 "etcd_mvcc_db_total_size_in_bytes",
                 "etcd_network_client_grpc_sent_bytes_total",
                 r#"etcd_network_peer_round_trip_time_seconds_count{To="3"}"#,
+                r#"etcd_network_peer_sent_bytes_total{To="2"}"#,
+                r#"etcd_network_peer_received_bytes_total{From="3"}"#,
                 "etcd_server_leader_changes_seen_total",
                 "process_resident_memory_bytes",
             ] {
@@ -251,8 +253,18 @@ fn probes_and_metrics_follow_the_quorum() {
         })
         .await;
 
+        let failures = async |http: &mut Http| {
+            let series = r#"etcd_network_peer_sent_failures_total{To="2"}"#;
+            metric(&http.get("/metrics").await.1, series).unwrap()
+        };
+        let failures_before = failures(&mut other).await;
         cluster.node_mut(2).kill9();
         cluster.node_mut(3).kill9();
+        until("a failure is counted", PATIENCE, async || {
+            let now = failures(&mut other).await;
+            (now > failures_before).then_some(()).ok_or(now.to_string())
+        })
+        .await;
         until_health((503, r#"{"health":"false","reason":"RAFT NO LEADER"}"#)).await;
         let (status, body) = other.get("/readyz").await;
         assert_eq!(status, 503);

@@ -3,12 +3,16 @@
 //! etcd has one keyspace, so its gauges describe `default` and have no label. The gauges `holdfast_keyspace_*`
 //! describe every replica on this node.
 
-use std::time::UNIX_EPOCH;
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::UNIX_EPOCH,
+};
 
 use holdfast_consensus::group::Group;
 use holdfast_detector::State;
 use holdfast_host::Durations;
 use holdfast_keyspace::{DEFAULT, SYSTEM};
+use holdfast_transport::traffic::Traffic;
 use prometheus::{
     CounterVec, GaugeVec, Opts,
     core::Collector,
@@ -259,6 +263,7 @@ pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
         storage(&mut families, group);
     }
     node(&mut families, context);
+    traffic(&mut families, context);
     families.0.extend(context.integrity.metrics());
     families.0.extend(context.monitor.metrics());
     backups(&mut families, context);
@@ -311,6 +316,25 @@ fn storage(families: &mut Families, group: &Group) {
         "1 if free space is below the reserve.",
         Some(group.raft().disk_space().is_short().into()),
     );
+}
+
+fn traffic(families: &mut Families, context: &ServiceContext) {
+    let peers = context.gossip.transport.traffic();
+    let mut add = |name: &str, help: &str, label, read: fn(&Traffic) -> &AtomicU64| {
+        let opts = Opts::new(format!("etcd_network_peer_{name}_total"), help);
+        let counters = CounterVec::new(opts, &[label]).expect(VALID);
+        for (id, traffic) in &peers {
+            let counter = counters.with_label_values(&[format!("{id:x}")]);
+            counter.inc_by(read(traffic).load(Ordering::Relaxed) as f64);
+        }
+        families.0.extend(counters.collect());
+    };
+    let help = "Bytes of Raft messages, snapshots and proposals sent to another node.";
+    add("sent_bytes", help, "To", |it| &it.sent_bytes);
+    let help = "Bytes of Raft messages, snapshots and proposals received from another node.";
+    add("received_bytes", help, "From", |it| &it.received_bytes);
+    let help = "Failed probes of another node. One is sent each second.";
+    add("sent_failures", help, "To", |it| &it.failures);
 }
 
 fn backups(families: &mut Families, context: &ServiceContext) {

@@ -1,0 +1,103 @@
+//! Counts the messages of the service `Peer`, for each peer and in both directions: Raft's messages, snapshots and
+//! forwarded proposals. Requests for keyspaces without a local replica are not counted.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll},
+};
+
+use bytes::Bytes;
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
+use holdfast_consensus::raft::NodeId;
+use holdfast_proto::metadata::NODE_ID;
+use http::{HeaderMap, Request, Response};
+use http_body_util::BodyExt;
+use hyper::body::Body as HttpBody;
+use tonic::{body::Body, codegen::StdError, server::NamedService};
+use tower::Service;
+
+/// The counters of one peer, since this node learned its address.
+#[derive(Clone, Default)]
+pub struct Traffic {
+    /// Bytes of requests and responses to the peer.
+    pub sent_bytes: Arc<AtomicU64>,
+    /// Bytes of requests and responses from the peer.
+    pub received_bytes: Arc<AtomicU64>,
+    /// Probes that the peer has not answered, or has refused.
+    pub failures: Arc<AtomicU64>,
+}
+
+/// Finds the counters for the request and the response of a call, from the request's metadata.
+type Counters = Arc<dyn Fn(&HeaderMap) -> [Arc<AtomicU64>; 2] + Send + Sync>;
+
+/// A gRPC client or server whose bodies are counted.
+#[derive(Clone)]
+pub(crate) struct Counted<S> {
+    inner: S,
+    counters: Counters,
+}
+
+impl<S> Counted<S> {
+    /// Counts the calls to one peer.
+    pub(crate) fn client(inner: S, traffic: Traffic) -> Self {
+        let counters =
+            move |_: &HeaderMap| [traffic.sent_bytes.clone(), traffic.received_bytes.clone()];
+        let counters = Arc::new(counters);
+        Self { inner, counters }
+    }
+
+    /// Counts the calls from those peers that `find` knows.
+    pub(crate) fn server(
+        inner: S,
+        find: impl Fn(NodeId) -> Option<Traffic> + Send + Sync + 'static,
+    ) -> Self {
+        let counters = move |headers: &HeaderMap| {
+            let from = headers
+                .get(NODE_ID)
+                .and_then(|id| id.to_str().ok()?.parse().ok());
+            let traffic = from.and_then(&find).unwrap_or_default();
+            [traffic.received_bytes, traffic.sent_bytes]
+        };
+        let counters = Arc::new(counters);
+        Self { inner, counters }
+    }
+}
+
+fn counted<B>(body: B, bytes: Arc<AtomicU64>) -> Body
+where
+    B: HttpBody<Data = Bytes, Error: Into<StdError>> + Send + 'static,
+{
+    Body::new(body.map_frame(move |frame| {
+        let length = frame.data_ref().map_or(0, Bytes::len);
+        bytes.fetch_add(length as u64, Ordering::Relaxed);
+        frame
+    }))
+}
+
+impl<S: NamedService> NamedService for Counted<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S, B> Service<Request<Body>> for Counted<S>
+where
+    S: Service<Request<Body>, Response = Response<B>, Future: Send + 'static>,
+    B: HttpBody<Data = Bytes, Error: Into<StdError>> + Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<'static, Result<Response<Body>, S::Error>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let [asked, answered] = (self.counters)(request.headers());
+        let response = self.inner.call(request.map(|body| counted(body, asked)));
+        let count = |response: Response<B>| response.map(|body| counted(body, answered));
+        response.map_ok(count).boxed()
+    }
+}
