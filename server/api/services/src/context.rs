@@ -46,7 +46,10 @@ use crate::{
 };
 use crate::{
     etcd::{kv::large_reads::LargeReads, watch::budget::WatchBudget},
-    forward::{connections::Forwarder, no_replica::Elsewhere},
+    forward::{
+        connections::Forwarder,
+        no_replica::{AnsweredHere, Elsewhere},
+    },
     http_api::metrics::Metrics,
     port::{deadline, phase::PortState},
 };
@@ -184,7 +187,8 @@ impl ServiceContext {
         if self.gossip.recognition.is_held.load(Ordering::Relaxed) {
             return Err(self.unknown_keyspace(name));
         }
-        let group = match self.keyspaces.by_name(name) {
+        let group = self.keyspaces.by_name(name);
+        let group = match group.or_else(|| self.demoted(name, request.extensions())) {
             Some(group) => group,
             None => {
                 let deadline = deadline(request.metadata());
@@ -357,6 +361,15 @@ impl ServiceContext {
             Ok(()) | Err(GroupError::Overloaded) => group.proven_leader(),
             Err(_) => None,
         }
+    }
+
+    /// Returns the replica for a request during whose arrival the replica lost its vote. It is a learner until it stops.
+    fn demoted(&self, name: &str, extensions: &Extensions) -> Option<Arc<Group>> {
+        extensions.get::<AnsweredHere>()?;
+        let known = self.registry.known().filter(|_| !self.does_not_run(name))?;
+        let keyspace = known.keyspaces.get(name)?;
+        let group = self.keyspaces.by_id(keyspace.group_id);
+        group.filter(|_| keyspace.learners.contains(&self.config.node.id))
     }
 
     /// Returns whether the keyspace's local replica is stopped or still waits for its state.

@@ -68,6 +68,7 @@ use crate::{
         maintenance::MaintenanceService,
         watch::{WatchService, with_own_body},
     },
+    forward::{self, no_replica::AnsweredHere},
     port::{
         authority_fixup::AuthorityStream,
         connections,
@@ -241,7 +242,10 @@ pub async fn serve_clients(
         limits::UNVERIFIED_BODY_BYTES_MAX,
     );
     let both = Arc::new((all, few));
-    let routes = tower::service_fn(move |request: Request<Body>| {
+    let routes = tower::service_fn(move |mut request: Request<Body>| {
+        if forward::is_forwarded(request.uri().path()) {
+            request.extensions_mut().insert(AnsweredHere);
+        }
         let is_verified = Caller::of(request.extensions()).unverified.is_none();
         let routes = if is_verified { &both.0 } else { &both.1 };
         routes.clone().oneshot(request).boxed()

@@ -9,6 +9,11 @@ use tonic::Status;
 
 use crate::port::protocol;
 
+/// Marks a request that this node has decided not to forward. Its body is consumed while it arrives, so the decision
+/// cannot be changed.
+#[derive(Clone, Copy)]
+pub(crate) struct AnsweredHere;
+
 /// Attached to an error status when the keyspace has no usable replica on this node, so that the request can be
 /// forwarded.
 #[derive(Debug, thiserror::Error)]
