@@ -23,7 +23,14 @@ pub struct Certificate {
     pub not_after: SystemTime,
     /// Whether the certificate allows server authentication. True if it has no extended key usage.
     pub may_serve: bool,
+    /// Whether the certificate has `CA:TRUE` and no key usage against it, so that its holder can issue certificates.
+    pub may_sign: bool,
+    /// The signers of this certificate that may be a client's or a node's own certificate. It is empty until
+    /// [`Credentials::with_signers`](crate::Credentials::with_signers) has been called.
+    pub leaf_signers: Vec<CertificateDer<'static>>,
     lists_server_usage: bool,
+    /// Whether the certificate has a key usage, and that includes the signing of certificates.
+    pub(crate) lists_signing_usage: bool,
     not_before: SystemTime,
     pub(crate) der: CertificateDer<'static>,
     /// The intermediate certificates that came with this certificate.
@@ -43,17 +50,18 @@ impl Certificate {
 
     pub(crate) fn parse(der: &[u8]) -> Result<Self, X509Error> {
         let (_, parsed) = X509Certificate::from_der(der)?;
-        let common_name = parsed.subject().iter_common_name().last();
-        let common_name = common_name.and_then(|name| name.as_str().ok());
         let names = parsed.subject_alternative_name()?;
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let serves = parsed.extended_key_usage()?.map(|it| it.value.server_auth);
         Ok(Self {
-            common_name: common_name.unwrap_or_default().to_owned(),
+            common_name: common_name(&parsed).to_owned(),
             hosts: names.filter_map(host).collect(),
             not_after: time(parsed.validity().not_after),
             may_serve: serves != Some(false),
+            may_sign: parsed.is_ca() && signing_usage(&parsed) != Some(false),
+            leaf_signers: Vec::new(),
             lists_server_usage: serves == Some(true),
+            lists_signing_usage: signing_usage(&parsed) == Some(true),
             not_before: time(parsed.validity().not_before),
             der: der.to_vec().into(),
             intermediates: Arc::default(),
@@ -66,6 +74,11 @@ impl Certificate {
     /// host.
     pub fn is_made_for_server(&self) -> bool {
         self.lists_server_usage && !self.hosts.is_empty()
+    }
+
+    /// Returns the certificate and its intermediates.
+    pub(crate) fn chain(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+        [&self.der].into_iter().chain(self.intermediates.iter())
     }
 
     /// Returns whether `time` is within the certificate's validity period.
@@ -95,7 +108,24 @@ impl Certificate {
     }
 }
 
-fn time(time: ASN1Time) -> SystemTime {
+/// Parses a certificate that no other bytes follow.
+pub(crate) fn parse_whole(der: &[u8]) -> Option<X509Certificate<'_>> {
+    let (rest, parsed) = X509Certificate::from_der(der).ok()?;
+    rest.is_empty().then_some(parsed)
+}
+
+pub(crate) fn common_name<'a>(certificate: &'a X509Certificate<'_>) -> &'a str {
+    let name = certificate.subject().iter_common_name().last();
+    name.and_then(|name| name.as_str().ok()).unwrap_or_default()
+}
+
+/// Returns whether the key usage allows the signing of certificates, or `None` if there is no key usage.
+pub(crate) fn signing_usage(certificate: &X509Certificate<'_>) -> Option<bool> {
+    let usage = certificate.key_usage();
+    usage.map_or(Some(false), |usage| Some(usage?.value.key_cert_sign()))
+}
+
+pub(crate) fn time(time: ASN1Time) -> SystemTime {
     SystemTime::UNIX_EPOCH + Duration::from_secs(time.timestamp().try_into().unwrap_or(0))
 }
 

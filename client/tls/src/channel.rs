@@ -11,7 +11,11 @@ use tonic::{
 use tower::{ServiceExt, service_fn};
 
 use self::preface::Prefaced;
-use crate::dialer::{Dialer, failed};
+use crate::{
+    Either,
+    dialer::{Dialer, failed},
+    revocation::{Revocable, Revocation},
+};
 
 impl Dialer {
     /// Creates a gRPC channel that connects on first use. It batches small writes before they are encrypted.
@@ -26,11 +30,16 @@ impl Dialer {
                 let socket = tcp.oneshot(uri.clone()).await?.into_inner();
                 let host = uri.host().unwrap_or_default();
                 let stream = dialer.secure(host, socket).await?;
+                let revocation = match &stream {
+                    Either::Left(_) => Revocation::default(),
+                    Either::Right(secure) => dialer.revocation(secure.get_ref().1),
+                };
                 let stream = match dialer {
                     Self::ToHost(_) => Prefaced::now(stream).await.map_err(failed)?,
                     // Between nodes, do not wait a round trip for a TLS refusal. The refusing node logs the reason.
                     _ => Prefaced::later(stream),
                 };
+                let stream = Revocable::new(stream, revocation);
                 Ok::<_, StdError>(TokioIo::new(Gathering::new(stream)))
             }
         }))

@@ -1,6 +1,7 @@
 //! A certificate, its key and the trusted CAs, which can be reloaded from their files.
 //!
-//! A reload replaces all three or none, so a new certificate is not used before its key has been written.
+//! A reload replaces all three or none, so a new certificate is not used before its key has been written. The
+//! revocation lists are reloaded apart, so that a bad list delays no renewal, and a bad certificate no revocation.
 
 use std::{
     fmt, io,
@@ -11,24 +12,29 @@ use std::{
 
 use parking_lot::RwLock;
 use rustls::{
-    ClientConfig, RootCertStore, ServerConfig,
+    ClientConfig, CommonState, RootCertStore, ServerConfig,
     client::Resumption,
-    pki_types::UnixTime,
-    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
+    pki_types::{CertificateDer, UnixTime},
+    server::{Acceptor, NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio::net::TcpStream;
-use tokio_rustls::{TlsAcceptor, server::TlsStream};
+use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
 use crate::{
-    certificate::Certificate,
-    error::{FileError, explain_refusal},
+    algorithms::PROVIDER,
+    certificate::{Certificate, parse_whole},
+    error::{FileError, KEYS, REMEDY, explain_refusal, has_given_up},
     pem,
-    verifier::{Authorities, PROVIDER, ServerVerifier},
+    revocation::{Revocation, Revocations},
+    verifier::{Authorities, Purpose, ServerVerifier, unsupported_key},
 };
 
 /// The ALPN name of the protocol between failure detectors.
 pub const DETECTOR_PROTOCOL: &[u8] = b"holdfast-detector";
+/// The ALPN name with which a new node asks a client port for the URL of the peer port. Both sides use their peer
+/// certificates. The server sends the URL and closes the connection.
+pub const PEER_URL_PROTOCOL: &[u8] = b"holdfast-peer-url";
 /// How long the server keeps a refused connection open, so that the client can read the TLS alert.
 const ALERT_DELIVERY_MAX: Duration = Duration::from_secs(1);
 const HAS_VERSIONS: &str = "ring supports the default versions of TLS";
@@ -48,6 +54,7 @@ pub struct Files {
 pub struct Credentials {
     files: Files,
     loaded: RwLock<Arc<Loaded>>,
+    revocations: Option<Arc<Revocations>>,
 }
 
 impl fmt::Debug for Credentials {
@@ -59,11 +66,53 @@ impl fmt::Debug for Credentials {
 impl Credentials {
     /// Reads and checks the files.
     pub fn load(files: Files) -> Result<Arc<Self>, FileError> {
-        let loaded = Loaded::new(Texts::read(&files)?)?;
-        Ok(Arc::new(Self {
+        Self::load_with_revocations(files, None)
+    }
+
+    /// Like [`Self::load`], with a file of revocation lists for the certificates of the CA file. The caller must call
+    /// [`Self::reload_revocations`] at intervals.
+    pub fn load_with_revocations(
+        files: Files,
+        lists: Option<PathBuf>,
+    ) -> Result<Arc<Self>, FileError> {
+        let revocations = lists.map(|path| Arc::new(Revocations::new(path)));
+        let loaded = Loaded::new(Texts::read(&files)?, revocations.clone())?;
+        let this = Self {
             files,
             loaded: RwLock::new(Arc::new(loaded)),
-        }))
+            revocations,
+        };
+        this.reload_revocations()?;
+        Ok(Arc::new(this))
+    }
+
+    /// Reads the revocation lists again, and returns whether they have changed. After an error, the previous lists stay
+    /// in use.
+    pub fn reload_revocations(&self) -> Result<bool, FileError> {
+        let lists = self.revocations.as_ref();
+        lists.map_or(Ok(false), |it| it.reload(self.authorities().parsed()))
+    }
+
+    /// Returns whether a certificate, or one of its intermediates, is revoked.
+    pub fn is_revoked(&self, certificate: &Certificate) -> bool {
+        let lists = self.revocations.as_ref();
+        lists.is_some_and(|it| it.has(certificate))
+    }
+
+    /// Follows the certificate of a connection's other side, so that a later revocation can end the connection.
+    pub fn revocation(&self, connection: &CommonState) -> Revocation {
+        let lists = self
+            .revocations
+            .as_ref()
+            .zip(connection.peer_certificates());
+        lists.map_or_else(Revocation::default, |(lists, chain)| {
+            lists.follow(chain.iter().map(|link| &link[..]))
+        })
+    }
+
+    /// Returns the file of the revocation lists, and the earliest date at which one of them should be replaced.
+    pub fn next_revocation_update(&self) -> Option<(&Path, SystemTime)> {
+        self.revocations.as_ref()?.next_update()
     }
 
     /// Reads the files again, and returns whether they have changed. After an error, the previous contents stay in use.
@@ -82,7 +131,8 @@ impl Credentials {
         }
         let new = Self {
             files: self.files.clone(),
-            loaded: RwLock::new(Arc::new(Loaded::new(texts)?)),
+            loaded: RwLock::new(Arc::new(Loaded::new(texts, self.revocations.clone())?)),
+            revocations: self.revocations.clone(),
         };
         check(&new)?;
         *self.loaded.write() = new.loaded.into_inner();
@@ -99,22 +149,26 @@ impl Credentials {
         self.loaded.read().chain.first().cloned()
     }
 
-    /// Returns whether a server with this CA file accepts a client's certificate. The CAs of `other` may serve as
+    /// Returns whether a server with this CA file may accept a client's certificate. The CAs of `other` may serve as
     /// intermediates.
+    ///
+    /// `false` proves that no client can have the certificate. So neither a revocation nor a search that has given up
+    /// leads to `false`.
     pub fn trusts_client(&self, certificate: &Certificate, other: &Self) -> bool {
         let mut chain = certificate.intermediates.to_vec();
         let others = other.authorities();
         chain.extend(others.certificates.iter().map(|ca| ca.der.clone()));
         let cas = self.authorities();
-        let verified = cas.verify_client_cert(&certificate.der, &chain, UnixTime::now());
-        self.files.ca.is_some() && verified.is_ok()
+        let verified = cas.verify_chain(&certificate.der, &chain, Purpose::Client, UnixTime::now());
+        self.files.ca.is_some() && verified.err().is_none_or(|error| has_given_up(&error))
     }
 
     /// Returns whether a client with these CAs accepts a server's certificate. Host names are not checked.
     pub fn trusts_server(&self, certificate: &Certificate) -> bool {
         let (der, chain) = (&certificate.der, &certificate.intermediates);
         let cas = self.authorities();
-        cas.verify_server_chain(der, chain, UnixTime::now()).is_ok()
+        let verified = cas.verify_chain(der, chain, Purpose::Server, UnixTime::now());
+        verified.is_ok()
     }
 
     /// Checks that these CAs accept a certificate for both client and server authentication, as a node's certificate
@@ -122,9 +176,34 @@ impl Credentials {
     pub fn check_both_sides(&self, certificate: &Certificate) -> Result<(), String> {
         let (der, chain) = (&certificate.der, &certificate.intermediates);
         let (cas, now) = (self.authorities(), UnixTime::now());
-        let verified = cas.verify_client_cert(der, chain, now);
-        let verified = verified.and_then(|_| cas.verify_server_chain(der, chain, now));
+        let verified = cas.verify_chain(der, chain, Purpose::Client, now);
+        let verified = verified.and_then(|()| cas.verify_chain(der, chain, Purpose::Server, now));
         verified.map_err(|error| explain_refusal(&error))
+    }
+
+    /// Fails if the CA file can verify no certificate, because all its keys are of unsupported kinds.
+    pub fn check_authorities(&self) -> Result<(), FileError> {
+        let cas = self.authorities();
+        let problems: Option<Vec<_>> = cas.parsed().map(|ca| unsupported_key(&ca)).collect();
+        match self
+            .files
+            .ca
+            .as_ref()
+            .zip(problems.and_then(|mut all| all.pop()))
+        {
+            Some((path, error)) => Err(FileError::new(path, explain_refusal(&error))),
+            None => Ok(()),
+        }
+    }
+
+    /// Fills in [`Certificate::leaf_signers`]. The signers of this process's own certificate are left out.
+    pub fn with_signers(&self, mut certificate: Certificate) -> Certificate {
+        let cas = self.authorities();
+        let own = self.certificate();
+        let own = own.map_or_else(Vec::new, |own| leaf_signers(&own, &cas.certificates));
+        certificate.leaf_signers = leaf_signers(&certificate, &cas.certificates);
+        certificate.leaf_signers.retain(|it| !own.contains(it));
+        certificate
     }
 
     fn authorities(&self) -> Arc<Authorities> {
@@ -148,9 +227,28 @@ impl Credentials {
 
     /// Performs the server's side of a TLS handshake. With a CA file, the client must present a certificate.
     pub async fn accept(&self, socket: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let config = self.loaded.read().server.clone();
-        let config = config.ok_or_else(|| io::Error::other("a server needs a certificate"))?;
-        let accepted = TlsAcceptor::from(config).accept(socket).into_fallible();
+        self.accept_beside(None, socket).await
+    }
+
+    /// Like [`Self::accept`], but the handshake uses `peers` if the client asks for nothing but [`PEER_URL_PROTOCOL`].
+    /// No other protocol can then be chosen.
+    pub async fn accept_beside(
+        &self,
+        peers: Option<&Self>,
+        socket: TcpStream,
+    ) -> io::Result<TlsStream<TcpStream>> {
+        let started = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+        let asks_for_url = {
+            let protocols = started.client_hello().alpn();
+            protocols.is_some_and(|all| all.eq([PEER_URL_PROTOCOL]))
+        };
+        let peers = peers.filter(|_| asks_for_url);
+        let config = peers.unwrap_or(self).loaded.read().server.clone();
+        let mut config = config.ok_or_else(|| io::Error::other("a server needs a certificate"))?;
+        if peers.is_some() {
+            Arc::make_mut(&mut config).alpn_protocols = vec![PEER_URL_PROTOCOL.to_vec()];
+        }
+        let accepted = started.into_stream(config).into_fallible();
         let (error, mut socket) = match accepted.await {
             Ok(stream) => return Ok(stream),
             Err(failure) => failure,
@@ -171,6 +269,32 @@ impl Credentials {
     pub(crate) fn to_any(&self) -> Arc<ClientConfig> {
         self.loaded.read().to_any.clone()
     }
+}
+
+/// Returns the possible signers of a certificate that look like the certificate of a client or a node.
+///
+/// `openssl req -x509` gives every certificate `CA:TRUE` and no key usage, whether it is meant as a CA or not. Such a
+/// certificate counts as a CA only if it is in the CA file and has no host.
+fn leaf_signers(certificate: &Certificate, cas: &[Certificate]) -> Vec<CertificateDer<'static>> {
+    let is_listed = |it: &Certificate| cas.iter().any(|ca| ca.der == it.der);
+    if is_listed(certificate) {
+        return Vec::new();
+    }
+    let (mut signers, mut issuers) = (Vec::new(), vec![certificate.issuer.clone()]);
+    for der in certificate.intermediates.iter() {
+        let link = Certificate::parse(der).ok();
+        if !link
+            .as_ref()
+            .is_some_and(|it| it.lists_signing_usage || is_listed(it))
+        {
+            signers.push(der.clone());
+        }
+        issuers.extend(link.map(|it| it.issuer));
+    }
+    let listed = cas.iter().filter(|ca| issuers.contains(&ca.subject));
+    let listed = listed.filter(|ca| !ca.lists_signing_usage && !ca.hosts.is_empty());
+    signers.extend(listed.map(|ca| ca.der.clone()));
+    signers
 }
 
 #[derive(PartialEq)]
@@ -222,12 +346,12 @@ struct Loaded {
 }
 
 impl Loaded {
-    fn new(texts: Texts) -> Result<Self, FileError> {
+    fn new(texts: Texts, revocations: Option<Arc<Revocations>>) -> Result<Self, FileError> {
         let identity = texts.identity.as_ref();
         let identity = identity.map(|(cert, key)| read_identity(cert, key));
         let (identity, chain) = identity.transpose()?.unzip();
         let authorities = match &texts.ca {
-            Some(ca) => read_authorities(ca)?,
+            Some(ca) => read_authorities(ca, revocations)?,
             None => system_authorities(),
         };
         let [to_host, to_any] = [true, false].map(|checks_host| {
@@ -262,27 +386,28 @@ fn read_identity(cert: &Text, key: &Text) -> Result<(Identity, Vec<Certificate>)
     let private = PROVIDER
         .key_provider
         .load_private_key(private)
-        .map_err(|_| {
-            key.error("the key must be RSA of 2048 to 4096 bits, ECDSA P-256 or P-384, or Ed25519")
-        })?;
-    let certified = CertifiedKey::new(chain, private);
-    certified.keys_match().map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => key.error(format!(
+        .map_err(|_| key.error(format!("the key must be {KEYS}; {REMEDY}")))?;
+    // rustls's own comparison cannot read a certificate of version 1.
+    let public = parse_whole(&chain[0]).map(|first| first.tbs_certificate.subject_pki.raw);
+    if public.is_none() || public != private.public_key().as_deref() {
+        return Err(key.error(format!(
             "the key does not belong to the first certificate in {}",
             cert.path.display()
-        )),
-        error => cert.error(format!("{error}; it must be of X.509 version 3")),
-    })?;
-    Ok((Arc::new(certified.into()), facts))
+        )));
+    }
+    Ok((Arc::new(CertifiedKey::new(chain, private).into()), facts))
 }
 
-fn read_authorities(ca: &Text) -> Result<Arc<Authorities>, FileError> {
+fn read_authorities(
+    ca: &Text,
+    revocations: Option<Arc<Revocations>>,
+) -> Result<Arc<Authorities>, FileError> {
     let (mut roots, mut facts) = (RootCertStore::empty(), Vec::new());
     for root in pem::certificates(&ca.pem).map_err(|why| ca.error(why))? {
         facts.push(parse(ca, &root)?);
         roots.add(root).map_err(|error| ca.error(error))?;
     }
-    Ok(Authorities::new(roots, facts))
+    Ok(Authorities::new(roots, facts, revocations))
 }
 
 fn parse(file: &Text, der: &[u8]) -> Result<Certificate, FileError> {
@@ -294,7 +419,7 @@ fn system_authorities() -> Arc<Authorities> {
     static SYSTEM: LazyLock<Arc<Authorities>> = LazyLock::new(|| {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Authorities::new(roots, Vec::new())
+        Authorities::new(roots, Vec::new(), None)
     });
     SYSTEM.clone()
 }

@@ -3,10 +3,19 @@
 use std::{fmt, io, sync::Arc};
 
 use rustls::{ClientConfig, ClientConnection, CommonState, pki_types::ServerName};
-use tokio::net::TcpStream;
+use tokio::{io::AsyncReadExt, net::TcpStream};
 use tokio_rustls::TlsConnector;
 
-use crate::{Either, Stream, certificate::Certificate, credentials::Credentials, error::explain};
+use crate::{
+    Either, Stream,
+    certificate::Certificate,
+    credentials::{Credentials, PEER_URL_PROTOCOL},
+    error::explain,
+    revocation::Revocation,
+};
+
+/// The longest peer URL that is read from a server.
+const URL_BYTES_MAX: u64 = 4096;
 
 /// A further check of a server's certificate, after its CA was verified. It returns the reason if it refuses the
 /// certificate.
@@ -52,6 +61,31 @@ impl Dialer {
         Ok(Either::Right(Box::new(stream.into())))
     }
 
+    /// Asks the client port of a node for the URL of its peer port. The dialer must have the peer port's credentials.
+    pub async fn ask_for_peer_url(&self, host: &str, socket: TcpStream) -> io::Result<String> {
+        let mut config = self.config().ok_or(io::ErrorKind::Unsupported)?;
+        Arc::make_mut(&mut config).alpn_protocols = vec![PEER_URL_PROTOCOL.to_vec()];
+        let connector = TlsConnector::from(config);
+        let stream = connector.connect(server_name(host)?, socket).await;
+        let stream = stream.map_err(failed)?;
+        let session = stream.get_ref().1;
+        if session.alpn_protocol() != Some(PEER_URL_PROTOCOL) {
+            return Err(refusal("it does not name its peer port"));
+        }
+        self.check(session)?;
+        let (mut stream, mut url) = (stream.take(URL_BYTES_MAX), String::new());
+        stream.read_to_string(&mut url).await.map_err(failed)?;
+        Ok(url)
+    }
+
+    /// Follows the server's certificate after a handshake, so that a later revocation can end the connection.
+    pub fn revocation(&self, session: &CommonState) -> Revocation {
+        match self {
+            Self::Plain => Revocation::default(),
+            Self::ToHost(it) | Self::ToNode(it, _) => it.revocation(session),
+        }
+    }
+
     /// Begins a TLS session for a caller that does its own socket I/O. After the handshake, the caller must call
     /// [`Self::check`].
     pub fn begin(&self, host: &str, protocol: &[u8]) -> io::Result<Option<ClientConnection>> {
@@ -65,12 +99,12 @@ impl Dialer {
 
     /// Runs the dialer's [`Check`], if it has one, on the server's certificate after a handshake.
     pub fn check(&self, session: &CommonState) -> io::Result<()> {
-        let Self::ToNode(_, check) = self else {
+        let Self::ToNode(credentials, check) = self else {
             return Ok(());
         };
         let certificate = Certificate::of_peer(session);
         let certificate = certificate.ok_or_else(|| refusal("its certificate is damaged"))?;
-        check(&certificate).map_err(|why| refusal(&why))
+        check(&credentials.with_signers(certificate)).map_err(|why| refusal(&why))
     }
 
     fn config(&self) -> Option<Arc<ClientConfig>> {

@@ -7,8 +7,9 @@
 //! ```
 //!
 //! Certificates are checked only in the handshake. So reloaded files apply to new connections, and existing ones stay
-//! open.
+//! open. Only a revocation ends them.
 
+mod algorithms;
 #[cfg(feature = "authority")]
 pub mod authority;
 mod certificate;
@@ -20,6 +21,7 @@ mod error;
 #[cfg(test)]
 mod fuzz;
 mod pem;
+mod revocation;
 mod verifier;
 
 pub use rustls;
@@ -29,9 +31,10 @@ pub use tokio_util::either::Either;
 
 pub use self::{
     certificate::Certificate,
-    credentials::{Credentials, DETECTOR_PROTOCOL, Files},
+    credentials::{Credentials, DETECTOR_PROTOCOL, Files, PEER_URL_PROTOCOL},
     dialer::{Check, Dialer},
     error::{FileError, explain},
+    revocation::{Revocable, Revocation},
 };
 
 /// A connection without TLS (left) or with it (right).

@@ -5,24 +5,28 @@
 use std::{fs::File, io::Read, path::Path};
 
 use rustls::pki_types::{
-    CertificateDer, PrivateKeyDer,
+    CertificateDer, CertificateRevocationListDer, PrivateKeyDer,
     pem::{Error, PemObject},
 };
 
-/// The maximum size of a PEM file. A system's CA bundle has about 220 KiB.
+/// The maximum size of a file. A system's CA bundle has about 220 KiB.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 /// The tag with which every DER file starts.
 const DER_SEQUENCE: u8 = 0x30;
 
 /// Reads a PEM file, and removes indentation, blank lines, carriage returns and byte order marks.
 pub(crate) fn read(path: &Path) -> Result<String, String> {
+    clean(&read_bytes(path)?)
+}
+
+pub(crate) fn read_bytes(path: &Path) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(|error| error.to_string())?;
     let read = file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes);
     if read.map_err(|error| error.to_string())? as u64 > FILE_BYTES_MAX {
-        return Err("is larger than 4 MiB, so it is no PEM file".to_owned());
+        return Err("is larger than 4 MiB, which is the limit for a TLS file".to_owned());
     }
-    clean(&bytes)
+    Ok(bytes)
 }
 
 pub(crate) fn clean(bytes: &[u8]) -> Result<String, String> {
@@ -49,6 +53,21 @@ pub(crate) fn certificates(text: &str) -> Result<Vec<CertificateDer<'static>>, S
         Ok(found) if found.is_empty() => Err(missing("certificate", text)),
         found => found.map_err(damaged),
     }
+}
+
+/// Returns the revocation lists of a file in PEM or DER format. In the result, one DER encoding follows the other.
+pub(crate) fn revocation_lists(bytes: &[u8]) -> Result<Vec<u8>, String> {
+    if bytes.first() == Some(&DER_SEQUENCE) && str::from_utf8(bytes).is_err() {
+        return Ok(bytes.to_vec());
+    }
+    let (text, mut all) = (clean(bytes)?, Vec::new());
+    for list in CertificateRevocationListDer::pem_slice_iter(text.as_bytes()) {
+        all.extend_from_slice(&list.map_err(damaged)?);
+    }
+    if all.is_empty() {
+        return Err(missing("revocation list", &text));
+    }
+    Ok(all)
 }
 
 /// Parses the first private key in a PEM text: PKCS#8, PKCS#1 or SEC1.

@@ -1,4 +1,9 @@
-//! Verifies that a certificate is from a trusted CA.
+//! Verifies that a certificate is from a trusted CA, and is not revoked.
+//!
+//! ```text
+//!   certificate ─┬─ version 3, and no CA ──▶ webpki ───┬─▶ revocation lists
+//!                └─ version 1, or CA:TRUE ─▶ fallback ─┘
+//! ```
 //!
 //! rustls ignores the validity period of a CA. Here, as in etcd, a CA is trusted only while its own certificate is
 //! valid.
@@ -6,8 +11,10 @@
 //! A node may reach a peer through a tunnel, so the host in the URL does not identify the peer. For such a connection,
 //! the caller checks instead that the certificate belongs to the expected member.
 
+mod fallback;
+
 use std::{
-    sync::{Arc, LazyLock},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -18,25 +25,29 @@ use rustls::{
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_cert_signed_by_trust_anchor, verify_server_name,
     },
-    crypto::{
-        CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature,
-        verify_tls13_signature,
-    },
     pki_types::{CertificateDer, ServerName, UnixTime},
     server::{
         ParsedCertificate, WebPkiClientVerifier,
         danger::{ClientCertVerified, ClientCertVerifier},
     },
 };
+use x509_parser::prelude::{X509Certificate, X509Version};
 
-use crate::certificate::Certificate;
+use crate::{
+    algorithms::{
+        PROVIDER, algorithms, supports_key, supports_signature, verify_tls12_signature,
+        verify_tls13_signature,
+    },
+    certificate::{Certificate, common_name, parse_whole, signing_usage},
+    error::{KEYS, unsupported},
+    revocation::Revocations,
+};
 
-#[allow(deprecated, reason = "the other provider needs a much longer build")]
-pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> =
-    LazyLock::new(|| Arc::new(ring::default_provider()));
-
-fn algorithms() -> &'static WebPkiSupportedAlgorithms {
-    &PROVIDER.signature_verification_algorithms
+/// The extended key usage that a certificate must allow.
+#[derive(Clone, Copy)]
+pub(crate) enum Purpose {
+    Client,
+    Server,
 }
 
 /// The trusted CAs.
@@ -47,53 +58,163 @@ pub(crate) struct Authorities {
     roots: Arc<RootCertStore>,
     subjects: Vec<DistinguishedName>,
     pub(crate) certificates: Vec<Certificate>,
+    revocations: Option<Arc<Revocations>>,
 }
 
 impl Authorities {
-    pub(crate) fn new(roots: RootCertStore, certificates: Vec<Certificate>) -> Arc<Self> {
+    pub(crate) fn new(
+        roots: RootCertStore,
+        certificates: Vec<Certificate>,
+        revocations: Option<Arc<Revocations>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             subjects: roots.subjects(),
             roots: Arc::new(roots),
             certificates,
+            revocations,
         })
     }
 
-    /// Verifies the chain of a server, but not its names.
-    pub(crate) fn verify_server_chain(
+    /// Verifies a chain, and that no certificate of it is revoked.
+    fn verify(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let parsed = ParsedCertificate::try_from(certificate)?;
-        self.with_valid_roots(now, |roots| {
-            let algorithms = algorithms().all;
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                &roots,
-                intermediates,
-                now,
-                algorithms,
-            )
+        self.verify_chain(certificate, intermediates, purpose, now)?;
+        let mut chain = [certificate].into_iter().chain(intermediates);
+        match &self.revocations {
+            Some(lists) => chain.try_for_each(|link| lists.check(link)),
+            None => Ok(()),
+        }
+    }
+
+    /// Verifies a chain, but neither its host names nor its revocation.
+    pub(crate) fn verify_chain(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        let parsed = parse_whole(certificate);
+        if let Some(error) = parsed.as_ref().and_then(unsupported_key) {
+            return Err(error);
+        }
+        let may_sign = |der: &&CertificateDer<'_>| {
+            let parsed = parse_whole(der);
+            parsed.is_none_or(|it| {
+                it.version() == X509Version::V3 && signing_usage(&it) != Some(false)
+            })
+        };
+        let signers: Vec<_> = intermediates.iter().filter(may_sign).cloned().collect();
+        let verified = match parsed {
+            Some(parsed) if parsed.version() != X509Version::V3 || parsed.is_ca() => {
+                if parsed.version() == X509Version::V3 {
+                    // webpki can read this one, and its parser is the stricter one.
+                    ParsedCertificate::try_from(certificate)?;
+                }
+                let signers = signers.iter().filter_map(|der| parse_whole(der)).collect();
+                fallback::verify(&parsed, signers, self.parsed().collect(), purpose, now)
+            }
+            _ => self.verify_with_webpki(certificate, &signers, purpose, now),
+        };
+        verified.map_err(|error| {
+            let cause = self.unsupported_link(certificate, intermediates, &error);
+            cause.unwrap_or(error)
         })
     }
 
-    /// Fails with `Expired` if `verify` succeeds only with a CA that is not valid at `now`.
-    fn with_valid_roots<T>(
+    pub(crate) fn parsed(&self) -> impl Iterator<Item = X509Certificate<'_>> {
+        let cas = self.certificates.iter();
+        cas.filter_map(|ca| parse_whole(&ca.der))
+    }
+
+    /// Fails with `Expired` if the chain is valid only with a CA that is not valid at `now`.
+    fn verify_with_webpki(
         &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        purpose: Purpose,
         now: UnixTime,
-        verify: impl Fn(Arc<RootCertStore>) -> Result<T, Error>,
-    ) -> Result<T, Error> {
-        let verified = verify(self.roots.clone())?;
+    ) -> Result<(), Error> {
+        let verify = |roots: Arc<RootCertStore>| match purpose {
+            Purpose::Server => {
+                let (parsed, all) = (ParsedCertificate::try_from(certificate)?, algorithms().all);
+                verify_server_cert_signed_by_trust_anchor(&parsed, &roots, intermediates, now, all)
+            }
+            Purpose::Client => {
+                let verifier = WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone());
+                // Building the verifier fails only if there is no CA.
+                let verifier = verifier.build();
+                let verifier = verifier.map_err(|_| CertificateError::UnknownIssuer)?;
+                let verified = verifier.verify_client_cert(certificate, intermediates, now);
+                verified.map(drop)
+            }
+        };
+        verify(self.roots.clone())?;
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(now.as_secs());
         if self.certificates.iter().all(|ca| ca.is_valid_at(now)) {
-            return Ok(verified);
+            return Ok(());
         }
         let roots = self.roots.roots.iter().zip(&self.certificates);
         let valid = roots.filter(|(_, ca)| ca.is_valid_at(now));
         let roots = valid.map(|(root, _)| root.clone()).collect();
         verify(Arc::new(RootCertStore { roots })).map_err(|_| CertificateError::Expired.into())
     }
+
+    /// Looks for an unsupported algorithm or issuer behind an error that says only that no chain was found.
+    fn unsupported_link(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        error: &Error,
+    ) -> Option<Error> {
+        let Error::InvalidCertificate(
+            CertificateError::UnknownIssuer
+            | CertificateError::BadSignature
+            | CertificateError::UnsupportedSignatureAlgorithmContext { .. }
+            | CertificateError::UnsupportedSignatureAlgorithmForPublicKeyContext { .. },
+        ) = error
+        else {
+            return None;
+        };
+        let chain = [certificate].into_iter().chain(intermediates);
+        let chain: Vec<_> = chain.filter_map(|der| parse_whole(der)).collect();
+        let has_issued =
+            |ca: &X509Certificate<'_>| chain.iter().any(|it| it.issuer() == ca.subject());
+        let cas: Vec<_> = self.parsed().filter(has_issued).collect();
+        // The real cause is a missing CA.
+        cas.first()?;
+        let of_key = chain.iter().chain(&cas).find_map(unsupported_key);
+        let mut issued = chain.iter().enumerate();
+        of_key.or_else(|| {
+            issued.find_map(|(at, link)| {
+                let problem = if link.issuer() == link.subject() {
+                    return None;
+                } else if !supports_signature(&link.signature_algorithm) {
+                    "has an unsupported signature, such as one with SHA-1"
+                } else if at > 0 && (!link.is_ca() || signing_usage(link) == Some(false)) {
+                    "is an intermediate, but may not sign certificates"
+                } else {
+                    return None;
+                };
+                let name = common_name(link);
+                Some(unsupported(format!(
+                    "the certificate of {name:?} {problem}"
+                )))
+            })
+        })
+    }
+}
+
+/// Returns an error if the key of a certificate is of an unsupported kind or size.
+pub(crate) fn unsupported_key(certificate: &X509Certificate<'_>) -> Option<Error> {
+    let name = common_name(certificate);
+    let is_supported = supports_key(certificate.public_key());
+    (!is_supported).then(|| unsupported(format!("the key of {name:?} is not {KEYS}")))
 }
 
 impl ClientCertVerifier for Authorities {
@@ -107,13 +228,8 @@ impl ClientCertVerifier for Authorities {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.with_valid_roots(now, |roots| {
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots, PROVIDER.clone());
-            // Building the verifier fails only if there is no CA.
-            let verifier = verifier.build();
-            let verifier = verifier.map_err(|_| CertificateError::UnknownIssuer)?;
-            verifier.verify_client_cert(certificate, intermediates, now)
-        })
+        self.verify(certificate, intermediates, Purpose::Client, now)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -122,7 +238,7 @@ impl ClientCertVerifier for Authorities {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, algorithms())
+        verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -131,7 +247,7 @@ impl ClientCertVerifier for Authorities {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, algorithms())
+        verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -156,9 +272,12 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         self.authorities
-            .verify_server_chain(certificate, intermediates, now)?;
+            .verify(certificate, intermediates, Purpose::Server, now)?;
         if self.checks_host {
-            verify_server_name(&ParsedCertificate::try_from(certificate)?, name)?;
+            // The chain is valid, so only the version can keep rustls from parsing the certificate.
+            let parsed = ParsedCertificate::try_from(certificate)
+                .map_err(|_| unsupported("the certificate is of version 1, so it has no host"))?;
+            verify_server_name(&parsed, name)?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -169,7 +288,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signature, algorithms())
+        verify_tls12_signature(message, certificate, signature)
     }
 
     fn verify_tls13_signature(
@@ -178,7 +297,7 @@ impl ServerCertVerifier for ServerVerifier {
         certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signature, algorithms())
+        verify_tls13_signature(message, certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -3,4 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "all of this program is a test")]
 
 mod files;
+mod recipes;
+mod revocation;
 mod trust;

@@ -6,7 +6,7 @@ use holdfast_testing::certificates::{Ca, Usage};
 use holdfast_tls::{Certificate, Credentials, Dialer, Files, explain};
 use tokio::net::{TcpListener, TcpStream};
 
-fn load(dir: &Path, name: &str, ca: &str) -> Arc<Credentials> {
+pub fn load(dir: &Path, name: &str, ca: &str) -> Arc<Credentials> {
     let path = |name: &str| Some(dir.join(format!("{name}.pem")));
     let files = Files {
         cert: path(name),
@@ -16,13 +16,18 @@ fn load(dir: &Path, name: &str, ca: &str) -> Arc<Credentials> {
     Credentials::load(files).unwrap()
 }
 
-/// Runs a TLS handshake. Returns the client's common name as the server sees it, or the error of the side that refused.
-async fn handshake(server: &Credentials, client: Dialer, host: &str) -> Result<String, String> {
+/// Returns the two ends of a connection.
+pub async fn sockets() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let socket = TcpStream::connect(listener.local_addr().unwrap()).await;
-    let (accepted, _) = listener.accept().await.unwrap();
+    (socket.unwrap(), listener.accept().await.unwrap().0)
+}
+
+/// Runs a TLS handshake. Returns the client's common name as the server sees it, or the error of the side that refused.
+pub async fn handshake(server: &Credentials, client: Dialer, host: &str) -> Result<String, String> {
+    let (socket, accepted) = sockets().await;
     let (served, dialed) = tokio::join!(server.accept(accepted), async {
-        client.secure(host, socket.unwrap()).await.map(drop)
+        client.secure(host, socket).await.map(drop)
     });
     dialed.map_err(|error| error.to_string())?;
     let served = served.map_err(|error| explain(&error).unwrap())?;

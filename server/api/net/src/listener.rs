@@ -38,7 +38,7 @@ use futures_util::{
     stream::{BoxStream, SelectAll},
 };
 use holdfast_detector::ConnectionSender;
-use holdfast_tls::{Certificate, Either};
+use holdfast_tls::{Certificate, Either, Revocable, Revocation};
 use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
@@ -59,7 +59,7 @@ mod handshake;
 mod opening;
 
 /// An accepted connection, after TLS, as the port's server receives it.
-pub type Opened = Connection<holdfast_tls::Stream>;
+pub type Opened = Connection<Revocable<holdfast_tls::Stream>>;
 
 /// The pause after `accept` has failed. The cause is usually a lack of resources, so an immediate retry would fail too.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -134,7 +134,8 @@ impl Acceptor {
                         continue;
                     };
                     if self.tls.credentials.is_none() && self.detector.is_none() {
-                        return slot.with(Either::Left(stream));
+                        let stream = Revocable::new(Either::Left(stream), Revocation::default());
+                        return slot.with(stream);
                     }
                     let (tls, detector) = (self.tls.clone(), self.detector.clone());
                     let opened = opening::open(slot, stream, tls, detector);
@@ -301,7 +302,7 @@ pub struct Connection<S> {
 impl Opened {
     /// Returns the remote address.
     pub fn address(&self) -> io::Result<SocketAddr> {
-        match &self.socket {
+        match self.socket.get_ref() {
             Either::Left(plain) => plain.peer_addr(),
             Either::Right(secure) => secure.get_ref().0.peer_addr(),
         }

@@ -26,6 +26,16 @@ pub struct PortTls {
     pub allows_plain: bool,
     /// The names that the peer port requires in a certificate, in addition to a trusted CA.
     pub allowed: Allowed,
+    /// On the client port: the peer port, to which it sends new nodes.
+    pub peer_port: Option<Arc<PeerPort>>,
+}
+
+/// The peer port of this node. A new node may have no certificate that the client port accepts, so that port tells the
+/// URL to every node that the peer port would accept.
+#[derive(Debug)]
+pub struct PeerPort {
+    pub(crate) tls: PortTls,
+    pub(crate) url: String,
 }
 
 /// The allowed names of peers. A peer's certificate must have one of them.
@@ -96,30 +106,44 @@ pub struct NodeTls {
     shared_ca_with_clients: bool,
     /// Why the last reload failed, and what is wrong with the files in use.
     file_problems: Mutex<Vec<String>>,
+    /// Held during a reload, so that older files never replace newer ones. It is taken before any other lock.
+    reloading: Mutex<()>,
 }
 
 impl NodeTls {
     /// Reads and checks the files that the configuration names.
     pub fn load(config: &Config) -> Result<Self, FileError> {
         let (tls, node) = (&config.tls, &config.node);
-        let port = |paths: [&PathBuf; 3], allowed| {
+        let port = |paths: [&PathBuf; 4], allowed| {
             let given = |path: &PathBuf| (!path.as_os_str().is_empty()).then(|| path.clone());
-            let [cert, key, ca] = paths.map(given);
+            let [cert, key, ca, lists] = paths.map(given);
             let files = cert.is_some().then_some(Files { cert, key, ca });
+            let load = |files| Credentials::load_with_revocations(files, lists);
             Ok::<_, FileError>(PortTls {
-                credentials: files.map(Credentials::load).transpose()?,
+                credentials: files.map(load).transpose()?,
                 allows_plain: tls.allow_plain,
                 allowed,
+                peer_port: None,
             })
         };
-        let client_files = [&tls.cert_file, &tls.key_file, &tls.trusted_ca_file];
-        let clients = port(client_files, Allowed::Any)?;
+        let client_files = [
+            &tls.cert_file,
+            &tls.key_file,
+            &tls.trusted_ca_file,
+            &tls.client_crl_file,
+        ];
+        let mut clients = port(client_files, Allowed::Any)?;
         let peer_files = [
             &tls.peer_cert_file,
             &tls.peer_key_file,
             &tls.peer_trusted_ca_file,
+            &tls.peer_crl_file,
         ];
         let peers = port(peer_files, Allowed::of(tls))?;
+        clients.peer_port = Some(Arc::new(PeerPort {
+            tls: peers.clone(),
+            url: node.advertise_peer_url.clone(),
+        }));
         let open_ports = [
             open_port("client", &clients, &node.client_addrs()),
             open_port("peer", &peers, &[node.peer_addr]),
@@ -130,15 +154,21 @@ impl NodeTls {
             peers,
             open_ports: open_ports.into_iter().flatten().collect(),
             file_problems: Mutex::default(),
+            reloading: Mutex::default(),
         };
         *this.file_problems.lock() = this.problems_in_use();
         Ok(this)
     }
 
-    /// Fails if a node with the same CA file would refuse this node. Such a node still starts, but warns.
+    /// Fails if a node with the same files would refuse this node, or if a CA file can verify nothing. Such a node still
+    /// starts, but warns.
     pub fn check(&self) -> Result<(), FileError> {
         let peers = self.peers.credentials.as_deref();
-        peers.map_or(Ok(()), |peers| check_for_peers(peers, peers))
+        self.credentials()
+            .try_for_each(|it| it.check_authorities())?;
+        peers.map_or(Ok(()), |peers| {
+            check_for_peers(peers, peers).and_then(|()| self.check_not_revoked(peers))
+        })
     }
 
     fn credentials(&self) -> impl Iterator<Item = &Arc<Credentials>> {
@@ -163,6 +193,15 @@ impl NodeTls {
                     "the certificate in {file} {verb} at {end}; renew it"
                 ));
             }
+        }
+        let updates = self
+            .credentials()
+            .filter_map(|it| it.next_revocation_update());
+        for (file, due) in updates.filter(|(_, due)| *due < now) {
+            let (file, due) = (file.display(), humantime::format_rfc3339_seconds(due));
+            warnings.push(format!(
+                "a revocation list in {file} expired at {due}, and stays in force; renew it with `openssl ca -gencrl`"
+            ));
         }
         warnings.extend_from_slice(&self.file_problems.lock());
         warnings.dedup();
@@ -190,20 +229,39 @@ impl NodeTls {
                 return std::future::pending().await;
             }
             tokio::time::sleep(limits::TLS_RELOAD_INTERVAL).await;
-            let this = self.clone();
-            // The task fails only while the runtime shuts down.
-            let _ = tokio::task::spawn_blocking(move || this.reload()).await;
+            self.clone().reload_now().await;
         }
     }
 
-    fn reload(&self) {
+    /// Reads all files again, and returns what is wrong with them.
+    pub async fn reload_now(self: Arc<Self>) -> Vec<String> {
+        let reloaded = tokio::task::spawn_blocking(move || {
+            self.reload();
+            self.file_problems.lock().clone()
+        });
+        // The task fails only while the runtime shuts down.
+        reloaded.await.unwrap_or_default()
+    }
+
+    /// Reads all files again, and blocks meanwhile. Each file that cannot be used becomes a warning.
+    pub fn reload(&self) {
+        let _reloading = self.reloading.lock();
         // Reload the peer port first, because the check of the client port may need the peer port's new CAs.
         let is_listed: Check<'_> = &|it| self.check_listed(it);
         let for_peers: Check<'_> = &|it| check_for_peers(it, it);
         let for_clients: Check<'_> = &|it| self.check_for_clients(it);
-        let peers = reload_port("peers", &self.peers, [for_peers, is_listed]);
-        let clients = reload_port("clients", &self.clients, [for_clients, is_listed]);
-        let mut problems: Vec<_> = peers.into_iter().chain(clients).collect();
+        let not_revoked: Check<'_> = &|it| self.check_not_revoked(it);
+        let problems = [
+            reload_port("peers", &self.peers, [for_peers, is_listed, not_revoked]),
+            reload_port(
+                "clients",
+                &self.clients,
+                [for_clients, is_listed, not_revoked],
+            ),
+            reload_revocations("peers", &self.peers),
+            reload_revocations("clients", &self.clients),
+        ];
+        let mut problems: Vec<_> = problems.into_iter().flatten().collect();
         problems.extend(self.problems_in_use());
         *self.file_problems.lock() = problems;
     }
@@ -217,6 +275,17 @@ impl NodeTls {
         check_own_certificate(holder, |own| {
             let checked = self.peers.allowed.check(own);
             checked.map_err(|why| format!("nodes with the same settings refuse this node: {why}"))
+        })
+    }
+
+    /// Checks that the revocation lists of the peer port do not have a port's certificate.
+    fn check_not_revoked(&self, holder: &Credentials) -> Result<(), FileError> {
+        let peers = self.peers.credentials.as_deref();
+        check_own_certificate(holder, |own| {
+            if peers.is_some_and(|it| it.is_revoked(own)) {
+                return Err("--peer-crl-file revokes the certificate; issue a new one".to_owned());
+            }
+            Ok(())
         })
     }
 
@@ -257,13 +326,23 @@ impl NodeTls {
 type Check<'a> = &'a dyn Fn(&Credentials) -> Result<(), FileError>;
 
 /// Switches a port to its changed TLS files if they pass every check that the current files pass.
-fn reload_port(name: &str, port: &PortTls, checks: [Check<'_>; 2]) -> Option<String> {
+fn reload_port(name: &str, port: &PortTls, checks: [Check<'_>; 3]) -> Option<String> {
     let used = port.credentials.as_deref()?;
     let mut passed = checks.iter().filter(|check| check(used).is_ok());
     match used.reload_if(|new| passed.try_for_each(|check| check(new))) {
         Ok(true) => tracing::info!(server = name, "new TLS files are in use"),
         Ok(false) => {}
         Err(error) => return Some(format!("the former TLS files stay in use: {error}")),
+    }
+    None
+}
+
+/// Switches a port to its changed revocation lists, even if they revoke this node's own certificate.
+fn reload_revocations(name: &str, port: &PortTls) -> Option<String> {
+    match port.credentials.as_deref()?.reload_revocations() {
+        Ok(true) => tracing::info!(server = name, "new revocation lists are in use"),
+        Ok(false) => {}
+        Err(error) => return Some(format!("the former revocation lists stay in use: {error}")),
     }
     None
 }

@@ -1,6 +1,6 @@
 //! Sends a join request, which asks an existing node for a member id.
 
-use std::error::Error as _;
+use std::{error::Error as _, io};
 
 use holdfast_net::tls::NodeTls;
 use holdfast_proto::{
@@ -8,6 +8,7 @@ use holdfast_proto::{
     v1::{JoinRequest, JoinResponse, membership_client::MembershipClient},
 };
 use holdfast_tls::Dialer;
+use tokio::net::TcpStream;
 use tonic::{
     Code, Response, Status,
     transport::{Channel, Endpoint},
@@ -37,13 +38,26 @@ pub enum NoAdmission {
 }
 
 impl Contact {
-    /// Sends the join request. If the answer redirects to a peer port, repeats the request there.
+    /// Sends the join request. If a client port names a peer port, sends the request there.
     pub async fn join(
         &self,
         request: JoinRequest,
         tls: &NodeTls,
     ) -> Result<JoinResponse, NoAdmission> {
-        let answer = self.ask(request.clone(), tls).await?;
+        let as_peer = match self.peer_url(tls).await {
+            Some(Ok(url)) => return Self::Peer(url).ask(request, tls).await,
+            as_peer => as_peer.and_then(Result::err),
+        };
+        // An older node, or a proxy in front of a node, answers only as a client port.
+        let answer = match (self.ask(request.clone(), tls).await, as_peer) {
+            (Err(NoAdmission::Unreachable(why)), Some(error))
+                if error.kind() == io::ErrorKind::PermissionDenied =>
+            {
+                let why = format!("{why}; with --peer-cert-file: {error}");
+                return Err(NoAdmission::Unreachable(why));
+            }
+            (answer, _) => answer?,
+        };
         if answer.ask_at.is_empty() {
             return Ok(answer);
         }
@@ -52,6 +66,24 @@ impl Contact {
             return Err(NoAdmission::Refused(why.to_owned()));
         }
         Self::Peer(answer.ask_at).ask(request, tls).await
+    }
+
+    /// Asks a client port for its peer URL with this node's peer certificate. That works with any certificates and CAs
+    /// on the client port. Returns `None` if one of the two ports has no TLS.
+    async fn peer_url(&self, tls: &NodeTls) -> Option<io::Result<String>> {
+        let (Self::Client(url), Some(_)) = (self, &tls.peers.credentials) else {
+            return None;
+        };
+        let uri = url.parse::<http::Uri>().ok();
+        let uri = uri.filter(|it| it.scheme_str() == Some("https"))?;
+        let (host, port) = (uri.host()?, uri.port_u16().unwrap_or(443));
+        let asked = async {
+            let socket = TcpStream::connect((host.trim_matches(['[', ']']), port)).await?;
+            let dialer = to_any_node(&tls.peers, url);
+            dialer.ask_for_peer_url(host, socket).await
+        };
+        let asked = tokio::time::timeout(limits::PEER_PROBE_MAX, asked).await;
+        Some(asked.unwrap_or_else(|late| Err(late.into())))
     }
 
     fn dialer(&self, tls: &NodeTls) -> Dialer {

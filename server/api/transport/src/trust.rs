@@ -6,6 +6,9 @@
 //! - the member's name, as its common name or as a DNS name; or
 //! - the host of the member's peer URL, if that is not loopback and no other node has it, as etcd's certificates do.
 //!
+//! A certificate with `CA:TRUE` lets its holder issue one with any name. So a certificate that a client or a node may
+//! have signed belongs to a member only if that member serves with a certificate of the same signer.
+//!
 //! Clients may have certificates of the same CA. [`newcomers`] keeps them from joining, and [`clients`] reports
 //! those that the peer port does not refuse in its handshake.
 
@@ -24,7 +27,7 @@ use holdfast_keyspace::roster::{
     features,
 };
 use holdfast_proto::v1::{JoinRequest, Member, Roster};
-use holdfast_tls::{Certificate, Check, Credentials, Dialer};
+use holdfast_tls::{Certificate, Check, Credentials, Dialer, Revocation, rustls::Connection};
 use parking_lot::Mutex;
 use tonic::{Request, Status};
 
@@ -87,7 +90,11 @@ impl Trust {
         };
         let (request, mut roster) = (request.get_ref(), (*self.members.now()).clone());
         let admitted = changes::admit(&mut roster, request, founding_id);
-        let ids = match admitted.map_err(|error| error.to_string())? {
+        let admitted = admitted.map_err(|error| error.to_string())?;
+        if let Admitted::Replaces { old, .. } = admitted {
+            self.check_signers(certificate, member(&roster, old)?)?;
+        }
+        let ids = match admitted {
             Admitted::NotNeeded => vec![],
             Admitted::Replaces { old, new } if request.former.is_some() => vec![old, new],
             Admitted::Replaces { new: id, .. } | Admitted::Joined(id) | Admitted::Repeated(id) => {
@@ -123,6 +130,7 @@ impl Trust {
         roster: &Roster,
     ) -> Result<(), String> {
         check(certificate, member, roster)?;
+        self.check_signers(certificate, member)?;
         if certificate.is_made_for_server() || !roster.has_feature(features::AUTH) {
             return Ok(());
         }
@@ -135,6 +143,23 @@ impl Trust {
             ));
         }
         Ok(())
+    }
+
+    /// Refuses a certificate that a client or another node may have made for itself.
+    fn check_signers(&self, certificate: &Certificate, member: &Member) -> Result<(), String> {
+        let is_known = |signer| {
+            let served = self.served.lock();
+            let served = served.get(&member.first_id);
+            served.is_some_and(|it| it.leaf_signers.contains(signer))
+        };
+        if certificate.leaf_signers.iter().all(is_known) {
+            return Ok(());
+        }
+        Err(format!(
+            "the certificate of {:?} may have been signed by a client or a node, and {} is not known to serve with \
+             such a certificate. Give its CA the key usage keyCertSign; see docs/security.md",
+            certificate.common_name, member.name
+        ))
     }
 
     /// Checks the server certificate presented at a member's address, and remembers it.
@@ -175,7 +200,15 @@ impl PeerTrust for Trust {
     }
 
     fn is_of(&self, certificate: &Certificate, peer: NodeId) -> bool {
-        self.check(certificate, peer).is_ok()
+        let credentials = self.tls.credentials.as_ref();
+        let completed = credentials.map(|it| it.with_signers(certificate.clone()));
+        let checked = self.check(completed.as_ref().unwrap_or(certificate), peer);
+        checked.is_ok()
+    }
+
+    fn revocation(&self, session: &Connection) -> Revocation {
+        let credentials = self.tls.credentials.as_ref();
+        credentials.map_or_else(Revocation::default, |it| it.revocation(session))
     }
 }
 

@@ -10,6 +10,27 @@ use rcgen::{
     Issuer, KeyPair, date_time_ymd,
 };
 
+/// Files that OpenSSL has made, each after a line `# NAME`. The script `make-recipes` beside them describes each.
+const RECIPES: &str = include_str!("../testdata/recipes.txt");
+
+fn recipes() -> impl Iterator<Item = (&'static str, &'static str)> {
+    RECIPES.split("# ").filter_map(|file| file.split_once('\n'))
+}
+
+/// Returns the text of one file that OpenSSL has made, such as `v1.pem`.
+pub fn recipe(name: &str) -> &'static str {
+    let found = recipes().find(|(file, _)| *file == name);
+    found.expect("the script makes this file").1
+}
+
+/// Writes all certificates, keys and revocation lists that OpenSSL has made into a directory.
+pub fn write_recipes(dir: &Path) {
+    fs::create_dir_all(dir).expect("the directory is writable");
+    for (name, text) in recipes() {
+        fs::write(dir.join(name), text).expect("the directory is writable");
+    }
+}
+
 /// The extended key usage of a certificate.
 #[derive(Clone, Copy, Debug)]
 pub enum Usage {

@@ -147,6 +147,8 @@ impl<'a> Applicant<'a> {
                 logged = why;
             }
             tokio::time::sleep(limits::JOIN_RETRY_INTERVAL).await;
+            // The node may wait because of a wrong certificate, and nothing else reloads the files yet.
+            self.tls.reload();
         }
     }
 

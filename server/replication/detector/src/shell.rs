@@ -411,8 +411,7 @@ impl Shell {
                     Ok(None) => return true,
                     Ok(Some(greeting)) => {
                         let trust = self.watched.trust.as_ref();
-                        let shown = trust.zip(socket.certificate());
-                        let known = shown.is_none_or(|(trust, it)| trust.is_of(&it, greeting.from))
+                        let known = trust.is_none_or(|it| socket.identify(&**it, greeting.from))
                             && trust
                                 .is_none_or(|it| it.may_speak_for(greeting.session, greeting.from))
                             && greeting.cluster_id == self.watched.cluster_id

@@ -1,16 +1,22 @@
 //! Detects the protocol of a new connection, and performs its TLS handshake.
 //!
 //! ```text
-//!   first byte ─┬─ TLS ─▶ handshake ─▶ ALPN ─┬─▶ the detector
+//!                                            ┌─▶ the peer URL, for a new node
+//!   first byte ─┬─ TLS ─▶ handshake ─▶ ALPN ─┼─▶ the detector
 //!               └─ plain, if allowed ────────┴─▶ the server of the port
 //! ```
 
 use holdfast_detector::ConnectionSender;
-use holdfast_tls::{Certificate, Credentials, DETECTOR_PROTOCOL, Either, Stream, explain, rustls};
-use tokio::net::TcpStream;
+use holdfast_tls::{
+    Certificate, Credentials, DETECTOR_PROTOCOL, Either, PEER_URL_PROTOCOL, Revocable, Revocation,
+    Stream, explain, rustls,
+};
+use tokio::{io::AsyncWriteExt, net::TcpStream};
 
 use super::{Admission, Connection, Opened};
 use crate::tls::PortTls;
+
+const DAMAGED: &str = "its certificate is damaged";
 
 /// Detects the protocol and performs the TLS handshake. Returns the connection if it is for the port's server.
 pub(super) async fn open(
@@ -40,15 +46,17 @@ pub(super) async fn open(
     }
 }
 
+/// A connection for the port's server, or `None` if it needs no more. An error is a message for the log.
+type Sorted = Result<Option<Revocable<Stream>>, String>;
+
 struct Opening<'a> {
     admission: &'a Admission,
     detector: Option<ConnectionSender>,
 }
 
 impl Opening<'_> {
-    /// Routes a connection by its first byte. Returns `None` if it has closed or belongs to the failure detector. An
-    /// error is a message for the log.
-    async fn sort(&self, socket: TcpStream, tls: &PortTls) -> Result<Option<Stream>, String> {
+    /// Routes a connection by its first byte.
+    async fn sort(&self, socket: TcpStream, tls: &PortTls) -> Sorted {
         let mut first = [0];
         if !matches!(socket.peek(&mut first).await, Ok(1)) {
             return Ok(None);
@@ -62,25 +70,35 @@ impl Opening<'_> {
             }
             _ if tls.is_required() => Err("it speaks plain text to a TLS port".to_owned()),
             (holdfast_detector::FIRST_BYTE, _) => self.give_to_detector(socket, None),
-            _ => Ok(Some(Either::Left(socket))),
+            _ => Ok(Some(Revocable::new(
+                Either::Left(socket),
+                Revocation::default(),
+            ))),
         }
     }
 
-    async fn secure(
-        &self,
-        socket: TcpStream,
-        credentials: &Credentials,
-        tls: &PortTls,
-    ) -> Result<Option<Stream>, String> {
-        let stream = match credentials.accept(socket).await {
+    async fn secure(&self, socket: TcpStream, credentials: &Credentials, tls: &PortTls) -> Sorted {
+        let peer_port = tls.peer_port.as_deref();
+        let of_peers = peer_port.and_then(|it| it.tls.credentials.as_deref());
+        let mut stream = match credentials.accept_beside(of_peers, socket).await {
             Ok(stream) => stream,
             Err(error) => return explain(&error).map_or(Ok(None), Err),
         };
         let session = stream.get_ref().1;
-        let certificate = Certificate::of_peer(session);
+        let mut certificate = Certificate::of_peer(session);
+        if session.alpn_protocol() == Some(PEER_URL_PROTOCOL) {
+            // This handshake has used the CAs of the peer port, so the connection must not reach the server.
+            let peer_port = peer_port.ok_or("it asks for the peer URL")?;
+            peer_port.tls.check_peer(&certificate.ok_or(DAMAGED)?)?;
+            // If the answer is lost, the node asks again.
+            let _ = stream.write_all(peer_port.url.as_bytes()).await;
+            let _ = stream.shutdown().await;
+            return Ok(None);
+        }
         let is_peer_port = self.detector.is_some();
         if is_peer_port {
-            tls.check_peer(certificate.as_ref().ok_or("its certificate is damaged")?)?;
+            certificate = certificate.map(|it| credentials.with_signers(it));
+            tls.check_peer(certificate.as_ref().ok_or(DAMAGED)?)?;
         }
         if let Some(certificate) = certificate {
             self.admission.0.certificate.get_or_init(|| certificate);
@@ -89,14 +107,12 @@ impl Opening<'_> {
             let (socket, session) = stream.into_inner();
             return self.give_to_detector(socket, Some(session.into()));
         }
-        Ok(Some(Either::Right(Box::new(stream.into()))))
+        let revocation = credentials.revocation(session);
+        let stream = Either::Right(Box::new(stream.into()));
+        Ok(Some(Revocable::new(stream, revocation)))
     }
 
-    fn give_to_detector(
-        &self,
-        socket: TcpStream,
-        session: Option<rustls::Connection>,
-    ) -> Result<Option<Stream>, String> {
+    fn give_to_detector(&self, socket: TcpStream, session: Option<rustls::Connection>) -> Sorted {
         let detector = self.detector.as_ref();
         let detector = detector.ok_or("it comes from a node, but this is not a peer port")?;
         let socket = socket.into_std().map_err(|error| error.to_string())?;

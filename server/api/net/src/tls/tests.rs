@@ -1,6 +1,6 @@
 use std::fs;
 
-use holdfast_testing::certificates::{Ca, Usage};
+use holdfast_testing::certificates::{Ca, Usage, write_recipes};
 
 use super::*;
 
@@ -150,6 +150,37 @@ fn the_client_port_takes_any_certificate_that_can_serve() {
     assert_warns(&tls, "no longer accept --cert-file");
     let restarted = load(dir.path(), "server", |_| {});
     assert_eq!(restarted.warnings(), Vec::<String>::new());
+}
+
+#[test]
+fn revocation_lists_are_reloaded_apart_from_certificates() {
+    let dir = tempfile::tempdir().unwrap();
+    write_recipes(dir.path());
+    let copy = |from: &str, to: &str| fs::copy(dir.path().join(from), dir.path().join(to)).unwrap();
+    let renew = |name: &str| {
+        copy(&format!("{name}.pem"), "node.pem");
+        copy(&format!("{name}-key.pem"), "node-key.pem");
+    };
+    renew("plain");
+    copy("version-2.crl", "lists");
+    let tls = load(dir.path(), "node", |tls| {
+        tls.peer_crl_file = dir.path().join("lists")
+    });
+
+    renew("ca-true");
+    assert_eq!(reloaded(&tls), ["plain", "plain"]);
+    assert_warns(&tls, "--peer-crl-file revokes the certificate");
+
+    renew("v1");
+    copy("forged.crl", "lists");
+    assert_eq!(reloaded(&tls), ["node-1", "node-1"]);
+    assert_warns(&tls, "the former revocation lists stay in use");
+    tls.check().unwrap();
+
+    copy("expired.crl", "lists");
+    tls.reload();
+    assert!(tls.warnings()[0].contains("expired at 2021-01-01T00:00:00Z, and stays in force"));
+    assert!(tls.check().unwrap_err().why.contains("revokes"));
 }
 
 #[test]

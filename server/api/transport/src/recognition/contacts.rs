@@ -11,7 +11,7 @@ use std::{
 use holdfast_consensus::raft::NodeId;
 use holdfast_detector::PeerTrust;
 use holdfast_proto::peer::Presence;
-use holdfast_tls::{Certificate, Dialer};
+use holdfast_tls::{Certificate, Dialer, Revocation, rustls::Connection};
 use parking_lot::Mutex;
 
 use super::Relation;
@@ -193,6 +193,10 @@ impl PeerTrust for DetectorTrust {
 
     fn is_of(&self, certificate: &Certificate, peer: NodeId) -> bool {
         self.0.is_of(certificate, peer)
+    }
+
+    fn revocation(&self, session: &Connection) -> Revocation {
+        self.0.revocation(session)
     }
 
     fn may_speak_for(&self, session: u64, peer: NodeId) -> bool {

@@ -1,27 +1,32 @@
-//! Reports clients whose certificates the peer port would accept too.
+//! Reports clients whose certificates the peer port would accept too, or that can sign other certificates.
 //!
 //! Nodes also call the client port, to join and in probes. Their certificates are not reported.
 
 use std::{collections::BTreeMap, time::Instant};
 
+use holdfast_keyspace::roster::features;
 use holdfast_tls::Certificate;
 use parking_lot::Mutex;
 
 use super::{Trust, check};
 use crate::limits;
 
-/// Client certificates that the peer port would accept, by common name, each with the time of its last connection.
+/// The client certificates to report, by common name, each with the time of its last connection.
 pub(super) type Suspects = Mutex<BTreeMap<String, (Certificate, Instant)>>;
 
 impl Trust {
-    /// Records the certificate of a new client connection, if the peer port would accept it too.
+    /// Records the certificate of a new client connection, if it must be reported.
     pub fn note_client(&self, certificate: &Certificate) {
-        let (Some(clients), Some(peers)) = (&self.client_port, &self.tls.credentials) else {
+        let Some(clients) = &self.client_port else {
             return;
         };
-        if self.tls.check_peer(certificate).is_err()
+        let peers = self.tls.credentials.as_ref();
+        let may_join = || {
+            self.tls.check_peer(certificate).is_ok()
+                && peers.is_some_and(|it| it.trusts_client(certificate, clients))
+        };
+        if !(self.may_sign_for_users(certificate) || may_join())
             || self.is_used_by_member(certificate)
-            || !peers.trusts_client(certificate, clients)
         {
             return;
         }
@@ -31,22 +36,42 @@ impl Trust {
         }
     }
 
-    /// Returns a warning that names the clients whose certificates could join the cluster, if there are any.
+    /// Returns a warning that names the clients whose certificates give them too much power, if there are any.
     pub fn client_warning(&self) -> Option<String> {
         let mut suspects = self.suspects.lock();
         // A node that asked to join may be a member by now.
         suspects.retain(|_, (certificate, seen)| {
             seen.elapsed() < limits::SUSPECT_CLIENT_KEPT_FOR && !self.is_used_by_member(certificate)
         });
-        let names: Vec<_> = suspects.keys().map(|name| format!("{name:?}")).collect();
-        (!names.is_empty()).then(|| {
+        let (mut signers, mut names) = (Vec::new(), Vec::new());
+        for (name, (certificate, _)) in suspects.iter() {
+            if self.may_sign_for_users(certificate) {
+                signers.push(format!("{name:?}"));
+            } else {
+                names.push(format!("{name:?}"));
+            }
+        }
+        let of_signers = (!signers.is_empty()).then(|| {
+            format!(
+                "a client has shown a certificate with CA:TRUE, so it can issue one for any user: {}. Issue a new one \
+                 with CA:FALSE, and revoke this one; see docs/security.md",
+                signers.join(", ")
+            )
+        });
+        let of_others = (!names.is_empty()).then(|| {
             format!(
                 "a client has shown a certificate that could join the cluster, because the peer port accepts it too: \
                  {}. Give clients only the usage client authentication, or set --peer-cert-allowed-cn; see \
                  docs/security.md",
                 names.join(", ")
             )
-        })
+        });
+        let warnings = of_signers.into_iter().chain(of_others);
+        warnings.reduce(|first, second| format!("{first}. Also, {second}"))
+    }
+
+    fn may_sign_for_users(&self, certificate: &Certificate) -> bool {
+        certificate.may_sign && self.members.now().has_feature(features::AUTH)
     }
 
     /// Returns whether a member uses this certificate. Compares only name and usage, because a node may have one

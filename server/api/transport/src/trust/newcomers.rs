@@ -9,7 +9,8 @@
 //! ```
 //!
 //! A client cannot have a certificate that is on the list of allowed peers, or that the client port would refuse. Any
-//! other certificate must have the usage server authentication, and must not name a user.
+//! other certificate must have the usage server authentication, and must not name a user. A certificate that a client
+//! may have signed proves nothing, even if it is on the list.
 //!
 //! A connection without TLS proves nothing, so it can pose as a member. It still needs an announcement to join as a new
 //! member.
@@ -181,6 +182,11 @@ impl Trust {
         certificate: &Certificate,
         policy: Option<&PolicyRecord>,
     ) -> Option<&'static str> {
+        if !certificate.leaf_signers.is_empty() {
+            return Some(
+                "may have been signed by a client, because its CA lacks the key usage keyCertSign",
+            );
+        }
         if self.excludes_clients(certificate) {
             return None;
         }

@@ -5,7 +5,7 @@ use holdfast_proto::{
     registry::PolicyRecord,
     v1::{FormerMember, MemberState},
 };
-use holdfast_testing::certificates::{Ca, Usage};
+use holdfast_testing::certificates::{Ca, Usage, write_recipes};
 use holdfast_tls::Files;
 use tempfile::TempDir;
 
@@ -142,6 +142,65 @@ fn a_ca_below_that_of_the_clients_is_not_the_peers_own() {
     // The client port would not recognize this certificate without its chain.
     let ann = fixture.issue("ann", Usage::Unset, &[]);
     assert!(!fixture.admits(Some(&ann), &request("ann", 3)));
+}
+
+/// The view of `node-1`, whose certificate is of version 1. `node-2` has `CA:TRUE`, and `node-3` is self-signed.
+fn with_recipes(change: impl FnOnce(&mut holdfast_config::TlsConfig)) -> Fixture {
+    Fixture::new(|tls| {
+        write_recipes(tls.cert_file.parent().unwrap());
+        tls.peer_cert_file.set_file_name("v1.pem");
+        tls.peer_key_file.set_file_name("v1-key.pem");
+        tls.trusted_ca_file.set_file_name("all.pem");
+        tls.peer_trusted_ca_file.set_file_name("all.pem");
+        change(tls);
+    })
+}
+
+/// Returns a certificate as the peer port sees it.
+fn shown_at(fixture: &Fixture, name: &str) -> Certificate {
+    let holder = Credentials::load(holdfast_tls::authority::files(fixture.dir.path(), name));
+    let own = fixture.trust.tls.credentials.as_ref().unwrap();
+    own.with_signers(holder.unwrap().certificate().unwrap())
+}
+
+#[test]
+fn a_certificate_that_a_node_has_signed_is_not_that_of_another_member() {
+    let fixture = with_recipes(|_| {});
+    let (trust, mut roster) = (&fixture.trust, (*fixture.trust.members.now()).clone());
+    roster.members.push(node("db-3", 3));
+    roster.version += 1;
+    trust.members.adopt(&roster);
+    let owners = |name| {
+        let certificate = shown_at(&fixture, name);
+        Vec::from_iter((1..=3).filter(|id| trust.is_of(&certificate, *id)))
+    };
+    assert_eq!(["v1", "ca-true", "self"].map(owners), [[1], [2], [3]]);
+    assert!(owners("by-ca-true").is_empty() && owners("by-self").is_empty());
+
+    // The signer is an intermediate CA after all, because the member itself serves with its certificate.
+    trust
+        .check_server(&shown_at(&fixture, "by-ca-true"), 3)
+        .unwrap();
+    assert_eq!(owners("by-ca-true"), [3]);
+}
+
+#[test]
+fn no_form_of_certificate_gives_a_client_the_right_to_join() {
+    let shared = with_recipes(|_| {});
+    let revoked =
+        with_recipes(|tls| tls.client_crl_file = tls.cert_file.with_file_name("version-1.crl"));
+    let listed = with_recipes(|tls| tls.peer_cert_allowed_cn = vec!["node-3".into()]);
+    let admits = |it: &Fixture, name| it.admits(Some(&shown_at(it, name)), &request("node-3", 3));
+    for name in ["v1-below", "self", "sha512", "by-ca-true", "by-self"] {
+        assert!(!admits(&shared, name) && !admits(&revoked, name), "{name}");
+    }
+    assert!(admits(&listed, "self") && !admits(&listed, "by-ca-true"));
+
+    shared
+        .trust
+        .note_client(&shown_at(&shared, "ca-true-client"));
+    let warning = shared.trust.client_warning().unwrap();
+    assert!(warning.contains(r#"can issue one for any user: "ca-true""#));
 }
 
 #[test]

@@ -67,6 +67,49 @@ async fn until_member(cluster: &Cluster, name: &str) {
 }
 
 #[test]
+fn a_node_joins_without_a_certificate_that_the_client_port_accepts() {
+    run(async |rng| {
+        let mut cluster = Cluster::down(rng, |_| {});
+        cluster.nodes.truncate(1);
+        let dir = certs(&cluster);
+        let (ca, clients) = (Ca::new(&dir, "ca"), Ca::new(&dir, "clients"));
+        Ca::new(&dir, "public").issue("server", "server", Usage::Server, &["127.0.0.1"]);
+        clients.issue("app", "app", Usage::Client, &[]);
+        let path = |name: &str| dir.join(format!("{name}.pem"));
+        let configure = |node: &mut Node, name: &str| {
+            ca.issue(name, name, Usage::Both, &[]);
+            secure(node, authority::files(&dir, name));
+            let tls = &mut node.config.tls;
+            (tls.cert_file, tls.key_file) = (path("server"), path("server-key"));
+            tls.trusted_ca_file = path("clients");
+            node.connect_with(Files {
+                ca: Some(path("public")),
+                ..authority::files(&dir, "app")
+            });
+        };
+        let first = cluster.node_mut(1);
+        first.config.cluster.members.truncate(1);
+        configure(first, "node-1");
+        first.start();
+        cluster.until_leaders().await;
+
+        // The node waits with the certificate of another CA, and joins when that is replaced.
+        let second = applicant(&mut cluster, rng, "db-2");
+        configure(second, "db-2");
+        clients.issue("db-2", "db-2", Usage::Both, &[]);
+        second.start();
+        let why = "with --peer-cert-file: TLS with the server failed: it does not trust the CA";
+        cluster.until_logged(2, 0, &[why]).await;
+        cluster.node(2).signal(libc::SIGHUP);
+        cluster
+            .until_logged(2, 0, &["SIGHUP: the node is still starting"])
+            .await;
+        ca.issue("db-2", "db-2", Usage::Both, &[]);
+        until_member(&cluster, "db-2").await;
+    });
+}
+
+#[test]
 fn with_users_a_client_stays_out_and_nodes_join() {
     run(async |rng| {
         let (mut cluster, ca) = start(rng, 1, |_| {}).await;

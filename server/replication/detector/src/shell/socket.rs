@@ -9,10 +9,14 @@ use std::{
     net::SocketAddr,
 };
 
-use holdfast_tls::{Certificate, DETECTOR_PROTOCOL, Dialer, rustls::Connection};
+use holdfast_tls::{Certificate, DETECTOR_PROTOCOL, Dialer, Revocation, rustls::Connection};
 use mio::{Interest, Poll, Token, net::TcpStream};
 
-use super::{Dialed, resolve::Addresses, tls};
+use super::{
+    Dialed,
+    resolve::Addresses,
+    tls::{self, PeerTrust},
+};
 use crate::{
     NodeId,
     message::{GREETING_BYTES, Greeting, LONGEST_MESSAGE_BYTES, Malformed, Message},
@@ -47,6 +51,7 @@ pub(super) struct Socket {
     session: Option<Connection>,
     /// Verifies the certificate of the dialed peer.
     dialer: Dialer,
+    revocation: Revocation,
     /// The peer's other addresses, which are tried if this connection fails.
     left: Addresses,
     read: Vec<u8>,
@@ -99,6 +104,7 @@ impl Socket {
             stream,
             session: None,
             dialer: Dialer::Plain,
+            revocation: Revocation::default(),
             left: Addresses::default(),
             read: Vec::new(),
             unsent: Vec::new(),
@@ -109,9 +115,13 @@ impl Socket {
         matches!(self.stage, Stage::Unverified { .. })
     }
 
-    /// Returns the certificate of the other end, if the connection uses TLS.
-    pub fn certificate(&self) -> Option<Certificate> {
-        Certificate::of_peer(self.session.as_ref()?)
+    /// Returns whether an accepted connection may be from `peer`. From now on, a revocation of its certificate ends it.
+    pub fn identify(&mut self, trust: &dyn PeerTrust, peer: NodeId) -> bool {
+        let Some(session) = &self.session else {
+            return true;
+        };
+        self.revocation = trust.revocation(session);
+        Certificate::of_peer(session).is_none_or(|it| trust.is_of(&it, peer))
     }
 
     /// Advances the TLS handshake, and returns whether the connection is established. Returns an error if the dial has
@@ -135,7 +145,10 @@ impl Socket {
                     return Ok(true);
                 };
                 match tls::shake_hands(session, &mut self.stream) {
-                    Ok(()) => self.dialer.check(session).map(|()| true).map_err(failed),
+                    Ok(()) => {
+                        self.revocation = self.dialer.revocation(session);
+                        self.dialer.check(session).map(|()| true).map_err(failed)
+                    }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
                     Err(error) => Err(failed(error)),
                 }
@@ -147,6 +160,7 @@ impl Socket {
 
     /// Performs one non-blocking read, and appends the bytes to the read buffer.
     pub fn read(&mut self) -> io::Result<Read> {
+        self.revocation.check()?;
         let mut bytes = [0; 2 * LONGEST_MESSAGE_BYTES];
         loop {
             let read = match &mut self.session {

@@ -5,7 +5,7 @@ use std::{
     io::{self, Read, Write},
 };
 
-use holdfast_tls::{Certificate, Dialer, rustls::Connection};
+use holdfast_tls::{Certificate, Dialer, Revocation, rustls::Connection};
 use mio::net::TcpStream;
 
 use crate::NodeId;
@@ -16,6 +16,10 @@ pub trait PeerTrust: fmt::Debug + Send + Sync {
     fn dialer(&self, peer: NodeId, url: &str) -> Dialer;
     /// Returns whether a certificate from a trusted CA belongs to this peer.
     fn is_of(&self, certificate: &Certificate, peer: NodeId) -> bool;
+    /// Follows the certificate of an accepted connection, so that its revocation ends the connection.
+    fn revocation(&self, _session: &Connection) -> Revocation {
+        Revocation::default()
+    }
     /// Returns whether the process with this session is accepted as the peer. A copy of a running node must be refused.
     fn may_speak_for(&self, _session: u64, _peer: NodeId) -> bool {
         true

@@ -1,0 +1,120 @@
+//! Tests the revocation lists that `openssl ca -gencrl` makes.
+
+use std::{fs, path::Path, sync::Arc};
+
+use holdfast_testing::certificates::recipe;
+use holdfast_tls::{Credentials, Dialer, FileError, Revocable};
+use rustls::pki_types::{CertificateRevocationListDer, pem::PemObject};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::{
+    recipes::directory,
+    trust::{handshake, load, sockets},
+};
+
+fn der(list: &str) -> Vec<u8> {
+    let list = CertificateRevocationListDer::from_pem_slice(recipe(list).as_bytes());
+    list.unwrap().to_vec()
+}
+
+fn with_lists(dir: &Path, lists: impl AsRef<[u8]>) -> Result<Arc<Credentials>, FileError> {
+    fs::write(dir.join("lists"), lists).unwrap();
+    let files = load(dir, "plain", "all").files().clone();
+    Credentials::load_with_revocations(files, Some(dir.join("lists")))
+}
+
+/// Returns the certificates that are refused. Checks that this is the same on both sides of a connection.
+async fn revoked(dir: &Path, own: &Arc<Credentials>) -> String {
+    let dialer = |it: &Arc<Credentials>| Dialer::ToNode(it.clone(), Arc::new(|_| Ok(())));
+    let mut revoked = Vec::new();
+    for name in ["plain", "v1", "v1-below", "ca-true", "self", "sha512"] {
+        let other = load(dir, name, "all");
+        let as_client = handshake(own, dialer(&other), "localhost").await;
+        let as_server = handshake(&other, dialer(own), "localhost").await;
+        assert_eq!(as_client.is_ok(), as_server.is_ok(), "{name}");
+        if let Err(why) = as_client {
+            assert_eq!(why, "its certificate is revoked");
+            revoked.push(name);
+        }
+        // A revocation does not show that a client cannot have the certificate.
+        assert!(own.trusts_client(&other.certificate().unwrap(), own));
+    }
+    revoked.join(" ")
+}
+
+#[tokio::test]
+async fn a_list_revokes_every_form_of_certificate_of_its_ca() {
+    let dir = directory();
+    for (lists, wanted) in [
+        (&["empty.crl"][..], ""),
+        (&["version-1.crl"], "v1 v1-below ca-true sha512"),
+        (&["version-2.crl", "of-self.crl"], "ca-true self"),
+        (&["expired.crl"], "v1"),
+        // This list of another CA has the serial number of `plain`.
+        (&["of-other.crl"], ""),
+    ] {
+        let pem = lists.iter().flat_map(|name| recipe(name).bytes());
+        let der = lists.iter().flat_map(|name| der(name));
+        for bytes in [Vec::from_iter(pem), Vec::from_iter(der)] {
+            let own = with_lists(dir.path(), bytes).unwrap();
+            assert_eq!(revoked(dir.path(), &own).await, wanted, "{lists:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_bad_file_is_refused_with_the_cause_and_the_former_lists_stay() {
+    let dir = directory();
+    let own = with_lists(dir.path(), recipe("version-2.crl")).unwrap();
+    for (bytes, cause) in [
+        (&b""[..], "is empty"),
+        (b"0 words", "has no revocation list"),
+        (
+            recipe("ca.pem").as_bytes(),
+            "has a certificate, but no revocation list",
+        ),
+        (&recipe("empty.crl").as_bytes()[..100], "is cut short"),
+        (&der("empty.crl")[..100], "is damaged"),
+        (
+            recipe("forged.crl").as_bytes(),
+            "not signed by the trusted CA",
+        ),
+    ] {
+        let error = with_lists(dir.path(), bytes).unwrap_err();
+        assert!(error.why.contains(cause), "{error}");
+        assert_eq!(own.reload_revocations(), Err(error));
+    }
+    fs::remove_file(dir.path().join("lists")).unwrap();
+    own.reload_revocations().unwrap_err();
+    assert_eq!(revoked(dir.path(), &own).await, "ca-true");
+
+    fs::write(dir.path().join("lists"), recipe("empty.crl")).unwrap();
+    assert_eq!(own.reload_revocations(), Ok(true));
+    assert_eq!(own.reload_revocations(), Ok(false));
+    assert_eq!(revoked(dir.path(), &own).await, "");
+}
+
+#[tokio::test]
+async fn a_revocation_ends_only_the_connections_of_its_certificate() {
+    let dir = directory();
+    let own = with_lists(dir.path(), recipe("empty.crl")).unwrap();
+    let connect = async |name| {
+        let (socket, accepted) = sockets().await;
+        let client = Dialer::ToHost(load(dir.path(), name, "all"));
+        let (served, dialed) =
+            tokio::join!(own.accept(accepted), client.secure("localhost", socket));
+        let served = served.unwrap();
+        let revocation = own.revocation(served.get_ref().1);
+        (Revocable::new(served, revocation), dialed.unwrap())
+    };
+    let (mut idle, _open) = connect("v1-below").await;
+    let (mut kept, mut client) = connect("plain").await;
+    let reading = tokio::spawn(async move { (idle.read_u8().await, idle.write_u8(1).await) });
+    tokio::task::yield_now().await;
+
+    fs::write(dir.path().join("lists"), recipe("version-1.crl")).unwrap();
+    own.reload_revocations().unwrap();
+    assert!(matches!(reading.await.unwrap(), (Err(_), Err(_))));
+    client.write_u8(7).await.unwrap();
+    assert_eq!(kept.read_u8().await.unwrap(), 7);
+}
