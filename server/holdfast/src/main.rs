@@ -10,9 +10,11 @@ use holdfast_server::exit::{Cause, EXIT_FAILED, EXIT_REFUSED, exit_code};
 use holdfast_server::{Node, NodeFailure, StartError};
 
 use cli::Invocation;
+use hangup::Hangups;
 use stop::StopWatch;
 
 mod cli;
+mod hangup;
 mod logging;
 mod recover;
 mod stop;
@@ -23,6 +25,7 @@ mod verify;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
+    let former_hangup = hangup::ignore();
     without_huge_pages();
     // New files get mode 600 and directories 700. A mask also covers the files that the engines create.
     // SAFETY: the call takes a number and changes only the mask of this process.
@@ -31,6 +34,9 @@ fn main() -> ExitCode {
         Ok(invocation) => invocation,
         Err(error) => error.exit(),
     };
+    if !matches!(invocation, Invocation::Start { check: false, .. }) {
+        former_hangup.restore();
+    }
     match invocation {
         Invocation::Start { given, check } => start(&given, check),
         Invocation::Dev(DevArgs {
@@ -133,7 +139,11 @@ fn start(given: &Given, check: bool) -> ExitCode {
         Err(error) => {
             let cause = cause(&error);
             tracing::error!("the node stops: {}{}", chain(&error), cause.remedy());
-            ExitCode::from(exit_code(cause))
+            if matches!(error.downcast_ref(), Some(StartError::Tls(_))) {
+                ExitCode::from(EXIT_REFUSED)
+            } else {
+                ExitCode::from(exit_code(cause))
+            }
         }
     };
     logging::flush();
@@ -147,6 +157,7 @@ fn restart() -> std::io::Error {
     // An upgrade may have replaced the executable. On Linux, `/proc/self/exe` still names the running program.
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let program = program.unwrap_or_else(|| "/proc/self/exe".into());
+    hangup::ignore();
     Command::new(program).arg0(name).args(args).exec()
 }
 
@@ -154,9 +165,11 @@ fn restart() -> std::io::Error {
 async fn serve(config: Config) -> anyhow::Result<()> {
     // Signals are handled before the node starts, so that a signal during a long start is not lost.
     let mut stop = StopWatch::start()?;
+    let mut hangups = Hangups::new()?;
     let node = tokio::select! {
         biased;
         node = Node::start(config) => node?,
+        never = hangups.serve(None) => match never {},
         // A joining node waits for its cluster indefinitely, so a stop signal must be able to interrupt the start.
         name = stop.asked() => {
             tracing::info!("{name}: the node stops before it has started");
@@ -165,6 +178,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     };
     let name = tokio::select! {
         name = stop.asked() => name,
+        never = hangups.serve(Some(&node)) => match never {},
         failure = node.failed() => {
             // Dropping the node would wait for the disk that failed.
             std::mem::forget(node);

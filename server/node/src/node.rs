@@ -350,6 +350,11 @@ impl Node {
         })
     }
 
+    /// Reads the certificates and revocation lists again, and returns what is wrong with them.
+    pub fn reload_tls(&self) -> BoxFuture<'static, Vec<String>> {
+        Box::pin(self.context.tls.clone().reload_now())
+    }
+
     /// Waits until the node has a fatal error, and returns that error.
     pub async fn failed(&self) -> NodeFailure {
         let mut failed = self.inner.failed.subscribe();

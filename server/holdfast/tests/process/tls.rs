@@ -2,6 +2,8 @@
 
 mod joining;
 pub mod ports;
+mod recipes;
+mod reloading;
 
 use std::{
     fs,
