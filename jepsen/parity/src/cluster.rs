@@ -1,12 +1,14 @@
 //! Starts clusters of etcd or Holdfast on loopback. Dropping a cluster kills it and removes its data.
 
+mod members;
+
 use std::{
-    fs::{self, File},
+    fs,
     mem::MaybeUninit,
     net::SocketAddr,
     path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
-    time::{Duration, Instant, SystemTime},
+    process::{Child, Command},
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, bail};
@@ -16,10 +18,7 @@ use holdfast_proto::{
     v1::{Group, GroupsRequest, GroupsResponse},
 };
 use holdfast_testing::ports::free_address;
-use holdfast_tls::{
-    Credentials, Dialer, Files,
-    authority::{self, Authority, Holder},
-};
+use holdfast_tls::{Credentials, Dialer, Files};
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 
@@ -43,9 +42,38 @@ enum Kind {
     Ceiling,
 }
 
+/// The place of a node in its cluster.
+#[derive(Clone, Copy)]
+pub struct Seat {
+    /// The number in the node's name. It is also the member id of a founder of Holdfast.
+    pub id: u64,
+    /// The number in the name of its zone.
+    pub zone: u64,
+    pub client: SocketAddr,
+    pub peer: SocketAddr,
+    pub is_founder: bool,
+}
+
+impl Seat {
+    /// Returns the seat of a founder, with free ports and a zone of its own.
+    pub fn new(id: u64) -> Self {
+        Seat {
+            id,
+            zone: id,
+            client: free_address(),
+            peer: free_address(),
+            is_founder: true,
+        }
+    }
+
+    pub fn name(self) -> String {
+        format!("node-{}", self.id)
+    }
+}
+
 /// A server program.
 pub struct Program {
-    path: PathBuf,
+    pub path: PathBuf,
     kind: Kind,
     /// The first line of `--version`.
     pub version: String,
@@ -85,48 +113,52 @@ impl Program {
         })
     }
 
-    /// Builds the command for one node. `addresses` holds the client and peer address of every node.
-    fn command(
-        &self,
-        node: usize,
-        addresses: &[[SocketAddr; 2]],
-        data: &Path,
-        purpose: Purpose,
-    ) -> Command {
+    pub fn is_etcd(&self) -> bool {
+        self.kind == Kind::Etcd
+    }
+
+    /// Builds the command for one node. `members` includes that node.
+    fn command(&self, seat: Seat, members: &[Seat], data: &Path, purpose: Purpose) -> Command {
         let mut command = Command::new(&self.path);
         remove_settings(&mut command);
-        let ([client, peer], id) = (addresses[node], node + 1);
+        let (id, zone, client, peer) = (seat.id, seat.zone, seat.client, seat.peer);
         if self.kind == Kind::Ceiling {
             command.args(["ceiling", &client.to_string()]);
             return command;
         }
-        let is_etcd = self.kind == Kind::Etcd;
-        let members = (1..).zip(addresses).map(|(id, [client, peer])| {
+        let is_etcd = self.is_etcd();
+        let members = members.iter().filter_map(|member| {
+            let (id, zone, client, peer) = (member.id, member.zone, member.client, member.peer);
             if is_etcd {
-                format!("node-{id}=http://{peer}")
+                Some(format!("node-{id}=http://{peer}"))
+            } else if seat.is_founder {
+                Some(format!("{id}=zone-{zone}=http://{peer}=http://{client}"))
             } else {
-                format!("{id}=zone-{id}=http://{peer}=http://{client}")
+                (id != seat.id).then(|| format!("http://{client}"))
             }
         });
-        let scheme = if self.has_tls { "https:" } else { "http:" };
-        let members = members
-            .collect::<Vec<_>>()
-            .join(",")
-            .replace("http:", scheme);
+        let members = members.collect::<Vec<_>>().join(",");
         let flags = if is_etcd {
+            let state = if seat.is_founder { "new" } else { "existing" };
             format!(
                 "--name node-{id} --log-level error --quota-backend-bytes 8589934592 \
                  --listen-client-urls http://{client} --advertise-client-urls http://{client} \
-                 --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer}"
+                 --listen-peer-urls http://{peer} --initial-advertise-peer-urls http://{peer} \
+                 --initial-cluster {members} --initial-cluster-state {state}"
             )
         } else {
+            let entry = if seat.is_founder {
+                format!("--id {id} --initial-cluster {members}")
+            } else {
+                format!("--name node-{id} --join {members}")
+            };
             format!(
-                "start --id {id} --zone zone-{id} --client-addr {client} --peer-addr {peer} \
+                "start {entry} --zone zone-{zone} --client-addr {client} --peer-addr {peer} \
                  --worker-threads 1"
             )
         };
+        let scheme = if self.has_tls { "https:" } else { "http:" };
         command.args(flags.replace("http:", scheme).split(' '));
-        command.args(["--initial-cluster", &members]);
         command.arg("--data-dir").arg(data).args(&self.flags);
         if is_etcd && purpose == Purpose::Answers {
             command.args(["--unsafe-no-fsync", "--snapshot-count=10000"]);
@@ -177,6 +209,7 @@ pub struct Node {
     /// The member id in Holdfast, from 1 on. The node's zone is `zone-ID`.
     pub id: u64,
     pub address: SocketAddr,
+    pub seat: Seat,
     /// The certificate files for a client, if the node has TLS.
     pub tls: Option<Files>,
     kind: Kind,
@@ -238,15 +271,21 @@ impl Node {
         let _ = self.process.wait();
     }
 
-    /// Sends SIGTERM and waits until the process has ended.
-    pub async fn stop(&mut self) -> Result<()> {
+    /// Sends a signal to the node. Fails if the node has ended.
+    pub fn signal(&mut self, signal: libc::c_int) -> Result<()> {
         if let Some(status) = self.process.try_wait()? {
             bail!("a server has ended ({status}):\n{}", self.log_tail());
         }
         // SAFETY: The child has not been reaped, so the pid still belongs to it.
-        if unsafe { libc::kill(self.pid().try_into()?, libc::SIGTERM) } != 0 {
+        if unsafe { libc::kill(self.pid().try_into()?, signal) } != 0 {
             return Err(std::io::Error::last_os_error().into());
         }
+        Ok(())
+    }
+
+    /// Sends SIGTERM and waits until the process has ended.
+    pub async fn stop(&mut self) -> Result<()> {
+        self.signal(libc::SIGTERM)?;
         let deadline = Instant::now() + STOP_TIMEOUT;
         while self.process.try_wait()?.is_none() {
             if Instant::now() > deadline {
@@ -299,7 +338,9 @@ impl Drop for Node {
 pub struct Cluster {
     /// The leader at the start comes first. Nodes are dropped before their directory.
     pub nodes: Vec<Node>,
-    _directory: TempDir,
+    /// The certificate files for a client, if the cluster has TLS.
+    client_files: Option<Files>,
+    directory: TempDir,
 }
 
 impl Cluster {
@@ -311,47 +352,19 @@ impl Cluster {
             std::env::temp_dir()
         };
         let directory = TempDir::with_prefix_in("holdfast-parity-", parent)?;
-        let addresses = Vec::from_iter((0..size).map(|_| [free_address(), free_address()]));
-        let authority = program
+        let client_files = program
             .has_tls
-            .then(|| Authority::open(&directory.path().join("certs")));
-        let authority = authority.transpose()?;
-        let until = SystemTime::now() + authority::VALIDITY;
-        let issue = |name: &str, holder| {
-            authority
-                .as_ref()
-                .map(|it| it.issue(name, holder, until))
-                .transpose()
-        };
-        let client_files = issue("client", Holder::Client)?;
-        let mut nodes = Vec::new();
-        for (node, [address, _]) in addresses.iter().enumerate() {
-            let log = directory.path().join(format!("{node}.log"));
-            let output = File::create(&log)?;
-            let data = directory.path().join(node.to_string());
-            let mut command = program.command(node, &addresses, &data, purpose);
-            let files = issue(&format!("node-{}", node + 1), Holder::Node(&[]))?;
-            command.args(files.iter().flat_map(authority::node_flags));
-            let process = command
-                .stdin(Stdio::null())
-                .stdout(output.try_clone()?)
-                .stderr(output)
-                .spawn()?;
-            nodes.push(Node {
-                id: node as u64 + 1,
-                address: *address,
-                tls: client_files.clone(),
-                kind: program.kind,
-                command,
-                process,
-                data,
-                log,
-            });
-        }
+            .then(|| members::create_authorities(directory.path()));
         let mut cluster = Cluster {
-            nodes,
-            _directory: directory,
+            nodes: Vec::new(),
+            client_files: client_files.transpose()?,
+            directory,
         };
+        let seats = Vec::from_iter((1..=size as u64).map(Seat::new));
+        for seat in &seats {
+            let node = cluster.launch(program, *seat, &seats, purpose)?;
+            cluster.nodes.push(node);
+        }
         cluster.until_ready().await?;
         Ok(cluster)
     }

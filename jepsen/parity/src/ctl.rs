@@ -1,17 +1,34 @@
-//! Runs `holdfastctl bench` as the load generator, and reads its JSON output.
+//! Runs `holdfastctl`, mostly its load generator, and reads its JSON output.
 
-use std::{path::PathBuf, process::Stdio};
+use std::{
+    path::{Path, PathBuf},
+    process::{Output, Stdio},
+};
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
+use holdfast_tls::Files;
 use serde_json::Value;
 use tokio::process::Command;
 
 use crate::cluster::remove_settings;
 
+/// Returns the flags with which a client program uses these files.
+pub fn tls_flags(files: &Files) -> Vec<&Path> {
+    let flags = [
+        ("--cacert", &files.ca),
+        ("--cert", &files.cert),
+        ("--key", &files.key),
+    ];
+    let given = flags
+        .into_iter()
+        .filter_map(|(flag, path)| Some([Path::new(flag), path.as_deref()?]));
+    given.flatten().collect()
+}
+
 #[derive(Args)]
 pub struct Ctl {
-    /// The holdfastctl program, which generates the load
+    /// The holdfastctl program
     #[arg(
         long,
         value_name = "PATH",
@@ -21,17 +38,34 @@ pub struct Ctl {
 }
 
 impl Ctl {
-    /// Runs `holdfastctl bench` with arguments that are separated by spaces. Returns its list of results.
-    pub async fn bench(&self, endpoints: &str, arguments: &str) -> Result<Value> {
+    /// Runs a command that must succeed. Its arguments are separated by spaces.
+    pub async fn run(
+        &self,
+        endpoints: &str,
+        tls: Option<&Files>,
+        arguments: &str,
+    ) -> Result<Output> {
         let mut command = Command::new(&self.ctl);
         remove_settings(command.as_std_mut());
-        command.args(["-o", "json", "--endpoints", endpoints, "bench"]);
+        command.args(["--endpoints", endpoints]);
+        command.args(tls.into_iter().flat_map(tls_flags));
         command.args(arguments.split_whitespace());
         let output = command.stdin(Stdio::null()).kill_on_drop(true).output();
         let output = output.await;
         let output = output.with_context(|| format!("cannot run {}", self.ctl.display()))?;
+        let [out, error] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+        ensure!(
+            output.status.success(),
+            "`{arguments}` failed:\n{out}{error}"
+        );
+        Ok(output)
+    }
+
+    /// Runs `holdfastctl bench`. Returns its list of results.
+    pub async fn bench(&self, endpoints: &str, arguments: &str) -> Result<Value> {
+        let arguments = format!("-o json bench {arguments}");
+        let output = self.run(endpoints, None, &arguments).await?;
         eprint!("{}", String::from_utf8_lossy(&output.stderr));
-        ensure!(output.status.success(), "`bench {arguments}` failed");
         Ok(serde_json::from_slice(&output.stdout)?)
     }
 

@@ -6,12 +6,15 @@
 mod auth;
 mod bench;
 mod ceiling;
+mod changes;
 mod check;
 mod checkers;
 mod cluster;
 mod comparison;
 mod ctl;
+mod faults;
 mod fill;
+mod go_client;
 mod healing;
 mod keyspaces;
 mod kubernetes;
@@ -62,6 +65,10 @@ enum Command {
     Steadiness(steadiness::Options),
     /// Measure how long Holdfast needs to regain its redundancy after each kind of failure
     Healing(healing::Options),
+    /// Check that etcd's Go client notices no planned change, such as a restart or the removal of a node
+    Changes(changes::Options),
+    /// Measure what etcd's Go client notices when the leader is killed, hangs or is cut off
+    Faults(faults::Options),
     /// Measure the checkers of holdfast-jepsen
     Checkers(checkers::Options),
     /// Run one node of the server that stores nothing
@@ -75,7 +82,7 @@ impl Command {
             Command::Speed(options) => options.client_threads.get(),
             Command::Ceiling { .. } => 1,
             // The workers run the proxies between the nodes.
-            Command::Zones(_) | Command::Healing(_) => 2,
+            Command::Zones(_) | Command::Healing(_) | Command::Faults(_) => 2,
             _ => return Ok(Builder::new_current_thread().enable_all().build()?),
         };
         Ok(Builder::new_multi_thread()
@@ -122,6 +129,8 @@ async fn run(command: Command) -> Result<bool> {
             Command::Keyspaces(options) => keyspaces::run(&options).await.map(|()| true),
             Command::Steadiness(options) => steadiness::run(&options).await,
             Command::Healing(options) => healing::run(&options).await.map(|()| true),
+            Command::Changes(options) => changes::run(&options).await,
+            Command::Faults(options) => faults::run(&options).await,
             Command::Checkers(options) => Ok(checkers::run(&options)),
             Command::Ceiling { address } => ceiling::serve(address).await.map(|()| true),
         }
@@ -146,5 +155,13 @@ fn main() -> ExitCode {
             eprintln!("holdfast-parity: {error:#}");
             ExitCode::from(2)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn the_flags_of_all_commands_are_consistent() {
+        <super::Command as clap::CommandFactory>::command().debug_assert();
     }
 }
