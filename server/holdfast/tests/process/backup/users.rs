@@ -243,10 +243,10 @@ fn a_snapshot_carries_the_default_keyspace_of_a_user() {
         );
         let file = old.dir().join("all").display().to_string();
         ctl(&old, &format!("snapshot save --all {file}")).await;
-        ctl(&new, &format!("snapshot restore --users-only {file}")).await;
+        warnings(&new, &format!("snapshot restore --users-only {file}")).await;
         let ann = try_ctl(&new, "user get ann").await.unwrap();
         assert_eq!(ann["default_keyspace"], "orders");
-        ctl(&new, "user set-default-keyspace ann --clear").await;
+        warnings(&new, "user set-default-keyspace ann --clear").await;
         let ann = try_ctl(&new, "user get ann").await.unwrap();
         assert!(ann["default_keyspace"].is_null());
     });
