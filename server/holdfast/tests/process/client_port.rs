@@ -9,7 +9,7 @@ use tokio::{
     net::TcpStream,
     sync::watch,
     task::JoinSet,
-    time::timeout,
+    time::{Instant, timeout, timeout_at},
 };
 
 use crate::{
@@ -36,9 +36,10 @@ impl GoConnection {
 
     /// Returns the payload of the next frame of this kind, or `None` at the end. Acknowledges settings and pings.
     async fn next(&mut self, wanted: u8) -> Option<Vec<u8>> {
+        let deadline = Instant::now() + PATIENCE;
         loop {
             let mut header = [0; 9];
-            let read = timeout(PATIENCE, self.0.read_exact(&mut header)).await;
+            let read = timeout_at(deadline, self.0.read_exact(&mut header)).await;
             read.unwrap().ok()?;
             let [_, high, low, kind, flags, ..] = header;
             let mut payload = vec![0; u16::from_be_bytes([high, low]).into()];
