@@ -108,7 +108,7 @@ fn an_alarm_that_is_raised_by_hand_holds_until_it_is_disarmed() {
             assert_eq!(deleted.is_ok(), kind == AlarmType::Nospace);
             if kind == AlarmType::Corrupt {
                 cluster.kill_all();
-                cluster.start_all_and_wait().await;
+                cluster.start_all();
                 until("the alarm has survived", PATIENCE, async || {
                     let answer = put(&cluster, 1, 0).await;
                     assert!(answer.is_err());
