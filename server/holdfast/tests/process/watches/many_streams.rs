@@ -79,7 +79,7 @@ impl Connection {
     /// Puts the watched key, and waits for its event on each of `watches`.
     async fn put(&self, watches: &mut [Open]) {
         let put = framed(&put_request("k", "v")).unwrap();
-        self.call(PUT, put).await.unwrap();
+        drop(self.call(PUT, put).await.unwrap());
         for (_, responses) in watches {
             let event = tokio::time::timeout(PATIENCE, responses.data()).await;
             event.unwrap().unwrap().unwrap();

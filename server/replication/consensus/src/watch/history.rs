@@ -115,6 +115,8 @@ pub(super) struct Step<'a, R> {
     work: usize,
     bytes: usize,
     bytes_max: usize,
+    /// The step leaves the reading of later revisions to other streams.
+    last: i64,
 }
 
 fn start_of(main: i64) -> Revision {
@@ -142,12 +144,15 @@ impl<'a, R: Reader> Step<'a, R> {
             work: 0,
             bytes: 0,
             bytes_max,
+            last: i64::MAX,
         }
     }
 
-    /// Returns whether the step has done its share of work.
-    pub fn is_over(&self) -> bool {
-        self.work >= limits::WATCH_BATCH_CHANGES_MAX || self.bytes >= self.bytes_max
+    /// Returns whether the step has done its share of work, so that it must not begin with `revision`.
+    pub fn ends_before(&self, revision: i64) -> bool {
+        self.work >= limits::WATCH_BATCH_CHANGES_MAX
+            || self.bytes >= self.bytes_max
+            || revision > self.last
     }
 
     /// Returns the events from the revision `from` on, which must not be compacted. May block on the disk.
@@ -205,8 +210,10 @@ impl<'a, R: Reader> Step<'a, R> {
             let loaded = next.filter(|next| next.span.start <= position);
             // A watch that has just caught up with the others leaves the next read to them. Otherwise each of many
             // watches would add a segment, and the first segments would be dropped before the last watch has used them.
-            let has_caught_up = loaded.is_none() && searched >= limits::WATCH_SEGMENTS_AHEAD_MAX;
-            if position.main > from && (self.is_over() || has_caught_up) {
+            if loaded.is_none() && searched >= limits::WATCH_SEGMENTS_AHEAD_MAX {
+                self.last = self.last.min(position.main - 1);
+            }
+            if position.main > from && self.ends_before(position.main) {
                 break position.main;
             }
             let segment = match loaded {

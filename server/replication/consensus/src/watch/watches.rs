@@ -147,9 +147,9 @@ impl Watches {
             lacks_memory: false,
             error: None,
         };
-        while !step.is_over()
+        while let Some(&(next, id)) = self.behind.first()
+            && !step.ends_before(next)
             && read.too_large.is_none()
-            && let Some(&(next, id)) = self.behind.first()
         {
             let slot = self.slots.get_mut(&id).expect("the watch exists");
             let (range, interest) = (&slot.watch.range, slot.watch.interest());

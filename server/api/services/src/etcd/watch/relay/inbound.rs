@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn fuzz_relayed_responses() {
         let seeds = [framed(&response(10)).unwrap().repeat(2)];
-        fuzz::check("relayed_responses", seeds, |bytes| {
+        fuzz::check("relayed-responses", seeds, |bytes| {
             let memory = Memory::new(1, 0);
             let mut inbound = inbound(bytes, &memory);
             while let Some(Ok(_)) = inbound.next().now_or_never() {}
