@@ -64,6 +64,8 @@ pub const KEYSPACE_START_WAIT_MAX: Duration = Duration::from_secs(2);
 pub const RESTORE_RECORD_OVERHEAD_BYTES: u64 = 64;
 /// Zones and nodes whose loss one what-if request may simulate. At the bound: refused.
 pub const WHAT_IF_LOST_MAX: usize = 256;
+/// How long `Defragment` waits for the removal of compacted versions. At the bound: it succeeds all the same.
+pub const DEFRAGMENT_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Longest time for a leadership transfer that a client requested. At the bound: the request fails.
 pub const HAND_OVER_REQUEST_MAX: Duration = Duration::from_secs(5);
 

@@ -216,9 +216,16 @@ impl Maintenance for MaintenanceService {
         }))
     }
 
-    /// Does nothing: the storage engine frees space while it runs.
+    /// Only waits briefly until compacted versions are removed, so that a following `alarm disarm` finds their space
+    /// free. The storage engine frees space while it runs.
     async fn defragment(&self, request: Request<DefragmentRequest>) -> Reply<DefragmentResponse> {
         let replica = self.replica(&request).await?;
+        if let Ok(group) = &replica {
+            let compacted = group.read().0.revisions.compact;
+            let _ =
+                tokio::time::timeout(limits::DEFRAGMENT_WAIT_MAX, group.collected_to(compacted))
+                    .await;
+        }
         Ok(Response::new(DefragmentResponse {
             header: self.header(&replica).await,
         }))
