@@ -257,7 +257,10 @@ impl Membership {
                     (member.awaits_votes, member.must_vote) = (false, false);
                 })?;
                 let text = format!("member {id} is promoted");
-                if self.commit(draft, id, &text, deadline).await?.is_some() {
+                // The member votes, so a slow or failed write must not fail the request: if the write were applied
+                // later, every repetition would be refused.
+                let soon = deadline - deadline.saturating_duration_since(wait_until) / 2;
+                if !matches!(self.commit(draft, id, &text, soon).await, Ok(None)) {
                     return Ok(());
                 }
             } else if Instant::now() + limits::PROMOTION_POLL < wait_until {

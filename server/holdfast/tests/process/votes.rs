@@ -10,13 +10,16 @@ use holdfast_proto::{
     v1::KeyspaceSettings,
 };
 use holdfast_testing::ports::free_address;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
 use tonic::{Code, Request};
 
 use crate::{
     crashes::steps::{ensure, until_ok},
     data_directory::single_node,
     harness::{Cluster, Node, PATIENCE, run, until},
-    http::client::Http,
     protocol::requests::{fails, succeeds},
 };
 
@@ -43,10 +46,18 @@ async fn votes(node: &Node, id: u64) -> usize {
     replicas.filter(|replica| replica.is_voter).count()
 }
 
+/// Fails with the answer, or with the error of the connection: a node that heals closes its port.
 async fn probe(node: &Node, path: &str) -> Result<(), String> {
-    let http = Http::to(node.config.node.client_addr).await;
-    let (status, body) = http.map_err(|it| it.to_string())?.get(path).await;
-    (status == 200).then_some(()).ok_or(body)
+    let mut answer = String::new();
+    let asked = async {
+        let mut socket = TcpStream::connect(node.config.node.client_addr).await?;
+        let request = format!("GET {path} HTTP/1.1\r\nConnection: close\r\n\r\n");
+        socket.write_all(request.as_bytes()).await?;
+        socket.read_to_string(&mut answer).await
+    };
+    asked.await.map_err(|error| error.to_string())?;
+    let is_ok = answer.starts_with("HTTP/1.1 200");
+    is_ok.then_some(()).ok_or(answer)
 }
 
 async fn until_ready(node: &Node) {
