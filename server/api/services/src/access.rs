@@ -31,6 +31,7 @@ pub(super) use self::{
     caller::{Caller, Origin},
     excuses::Excuses,
     gate::{AnsweredByPeer, Port},
+    methods::ViaGateway,
     streams::Place,
     valve::Throttled,
 };

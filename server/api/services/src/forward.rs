@@ -19,6 +19,7 @@
 pub(crate) mod connections;
 pub(crate) mod degraded;
 pub(crate) mod no_replica;
+mod size;
 
 use std::{
     cmp::Reverse,
@@ -223,7 +224,8 @@ impl ServiceContext {
         deadline: Option<Instant>,
     ) -> Result<Response<Body>, Status> {
         let kind = Kind::of(path, &frame);
-        let Some((place, _room)) = self.forwarder.enter(path, kind, &frame) else {
+        let can_be_large = size::can_be_large(path, kind, &frame);
+        let Some((place, _room)) = self.forwarder.enter(frame.len(), can_be_large) else {
             return Err(status::group(&GroupError::Overloaded));
         };
         if kind == Kind::Near && self.will_answer_stale_reads(elsewhere.keyspace()) {

@@ -201,7 +201,9 @@ fn unverified_routes(context: &Arc<ServiceContext>) -> Routes {
     let (shared, bytes_max) = (|| context.clone(), limits::UNVERIFIED_BODY_BYTES_MAX);
     let watch = routes::watch(Arc::new(WatchService::new(shared())), bytes_max);
     let membership = routes::membership(Arc::new(MembershipService(shared())), bytes_max);
+    let cluster = routes::cluster(Arc::new(ClusterService::new(shared())), bytes_max);
     Routes::new(routes::auth(Arc::new(AuthService(shared())), bytes_max))
+        .add_service(cluster)
         .add_service(with_own_body(watch))
         .add_service(membership)
 }

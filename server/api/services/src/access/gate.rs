@@ -92,7 +92,7 @@ impl Access {
         A: From<Body> + http_body::Body<Data = Bytes, Error = Status> + Send + 'static,
     {
         let refuse = |status: Status| status.into_http::<Body>().map(A::from);
-        let Some(method) = methods::find(request.uri().path()) else {
+        let Some(method) = methods::find(&request) else {
             if self.policies.may_be_enabled() {
                 return refuse(status::unsupported(request.uri().path()));
             }
@@ -136,7 +136,7 @@ impl Access {
             head.headers.insert(KEYSPACE, name);
         }
         let implied = of_user.map_or(Cow::Borrowed(DEFAULT), Cow::Owned);
-        let is_open = matches!(method.1, Who::Anyone | Who::Watcher);
+        let is_open = matches!(method.1, Who::Anyone | Who::Watcher | Who::Seeker);
         let has_token = matches!(
             identity,
             Identity::User {
@@ -267,7 +267,7 @@ impl Access {
     ) -> (Claim<'a>, Result<(), Status>) {
         let confirmed = match who {
             Who::Anyone => Ok(()),
-            Who::Observer | Who::RootObserver => self.policies.confirm_any().await,
+            Who::Observer | Who::RootObserver | Who::Seeker => self.policies.confirm_any().await,
             Who::Rescuer => self.policies.confirm_if_possible().await,
             Who::Watcher | Who::User | Who::Root => self.policies.confirm().await,
         };
@@ -280,7 +280,7 @@ impl Access {
             let (identity, keyspace) = (&claim.identity, claim.keyspace());
             match who {
                 Who::Anyone => Ok(()),
-                Who::Watcher | Who::Observer => policy.check(identity, |_| true),
+                Who::Watcher | Who::Observer | Who::Seeker => policy.check(identity, |_| true),
                 // Some requests name no key, such as the grant of a lease. etcd allows them to every user.
                 Who::User => {
                     policy.check(identity, |it| keyspace == DEFAULT || it.reaches(keyspace))
@@ -290,7 +290,7 @@ impl Access {
         });
         let decided: Result<(), Refusal> = decided.await;
         match who {
-            Who::Watcher => (claim, Ok(())),
+            Who::Watcher | Who::Seeker => (claim, Ok(())),
             _ => (claim, decided.map_err(status::refused)),
         }
     }

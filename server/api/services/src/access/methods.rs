@@ -24,10 +24,14 @@ pub(super) enum Who {
     /// A user with the role `root`. The node's copy of the auth policy may be stale only while no quorum confirms it,
     /// so that the data can be saved then.
     Rescuer,
+    /// Like `Observer`, but a caller without a user passes too. The service tells it only where the nodes are.
+    Seeker,
 }
 
 /// A gRPC method's path, who may call the method, and its category in the audit log.
 pub(super) type Method = (&'static str, Who, AuditKind);
+
+const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 
 /// All gRPC methods, the most frequent first. Txn is audited as a read until the KV service finds a write in it.
 const METHODS: &[Method] = &[
@@ -68,7 +72,7 @@ const METHODS: &[Method] = &[
     ("/etcdserverpb.Auth/RoleDelete", Root, Auth),
     ("/etcdserverpb.Auth/RoleGrantPermission", Root, Auth),
     ("/etcdserverpb.Auth/RoleRevokePermission", Root, Auth),
-    ("/etcdserverpb.Cluster/MemberList", Observer, Status),
+    (MEMBER_LIST, Observer, Status),
     ("/etcdserverpb.Cluster/MemberAdd", Root, Admin),
     ("/etcdserverpb.Cluster/MemberRemove", Root, Admin),
     ("/etcdserverpb.Cluster/MemberUpdate", Root, Admin),
@@ -138,6 +142,16 @@ const METHODS: &[Method] = &[
     ),
 ];
 
-pub(super) fn find(path: &str) -> Option<Method> {
-    METHODS.iter().find(|(known, ..)| *known == path).copied()
+/// Marks a request that has come through the JSON gateway.
+#[derive(Clone, Copy)]
+pub(crate) struct ViaGateway;
+
+pub(super) fn find<B>(request: &http::Request<B>) -> Option<Method> {
+    let path = request.uri().path();
+    let (path, who, kind) = *METHODS.iter().find(|(known, ..)| *known == path)?;
+    // Patroni 4.0.6 signs in only after it has listed the members.
+    if path == MEMBER_LIST && request.extensions().get::<ViaGateway>().is_some() {
+        return Some((path, Who::Seeker, kind));
+    }
+    Some((path, who, kind))
 }

@@ -72,6 +72,16 @@ impl ClusterService {
 #[tonic::async_trait]
 impl Cluster for ClusterService {
     async fn member_list(&self, request: Request<MemberListRequest>) -> Reply<MemberListResponse> {
+        if Caller::of(request.extensions()).unverified.is_some() {
+            // There is no header, because the caller's keyspace is unknown. After the higher term of another keyspace,
+            // Patroni would discard the answers of its own.
+            let members = self.members().into_iter().map(|member| Member {
+                client_ur_ls: member.client_ur_ls,
+                ..Member::default()
+            });
+            let (header, members) = (None, members.collect());
+            return Ok(Response::new(MemberListResponse { header, members }));
+        }
         let linearizable = request.get_ref().linearizable;
         let term = match self.context.group(&request).await {
             Ok(group) => {

@@ -7,17 +7,10 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use holdfast_proto::{
-    etcdserverpb::{RangeRequest, TxnRequest},
-    framing::PREFIX_BYTES,
-};
 use holdfast_transport::{GrpcTransport, Narrow};
-use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::{Kind, LEASE_LEASES, LEASE_TIME_TO_LIVE, RANGE, RANGE_STREAM, SNAPSHOT, TXN};
-use crate::{etcd::kv::read_shape::ReadShape, limits};
+use crate::limits;
 
 /// The reservations of a forwarded request, to hold until its response is sent.
 pub(super) struct Place {
@@ -34,22 +27,6 @@ impl Place {
         }
         call
     }
-}
-
-/// Returns whether a call is a read whose response can be large. A compressed message is not decoded.
-fn can_be_large(path: &str, kind: Kind, frame: &Bytes) -> bool {
-    let is_plain = frame.first() == Some(&0) && frame.len() >= PREFIX_BYTES;
-    let message = || is_plain.then(|| frame.slice(PREFIX_BYTES..));
-    let shape = match path {
-        _ if kind == Kind::Write => return false,
-        RANGE => {
-            message().and_then(|it| Some(ReadShape::of_range(&RangeRequest::decode(it).ok()?)))
-        }
-        TXN => message().and_then(|it| Some(ReadShape::of_txn(&TxnRequest::decode(it).ok()?))),
-        RANGE_STREAM | SNAPSHOT | LEASE_LEASES | LEASE_TIME_TO_LIVE => None,
-        _ => return false,
-    };
-    !shape.is_some_and(ReadShape::is_small)
 }
 
 /// The connections and the budget for forwarded requests.
@@ -77,9 +54,8 @@ impl Forwarder {
     /// response arrives.
     pub(super) fn enter(
         &self,
-        path: &str,
-        kind: Kind,
-        frame: &Bytes,
+        bytes: usize,
+        can_be_large: bool,
     ) -> Option<(Place, OwnedSemaphorePermit)> {
         let take = |permits: &Arc<Semaphore>| permits.clone().try_acquire_owned().ok();
         let mut place = Place {
@@ -87,11 +63,11 @@ impl Forwarder {
             read: None,
             wide: None,
         };
-        if can_be_large(path, kind, frame) {
+        if can_be_large {
             place.read = Some(take(&self.reads)?);
             place.wide = take(&self.wide_reads);
         }
-        let bytes = u32::try_from(frame.len().min(limits::PASSED_BYTES_MAX)).ok()?;
+        let bytes = u32::try_from(bytes.min(limits::PASSED_BYTES_MAX)).ok()?;
         let bytes_permit = self.bytes.clone().try_acquire_many_owned(bytes).ok()?;
         Some((place, bytes_permit))
     }

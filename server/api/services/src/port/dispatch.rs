@@ -26,7 +26,7 @@ use tower::Service;
 
 use super::{bodies, deadline, protocol::Served};
 use crate::{
-    access::{Caller, Origin, Place, Port},
+    access::{Caller, Origin, Place, Port, ViaGateway},
     context::ServiceContext,
     etcd::kv::fast_path::{Answer, FastPath},
     forward::{self, Kind},
@@ -73,6 +73,9 @@ where
     ) -> Response<Answer> {
         if let Some(call) = &mut call {
             request.extensions_mut().insert(call.excuses());
+        }
+        if json.is_some() {
+            request.extensions_mut().insert(ViaGateway);
         }
         let serve = |request| self.admitted(request, json);
         let keyspace = self.context.named_by(&mut request);

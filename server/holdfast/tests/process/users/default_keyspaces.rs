@@ -96,3 +96,19 @@ fn a_change_ends_the_streams_that_relied_on_the_setting() {
         root.auth_disable().await.unwrap();
     });
 }
+
+#[test]
+fn the_gateway_tells_a_caller_without_a_user_only_the_client_urls() {
+    run(async |rng| {
+        let (cluster, root) = start(rng, 1, |_| {}).await;
+        let (node, path) = (cluster.node(1), "/v3/cluster/member/list");
+        let mut http = Http::connect(node).await;
+        let only_urls = json!({"members": [{"clientURLs": [node.client_url()]}]});
+        assert_eq!(http.ok(path, json!({})).await, only_urls);
+        assert_eq!(http.post("/v3/cluster/member/remove", "{}").await.0, 400);
+        let token = root.authenticate("ann", PASSWORD).await.unwrap();
+        http.extra = format!("Authorization: {token}\r\n").leak();
+        let whole = http.ok(path, json!({})).await;
+        assert!(whole["members"][0]["peerURLs"].is_array(), "{whole}");
+    });
+}
