@@ -192,7 +192,13 @@ impl<'a> Target<'a> {
             }
             Check::NonLearner if self.is_learner() => Err("not supported for learner".to_owned()),
             Check::NonLearner => Ok(()),
-            Check::CaughtUpVoter => self.context.membership.check_ready().await,
+            Check::CaughtUpVoter => {
+                self.context.membership.check_ready().await?;
+                // A starting node that has caught up takes clients a moment later.
+                let serves = self.context.port.serves_within(limits::LEADER_SILENCE_MAX);
+                let why = "this node takes no clients: it is starting, or is being removed";
+                serves.await.then_some(()).ok_or_else(|| why.to_owned())
+            }
             // A node that finds an outdated or damaged data directory refuses to take part in its cluster.
             Check::DataCorruption => match self.context.stays_out.read().as_deref() {
                 Some(why) => Err(format!("this node stays out: {why}")),
