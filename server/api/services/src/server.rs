@@ -209,7 +209,17 @@ fn unverified_routes(context: &Arc<ServiceContext>) -> Routes {
 }
 
 /// Starts serving clients on the configured addresses, with at most `connections_max` connections.
-pub async fn serve_clients(
+///
+/// The future is boxed so that the path of every request is compiled in this crate, which is optimized for speed.
+/// An `async fn` would be compiled in its caller's crate, which is optimized for size.
+pub fn serve_clients(
+    context: Arc<ServiceContext>,
+    connections_max: usize,
+) -> BoxFuture<'static, Result<Serving, ServeError>> {
+    start_serving(context, connections_max).boxed()
+}
+
+async fn start_serving(
     context: Arc<ServiceContext>,
     connections_max: usize,
 ) -> Result<Serving, ServeError> {
