@@ -44,19 +44,19 @@ impl Contact {
         request: JoinRequest,
         tls: &NodeTls,
     ) -> Result<JoinResponse, NoAdmission> {
-        let as_peer = match self.peer_url(tls).await {
-            Some(Ok(url)) => return Self::Peer(url).ask(request, tls).await,
-            as_peer => as_peer.and_then(Result::err),
-        };
-        // An older node, or a proxy in front of a node, answers only as a client port.
-        let answer = match (self.ask(request.clone(), tls).await, as_peer) {
-            (Err(NoAdmission::Unreachable(why)), Some(error))
-                if error.kind() == io::ErrorKind::PermissionDenied =>
-            {
-                let why = format!("{why}; with --peer-cert-file: {error}");
-                return Err(NoAdmission::Unreachable(why));
+        let answer = match self.ask(request.clone(), tls).await {
+            // The client port may accept none of this node's certificates as that of a client.
+            Err(NoAdmission::Unreachable(why)) => {
+                return match self.peer_url(tls).await {
+                    Some(Ok(url)) => Self::Peer(url).ask(request, tls).await,
+                    Some(Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => {
+                        let why = format!("{why}; with --peer-cert-file: {error}");
+                        Err(NoAdmission::Unreachable(why))
+                    }
+                    _ => Err(NoAdmission::Unreachable(why)),
+                };
             }
-            (answer, _) => answer?,
+            answer => answer?,
         };
         if answer.ask_at.is_empty() {
             return Ok(answer);
