@@ -41,12 +41,10 @@ config: ""
 # Further environment variables, in the form of Kubernetes. Use them for secrets, such as the keys for backups.
 env: []
 
-# A PodMonitor for the Prometheus Operator.
+# A PodMonitor for the Prometheus Operator. It scrapes port 2381, which has no TLS.
 podMonitor:
   enabled: false
   labels: {}
-  # With TLS: `ca`, `cert` and `keySecret`, in the form of a PodMonitor.
-  tlsConfig: {}
 
 resources:
   requests:

@@ -1,4 +1,5 @@
 # One budget covers all zones, because any two pods may be voters of one keyspace.
+# A pod counts as available only while /readyz says that it is a reachable, caught-up voter.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

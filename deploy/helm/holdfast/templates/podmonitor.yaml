@@ -10,11 +10,5 @@ spec:
     matchLabels:
       {{- include "holdfast.selector" . | nindent 6 }}
   podMetricsEndpoints:
-    - port: client
-      {{- if .Values.tls.enabled }}
-      scheme: https
-      # Prometheus connects to the address of a pod, which is in no certificate.
-      tlsConfig:
-        {{- merge dict (.Values.podMonitor.tlsConfig | default dict) (dict "serverName" (include "holdfast.clientHost" .)) | toYaml | nindent 8 }}
-      {{- end }}
+    - port: metrics
 {{- end }}

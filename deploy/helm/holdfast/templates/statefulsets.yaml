@@ -87,7 +87,8 @@ spec:
                 *:*) any='[::]' ;;
                 *) any=0.0.0.0 ;;
               esac
-              exec holdfast start --client-addr "$any:2379" --peer-addr "$any:2380" "$@"
+              exec holdfast start --client-addr "$any:2379" --peer-addr "$any:2380" \
+                --listen-metrics-urls "http://$any:2381" "$@"
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
@@ -114,7 +115,7 @@ spec:
             - {name: HOLDFAST_TLS_TRUSTED_CA_FILE, value: "$(HOLDFAST_TLS_PEER_TRUSTED_CA_FILE)"}
             - {name: HOLDFAST_TLS_CLIENT_CERT_AUTH, value: "true"}
             {{- end }}
-            # For the probes, and for holdfastctl in the container.
+            # For holdfastctl in the container.
             - {name: HOLDFAST_ENDPOINTS, value: "https://{{ $host }}:2379"}
             - {name: HOLDFAST_CACERT, value: "$(HOLDFAST_TLS_PEER_TRUSTED_CA_FILE)"}
             - {name: HOLDFAST_CERT, value: "$(HOLDFAST_TLS_CERT_FILE)"}
@@ -126,17 +127,18 @@ spec:
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
           # A node may first have to replay its log or wait for a member id. It gets ten minutes.
           startupProbe:
-            {{- include "holdfast.probe" (list $ "/livez") | nindent 12 }}
+            {{- include "holdfast.probe" "/livez" | nindent 12 }}
             periodSeconds: 2
             failureThreshold: 300
           livenessProbe:
-            {{- include "holdfast.probe" (list $ "/livez") | nindent 12 }}
+            {{- include "holdfast.probe" "/livez" | nindent 12 }}
             periodSeconds: 10
             failureThreshold: 6
           readinessProbe:
-            {{- include "holdfast.probe" (list $ "/readyz") | nindent 12 }}
+            {{- include "holdfast.probe" "/readyz" | nindent 12 }}
             periodSeconds: 5
             failureThreshold: 2
           resources: {{ toJson $.Values.resources }}
