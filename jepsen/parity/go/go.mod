@@ -3,7 +3,6 @@ module holdfast-go-client
 go 1.25.0
 
 require (
-	go.etcd.io/etcd/api/v3 v3.5.30
 	go.etcd.io/etcd/client/v3 v3.5.30
 	google.golang.org/grpc v1.79.3
 )

@@ -113,10 +113,9 @@ type history struct {
 }
 
 // add returns whether an event follows the previous ones without a gap or a repetition.
-func (h *history) add(event *clientv3.Event) bool {
-	key := string(event.Kv.Key)
-	isNext := event.Kv.ModRevision > h.revision && event.Kv.Version == h.versions[key]+1
-	h.revision, h.versions[key] = event.Kv.ModRevision, event.Kv.Version
+func (h *history) add(key string, revision, version int64) bool {
+	isNext := revision > h.revision && version == h.versions[key]+1
+	h.revision, h.versions[key] = revision, version
 	return isNext
 }
 
@@ -132,7 +131,7 @@ func (l *load) watch(after int64, advance func(time.Time)) {
 			}
 			for _, event := range answer.Events {
 				nanos, parseErr := strconv.ParseInt(string(event.Kv.Value), 10, 64)
-				if !seen.add(event) || parseErr != nil {
+				if !seen.add(string(event.Kv.Key), event.Kv.ModRevision, event.Kv.Version) || parseErr != nil {
 					l.record.wrong("a watch missed, repeated or changed an event")
 				}
 				advance(time.Unix(0, nanos))
@@ -191,6 +190,9 @@ func (l *load) contender(renewed func(time.Time)) step {
 		if !l.record.call("lock", mutex.Lock(ctx)) {
 			return false
 		}
+		// The wait for the mutex does not count against the holder's calls.
+		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+		defer cancel()
 		// Each holder marks the mutex as its own, and then finds its mark unchanged.
 		holder := l.prefix + "holder"
 		mark := clientv3.OpPut(holder, mutex.Key())
@@ -206,7 +208,7 @@ func (l *load) contender(renewed func(time.Time)) step {
 				l.record.wrong("a mutex had two holders")
 			}
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
+		ctx, cancel = context.WithTimeout(context.Background(), callTimeout)
 		defer cancel()
 		return l.record.call("unlock", mutex.Unlock(ctx)) && err == nil
 	}

@@ -29,6 +29,7 @@ var (
 	certFile    = flag.String("cert", "", "with -cacert, present this client certificate")
 	keyFile     = flag.String("key", "", "the private key of -cert")
 	pause       = flag.Duration("pause", 10*time.Millisecond, "the pause of each worker between two calls")
+	isEager     = flag.Bool("eager", false, "try to connect every 20 ms, to reach a node as soon as its port opens")
 	useDefaults = flag.Bool("default-settings", false, "use the library's defaults, not the settings of docs/connect.md")
 )
 
@@ -64,6 +65,10 @@ func loadTLS() (*tls.Config, error) {
 
 func connect() (client *clientv3.Client, err error) {
 	config := recommended()
+	if *isEager {
+		often := backoff.Config{BaseDelay: 20 * time.Millisecond, Multiplier: 1, MaxDelay: 20 * time.Millisecond}
+		config.DialOptions = []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{Backoff: often, MinConnectTimeout: callTimeout})}
+	}
 	if *useDefaults {
 		config = clientv3.Config{}
 	}

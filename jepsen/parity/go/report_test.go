@@ -4,9 +4,6 @@ import (
 	"errors"
 	"testing"
 	"time"
-
-	"go.etcd.io/etcd/api/v3/mvccpb"
-	clientv3 "go.etcd.io/etcd/client/v3"
 )
 
 func TestEachKindOfFaultSpoilsOneReport(t *testing.T) {
@@ -41,8 +38,7 @@ func TestAGapOrARepetitionInAWatchIsFound(t *testing.T) {
 	}{
 		{"a", 2, 1, true}, {"b", 5, 1, true}, {"a", 7, 3, false}, {"a", 7, 3, false}, {"b", 6, 2, false}, {"a", 9, 4, true},
 	} {
-		kv := &mvccpb.KeyValue{Key: []byte(next.key), ModRevision: next.revision, Version: next.version}
-		if seen.add(&clientv3.Event{Kv: kv}) != next.isRight {
+		if seen.add(next.key, next.revision, next.version) != next.isRight {
 			t.Error(next)
 		}
 	}

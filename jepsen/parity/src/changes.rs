@@ -125,7 +125,9 @@ impl Trial<'_> {
         let seats = seats.chain(&self.newcomers);
         let endpoints = Vec::from_iter(seats.map(|seat| seat.client.to_string()));
         let tls = cluster.nodes[0].tls.as_ref();
-        let mut client = GoClient::start(&options.client, &endpoints, tls, cluster.directory())?;
+        // Of many clients, some connect at the worst moment. An eager one always does.
+        let (directory, flags) = (cluster.directory(), ["-eager"]);
+        let mut client = GoClient::start(&options.client, &endpoints, tls, directory, &flags)?;
         let start = client.report().await?;
         ensure!(start.is_clean(), "before the first change: {start:?}");
         let mut is_clean = true;

@@ -110,7 +110,7 @@ async fn trial(
         let nodes = cluster.nodes().iter();
         let listed = nodes.filter(|it| endpoints == Endpoints::AllZones || it.id == leader % 3 + 1);
         let listed = Vec::from_iter(listed.map(|node| node.endpoint.clone()));
-        let mut client = GoClient::start(&options.client, &listed, None, dir.path())?;
+        let mut client = GoClient::start(&options.client, &listed, None, dir.path(), &[])?;
         let start = client.report().await?;
         ensure!(start.is_clean(), "before the fault: {start:?}");
         let is_still_leader = self::leader(&cluster).await? == leader;

@@ -89,15 +89,18 @@ pub struct GoClient {
 }
 
 impl GoClient {
-    /// Starts the program, with its log in `directory`. Its first report tells that all its workers run.
+    /// Starts the program with further `flags`, and its log in `directory`. Its first report says that all workers run.
     pub fn start(
         options: &Options,
         endpoints: &[String],
         tls: Option<&Files>,
         directory: &Path,
+        flags: &[&str],
     ) -> Result<Self> {
         let mut command = Command::new(&options.go_client);
-        command.args(["-endpoints", &endpoints.join(",")]);
+        command
+            .args(["-endpoints", &endpoints.join(",")])
+            .args(flags);
         command.arg(format!("-pause={}us", options.pause.as_micros()));
         command.arg(format!("-default-settings={}", options.default_settings));
         command.args(tls.into_iter().flat_map(tls_flags));
@@ -139,7 +142,9 @@ impl Results {
     pub fn add(&mut self, event: &str, server: &Program, report: Report) {
         let now = humantime::format_rfc3339_millis(std::time::SystemTime::now());
         eprintln!("{now} {}, {event}: {report:?}", server.version);
-        let labels = [event.to_owned(), server.version.clone()];
+        // The first two words are the name and the number.
+        let version = Vec::from_iter(server.version.split(' ').take(2)).join(" ");
+        let labels = [event.to_owned(), version];
         match self.rows.iter_mut().find(|(known, _)| *known == labels) {
             Some((_, reports)) => reports.push(report),
             None => {
