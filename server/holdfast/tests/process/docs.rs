@@ -4,6 +4,8 @@
 //! match too. A `toml` block must be a node configuration that gives no warning.
 
 mod markdown;
+mod programs;
+mod rust_sample;
 mod terminal;
 
 use std::fs;
@@ -20,6 +22,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("HOLDFAST_TEST_FULL_SIZE=1 cargo ", "it needs root"),
     ("deploy/release", "it compiles for minutes"),
     (".ci/run", "it runs this test"),
+    ("go ", "it needs Go"),
     ("sudo ", "it changes the machine"),
     ("echo '127.0.0.1 orders.", "it changes /etc/hosts"),
     ("etcdctl --endpoints orders.", "it needs /etc/hosts changed"),
@@ -58,6 +61,8 @@ fn run_page(page: &str, terminal: &mut Terminal) {
         println!("{page}: {sample:?}");
         match sample {
             Sample::Config(text) => check_config(&text, terminal),
+            // `programs` runs these.
+            Sample::Program { .. } => {}
             Sample::Command { line, output } => {
                 let printed = run_command(line, terminal);
                 if let Some(output) = output {

@@ -14,6 +14,8 @@ pub enum Sample {
     },
     /// The configuration file of a node.
     Config(String),
+    /// The source of a client.
+    Program { language: String, text: String },
 }
 
 /// Returns the paths of all pages, relative to the root.
@@ -46,6 +48,10 @@ pub fn samples(page: &str) -> Vec<Sample> {
                 command(line, Some(output))
             })),
             "toml" => samples.push(Sample::Config(body.to_owned())),
+            "go" | "python" | "rust" => samples.push(Sample::Program {
+                language: language.to_owned(),
+                text: body.to_owned(),
+            }),
             // Drawings, and code that needs a JVM with Jepsen's libraries.
             "text" | "clojure" => {}
             _ => panic!("{page}: no check for a block of `{language}`"),

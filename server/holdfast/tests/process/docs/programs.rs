@@ -1,0 +1,107 @@
+//! Runs the programs of `docs/connect.md` against `holdfast dev`, and checks them with the tools of their language.
+
+use std::{fs, process::Command};
+
+use super::{
+    markdown::{Sample, pages, samples},
+    rust_sample,
+    terminal::Terminal,
+};
+use crate::harness::{MACHINE, repository, run};
+
+/// Returns the program in this language. The manual has only one, so none is left untested.
+fn program(wanted: &str) -> String {
+    let all = pages().into_iter().flat_map(|page| samples(&page));
+    let mut found = Vec::from_iter(all.filter_map(|sample| match sample {
+        Sample::Program { language, text } if language == wanted => Some(text),
+        _ => None,
+    }));
+    assert_eq!(found.len(), 1, "programs in {wanted}");
+    found.remove(0)
+}
+
+fn endpoint(terminal: &Terminal) -> String {
+    terminal.run("printf %s $HOLDFAST_ENDPOINTS")
+}
+
+/// Runs a command with the environment of the test, which tells the tools where their libraries are.
+fn run_tool(terminal: &Terminal, line: &str) -> String {
+    let mut command = Command::new("bash");
+    command.args(["-c", line]).current_dir(terminal.directory());
+    let output = command
+        .env("HOLDFAST_ENDPOINTS", endpoint(terminal))
+        .output();
+    let output = output.unwrap();
+    let [printed, error] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
+    assert!(output.status.success(), "`{line}`:\n{printed}{error}");
+    printed.into_owned()
+}
+
+fn assert_greeting(terminal: &Terminal, language: &str) {
+    let stored = terminal.run("holdfastctl get greeting");
+    assert_eq!(stored, format!("greeting\nhello from {language}\n"));
+}
+
+#[test]
+fn the_rust_program_works() {
+    let (_header, code) = include_str!("rust_sample.rs").split_once("\n\n").unwrap();
+    assert_eq!(program("rust"), code);
+    run(async |_| {
+        let mut terminal = Terminal::new();
+        terminal.ensure_cluster();
+        rust_sample::greet(&[&endpoint(&terminal)]).await.unwrap();
+        assert_greeting(&terminal, "Rust");
+    });
+}
+
+#[test]
+fn the_go_program_has_the_settings_that_are_measured() {
+    let measured = fs::read_to_string(repository().join("jepsen/parity/go/main.go")).unwrap();
+    let settings = |text: &str| {
+        let lines = text.lines().map(|line| line.replace([' ', '\t'], ""));
+        Vec::from_iter(lines.filter(|line| line.starts_with("Dial") || line.contains("reconnect")))
+    };
+    assert!(!settings(&measured).is_empty());
+    assert_eq!(settings(&program("go")), settings(&measured));
+}
+
+mod needs_go {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs go in PATH, and etcd's client in GOPATH"]
+    fn the_go_program_works() {
+        let _shared = MACHINE.read();
+        let mut terminal = Terminal::new();
+        fs::write(terminal.directory().join("main.go"), program("go")).unwrap();
+        assert_eq!(run_tool(&terminal, "gofmt -d main.go"), "");
+        run_tool(
+            &terminal,
+            "export GO111MODULE=off; go vet main.go && go build main.go",
+        );
+        terminal.ensure_cluster();
+        assert_eq!(run_tool(&terminal, "./main"), "hello from Go\n");
+        assert_greeting(&terminal, "Go");
+    }
+}
+
+mod needs_python {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs python3 with etcd3gw, ruff and mypy"]
+    fn the_python_program_works() {
+        let _shared = MACHINE.read();
+        let mut terminal = Terminal::new();
+        fs::write(terminal.directory().join("greet.py"), program("python")).unwrap();
+        for tool in ["ruff format --diff", "ruff check", "mypy --strict"] {
+            run_tool(&terminal, &format!("python3 -m {tool} greet.py"));
+        }
+        terminal.ensure_cluster();
+        assert_eq!(
+            run_tool(&terminal, "python3 greet.py"),
+            "hello from Python\n"
+        );
+        assert_greeting(&terminal, "Python");
+    }
+}
