@@ -120,8 +120,10 @@ impl Drop for OpenStream {
     fn drop(&mut self) {
         let key = Arc::as_ptr(&self.outbox).addr();
         let removed = self.streams.lock().remove(&key);
-        if let Some((_, task)) = removed {
+        if let Some((outbox, task)) = removed {
             task.abort();
+            // A search for stalled streams may still hold the outbox, which must not keep its events.
+            outbox.abort(Status::cancelled("the client has gone"));
         }
     }
 }
