@@ -86,6 +86,16 @@ fn too_many_requests() -> Status {
     not_appended(Status::resource_exhausted("etcdserver: too many requests"))
 }
 
+fn with_pushback(mut status: Status, wait: Duration) -> Status {
+    let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
+    status.metadata_mut().insert(RETRY_PUSHBACK, wait_ms.into());
+    status
+}
+
+fn too_fast(why: impl Display, wait: Duration) -> Status {
+    with_pushback(with_reason(too_many_requests(), why), wait)
+}
+
 /// Converts the error of a write. A write with a retry id comes from a client that was written for Holdfast. Released
 /// versions of `holdfast-client` expect the reason for an exceeded quota in the message.
 pub(super) fn write_failed(error: &GroupError, has_retry_id: bool) -> Status {
@@ -210,12 +220,7 @@ pub(super) fn group(error: &GroupError) -> Status {
             not_appended(Status::data_loss("etcdserver: corrupt cluster")),
             error,
         ),
-        GroupError::TooFast { why, wait } => {
-            let mut status = with_reason(too_many_requests(), why);
-            let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1);
-            status.metadata_mut().insert(RETRY_PUSHBACK, wait_ms.into());
-            status
-        }
+        GroupError::TooFast { why, wait } => too_fast(why, *wait),
         GroupError::NoLeader => no_leader(),
         GroupError::LeaderLost => Status::unavailable(
             "etcdserver: request timed out, possibly due to previous leader failure",
@@ -274,10 +279,12 @@ pub(super) fn refused(refusal: Refusal) -> Status {
 
 /// Returns the status for a client that has exceeded its own quota. The node itself is healthy.
 pub(super) fn exceeded(exceeded: &Exceeded) -> Status {
-    group(&GroupError::TooFast {
-        why: exceeded.to_string(),
-        wait: exceeded.wait.unwrap_or(RATE_DELAY_MAX),
-    })
+    if let Some(wait) = exceeded.wait {
+        return too_fast(exceeded, wait);
+    }
+    // etcd has no error for too many connections, and fewer requests would not help.
+    let status = Status::resource_exhausted(format!("holdfast: {exceeded}"));
+    with_pushback(not_appended(status), RATE_DELAY_MAX)
 }
 
 /// Returns the status for an unauthenticated caller whose request is too large. If the cause is an invalid token, the
