@@ -11,4 +11,16 @@ spec:
       {{- include "holdfast.selector" . | nindent 6 }}
   podMetricsEndpoints:
     - port: metrics
+    # An upgrade restarts no pod, and the pods of an older chart have only this port.
+    - port: client
+      relabelings:
+        - action: drop
+          sourceLabels: [__meta_kubernetes_pod_annotationpresent_holdfast_metrics_port]
+          regex: "true"
+      {{- if .Values.tls.enabled }}
+      scheme: https
+      # Prometheus connects to the address of a pod, which is in no certificate.
+      tlsConfig:
+        {{- merge dict (.Values.podMonitor.tlsConfig | default dict) (dict "serverName" (include "holdfast.clientHost" .)) | toYaml | nindent 8 }}
+      {{- end }}
 {{- end }}

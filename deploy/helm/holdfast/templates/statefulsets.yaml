@@ -34,7 +34,8 @@ spec:
         holdfast/zone: {{ quote $zone }}
       annotations:
         {{- /* With the checksum, a StatefulSet counts the pods that run an older configuration. */}}
-        {{- merge (dict "checksum/config" (sha256sum ($.Values.config | default ""))) ($.Values.podAnnotations | default dict) | toYaml | nindent 8 }}
+        {{- $own := dict "checksum/config" (sha256sum ($.Values.config | default "")) "holdfast/metrics-port" "2381" }}
+        {{- merge $own ($.Values.podAnnotations | default dict) | toYaml | nindent 8 }}
     spec:
       nodeSelector:
         {{- merge (dict $.Values.zoneLabel $zone) ($.Values.nodeSelector | default dict) | toYaml | nindent 8 }}
