@@ -151,12 +151,20 @@ impl GrpcTransport {
         to: NodeId,
     ) -> Result<Option<peer::LeadingResponse>, TransportError> {
         let mut client = self.peer(to)?.client.clone();
+        let shares_history = self.gate.lets(to);
         let asked = client.leading(peer::LeadingRequest {});
         let answer = asked.map(|answer| match answer {
             Err(e) if e.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
             answer => answer.map(|response| response.map(Some)),
         });
-        within(to, limits::PEER_PROBE_MAX, answer).await
+        let mut answer = within(to, limits::PEER_PROBE_MAX, answer).await?;
+        if !shares_history && let Some(answer) = &mut answer {
+            // A read index is valid only within one history of the log.
+            for led in &mut answer.groups {
+                led.read_index = 0;
+            }
+        }
+        Ok(answer)
     }
 
     /// Asks a peer for a snapshot of a group. The stream ends early when the connection breaks.

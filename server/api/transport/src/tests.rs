@@ -68,7 +68,11 @@ impl Peer for PartlyStalled {
     }
 
     async fn leading(&self, _: Request<peer::LeadingRequest>) -> Reply<peer::LeadingResponse> {
-        Ok(Response::new(peer::LeadingResponse::default()))
+        let groups = vec![peer::Led {
+            read_index: 7,
+            ..Default::default()
+        }];
+        Ok(Response::new(peer::LeadingResponse { groups }))
     }
 
     async fn hello(&self, _: Request<peer::HelloRequest>) -> Reply<peer::HelloResponse> {
@@ -270,4 +274,13 @@ async fn a_peer_that_may_have_another_history_is_not_asked_for_a_read_index() {
 async fn a_peer_that_may_have_another_history_gets_no_read_index() {
     let answer = answer_forward(false, Arc::default(), None, read_index_request()).await;
     assert!(format!("{answer:?}").contains(UNSURE), "{answer:?}");
+}
+
+#[tokio::test]
+async fn a_poll_gives_a_read_index_only_from_a_peer_of_the_same_history() {
+    for (gate, read_index) in [(Gate::open_to([TO]), 7), (Gate::open_to([]), 0)] {
+        let transport = transport(gate).await;
+        let answer = transport.leading(TO).await.unwrap().unwrap();
+        assert_eq!(answer.groups[0].read_index, read_index);
+    }
 }
