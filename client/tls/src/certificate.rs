@@ -9,7 +9,7 @@ use std::{
 use rustls::{CommonState, pki_types::CertificateDer};
 use x509_parser::{
     error::X509Error,
-    prelude::{ASN1Time, FromDer, GeneralName, X509Certificate},
+    prelude::{ASN1Time, FromDer, GeneralName, X509Certificate, X509Name, X509Version},
 };
 
 /// The parsed fields of an X.509 certificate. They can be trusted only if a handshake has verified it.
@@ -28,6 +28,8 @@ pub struct Certificate {
     /// The signers of this certificate that may be a client's or a node's own certificate. It is empty until
     /// [`Credentials::with_signers`](crate::Credentials::with_signers) has been called.
     pub leaf_signers: Vec<CertificateDer<'static>>,
+    /// Whether the certificate is older than version 3. It then has no hosts or usages, and cannot say if it is a CA.
+    pub is_old_version: bool,
     lists_server_usage: bool,
     /// Whether the certificate has a key usage, and that includes the signing of certificates.
     pub(crate) lists_signing_usage: bool,
@@ -60,6 +62,7 @@ impl Certificate {
             may_serve: serves != Some(false),
             may_sign: parsed.is_ca() && signing_usage(&parsed) != Some(false),
             leaf_signers: Vec::new(),
+            is_old_version: parsed.version() != X509Version::V3,
             lists_server_usage: serves == Some(true),
             lists_signing_usage: signing_usage(&parsed) == Some(true),
             not_before: time(parsed.validity().not_before),
@@ -115,7 +118,11 @@ pub(crate) fn parse_whole(der: &[u8]) -> Option<X509Certificate<'_>> {
 }
 
 pub(crate) fn common_name<'a>(certificate: &'a X509Certificate<'_>) -> &'a str {
-    let name = certificate.subject().iter_common_name().last();
+    common_name_in(certificate.subject())
+}
+
+pub(crate) fn common_name_in<'a>(name: &'a X509Name<'_>) -> &'a str {
+    let name = name.iter_common_name().last();
     name.and_then(|name| name.as_str().ok()).unwrap_or_default()
 }
 

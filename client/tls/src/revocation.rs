@@ -1,6 +1,7 @@
 //! Certificate revocation lists, from one file that can be reloaded.
 //!
 //! - A certificate is revoked if a list of its issuer has its serial number. A CA without a list has revoked nothing.
+//! - An issuer is known by its common name. Go's `CreateCRL` encodes the whole name again, so its bytes can differ.
 //! - A list stays in force after its date of next update, as in etcd.
 //! - A list can only refuse certificates, so it needs no trusted signer. If the CA file has its issuer, the signature is
 //!   still checked, to find a damaged or mistaken file.
@@ -25,18 +26,18 @@ use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 pub use self::connection::{Revocable, Revocation};
 use crate::{
     algorithms,
-    certificate::{self, Certificate, parse_whole},
+    certificate::{self, Certificate, common_name_in, parse_whole},
     error::FileError,
     pem,
 };
 
-/// The encoded name of a certificate's issuer, and its serial number.
-type Id = (Vec<u8>, Vec<u8>);
+/// The common name of a certificate's issuer, and its serial number.
+type Id = (String, Vec<u8>);
 
 fn id(der: &[u8]) -> Option<Id> {
     let parsed = parse_whole(der)?;
     Some((
-        parsed.issuer().as_raw().to_vec(),
+        common_name_in(parsed.issuer()).to_owned(),
         parsed.serial.to_bytes_be(),
     ))
 }
@@ -45,7 +46,7 @@ fn id(der: &[u8]) -> Option<Id> {
 #[derive(Default)]
 pub(crate) struct Lists {
     /// The revoked serial numbers, by issuer.
-    serials: HashMap<Vec<u8>, HashSet<Vec<u8>>>,
+    serials: HashMap<String, HashSet<Vec<u8>>>,
     /// The earliest date of next update.
     next_update: Option<SystemTime>,
 }
@@ -60,7 +61,8 @@ impl Lists {
                 "is damaged, or is no revocation list; `openssl ca -gencrl` makes one".to_owned()
             })?;
             check_signature(&list, cas)?;
-            let serials = lists.serials.entry(list.issuer().as_raw().to_vec());
+            let issuer = common_name_in(list.issuer()).to_owned();
+            let serials = lists.serials.entry(issuer);
             let revoked = list.iter_revoked_certificates();
             serials
                 .or_default()

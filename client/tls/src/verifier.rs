@@ -5,8 +5,8 @@
 //!                └─ version 1, or CA:TRUE ─▶ fallback ─┘
 //! ```
 //!
-//! rustls ignores the validity period of a CA. Here, as in etcd, a CA is trusted only while its own certificate is
-//! valid.
+//! rustls lets every certificate in a CA file sign, at any time. Here, as in etcd, it must be a CA, and it is trusted
+//! only between its dates.
 //!
 //! A node may reach a peer through a tunnel, so the host in the URL does not identify the peer. For such a connection,
 //! the caller checks instead that the certificate belongs to the expected member.
@@ -39,7 +39,7 @@ use crate::{
         verify_tls13_signature,
     },
     certificate::{Certificate, common_name, parse_whole, signing_usage},
-    error::{KEYS, unsupported},
+    error::{KEYS, other, unsupported},
     revocation::Revocations,
 };
 
@@ -156,13 +156,25 @@ impl Authorities {
         };
         verify(self.roots.clone())?;
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(now.as_secs());
-        if self.certificates.iter().all(|ca| ca.is_valid_at(now)) {
-            return Ok(());
-        }
-        let roots = self.roots.roots.iter().zip(&self.certificates);
-        let valid = roots.filter(|(_, ca)| ca.is_valid_at(now));
-        let roots = valid.map(|(root, _)| root.clone()).collect();
-        verify(Arc::new(RootCertStore { roots })).map_err(|_| CertificateError::Expired.into())
+        let verify_again = |counts: &dyn Fn(&Certificate) -> bool| {
+            if self.certificates.iter().all(counts) {
+                return Ok(());
+            }
+            let roots = self.roots.roots.iter().zip(&self.certificates);
+            let roots = roots.filter(|(_, ca)| counts(ca));
+            let roots = roots.map(|(root, _)| root.clone()).collect();
+            verify(Arc::new(RootCertStore { roots }))
+        };
+        // A self-signed certificate that is no CA is trusted only for itself.
+        let may_sign =
+            |ca: &Certificate| ca.may_sign || ca.is_old_version || ca.der[..] == certificate[..];
+        verify_again(&|ca| may_sign(ca) && ca.is_valid_at(now)).map_err(|_| {
+            if verify_again(&may_sign).is_ok() {
+                CertificateError::Expired.into()
+            } else {
+                other(webpki::Error::EndEntityUsedAsCa)
+            }
+        })
     }
 
     /// Looks for an unsupported algorithm or issuer behind an error that says only that no chain was found.

@@ -167,6 +167,24 @@ async fn every_form_is_checked_and_a_refusal_names_the_cause() {
 }
 
 #[tokio::test]
+async fn a_certificate_in_the_ca_file_signs_only_if_it_is_a_ca() {
+    let dir = directory();
+    let own = load(dir.path(), "plain", "self-no-ca");
+    let itself = verdicts(&own, chain("self-no-ca"), "self-no-ca").await;
+    assert_eq!(itself, vec![Ok(()); 4]);
+    for (ca, name) in [
+        ("self-no-ca", "by-self-no-ca"),
+        ("ca-true-no-signing", "by-no-signing"),
+    ] {
+        let own = load(dir.path(), "plain", ca);
+        for verdict in verdicts(&own, chain(name), name).await {
+            let why = verdict.expect_err(name);
+            assert!(why.contains("may not sign it"), "{name}: {why}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn every_form_of_a_server_needs_its_host() {
     let dir = directory();
     let client = || Dialer::ToHost(load(dir.path(), "plain", "all"));

@@ -50,6 +50,7 @@ async fn a_list_revokes_every_form_of_certificate_of_its_ca() {
         (&["version-1.crl"], "v1 v1-below ca-true sha512"),
         (&["version-2.crl", "of-self.crl"], "ca-true self"),
         (&["expired.crl"], "v1"),
+        (&["of-go.crl"], "v1"),
         // This list of another CA has the serial number of `plain`.
         (&["of-other.crl"], ""),
     ] {

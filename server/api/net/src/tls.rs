@@ -160,12 +160,14 @@ impl NodeTls {
         Ok(this)
     }
 
-    /// Fails if a node with the same files would refuse this node, or if a CA file can verify nothing. Such a node still
-    /// starts, but warns.
+    /// Fails if a node with the same files would refuse this node, if a CA file can verify nothing, or if the client
+    /// port's certificate is of version 1. Such a node still starts, but warns.
     pub fn check(&self) -> Result<(), FileError> {
         let peers = self.peers.credentials.as_deref();
         self.credentials()
             .try_for_each(|it| it.check_authorities())?;
+        let clients = self.clients.credentials.as_deref();
+        clients.map_or(Ok(()), check_version)?;
         peers.map_or(Ok(()), |peers| {
             check_for_peers(peers, peers).and_then(|()| self.check_not_revoked(peers))
         })
@@ -252,11 +254,11 @@ impl NodeTls {
         let for_clients: Check<'_> = &|it| self.check_for_clients(it);
         let not_revoked: Check<'_> = &|it| self.check_not_revoked(it);
         let problems = [
-            reload_port("peers", &self.peers, [for_peers, is_listed, not_revoked]),
+            reload_port("peers", &self.peers, &[for_peers, is_listed, not_revoked]),
             reload_port(
                 "clients",
                 &self.clients,
-                [for_clients, is_listed, not_revoked],
+                &[for_clients, is_listed, not_revoked, &check_version],
             ),
             reload_revocations("peers", &self.peers),
             reload_revocations("clients", &self.clients),
@@ -326,7 +328,7 @@ impl NodeTls {
 type Check<'a> = &'a dyn Fn(&Credentials) -> Result<(), FileError>;
 
 /// Switches a port to its changed TLS files if they pass every check that the current files pass.
-fn reload_port(name: &str, port: &PortTls, checks: [Check<'_>; 3]) -> Option<String> {
+fn reload_port(name: &str, port: &PortTls, checks: &[Check<'_>]) -> Option<String> {
     let used = port.credentials.as_deref()?;
     let mut passed = checks.iter().filter(|check| check(used).is_ok());
     match used.reload_if(|new| passed.try_for_each(|check| check(new))) {
@@ -354,6 +356,19 @@ fn check_for_peers(holder: &Credentials, peers: &Credentials) -> Result<(), File
         checked.map_err(|why| {
             format!("nodes with this --peer-trusted-ca-file refuse the certificate: {why}")
         })
+    })
+}
+
+/// Checks that the certificate of the client port is of a version that can have hosts.
+fn check_version(clients: &Credentials) -> Result<(), FileError> {
+    check_own_certificate(clients, |own| {
+        if own.is_old_version {
+            let why = "the certificate is of version 1, so it has no host, and clients refuse it as --cert-file; \
+                       `holdfastctl cert node NAME HOST` makes a good one, and docs/security.md has the commands for \
+                       openssl";
+            return Err(why.to_owned());
+        }
+        Ok(())
     })
 }
 

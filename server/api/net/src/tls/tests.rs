@@ -171,16 +171,37 @@ fn revocation_lists_are_reloaded_apart_from_certificates() {
     assert_eq!(reloaded(&tls), ["plain", "plain"]);
     assert_warns(&tls, "--peer-crl-file revokes the certificate");
 
-    renew("v1");
+    renew("sha512");
     copy("forged.crl", "lists");
-    assert_eq!(reloaded(&tls), ["node-1", "node-1"]);
+    assert_eq!(reloaded(&tls), ["sha512", "sha512"]);
     assert_warns(&tls, "the former revocation lists stay in use");
     tls.check().unwrap();
 
     copy("expired.crl", "lists");
     tls.reload();
     assert!(tls.warnings()[0].contains("expired at 2021-01-01T00:00:00Z, and stays in force"));
+
+    copy("version-1.crl", "lists");
+    tls.reload();
     assert!(tls.check().unwrap_err().why.contains("revokes"));
+}
+
+#[test]
+fn version_1_is_not_taken_for_the_client_port_and_fails_the_check() {
+    let dir = tempfile::tempdir().unwrap();
+    write_recipes(dir.path());
+    let copy = |from: &str, to: &str| fs::copy(dir.path().join(from), dir.path().join(to)).unwrap();
+    copy("v1.pem", "node.pem");
+    copy("v1-key.pem", "node-key.pem");
+    let tls = load(dir.path(), "plain", |_| {});
+    tls.check().unwrap();
+
+    copy("v1.pem", "plain.pem");
+    copy("v1-key.pem", "plain-key.pem");
+    assert_eq!(reloaded(&tls), ["plain", "node-1"]);
+    assert_warns(&tls, "version 1");
+    let restarted = load(dir.path(), "plain", |_| {});
+    assert!(restarted.check().unwrap_err().why.contains("version 1"));
 }
 
 #[test]
