@@ -251,9 +251,12 @@ impl<'a, R: Reader> Step<'a, R> {
         let through = unread - i64::from(!too_large);
         let batch = builder.finish(None, through, too_large);
         let batch = Arc::new(batch.charged_to(self.memory));
-        self.memory.cache(batch.clone(), batch.size());
-        let entry = (from, Arc::downgrade(&batch));
-        self.loaded.batches.insert(wanted.ending_at(through), entry);
+        // An entry keeps the keys of the range, which have no charge. So they must not be larger than the batch.
+        if too_large || wanted.range.key.len() + wanted.range.end.len() <= batch.size() {
+            self.memory.cache(batch.clone(), batch.size());
+            let entry = (from, Arc::downgrade(&batch));
+            self.loaded.batches.insert(wanted.ending_at(through), entry);
+        }
         Ok(Page::of(batch, to))
     }
 

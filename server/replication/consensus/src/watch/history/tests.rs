@@ -241,3 +241,14 @@ fn a_large_revision_is_loaded_once_and_another_waits_for_its_memory() {
     drop(stalled);
     assert_eq!(step(&mut waiting).0[0].2.messages().count(), 4);
 }
+
+#[test]
+fn the_cache_keeps_no_range_that_is_larger_than_its_events() {
+    let mut store = Store::new();
+    let mut watch = prefix("a", store.put("a".into(), 1));
+    watch.range.end = vec![b'b'; 1000].into();
+    let (mut loaded, memory) = (Loaded::default(), Memory::default());
+    let (selected, _) = store.step(&mut loaded, &memory, &mut stream([watch]));
+    assert_eq!(selected[0].2.messages().count(), 1);
+    assert!(loaded.batches.is_empty());
+}
