@@ -36,6 +36,8 @@ struct Details {
     endpoint: Option<Arc<str>>,
     attempts: u32,
     budget_spent: bool,
+    /// The server's explanation, if `kind` has no place for it.
+    cause: Option<Box<str>>,
 }
 
 /// The reason of an [`Error`].
@@ -204,6 +206,7 @@ impl Error {
             endpoint: None,
             attempts: 0,
             budget_spent: false,
+            cause: None,
         }))
     }
 
@@ -222,6 +225,7 @@ impl Error {
             endpoint: Some(endpoint),
             attempts,
             budget_spent: false,
+            cause: None,
         }))
     }
 
@@ -244,7 +248,13 @@ impl Error {
             endpoint,
             attempts,
             budget_spent: false,
+            cause: None,
         }))
+    }
+
+    pub(crate) fn with_cause(mut self, cause: Option<Box<str>>) -> Self {
+        self.0.cause = cause;
+        self
     }
 
     /// Marks the error: the request was not retried because the retry budget was exhausted.
@@ -323,6 +333,9 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.0.kind)?;
+        if let Some(cause) = &self.0.cause {
+            write!(f, ": {cause}")?;
+        }
         if let Some(endpoint) = &self.0.endpoint
             && !matches!(self.0.kind, ErrorKind::DeadlineExceeded { .. })
         {
@@ -350,6 +363,7 @@ impl fmt::Debug for Error {
             endpoint,
             attempts,
             budget_spent,
+            cause,
         } = &*self.0;
         f.debug_struct("Error")
             .field("kind", kind)
@@ -358,6 +372,7 @@ impl fmt::Debug for Error {
             .field("endpoint", endpoint)
             .field("attempts", attempts)
             .field("budget_spent", budget_spent)
+            .field("cause", cause)
             .finish()
     }
 }

@@ -30,12 +30,14 @@ pub(crate) struct Verdict {
     /// Whether the state machine itself refused the request. Then no attempt with the same retry id has taken effect.
     pub(crate) settled: bool,
     pub(crate) fault: Fault,
+    /// The server's explanation, if `kind` has no place for it.
+    cause: Option<Box<str>>,
 }
 
 impl Verdict {
     /// Converts the verdict of the last attempt into the request's error. `effect` must cover all attempts.
     pub(crate) fn into_error(self, effect: Effect, endpoint: Arc<str>, attempts: u32) -> Error {
-        Error::of_attempt(self.kind, self.code, effect, endpoint, attempts)
+        Error::of_attempt(self.kind, self.code, effect, endpoint, attempts).with_cause(self.cause)
     }
 }
 
@@ -85,6 +87,7 @@ pub(crate) fn judge(status: &Status) -> Verdict {
         again,
         settled: false,
         fault,
+        cause: None,
     };
     if said == Some(outcome::CLIENT_UNKNOWN.as_bytes()) {
         let kind = ErrorKind::ClientForgotten(text.into());
@@ -138,9 +141,10 @@ pub(crate) fn judge(status: &Status) -> Verdict {
             refused(ErrorKind::TooLarge)
         }
         // This node does not take part in the cluster, but another node can serve the request.
-        (Code::Unavailable, m) if m.starts_with("holdfast: this node") => {
-            nothing_done(ErrorKind::NoLeader, Fault::Gone)
-        }
+        (Code::Unavailable, m) if m.starts_with("holdfast: this node") => Verdict {
+            cause: m.strip_prefix("holdfast: ").map(Into::into),
+            ..nothing_done(ErrorKind::NoLeader, Fault::Gone)
+        },
         (Code::ResourceExhausted, _) => {
             let fault = match pushback(status) {
                 Some(_) => Fault::None,
@@ -173,6 +177,7 @@ pub(crate) fn judge(status: &Status) -> Verdict {
             code,
             message: text.into(),
         }),
+        (Code::DataLoss, _) if not_appended => refused(ErrorKind::Corrupt(text.into())),
         (Code::DataLoss, _) => unknown_and_final(ErrorKind::Corrupt(text.into()), Fault::Unclear),
         (Code::Ok | Code::Unknown | Code::Internal, _) => {
             let message = text.into();
@@ -213,6 +218,7 @@ fn judge_transport(status: &Status, source: &(dyn StdError + 'static)) -> Verdic
         again: true,
         settled: false,
         fault,
+        cause: None,
     }
 }
 

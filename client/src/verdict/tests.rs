@@ -7,6 +7,15 @@ fn verdict(code: Code, message: &str) -> Verdict {
 }
 
 #[test]
+fn the_error_says_why_a_node_does_not_serve() {
+    let why = "this node cannot confirm its permissions: raise auth.staleness_max_ms";
+    let verdict = verdict(Code::Unavailable, &format!("holdfast: {why}"));
+    let error = verdict.into_error(Effect::None, "node".into(), 1);
+    assert!(matches!(error.kind(), ErrorKind::NoLeader));
+    assert_eq!(error.to_string(), format!("no leader: {why} [node]"));
+}
+
+#[test]
 fn the_reason_in_the_metadata_becomes_part_of_the_message() {
     for (message, kind) in [
         ("etcdserver: mvcc: database space exceeded", "Refused"),
@@ -87,6 +96,17 @@ fn statuses_of_etcd() {
 
     let fatal = (Effect::Unknown, false);
     check(Code::DataLoss, fatal, &[("corrupt cluster", "Corrupt")]);
+}
+
+#[test]
+fn a_write_that_the_alarm_corrupt_refuses_has_no_effect() {
+    let mut status = Status::data_loss("etcdserver: corrupt cluster");
+    let said = tonic::metadata::MetadataValue::from_static(outcome::NOT_APPENDED);
+    status.metadata_mut().insert(OUTCOME, said);
+    let found = judge(&status);
+    assert!(matches!(found.kind, ErrorKind::Corrupt(_)));
+    assert_eq!((found.effect, found.again), (Effect::None, false));
+    assert!(!found.settled, "an earlier attempt may have had an effect");
 }
 
 #[test]
