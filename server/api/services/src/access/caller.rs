@@ -79,7 +79,7 @@ pub(crate) struct Caller {
     pub unverified: Option<Refusal>,
     pub excuses: Arc<Excuses>,
     /// The keyspace that the gate chose, if the request named none.
-    pub(super) implied_keyspace: Option<Cow<'static, str>>,
+    pub implied_keyspace: Option<Cow<'static, str>>,
 }
 
 impl Caller {

@@ -10,7 +10,7 @@ use std::{
 
 use holdfast_access::{Change, Identity, Policy, Refusal};
 use holdfast_controller::membership::MembershipError;
-use holdfast_keyspace::roster::features;
+use holdfast_keyspace::{DEFAULT, roster::features};
 use holdfast_proto::{
     etcdserverpb::{self as pb, ResponseHeader, auth_server::Auth},
     v1::{RotateSecretRequest, RotateSecretResponse, tokens_server::Tokens},
@@ -36,10 +36,11 @@ impl AuthService {
     /// Builds the response header. Users belong to the whole cluster, so auth calls never wait for a keyspace. The
     /// revision is 0 if the keyspace does not run on this node.
     fn header<T>(&self, request: &Request<T>) -> Option<ResponseHeader> {
-        let group = self
-            .keyspace(request)
-            .ok()
-            .and_then(|name| self.0.keyspaces.by_name(name));
+        self.header_of(self.keyspace(request).ok())
+    }
+
+    fn header_of(&self, keyspace: Option<&str>) -> Option<ResponseHeader> {
+        let group = keyspace.and_then(|name| self.0.keyspaces.by_name(name));
         let (revision, term) = group.map_or((0, 0), |group| {
             (
                 group.read().0.revisions.current,
@@ -161,8 +162,19 @@ impl Auth for AuthService {
         let verified = access.passwords.verify(password.clone(), stored).await;
         verified.map_err(status::refused)?;
         let token = access.tokens.issue(&policy, name, SystemTime::now());
+        // The header is that of the keyspace that the token will select. Patroni discards every response whose term is
+        // lower than one that it has seen.
+        let keyspace = if Caller::of(request.extensions()).implied_keyspace.is_some() {
+            let user = Identity::User {
+                name: name.as_str().into(),
+                signed_in_at: None,
+            };
+            policy.default_keyspace(&user).or(Some(DEFAULT))
+        } else {
+            self.keyspace(&request).ok()
+        };
         Ok(Response::new(pb::AuthenticateResponse {
-            header: self.header(&request),
+            header: self.header_of(keyspace),
             token: token.ok_or_else(|| {
                 status::not_served("tokens are not issued here, because auth.token has no priv-key")
             })?,

@@ -98,6 +98,30 @@ fn a_change_ends_the_streams_that_relied_on_the_setting() {
 }
 
 #[test]
+fn no_header_is_from_another_keyspace_before_a_user_has_signed_in() {
+    run(async |rng| {
+        let (cluster, root) = start(rng, 1, |_| {}).await;
+        let created = root.create_keyspace("orders", Default::default());
+        created.await.unwrap();
+        let set = root.user_set_default_keyspace("ann", Some("orders"));
+        set.await.unwrap();
+        let orders = root.keyspace("orders").unwrap();
+        orders.put("a/1", "v").await.unwrap();
+        // The terms of the two keyspaces may be equal, so the revision shows which of them a header is from.
+        let mut http = Http::connect(cluster.node(1)).await;
+        for (extra, revision) in [("", "2"), ("Holdfast-Keyspace: default\r\n", "1")] {
+            http.extra = extra;
+            let ann = json!({"name": "ann", "password": PASSWORD});
+            let answer = http.ok("/v3/auth/authenticate", ann).await;
+            assert_eq!(answer["header"]["revision"], revision, "{extra}");
+        }
+        let (_, refusal) = Stream::open(&cluster, "/v3/watch", "expired", CREATE).await;
+        assert!(refusal.contains("invalid auth token"), "{refusal}");
+        assert!(!refusal.contains("raft_term"), "{refusal}");
+    });
+}
+
+#[test]
 fn the_gateway_tells_a_caller_without_a_user_only_the_client_urls() {
     run(async |rng| {
         let (cluster, root) = start(rng, 1, |_| {}).await;
@@ -106,6 +130,9 @@ fn the_gateway_tells_a_caller_without_a_user_only_the_client_urls() {
         let only_urls = json!({"members": [{"clientURLs": [node.client_url()]}]});
         assert_eq!(http.ok(path, json!({})).await, only_urls);
         assert_eq!(http.post("/v3/cluster/member/remove", "{}").await.0, 400);
+        // After an outage, Patroni 4.0.6 lists the members with its old token until that succeeds.
+        http.extra = "Authorization: expired\r\n";
+        assert_eq!(http.ok(path, json!({})).await, only_urls);
         let token = root.authenticate("ann", PASSWORD).await.unwrap();
         http.extra = format!("Authorization: {token}\r\n").leak();
         let whole = http.ok(path, json!({})).await;

@@ -461,7 +461,10 @@ impl Session {
     }
 
     fn response(&mut self, source: &Source, watch_id: i64, revision: i64) -> WatchResponse {
-        self.term = self.term.max(source.term());
+        // A caller without a valid user gets no term, because its user may have another keyspace.
+        if self.target.caller.unverified.is_none() {
+            self.term = self.term.max(source.term());
+        }
         WatchResponse {
             header: Some(self.target.context.header(revision, self.term)),
             watch_id,
