@@ -27,7 +27,7 @@ const AUTH_EXAMPLES: &str = "Examples:
 
 const USER_EXAMPLES: &str = "Examples:
   echo secret | holdfastctl user add ann
-  holdfastctl user add orders --no-password --default-keyspace orders
+  holdfastctl user add orders --no-password
   holdfastctl user set-default-keyspace orders --clear
   holdfastctl user list
   holdfastctl user delete ann
