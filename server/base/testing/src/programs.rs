@@ -37,9 +37,8 @@ pub fn program(name: &str) -> PathBuf {
         let profile = directory.file_name().and_then(|name| name.to_str());
         let profile = profile.filter(|&name| name != "debug").unwrap_or("dev");
         let mut cargo = Command::new(env!("CARGO"));
-        // With an example, cargo resolves the same features as for `cargo test --workspace`.
         cargo
-            .args(["build", "--workspace", "--bin", name, "--example", "lease"])
+            .args(["build", "--workspace", "--bin", name])
             .args(["--profile", profile, "--target-dir"])
             .arg(directory.parent().expect("the profile is in target/"))
             .current_dir(env!("CARGO_MANIFEST_DIR"));

@@ -2,5 +2,6 @@
 
 #![allow(clippy::unwrap_used, reason = "all of this program is a test")]
 
+mod features;
 mod imports;
 mod tidy;
