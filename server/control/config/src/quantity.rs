@@ -24,8 +24,20 @@ pub(crate) fn parse_bytes(text: &str) -> Option<u64> {
 }
 
 /// Parses a time in milliseconds. `None` if the text is invalid or not a whole number of milliseconds.
+///
+/// A time may have several parts with units, such as `1m30s`, as in etcd's flags.
 pub fn parse_ms(text: &str) -> Option<u64> {
-    parse(text, &MS_UNITS)
+    if !text.contains(char::is_alphabetic) {
+        return parse(text, &MS_UNITS);
+    }
+    let (mut rest, mut sum) = (text.trim(), 0_u64);
+    while !rest.is_empty() {
+        let unit = rest.find(char::is_alphabetic)?;
+        let after = rest[unit..].trim_start_matches(char::is_alphabetic);
+        sum = sum.checked_add(parse(rest.strip_suffix(after)?, &MS_UNITS)?)?;
+        rest = after;
+    }
+    Some(sum)
 }
 
 /// Formats a size in the largest unit of which it is a whole or half multiple: `1.5 MiB`.
@@ -207,10 +219,14 @@ mod tests {
             ("1.5s", 1500),
             ("2m", 120_000),
             ("1 h", 3_600_000),
+            ("1m30s", 90_000),
+            ("1h0m0.5s", 3_600_500),
         ] {
             assert_eq!(parse_ms(text), Some(ms), "{text}");
         }
-        for text in ["", "ms", "1.5ms", "0.0001s", "5 days", "50us"] {
+        for text in [
+            "", "ms", "1.5ms", "0.0001s", "5 days", "50us", "1m30", "1m s", "1 2s",
+        ] {
             assert_eq!(parse_ms(text), None, "{text}");
         }
     }
