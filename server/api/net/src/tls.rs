@@ -160,9 +160,16 @@ impl NodeTls {
         Ok(this)
     }
 
-    /// Fails if a node with the same files would refuse this node, if a CA file can verify nothing, or if the client
-    /// port's certificate is of version 1. Such a node still starts, but warns.
+    /// Fails if clients or a node with the same files would refuse this node, or if a CA file can verify nothing. Such
+    /// a node still starts, but warns.
     pub fn check(&self) -> Result<(), FileError> {
+        self.check_trust()?;
+        let clients = self.clients.credentials.as_deref();
+        clients.map_or(Ok(()), |it| self.check_for_clients(it))
+    }
+
+    /// Checks the CA files, the peer port's certificate, and the version of the client port's certificate.
+    fn check_trust(&self) -> Result<(), FileError> {
         let peers = self.peers.credentials.as_deref();
         self.credentials()
             .try_for_each(|it| it.check_authorities())?;
@@ -311,7 +318,14 @@ impl NodeTls {
     }
 
     fn problems_in_use(&self) -> Vec<String> {
-        let mut problems = Vec::from_iter(self.check().err().map(|error| error.to_string()));
+        // An expired file has a warning of its own.
+        let has_expired = self.expiries().values().any(|end| *end < SystemTime::now());
+        let checked = if has_expired {
+            self.check_trust()
+        } else {
+            self.check()
+        };
+        let mut problems = Vec::from_iter(checked.err().map(|error| error.to_string()));
         let peers = self.peers.credentials.as_deref();
         if let Some(Err(error)) = peers.map(|it| self.check_listed(it)) {
             problems.push(error.to_string());

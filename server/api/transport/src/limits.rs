@@ -92,3 +92,5 @@ pub const WATCH_RELAY_CONNECTION_WINDOW_BYTES: u32 = 4096 * WATCH_RELAY_WINDOW_B
 pub const SUSPECT_CLIENTS_MAX: usize = 8;
 /// How long a client stays in the warning about certificates that could join the cluster, after its last connection.
 pub const SUSPECT_CLIENT_KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
+/// How long a new node has to become a member, before its certificate is reported as a client's that could join.
+pub const SUSPECT_CLIENT_REPORTED_AFTER: Duration = Duration::from_secs(10);

@@ -153,6 +153,20 @@ fn the_client_port_takes_any_certificate_that_can_serve() {
 }
 
 #[test]
+fn a_certificate_that_clients_refuse_fails_the_check_and_is_one_warning() {
+    let dir = tempfile::tempdir().unwrap();
+    let ca = Ca::new(dir.path(), "ca");
+    ca.issue("node", "node", Usage::Both, &[]);
+    ca.issue("client", "client", Usage::Client, &[]);
+    Ca::valid_between(dir.path(), "old", 2020, 2021);
+    for (name, cause) in [("old", "expired"), ("client", "server authentication")] {
+        let tls = load(dir.path(), name, |_| {});
+        assert!(tls.check().unwrap_err().why.contains(cause));
+        assert_warns(&tls, cause);
+    }
+}
+
+#[test]
 fn revocation_lists_are_reloaded_apart_from_certificates() {
     let dir = tempfile::tempdir().unwrap();
     write_recipes(dir.path());

@@ -11,8 +11,14 @@ use parking_lot::Mutex;
 use super::{Trust, check};
 use crate::limits;
 
-/// The client certificates to report, by common name, each with the time of its last connection.
-pub(super) type Suspects = Mutex<BTreeMap<String, (Certificate, Instant)>>;
+/// The client certificates to report, by common name.
+pub(super) type Suspects = Mutex<BTreeMap<String, Suspect>>;
+
+pub(super) struct Suspect {
+    certificate: Certificate,
+    first_seen: Instant,
+    last_seen: Instant,
+}
 
 impl Trust {
     /// Records the certificate of a new client connection, if it must be reported.
@@ -32,22 +38,33 @@ impl Trust {
         }
         let (mut suspects, name) = (self.suspects.lock(), &certificate.common_name);
         if suspects.len() < limits::SUSPECT_CLIENTS_MAX || suspects.contains_key(name) {
-            suspects.insert(name.clone(), (certificate.clone(), Instant::now()));
+            let now = Instant::now();
+            let suspect = Suspect {
+                certificate: certificate.clone(),
+                first_seen: suspects.get(name).map_or(now, |it| it.first_seen),
+                last_seen: now,
+            };
+            suspects.insert(name.clone(), suspect);
         }
     }
 
     /// Returns a warning that names the clients whose certificates give them too much power, if there are any.
     pub fn client_warning(&self) -> Option<String> {
+        self.client_warning_at(Instant::now())
+    }
+
+    pub(super) fn client_warning_at(&self, now: Instant) -> Option<String> {
         let mut suspects = self.suspects.lock();
         // A node that asked to join may be a member by now.
-        suspects.retain(|_, (certificate, seen)| {
-            seen.elapsed() < limits::SUSPECT_CLIENT_KEPT_FOR && !self.is_used_by_member(certificate)
+        suspects.retain(|_, it| {
+            now < it.last_seen + limits::SUSPECT_CLIENT_KEPT_FOR
+                && !self.is_used_by_member(&it.certificate)
         });
         let (mut signers, mut names) = (Vec::new(), Vec::new());
-        for (name, (certificate, _)) in suspects.iter() {
-            if self.may_sign_for_users(certificate) {
+        for (name, suspect) in suspects.iter() {
+            if self.may_sign_for_users(&suspect.certificate) {
                 signers.push(format!("{name:?}"));
-            } else {
+            } else if now >= suspect.first_seen + limits::SUSPECT_CLIENT_REPORTED_AFTER {
                 names.push(format!("{name:?}"));
             }
         }

@@ -261,7 +261,8 @@ fn clients_that_the_peer_port_accepts_are_reported_and_nodes_are_not() {
     let warning = |fixture: &Fixture, name: &str, usage| {
         let certificate = fixture.issue(name, usage, &["localhost"]);
         fixture.trust.note_client(&certificate);
-        fixture.trust.client_warning().unwrap_or_default()
+        let later = std::time::Instant::now() + crate::limits::SUSPECT_CLIENT_REPORTED_AFTER;
+        fixture.trust.client_warning_at(later).unwrap_or_default()
     };
     let listed = Fixture::new(|tls| tls.peer_cert_allowed_cn = vec!["db-1".into()]);
     assert_eq!(warning(&listed, "ann", Usage::Unset), "");
@@ -279,4 +280,12 @@ fn clients_that_the_peer_port_accepts_are_reported_and_nodes_are_not() {
     }
     let suspects = shared.trust.suspects.lock().len();
     assert_eq!(suspects, crate::limits::SUSPECT_CLIENTS_MAX);
+}
+
+#[test]
+fn a_node_has_time_to_join_before_its_certificate_is_reported() {
+    let fixture = Fixture::new(|_| {});
+    let certificate = fixture.issue("db-9", Usage::Both, &["db-9.example"]);
+    fixture.trust.note_client(&certificate);
+    assert_eq!(fixture.trust.client_warning(), None);
 }
