@@ -10,14 +10,13 @@
 
 #[cfg(test)]
 mod fault;
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 mod memory;
 
 #[cfg(test)]
-pub use self::{
-    fault::{Crash, FaultFiles},
-    memory::MemoryFiles,
-};
+pub use self::fault::{Crash, FaultFiles};
+#[cfg(any(test, feature = "testing"))]
+pub use self::memory::MemoryFiles;
 
 use std::{
     fs, io,

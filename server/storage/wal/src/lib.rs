@@ -83,6 +83,8 @@ mod replay;
 mod segment;
 mod segment_scan;
 mod shared;
+#[cfg(feature = "testing")]
+mod stepped;
 mod writer;
 mod written_state;
 
@@ -113,6 +115,8 @@ pub use recovery::Recovery;
 #[cfg(any(test, feature = "testing"))]
 pub use relocate::Held;
 pub use relocate::SegmentUse;
+#[cfg(feature = "testing")]
+pub use stepped::SteppedWriter;
 
 use group_view::{Group, GroupView};
 use queue::Queue;
@@ -161,6 +165,18 @@ impl Log {
         options: LogOptions,
         files: Arc<dyn files::Files>,
     ) -> Result<(Log, Recovery), OpenError> {
+        let (log, tail, report) = Self::recover(dir, options, files)?;
+        log.start_thread(dir, "log-writer", |shared| run_writer(shared, tail))?;
+        log.start_preparing_segments(dir)?;
+        Ok((log, report))
+    }
+
+    /// Opens the log without starting its threads.
+    fn recover(
+        dir: &Path,
+        options: LogOptions,
+        files: Arc<dyn files::Files>,
+    ) -> Result<(Log, writer::Tail, Recovery), OpenError> {
         options.check()?;
         let recovered = recovery::recover(dir, &options, files)?;
         let shared = Arc::new(Shared {
@@ -183,25 +199,31 @@ impl Log {
                 recovered.tail.active.sequence(),
             );
         }
-        let spawn = |name: &str, body: Box<dyn FnOnce() + Send>| {
-            let thread = thread::Builder::new().name(name.to_owned()).spawn(body);
-            thread.map_err(OpenError::io(dir, "start a thread for"))
-        };
         let threads = Arc::new(Threads {
             shared: shared.clone(),
             handles: Mutex::default(),
         });
-        let (write, prepare) = (shared.clone(), shared.clone());
-        let tail = recovered.tail;
-        threads.handles.lock().push(spawn(
-            "log-writer",
-            Box::new(move || run_writer(&write, tail)),
-        )?);
-        threads.handles.lock().push(spawn(
-            "log-segments",
-            Box::new(move || prepare.segment_pool.run()),
-        )?);
-        Ok((Log { shared, threads }, recovered.report))
+        Ok((Log { shared, threads }, recovered.tail, recovered.report))
+    }
+
+    fn start_preparing_segments(&self, dir: &Path) -> Result<(), OpenError> {
+        self.start_thread(dir, "log-segments", |shared| shared.segment_pool.run())
+    }
+
+    fn start_thread(
+        &self,
+        dir: &Path,
+        name: &str,
+        body: impl FnOnce(&Arc<Shared>) + Send + 'static,
+    ) -> Result<(), OpenError> {
+        let (thread, shared) = (
+            thread::Builder::new().name(name.to_owned()),
+            self.shared.clone(),
+        );
+        let thread = thread.spawn(move || body(&shared));
+        let thread = thread.map_err(OpenError::io(dir, "start a thread for"))?;
+        self.threads.handles.lock().push(thread);
+        Ok(())
     }
 
     /// Returns the id of the log in `dir`, if there is one. The id is random and set at creation. Changes nothing.
@@ -370,9 +392,14 @@ fn run_writer(shared: &Arc<Shared>, tail: writer::Tail) {
             failure
         }
     };
+    end_writing(shared, &mut writer, &failure);
+}
+
+/// Fails all pending and later commands with `failure`.
+fn end_writing(shared: &Shared, writer: &mut Writer, failure: &Failure) {
     // Close the queue before calling the callbacks, so that a caller who sees the failure cannot submit more. The order
     // is: commands in the batch, commands taken from the queue, commands still queued.
-    shared.queue.refuse(&failure);
+    shared.queue.refuse(failure);
     for done in writer.unanswered() {
         done.finish(Err(failure.to_io()));
     }

@@ -69,10 +69,12 @@ impl Drop for Completion {
     }
 }
 
+pub(super) type Commands = VecDeque<Command>;
+
 /// All the work that the writer takes from the queue at once.
 #[derive(Default)]
 pub(super) struct Work {
-    pub commands: VecDeque<Command>,
+    pub commands: Commands,
     /// Groups whose commit position has changed and is not written yet.
     pub lazy: Vec<Arc<Group>>,
     pub closing: bool,
@@ -228,7 +230,7 @@ impl Queue {
     }
 
     /// Removes the remaining commands, so that their callbacks can be failed. None are added after [`Queue::refuse`].
-    pub fn drain(&self) -> VecDeque<Command> {
+    pub fn drain(&self) -> Commands {
         mem::take(&mut self.state.lock().work).commands
     }
 }

@@ -27,7 +27,7 @@ use super::{
         TERMINATOR_BYTES,
     },
     group_view::{Group, Slot},
-    queue::{Command, Completion, Op},
+    queue::{Command, Commands, Completion, Op},
     segment::Segment,
     shared::Shared,
     written_state::{ReferenceCounts, WrittenState},
@@ -77,7 +77,7 @@ pub(super) struct Writer {
     placed: Vec<Placed>,
     answers: Vec<(Completion, u32)>,
     /// Commands that were taken from the queue but are not encoded yet.
-    commands: VecDeque<Command>,
+    commands: Commands,
     /// The appends in the current batch. After the batch is written, their entries may be evicted from the cache.
     written: Vec<(Arc<Group>, u64)>,
     cache: VecDeque<(Arc<Group>, u64)>,
@@ -121,8 +121,7 @@ impl Writer {
             lazy.append(&mut work.lazy);
             let due = deadline.is_some_and(|deadline| deadline <= Instant::now());
             if !work.commands.is_empty() || due || work.closing {
-                self.commands = work.commands;
-                self.perform(mem::take(&mut lazy))?;
+                self.perform(work.commands, mem::take(&mut lazy))?;
                 deadline = (!self.attested).then(|| Instant::now() + lazy_delay);
             } else if deadline.is_none() && !lazy.is_empty() {
                 deadline = Some(Instant::now() + lazy_delay);
@@ -133,9 +132,9 @@ impl Writer {
         }
     }
 
-    /// Writes and syncs the taken commands, together with the commit positions of the groups in `lazy`. Without
-    /// commands, it does not sync.
-    fn perform(&mut self, lazy: Vec<Arc<Group>>) -> Result<(), Failure> {
+    /// Writes the commands and the commit positions of the groups in `lazy`. It syncs only if there are commands.
+    pub fn perform(&mut self, commands: Commands, lazy: Vec<Arc<Group>>) -> Result<(), Failure> {
+        self.commands = commands;
         let sync = !self.commands.is_empty();
         while let Some(command) = self.commands.pop_front() {
             self.encode(command)?;

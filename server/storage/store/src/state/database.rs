@@ -86,6 +86,17 @@ impl Database {
         dir: &Path,
         options: StateOptions,
     ) -> Result<(Self, Option<MovedAside>), StateError> {
+        let (mut inner, moved_aside) = Self::load(dir, options)?;
+        // If the second thread fails to start, dropping `inner` stops the first one.
+        let shared = &inner.shared;
+        inner.flusher = Some(spawn("state-flush", shared.clone(), flusher::run).map_err(at(dir))?);
+        inner.gc = Some(spawn("state-sweep", shared.clone(), gc::run).map_err(at(dir))?);
+        let inner = Arc::new(inner);
+        Ok((Database { inner }, moved_aside))
+    }
+
+    /// Opens the database without starting its threads.
+    fn load(dir: &Path, options: StateOptions) -> Result<(Inner, Option<MovedAside>), StateError> {
         let opener = options.engine.clone();
         let Found {
             mut directory,
@@ -128,25 +139,27 @@ impl Database {
             stall_watch: tokio::sync::Mutex::default(),
             flush_durations: Durations::default(),
         });
-        let thread = |spawned: std::io::Result<_>| {
-            spawned.map_err(|source| StateError::Io {
-                path: dir.to_path_buf(),
-                source,
-            })
-        };
-        // Create `Inner` before the second thread starts. If that start fails, dropping `Inner` stops the first thread.
-        let mut inner = Inner {
+        let inner = Inner {
             current: File::open(dir.join(CURRENT)).map_err(at(dir))?,
-            flusher: Some(thread(spawn("state-flush", shared.clone(), flusher::run))?),
-            shared: shared.clone(),
+            shared,
+            flusher: None,
             gc: None,
             groups: Mutex::default(),
         };
-        inner.gc = Some(thread(spawn("state-sweep", shared, gc::run))?);
-        let database = Database {
-            inner: Arc::new(inner),
-        };
-        Ok((database, moved_aside))
+        Ok((inner, moved_aside))
+    }
+
+    /// Opens a database without threads, for a simulation. Only [`Self::flush_due`] writes its tables.
+    #[cfg(feature = "testing")]
+    pub fn open_stepped(dir: &Path, options: StateOptions) -> Result<Self, StateError> {
+        let inner = Arc::new(Self::load(dir, options)?.0);
+        Ok(Database { inner })
+    }
+
+    /// Flushes the tables that are due, on the calling thread.
+    #[cfg(feature = "testing")]
+    pub fn flush_due(&self) {
+        flusher::flush_tables(&self.inner.shared, false);
     }
 
     /// Opens the state of a group. It is empty if the database has none. Blocks on I/O.

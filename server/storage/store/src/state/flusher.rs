@@ -26,7 +26,12 @@ const KEYS_BYTES: usize = 64 * 1024;
 
 /// Runs the flusher thread until the database closes or fails.
 pub(super) fn run(shared: &Shared) {
-    while let Some(tables) = next(shared) {
+    flush_tables(shared, true);
+}
+
+/// Flushes the tables that are due. With `keeps_waiting`, it then waits for more.
+pub(super) fn flush_tables(shared: &Shared, keeps_waiting: bool) {
+    while let Some(tables) = next(shared, keeps_waiting) {
         let began = Instant::now();
         let Ok(written) = flush(shared, &tables) else {
             // The database has failed, and the error was already reported.
@@ -54,8 +59,8 @@ pub(super) fn run(shared: &Shared) {
     }
 }
 
-/// Waits for frozen tables to flush. Returns `None` when the database closes.
-fn next(shared: &Shared) -> Option<Vec<(Arc<group::Shared>, Frozen)>> {
+/// Returns the next frozen tables. Returns `None` when the database closes, or if there are none and it may not wait.
+fn next(shared: &Shared, may_wait: bool) -> Option<Vec<(Arc<group::Shared>, Frozen)>> {
     let mut queue = shared.queue.lock();
     loop {
         if queue.closing {
@@ -81,6 +86,7 @@ fn next(shared: &Shared) -> Option<Vec<(Arc<group::Shared>, Frozen)>> {
             continue;
         }
         match queue.filling.front() {
+            _ if !may_wait => return None,
             Some((since, _)) => {
                 let wait = (*since + interval).saturating_duration_since(Instant::now());
                 let wait = wait.max(Duration::from_millis(1));
