@@ -55,7 +55,7 @@ pub(super) async fn answer_heartbeat(
 
 /// Passes a forwarded request to its group. The trace span ends when the reply is ready.
 ///
-/// A sender that the gate does not admit gets no read index and no confirmation of one. Its log may have another
+/// A sender that the gate does not admit can exchange no log positions with this node. Its log may have another
 /// history, in which the same index stands for other data.
 pub(super) async fn answer_forward(
     lets: bool,
@@ -71,7 +71,7 @@ pub(super) async fn answer_forward(
     if !lets
         && matches!(
             request.request,
-            Some(Forwarded::Vouch(_) | Forwarded::ReadIndex(_))
+            Some(Forwarded::Vouch(_) | Forwarded::ReadIndex(_) | Forwarded::Synced(_))
         )
     {
         return refused(Kind::Stopped, UNSURE);

@@ -11,7 +11,7 @@ use holdfast_consensus::raft::{
 };
 use holdfast_detector::PeerTrust;
 use holdfast_monitor::traces::Span;
-use holdfast_proto::peer::{self, peer_client::PeerClient};
+use holdfast_proto::peer::{self, forward::Request, peer_client::PeerClient};
 use holdfast_tls::Dialer;
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -424,9 +424,9 @@ impl PeerTransport for GrpcTransport {
         to: NodeId,
         mut request: peer::Forward,
     ) -> BoxFuture<Result<peer::ForwardReply, TransportError>> {
-        // A read index is valid only within one history of the log. The request also confirms the leader.
+        // A log position is valid only within one history of the log. These requests also count for a quorum.
         let peer = match request.request {
-            Some(peer::forward::Request::ReadIndex(_)) => self.member(to),
+            Some(Request::ReadIndex(_) | Request::Vouch(_) | Request::Synced(_)) => self.member(to),
             _ => self.peer(to),
         };
         let span = Span::of_call_to(to);

@@ -434,7 +434,11 @@ impl Peer for PeerServer {
         let requests = until_error(request.into_inner()).map(|batch| batch.requests);
         let replies = serve_batches(
             requests,
-            move |request: peer::Forward| {
+            move |mut request: peer::Forward| {
+                // A node speaks only for its own log.
+                if let Some(peer::forward::Request::Synced(notice)) = &mut request.request {
+                    notice.voter = from;
+                }
                 let parent = Some(&*request.traceparent).filter(|it| !it.is_empty());
                 let span = parent.and_then(|_| traces.start("propose", parent));
                 answer_forward(gate.lets(from), keyspaces.clone(), span, request)

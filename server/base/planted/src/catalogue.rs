@@ -54,17 +54,25 @@ bugs! {
     EventLostAtFailover = "event-lost-at-failover": "the first events after an election are not sent to one watch",
     EventRepeatedOnResume = "event-repeated-on-resume": "a watch from a revision starts one revision early",
     EventsOutOfOrder = "events-out-of-order": "revisions that are read together are sent newest first",
+    FollowerCommitsBeforeSync = "follower-commits-before-sync":
+        "a follower counts itself for a commit before it has synced the entry",
+    FollowerCommitsOldTerm = "follower-commits-old-term": "a follower commits an earlier leader's entry by counting copies",
     LeaderReturnedLagging = "leader-returned-lagging":
         "leadership returns at once to a home node that lacks entries, and its log counts as complete",
+    LearnerCommits = "learner-commits": "learners count for the commit of a follower",
     LeaseEndsEarly = "lease-ends-early": "a new leader gives existing leases no time to live",
     LeaseEndsLate = "lease-ends-late": "a new leader gives each lease half a minute",
     LeaseRevived = "lease-revived": "a new leader renews leases that have ended, as if it had not loaded them yet",
     LockWithTwoHolders = "lock-with-two-holders": "every waiter takes the lock when its holder leaves",
     LogPurgedPastDurable = "log-purged-past-durable": "the log is purged up to what is applied, durable or not",
+    NoticeBeforeSync = "notice-before-sync": "a leader tells followers that it has synced an entry before it has",
     OldVotersGoOn = "old-voters-go-on": "replaced voters are not informed, and continue with the other old voters",
     OnlyFirstOperationChecked = "only-first-operation-checked":
         "only the first operation of a transaction needs a permission",
     QuarantineIgnored = "quarantine-ignored": "a node that is told to quarantine its replica keeps serving it",
+    QuorumReadOfCommits = "quorum-read-of-commits":
+        "a read from the nearest quorum waits for commit indexes instead of the ends of the logs",
+    ReadIndexMissesNotices = "read-index-misses-notices": "a leader's read index lacks what only followers have committed",
     ReadIndexNotAwaited = "read-index-not-awaited": "reads do not wait until the read index is applied",
     RecoveryKeepsClusterId = "recovery-keeps-cluster-id": "a recovered cluster keeps its former id",
     RestoreSetsRevisionsBack = "restore-sets-revisions-back":

@@ -4,6 +4,7 @@
 //!   API ─ propose(command) ─▶ admission ─┬─ leader here ──▶ raft.propose
 //!                                        └─ elsewhere ────▶ transport.forward ─▶ handle_forward there
 //!   API ─ linearizable() ──▶ read batcher ─┬─ leader here ─▶ index batcher ─▶ a quorum confirms
+//!                                          ├─ far voters ──▶ the nearest quorum names an index
 //!                                          └─ elsewhere ───▶ transport.forward ─▶ index batcher there
 //!                               then wait until that index is applied, and read local state
 //!   API ─ no_staler_than() ─▶ local state if it is known to be fresh enough, or else as linearizable()
@@ -27,12 +28,14 @@ mod leases;
 mod log_budget;
 mod own_write;
 mod propose;
+mod quorum_read;
 mod quota;
 mod read;
 mod read_batcher;
 mod read_confirmation;
 mod reconfigure;
 mod staleness;
+mod sync_notices;
 mod versions;
 
 #[cfg(test)]
@@ -268,6 +271,7 @@ impl Group {
         });
         housekeeping::spawn(&group, retention);
         disk_space::spawn(&group);
+        sync_notices::spawn(&group);
         holdfast_host::task::spawn(leases::expiry::run(Arc::downgrade(&group)));
         group
     }

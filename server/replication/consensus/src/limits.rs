@@ -36,6 +36,18 @@ pub const READ_ROUND_MAX: Duration = REQUEST_TIMEOUT_DEFAULT;
 /// Shortest interval between two scans that count the bytes of a keyspace that is over its quota.
 pub const KEYSPACE_COUNTED_EVERY: Duration = Duration::from_secs(1);
 
+// ---- distance -----------------------------------------------------------------------------------
+
+/// From this round trip to a voter on, followers commit by themselves and read from the nearest quorum. Below it, the
+/// further messages would cost more time than they save.
+pub const DISTANT_ROUND_TRIP_MIN: Duration = Duration::from_millis(1);
+/// Longest wait of a notice of a sync for its connection. At the bound: it is dropped.
+pub const NOTICE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Longest wait of a read for the nearest quorum, plus two round trips. At the bound: it asks the leader.
+pub const QUORUM_READ_WAIT_MAX: Duration = Duration::from_millis(50);
+/// Replaces [`ENTRY_LINGER_IN_FLIGHT_MIN`] between distant voters, where even a light load keeps many commands in flight.
+pub const ENTRY_LINGER_DISTANT_IN_FLIGHT_MIN: usize = 128;
+
 // ---- proposing and applying ---------------------------------------------------------------------
 
 /// Most concurrent commands that share one log entry. At the bound: the rest goes into the next entry.
@@ -120,8 +132,9 @@ pub const DISK_FULL_HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 
 // ---- elections ----------------------------------------------------------------------------------
 
-/// openraft's sleeps below this length return at once, because tokio would round them up to a millisecond.
-pub const TIMER_WAIT_MIN: Duration = Duration::from_micros(100);
+/// openraft's sleeps below this length return at once, because tokio would round them up to a millisecond. It must stay
+/// short, because a tick that is due within it spins until then.
+pub const TIMER_WAIT_MIN: Duration = Duration::from_micros(2);
 /// Heartbeats that followers may miss before they ask whether their leader still leads.
 pub const HEARTBEATS_MISSED_MAX: u32 = 2;
 /// Delay of a heartbeat that is tolerated in addition to the missed ones.

@@ -15,11 +15,13 @@
 mod acked;
 mod acks;
 mod append_stream;
+mod awaited;
 mod barrier;
 mod codec;
 mod committed;
 mod config_change;
 mod election;
+mod follower_commit;
 mod install;
 mod lease_observer;
 mod log_store;
@@ -36,7 +38,9 @@ mod snapshot_rate;
 mod snapshot_receiver;
 mod snapshot_transfers;
 mod state_machine;
+mod status;
 mod stop;
+mod synced;
 pub mod transport;
 mod type_config;
 mod voters;
@@ -59,7 +63,7 @@ pub(crate) mod scripted;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
     path::PathBuf,
     sync::{Arc, atomic::AtomicBool},
@@ -87,6 +91,7 @@ pub use self::{
     snapshot_rate::SnapshotRate,
     snapshot_receiver::{ReceiveError, restore_state},
     state_machine::{Pin, VersionCache},
+    status::{Leadership, Status},
     transport::{PeerTransport, TransportError},
     type_config::{GroupId, NodeId, Voter},
 };
@@ -152,38 +157,6 @@ pub enum ReadIndexError {
     Stopped(String),
 }
 
-/// The leader and the term of a group, as this node sees them.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Leadership {
-    /// The leader, if one is known.
-    pub leader: Option<NodeId>,
-    /// The current Raft term.
-    pub term: u64,
-    /// Why the group has stopped on this node. `None` while it runs.
-    pub stopped: Option<String>,
-}
-
-/// The Raft status of a group on this node.
-#[derive(Clone, Debug, Default)]
-pub struct Status {
-    /// The leader and the term.
-    pub leadership: Leadership,
-    /// The voters of the current membership.
-    pub voters: Vec<NodeId>,
-    /// Last index in the log.
-    pub last_log_index: u64,
-    /// Last index known to be committed.
-    pub committed_index: u64,
-    /// On the leader: the last index that each peer is known to have replicated.
-    pub matched: BTreeMap<NodeId, Option<u64>>,
-    /// The learners of the current membership.
-    pub learners: Vec<NodeId>,
-    /// A membership change is in progress: the group is in joint consensus, or the last change is not committed yet.
-    pub changing: bool,
-    /// The new voters during joint consensus. Empty otherwise.
-    pub joining: BTreeSet<NodeId>,
-}
-
 /// The openraft instance of one group on this node.
 #[derive(Clone)]
 pub struct RaftGroup {
@@ -209,6 +182,7 @@ pub struct RaftGroup {
     /// The snapshots that are being sent to followers.
     sending: Arc<snapshot_transfers::Sending>,
     acks: Arc<acks::Acks>,
+    synced: Arc<synced::Synced>,
     acked_states: Arc<AckedStates>,
     timing: Arc<election::Timing>,
     /// Closes when the state machine is dropped.
@@ -220,7 +194,7 @@ pub struct RaftGroup {
 crate::thread_safe! {
     RaftGroup {
         id, node_id, raft, shared, leadership, sharing, disk_space, incoming_dir, receiving, spooled_at, installing,
-        switching, snapshot_stall_max, snapshot_rate, sending, acks, acked_states, timing, machine, log_left
+        switching, snapshot_stall_max, snapshot_rate, sending, acks, synced, acked_states, timing, machine, log_left
     }
 }
 
@@ -300,7 +274,8 @@ impl RaftGroup {
             // Use the end of the log: replaying entries at a start does not show that a partly received snapshot is
             // obsolete.
             let applied = log.state().last.map_or(0, |last| last.index);
-            let log = LogStore::new(log);
+            let synced = Arc::new(synced::Synced::new(node_id));
+            let log = LogStore::new(log).reporting_to(synced.clone());
             let observer = Observer {
                 group_id,
                 acked_states: acked_states.clone(),
@@ -332,6 +307,7 @@ impl RaftGroup {
                 snapshot_rate: tuning.snapshot_rate,
                 sending,
                 acks,
+                synced,
                 acked_states,
                 timing,
                 machine: life,
@@ -377,35 +353,6 @@ impl RaftGroup {
     /// Returns the followers that have lost entries which they had acknowledged to this node.
     pub fn lost_acks(&self) -> Vec<Broken> {
         self.acked_states.broken(self.id)
-    }
-
-    /// Returns the Raft status of the group as this node sees it.
-    pub fn status(&self) -> Status {
-        self.status_of(self.raft.metrics().borrow_watched().clone())
-    }
-
-    fn status_of(&self, metrics: openraft::RaftMetrics<TypeConfig>) -> Status {
-        let membership = metrics.membership_config.membership();
-        let committed = metrics.committed_membership_config.log_id();
-        let configs = membership.get_joint_config();
-        Status {
-            leadership: self.leadership.borrow().clone(),
-            learners: membership.learner_ids().collect(),
-            changing: configs.len() > 1 || committed != metrics.membership_config.log_id(),
-            joining: configs.get(1).into_iter().flatten().copied().collect(),
-            voters: membership.voter_ids().collect(),
-            last_log_index: metrics.last_log_index.unwrap_or(0),
-            committed_index: metrics.local_committed.map_or(0, |id| id.index),
-            matched: metrics
-                .replication
-                .map(|peers| {
-                    peers
-                        .into_iter()
-                        .map(|(node, matched)| (node, matched.map(|id| id.index)))
-                        .collect()
-                })
-                .unwrap_or_default(),
-        }
     }
 
     fn stopped(&self) -> Option<String> {

@@ -29,7 +29,7 @@ mod timeout;
 mod voters;
 
 pub use self::{
-    report::{Report, Reporter, State},
+    report::{Report, Reporter, RoundTripTimes, State},
     shell::{ConnectionSender, Detector, DetectorError, FIRST_BYTE, PeerList, PeerTrust, Watched},
     suspicions::{Evidence, Stall, Suspicion, Suspicions},
     voters::{NodeId, Voters},

@@ -409,6 +409,7 @@ impl Machine {
         self.peers.values().map(move |peer| {
             let measured = Measured {
                 round_trip: peer.round_trip.mean(),
+                round_trip_floor: peer.round_trip.floor(),
                 timeout: peer.timeout(own_lateness),
                 heard: peer.proved_at().map(|at| at.on(start)),
                 alive_since: peer.alive_since().map(|at| at.on(start)),

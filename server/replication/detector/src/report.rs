@@ -21,6 +21,8 @@ use crate::NodeId;
 pub(super) struct Measured {
     /// The recent mean round trip.
     pub round_trip: Option<Duration>,
+    /// The round trip without the time in queues.
+    pub round_trip_floor: Duration,
     /// How long the peer may be silent before it is suspected.
     pub timeout: Duration,
     /// The time at which the peer last proved to be alive.
@@ -70,6 +72,15 @@ pub struct Report {
     pub heard: Option<Duration>,
 }
 
+/// The recent round-trip times to a peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RoundTripTimes {
+    /// The mean. It grows when a node or the link is busy.
+    pub mean: Duration,
+    /// The time without queues, which shows the distance.
+    pub floor: Duration,
+}
+
 /// Reads the state of a detector. Clones read the same detector.
 #[derive(Clone)]
 pub struct Reporter {
@@ -93,13 +104,14 @@ impl Reporter {
         reports
     }
 
-    /// Returns the recent mean round trip to each peer that was heard.
-    pub fn round_trips(&self) -> Vec<(NodeId, Duration)> {
+    /// Returns the recent round trips to each peer that was heard.
+    pub fn round_trips(&self) -> Vec<(NodeId, RoundTripTimes)> {
         let measured = self.measured.lock();
-        let known = measured.iter();
-        known
-            .filter_map(|(node, measured)| Some((*node, measured.round_trip?)))
-            .collect()
+        let known = measured.iter().filter_map(|(node, measured)| {
+            let (mean, floor) = (measured.round_trip?, measured.round_trip_floor);
+            Some((*node, RoundTripTimes { mean, floor }))
+        });
+        known.collect()
     }
 
     /// Waits until this node suspects `node`.
@@ -169,6 +181,7 @@ mod tests {
     fn measured() -> Measured {
         Measured {
             round_trip: Some(Duration::from_micros(300)),
+            round_trip_floor: Duration::from_micros(100),
             timeout: Duration::from_millis(200),
             heard: Some(ago(4)),
             alive_since: Some(ago(30)),

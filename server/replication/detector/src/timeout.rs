@@ -29,6 +29,7 @@ const LATENESS_SECONDS: usize = 10;
 #[derive(Clone, Debug, Default)]
 pub(super) struct RoundTrip {
     measured: Option<(Duration, Duration)>,
+    floor: Duration,
     longest: Duration,
     longest_before: Duration,
     half_since: Time,
@@ -38,6 +39,10 @@ impl RoundTrip {
     /// Adds a sample. `of_outage` means that the peer was suspected while the message was in flight.
     pub fn measured(&mut self, sample: Duration, of_outage: bool, now: Time) {
         let sample = sample.min(limits::ROUND_TRIP_COUNTED_MAX);
+        self.floor = match self.measured {
+            None => sample,
+            Some(_) => sample.min((self.floor * 63 + sample) / 64),
+        };
         self.measured = Some(match self.measured {
             None => (sample, sample / 2),
             Some((mean, deviation)) => (
@@ -71,6 +76,11 @@ impl RoundTrip {
     /// Returns the smoothed mean round trip, or `None` before the first sample.
     pub fn mean(&self) -> Option<Duration> {
         Some(self.measured?.0)
+    }
+
+    /// Returns the round trip without the time in queues. It falls with any short sample, and rises slowly.
+    pub fn floor(&self) -> Duration {
+        self.floor
     }
 
     /// Returns the longest expected round trip. The value does not decrease without new samples.

@@ -42,7 +42,7 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
-use holdfast_detector::Suspicions;
+use holdfast_detector::{RoundTripTimes, Suspicions};
 
 use self::{
     poll::Asked,
@@ -55,7 +55,7 @@ use crate::{
 };
 
 /// Returns the recent round-trip time to each peer, as measured by the failure detector.
-pub type RoundTrips = dyn Fn() -> Vec<(NodeId, Duration)> + Send + Sync;
+pub type RoundTrips = dyn Fn() -> Vec<(NodeId, RoundTripTimes)> + Send + Sync;
 
 /// Monitors the leaders of all groups of a node, and starts an election when one fails.
 pub struct Failover {
@@ -98,7 +98,7 @@ struct Peer {
     /// When this node noticed the peer's latest restart.
     restarted_at: Option<Instant>,
     /// The recent round-trip time to the peer, as measured by the failure detector.
-    round_trip: Duration,
+    round_trip: RoundTripTimes,
     /// How long the last answer to a poll took.
     answered_after: Duration,
     /// The number of consecutive polls that the peer did not answer in time.
@@ -109,7 +109,7 @@ struct Peer {
 impl Peer {
     /// Returns how long the peer is expected to take to answer a poll.
     fn answers_after(&self) -> Duration {
-        self.round_trip.max(self.answered_after)
+        self.round_trip.mean.max(self.answered_after)
     }
 }
 
@@ -271,6 +271,9 @@ impl Failover {
                 let (election, surroundings) = group.raft().election_state();
                 let pace = self.pace(&surroundings.voters);
                 group.raft().set_round_trip(pace.round_trip);
+                group
+                    .raft()
+                    .set_distant(self.is_any_distant(&surroundings.voters));
                 let known = Known {
                     me: self.me,
                     election: &election,
@@ -362,6 +365,12 @@ impl Failover {
         let probed = group.clone();
         holdfast_host::task::spawn(async move { probed.raft().beat().await });
         (!powerless).then(|| now + limits::POWERLESS_AFTER / 2)
+    }
+
+    fn is_any_distant(&self, voters: &[NodeId]) -> bool {
+        let peers = self.peers.lock();
+        let mut of_voters = voters.iter().filter_map(|voter| peers.get(voter));
+        of_voters.any(|peer| peer.round_trip.floor >= limits::DISTANT_ROUND_TRIP_MIN)
     }
 
     fn pace(&self, voters: &[NodeId]) -> Pace {

@@ -1,4 +1,4 @@
-//! Serves the requests that other nodes forward to this node because they believe that it is the leader.
+//! Serves the requests of other replicas: those for the leader, confirmations of reads, and notices of syncs.
 
 use holdfast_mvcc as mvcc;
 use holdfast_proto::peer::{self, forward, forward_error::Kind, forward_reply::Reply};
@@ -22,10 +22,14 @@ impl Group {
                 let times = Box::pin(self.lease_times_here(&query)).await;
                 times.map_or_else(unconfirmed, Reply::Leases)
             }
-            Some(forward::Request::Vouch(_)) => match self.raft.read_index_ack().await {
-                Some(ack) => Reply::Vouched(peer::Vouched { term: ack.term }),
+            Some(forward::Request::Vouch(_)) => match self.raft.log_report().await {
+                Some((report, _)) => Reply::Vouched(report),
                 None => error(Kind::Stopped, None, "the group has stopped"),
             },
+            Some(forward::Request::Synced(notice)) => {
+                self.raft.handle_synced(&notice);
+                return peer::ForwardReply { id, reply: None };
+            }
             None => error(Kind::Stopped, None, "the request names no operation"),
         };
         peer::ForwardReply {

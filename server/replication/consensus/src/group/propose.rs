@@ -1,4 +1,6 @@
 //! Proposes one command and awaits its answer: locally if this node leads, otherwise through the leader.
+//!
+//! A distant follower applies its command before the leader's answer can arrive, and then takes its own answer.
 
 use std::time::Instant;
 
@@ -63,6 +65,41 @@ impl Group {
                 )));
             }
         }
+        if self.raft.is_distant() {
+            // Boxed, so that the future of every proposal does not double in size.
+            Box::pin(self.propose_with_ticket(command, deadline)).await
+        } else {
+            self.propose_to_leader(command, deadline).await
+        }
+    }
+
+    /// Proposes a command, and returns the answer of the local replica or of the leader, whichever comes first.
+    async fn propose_with_ticket(
+        &self,
+        mut command: Command,
+        deadline: Instant,
+    ) -> Result<Proposed, GroupError> {
+        let mut wait = self.raft.shared().awaited.wait();
+        command.ticket = Some(wait.ticket);
+        // The meaning of a refusal by the retry table depends on earlier attempts, so it is left to the other branch.
+        let local = async {
+            (&mut wait.answer)
+                .await
+                .ok()
+                .filter(|(it, _)| !is_forgotten(it))
+        };
+        tokio::select! {
+            biased;
+            Some((answer, term)) = local => Ok(Proposed { answer, term }),
+            proposed = self.propose_to_leader(command, deadline) => proposed,
+        }
+    }
+
+    async fn propose_to_leader(
+        &self,
+        mut command: Command,
+        deadline: Instant,
+    ) -> Result<Proposed, GroupError> {
         let may_share = command.op.as_ref().is_some_and(mvcc::should_share);
         let mut encoded = Bytes::from(command.encode_to_vec());
         let Some(_place) = self.admission.enter(encoded.len()) else {

@@ -224,7 +224,7 @@ impl Group {
         if judged.count {
             let store = self.raft.shared().store().clone();
             let quota = self.quota.state.clone();
-            tokio::task::spawn_blocking(move || {
+            holdfast_host::task::spawn_blocking(move || {
                 let begun = Instant::now();
                 let bytes = count(&store);
                 let now = Instant::now();

@@ -33,6 +33,8 @@ pub(super) enum NoIndex {
 pub(super) struct Confirmation {
     /// The latest time at which a quorum is known to have followed the leader.
     given: Option<Instant>,
+    /// When the last read began that the nearest quorum has confirmed. The leader was not in doubt then.
+    quorum_read: Option<Instant>,
     /// Since when all read-index requests have been without success.
     unconfirmed_since: Option<Instant>,
     /// When the regular poll of the leader began. The poll confirms the quorum even without reads.
@@ -77,9 +79,12 @@ impl Confirmation {
 }
 
 impl Group {
-    /// Returns whether a quorum has confirmed the leader within `age_max`, and the leader has not been lost since.
+    /// Returns whether a quorum has confirmed the leader or a read within `age_max`, and the leader has not been lost since.
     pub fn led_within(&self, age_max: Duration) -> bool {
-        let given = self.confirmation.lock().given;
+        let given = {
+            let confirmation = self.confirmation.lock();
+            confirmation.given.max(confirmation.quorum_read)
+        };
         given.is_some_and(|at| at.elapsed() <= age_max) && !self.leader_is_lost()
     }
 
@@ -214,10 +219,32 @@ impl Group {
         Err(GroupError::Stopped("its replica is degraded".into()))
     }
 
+    /// Tries to confirm a round of reads with the nearest quorum. Returns whether the local state may now be read.
+    async fn read_nearby(&self) -> bool {
+        // Health checks use reads to test the leader, so a leader that is in doubt must be asked.
+        let follows = self.serving_leader().is_some_and(|it| !self.leads(it));
+        if !follows || self.seems_leaderless() {
+            return false;
+        }
+        let asked = Instant::now();
+        let wait = limits::QUORUM_READ_WAIT_MAX + 2 * self.raft.round_trip();
+        let Ok(Some(index)) = tokio::time::timeout(wait, self.read_from_nearest_quorum()).await
+        else {
+            return false;
+        };
+        self.learn_read_index(index, asked);
+        let mut confirmation = self.confirmation.lock();
+        confirmation.quorum_read = confirmation.quorum_read.max(Some(asked));
+        true
+    }
+
     /// Runs one read-index round: gets a read index from the leader, and waits until it is applied locally. Retries
     /// until it succeeds, finds a queue full, or has taken longer than any caller waits.
     async fn read_round(&self) -> Result<(), GroupError> {
         let deadline = Instant::now() + limits::READ_ROUND_MAX;
+        if self.raft.is_distant() && Box::pin(self.read_nearby()).await {
+            return Ok(());
+        }
         let mut retry = self.leader_retry(deadline);
         loop {
             let asked = Instant::now();

@@ -40,6 +40,11 @@ impl ReadConfirmation {
         ack: Option<ReadIndexAck>,
     ) -> Result<u64, ReadIndexError> {
         planted!(DeposedLeaderReads => return self.raft.read_index().await);
+        self.raft.covering_notices(self.commit_index(ack)).await
+    }
+
+    /// Returns this leader's commit index, once a quorum has confirmed its term.
+    async fn commit_index(&self, ack: Option<ReadIndexAck>) -> Result<u64, ReadIndexError> {
         let mut confirmed = pin!(self.confirmed(ack));
         match tokio::time::timeout(limits::READ_BEAT_EVERY, &mut confirmed).await {
             Ok(Some(index)) => Ok(index),
@@ -80,6 +85,12 @@ impl ReadConfirmation {
     }
 
     async fn request_ack(&self, voter: NodeId) -> Option<ReadIndexAck> {
+        let term = self.request_report(voter).await?.term;
+        Some(ReadIndexAck { voter, term })
+    }
+
+    /// Asks a voter for the term of its last vote and the end of its log.
+    pub(super) async fn request_report(&self, voter: NodeId) -> Option<peer::Vouched> {
         let question = peer::Forward {
             id: 0,
             group_id: self.raft.id(),
@@ -87,7 +98,7 @@ impl ReadConfirmation {
             ..Default::default()
         };
         match self.transport.forward(voter, question).await.ok()?.reply {
-            Some(Reply::Vouched(peer::Vouched { term })) => Some(ReadIndexAck { voter, term }),
+            Some(Reply::Vouched(report)) => Some(report),
             _ => None,
         }
     }

@@ -39,7 +39,7 @@ impl RaftGroup {
         let record = decode_applied(&applied_record)?;
         let last = record.applied;
         if let Some(answer) = self.commit_from_log(vote, last).await? {
-            let removed = tokio::task::spawn_blocking(move || remove_spool(spool)).await;
+            let removed = holdfast_host::task::spawn_blocking(move || remove_spool(spool)).await;
             removed.map_err(|e| ReceiveError::Load(e.into()))?;
             return Ok(answer);
         }
@@ -71,9 +71,9 @@ impl RaftGroup {
         Ok(answer.vote)
     }
 
-    /// Commits the log up to `last`, as a heartbeat of the sender would. Returns the answer for the sender, or
-    /// `None` if the log lacks that entry and the snapshot is needed.
-    async fn commit_from_log(
+    /// Commits the log up to `last`, as a heartbeat of the leader of `vote` would. Returns this node's vote, or `None`
+    /// if the log lacks that entry. `last` must be committed, because openraft trusts it even if it rejects the vote.
+    pub(super) async fn commit_from_log(
         &self,
         vote: Vote,
         last: Option<LogId>,
@@ -105,7 +105,7 @@ impl RaftGroup {
         tracing::info!(group = self.id, index, "loading a snapshot");
         let shared = self.shared.clone();
         let load = move || data.load(shared.store(), index).map(Replacement::stage);
-        let mut loading = tokio::task::spawn_blocking(load);
+        let mut loading = holdfast_host::task::spawn_blocking(load);
         // Cancel the load if the term changes. openraft would refuse the old leader's snapshot, and the new leader's
         // snapshot waits for this load.
         let mut leadership = self.leadership();

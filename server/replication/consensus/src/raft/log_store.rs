@@ -35,6 +35,7 @@ use super::{
         entry_from_log, entry_to_log, log_id, log_id_from_bytes, log_id_to_bytes, vote_from_bytes,
         vote_to_bytes,
     },
+    synced::{Position, Synced},
     type_config::{Entry, LogId, TypeConfig, Vote},
 };
 use crate::limits;
@@ -78,6 +79,9 @@ pub struct LogStore {
     log: GroupLog,
     flushed: Arc<Flushed>,
     left: Arc<AtomicBool>,
+    synced: Arc<Synced>,
+    /// The last saved vote. openraft saves a leader's vote before it appends that leader's entries.
+    vote: Option<Vote>,
 }
 
 /// The last log index that is on disk. The log's writer updates it in the order of its changes. So it is exact while no
@@ -104,11 +108,20 @@ impl LogStore {
     pub fn new(log: GroupLog) -> Self {
         let last = log.state().last.map_or(0, |last| last.index);
         let flushed = Arc::new(Flushed(AtomicU64::new(last)));
+        // `read_vote` reports a vote that cannot be decoded.
+        let vote = log.state().vote.and_then(|it| vote_from_bytes(&it).ok());
         Self {
             log,
             flushed,
             left: Arc::default(),
+            synced: Arc::default(),
+            vote,
         }
+    }
+
+    /// Sets where the syncs of appended entries are recorded.
+    pub(super) fn reporting_to(self, synced: Arc<Synced>) -> Self {
+        Self { synced, ..self }
     }
 
     pub(super) fn flushed(&self) -> Arc<Flushed> {
@@ -285,6 +298,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        self.vote = Some(*vote);
         planted!(VoteNotPersisted => return Ok(()));
         let (done, flushed) = completion();
         self.log.save_vote(vote_to_bytes(vote), done).await?;
@@ -325,10 +339,26 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         #[cfg(feature = "planted-bugs")]
         let entries = crate::planted::log::without_known_indexes(&self.log, entries);
         let last = entries.last().map_or(0, |entry| entry.index);
-        let flushed = self.flushed.clone();
+        let (flushed, synced) = (self.flushed.clone(), self.synced.clone());
+        let position = self.vote.zip(entries.last()).map(|(vote, last)| Position {
+            term: vote.leader_id.term,
+            entry: log_id(last.term, last.index),
+        });
+        let record_sync = move || {
+            if let Some(position) = position {
+                synced.record(synced.me, position);
+            }
+        };
+        #[cfg(feature = "planted-bugs")]
+        let leads = self
+            .vote
+            .is_some_and(|it| it.leader_id.voted_for == self.synced.me);
+        planted!(NoticeBeforeSync => if leads { record_sync() });
+        planted!(FollowerCommitsBeforeSync => if !leads { record_sync() });
         let done = move |result: io::Result<()>| {
             if result.is_ok() {
                 flushed.appended(last);
+                record_sync();
             }
             callback.io_completed(result);
         };

@@ -68,11 +68,14 @@ struct Batch {
     waiting: Vec<Waiting>,
     /// Commands of earlier batches that have no answer yet.
     in_flight: usize,
+    /// Some voter is far away.
+    is_distant: bool,
 }
 
 impl Batch {
     fn is_due(&self) -> bool {
         self.in_flight < limits::ENTRY_LINGER_IN_FLIGHT_MIN
+            || (self.is_distant && self.in_flight < limits::ENTRY_LINGER_DISTANT_IN_FLIGHT_MIN)
             || self.waiting.len() >= self.in_flight.min(limits::ENTRY_COMMANDS_MAX)
     }
 }
@@ -140,6 +143,7 @@ impl RaftGroup {
     pub async fn propose_shared(&self, command: Bytes) -> Result<Committed, ProposeError> {
         let (answer, answered) = oneshot::channel();
         let is_first = self.sharing.change(|batch| {
+            batch.is_distant = self.is_distant();
             batch.waiting.push(Waiting { command, answer });
             batch.waiting.len() == 1
         });

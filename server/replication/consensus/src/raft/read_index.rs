@@ -22,13 +22,14 @@ use std::{
 };
 
 use holdfast_planted::planted;
+use holdfast_proto::peer;
 use openraft::{
     ReadPolicy,
     async_runtime::WatchReceiver,
     errors::{LinearizableReadError, RaftError},
 };
 
-use super::{NodeId, RaftGroup, ReadIndexError, Voters};
+use super::{NodeId, RaftGroup, ReadIndexError, Voters, codec::log_id_to_wire};
 use crate::limits;
 
 /// A voter's statement that it has not voted in any term after `term`. It counts towards the quorum of a read index.
@@ -169,6 +170,29 @@ impl RaftGroup {
         })
     }
 
+    /// Returns this node's answer to a voter that confirms a read, and the voters unless they are changing. Returns
+    /// `None` if the group has stopped.
+    pub(crate) async fn log_report(&self) -> Option<(peer::Vouched, Option<Voters>)> {
+        let report = self.raft.with_raft_state(|state| {
+            let log_end = || {
+                planted!(QuorumReadOfCommits => return state.local_committed());
+                state.log_ids.last()
+            };
+            let membership = state.membership_state.effective().log_id();
+            let report = peer::Vouched {
+                term: state.vote_ref().leader_id.term,
+                log_end: log_end().map(log_id_to_wire),
+                membership: membership.as_ref().map(log_id_to_wire),
+            };
+            let settled = super::voters::settled_membership(state);
+            (
+                report,
+                settled.map(|it| super::voters::voters_of(it.membership())),
+            )
+        });
+        report.await.ok()
+    }
+
     /// Returns the leader's commit index as an unconfirmed read index. Returns `None` if this node is not the leader,
     /// or has committed nothing in its term. In that case, earlier leaders may have acknowledged writes beyond its
     /// commit index.
@@ -194,7 +218,8 @@ impl RaftGroup {
     /// `None` if this node is not the leader, or no quorum has answered yet.
     ///
     /// That quorum had voted for no later leader at that time, so no later leader had acknowledged a write. The commit
-    /// index covers the writes of earlier leaders once an entry of this term is committed.
+    /// index covers the writes of earlier leaders once an entry of this term is committed. Followers may have
+    /// acknowledged more, but only entries that this leader has announced.
     pub fn past_read_index(&self) -> Option<PastReadIndex> {
         // Release the metrics before taking any other lock, because openraft blocks while they are borrowed.
         let (committed, term, voters) = {
@@ -216,8 +241,11 @@ impl RaftGroup {
         };
         // The metrics can lag behind the writes that this node has acknowledged. The applied index cannot.
         let applied = self.shared.applied_index().unwrap_or(0);
+        let announced = self.announced().filter(|it| it.leader_id.term >= term);
         Some(PastReadIndex {
-            index: committed.max(applied),
+            index: committed
+                .max(applied)
+                .max(announced.map_or(0, |it| it.index)),
             age,
         })
     }

@@ -399,7 +399,7 @@ pub(super) fn read_chunks(
     rate: Arc<SnapshotRate>,
 ) -> mpsc::Receiver<io::Result<peer::SnapshotChunk>> {
     let (tx, rx) = mpsc::channel(2);
-    tokio::task::spawn_blocking(move || {
+    holdfast_host::task::spawn_blocking(move || {
         let mut writer = ChunkWriter {
             tx: &tx,
             seq: 0,

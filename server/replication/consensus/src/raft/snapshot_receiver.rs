@@ -133,7 +133,7 @@ impl RaftGroup {
         };
         *self.spooled_at.lock() = None;
         let path = self.spool_path();
-        let removed = tokio::task::spawn_blocking(move || std::fs::remove_file(path)).await;
+        let removed = holdfast_host::task::spawn_blocking(move || std::fs::remove_file(path)).await;
         if let Ok(Ok(())) = removed {
             tracing::info!(group = self.id, "removed an incomplete snapshot");
         }
@@ -245,7 +245,7 @@ pub async fn restore_state(
         applied_record: header.applied_record,
         progress: Arc::default(),
     };
-    let loaded = tokio::task::spawn_blocking(move || -> std::io::Result<()> {
+    let loaded = holdfast_host::task::spawn_blocking(move || -> std::io::Result<()> {
         let replacement = data.load(&store, index)?;
         replacement.commit().map_err(std::io::Error::other)?.show();
         Ok(())
@@ -324,7 +324,7 @@ async fn spool_chunks(
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, SnapshotFileError> + Send + 'static,
 ) -> Result<T, SnapshotFileError> {
-    match tokio::task::spawn_blocking(work).await {
+    match holdfast_host::task::spawn_blocking(work).await {
         Ok(done) => done,
         Err(e) => std::panic::resume_unwind(e.into_panic()),
     }

@@ -298,9 +298,10 @@ impl RaftStateMachine<TypeConfig> for GroupStateMachine {
         let shared = self.shared.clone();
         let expected = meta.last_log_id;
         // Switching to the snapshot waits for the disk, so it runs on a blocking thread.
-        let loaded = tokio::task::spawn_blocking(move || shared.install(snapshot, expected))
-            .await
-            .map_err(io::Error::other)?;
+        let loaded =
+            holdfast_host::task::spawn_blocking(move || shared.install(snapshot, expected))
+                .await
+                .map_err(io::Error::other)?;
         let loaded = loaded.inspect_err(|error| self.shared.install_failed(index, error))?;
         self.take_over(loaded);
         tracing::info!(group = self.group_id, index, "snapshot installed");

@@ -1,15 +1,31 @@
 //! The voters of a group, from openraft's membership.
 
-use holdfast_detector::Voters;
-use openraft::async_runtime::WatchReceiver;
+use std::sync::Arc;
 
-use super::{RaftGroup, type_config::Membership};
+use holdfast_detector::Voters;
+use openraft::{RaftState, async_runtime::WatchReceiver};
+
+use super::{
+    RaftGroup,
+    type_config::{Membership, StoredMembership, TypeConfig},
+};
 
 pub(super) fn voters_of(membership: &Membership) -> Voters {
     match membership.get_joint_config().as_slice() {
         [only] => Voters::new(only.iter().copied()),
         sets => Voters::joint(sets),
     }
+}
+
+/// Returns the last membership in the log, if it is committed and not joint.
+pub(super) fn settled_membership(state: &RaftState<TypeConfig>) -> Option<Arc<StoredMembership>> {
+    let (last, committed) = (
+        state.membership_state.effective(),
+        state.membership_state.committed(),
+    );
+    let is_settled =
+        last.log_id() == committed.log_id() && last.membership().get_joint_config().len() == 1;
+    is_settled.then(|| last.clone())
 }
 
 impl RaftGroup {

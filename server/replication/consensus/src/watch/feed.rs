@@ -327,7 +327,7 @@ impl Feed {
         work: impl FnOnce(&mut Watches) -> T + Send + 'static,
     ) -> T {
         let watches = self.watches.clone();
-        match tokio::task::spawn_blocking(move || work(&mut watches.lock())).await {
+        match holdfast_host::task::spawn_blocking(move || work(&mut watches.lock())).await {
             Ok(done) => done,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             // The runtime is shutting down, and drops this task too.

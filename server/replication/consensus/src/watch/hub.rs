@@ -326,7 +326,7 @@ async fn follow(shared: Arc<SharedState>, state: Arc<Mutex<State>>, mut _pin: Pi
                 _ => batch,
             })
         };
-        let through = match tokio::task::spawn_blocking(read).await {
+        let through = match holdfast_host::task::spawn_blocking(read).await {
             Ok(Ok(batch)) if batch.first == Some(from) => {
                 let through = batch.through;
                 state.lock().push(batch);

@@ -15,11 +15,11 @@ use std::{
 };
 
 use futures_util::future::join_all;
+use holdfast_host::task::spawn_blocking;
 use holdfast_mvcc as mvcc;
 use holdfast_mvcc::StateError;
 use holdfast_proto::command::{LeaseCheckpoint, LeaseExpire, command::Op};
 use holdfast_store::state::{self, View};
-use tokio::task::spawn_blocking;
 
 use super::LeaseTerm;
 use crate::{

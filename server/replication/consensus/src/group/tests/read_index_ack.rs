@@ -46,7 +46,10 @@ impl Script for Voters {
         let reply = if self.old.load(Ordering::Relaxed) {
             forward_error(Kind::Stopped, None, "the request names no operation")
         } else {
-            Reply::Vouched(peer::Vouched { term: 1 })
+            Reply::Vouched(peer::Vouched {
+                term: 1,
+                ..Default::default()
+            })
         };
         Box::pin(std::future::ready(Ok(peer::ForwardReply {
             id: 0,

@@ -33,6 +33,7 @@ impl GroupStateMachine {
         let stall_monitor = self.stall_monitor.clone();
         let mut applying = stall_monitor.applies();
         let mut responses = Vec::with_capacity(entries.len());
+        let mut awaited = Vec::new();
         self.chunk_bytes = 0;
         while self.chunk_bytes < limits::APPLY_CHUNK_BYTES_MAX
             && let Some(item) = entries.next()
@@ -47,6 +48,7 @@ impl GroupStateMachine {
             }
             let mut answers = Vec::with_capacity(commands.len());
             for (position, command) in commands.into_iter().enumerate() {
+                let ticket = command.ticket;
                 let answer = match self.apply_small(id, &command)? {
                     Some(answer) => answer,
                     None => {
@@ -61,6 +63,9 @@ impl GroupStateMachine {
                 if responder.is_some() {
                     self.chunk_bytes += answer.encoded_len() as u64;
                     answers.push(answer);
+                } else if let Some(waiter) = self.shared.awaited.take(ticket) {
+                    self.chunk_bytes += answer.encoded_len() as u64;
+                    awaited.push((waiter, (answer, id.leader_id.term)));
                 }
             }
             self.applied = Some(id);
@@ -72,6 +77,10 @@ impl GroupStateMachine {
         }
         for (responder, answers) in responses {
             responder.send(Outcome(answers));
+        }
+        for (waiter, answer) in awaited {
+            // The leader's answer may have come first.
+            let _ = waiter.send(answer);
         }
         Ok(())
     }

@@ -14,11 +14,11 @@
 use std::{cell::Cell, io};
 
 use bytes::Bytes;
+use holdfast_host::task::spawn_blocking;
 use holdfast_mvcc as mvcc;
 use holdfast_mvcc::{Newest, Reader};
 use holdfast_proto::command::{Answer, Command, answer::Result as Outcome, command::Op};
 use holdfast_store::state::StateError;
-use tokio::task::spawn_blocking;
 
 use super::GroupStateMachine;
 use crate::limits;

@@ -17,7 +17,7 @@ use holdfast_store::state::{StateStore, View};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::raft::{lease_observer::LeaseObserver, type_config::LogId};
+use crate::raft::{awaited::Awaited, lease_observer::LeaseObserver, type_config::LogId};
 
 /// The applied position of a group that is visible to readers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,6 +83,8 @@ pub struct SharedState {
     pub(super) snapshots_installed: AtomicU64,
     /// Reports granted and ended leases to the lease table while this node is the leader.
     pub leases: LeaseObserver,
+    /// The forwarded commands whose answers this node takes from its own replica.
+    pub(crate) awaited: Awaited,
     /// The revision at which a restore from a backup ends. Clients may not read the state before it. 0 once reached.
     restored_revision: AtomicI64,
 }
@@ -96,6 +98,7 @@ impl SharedState {
             pins: Mutex::default(),
             snapshots_installed: AtomicU64::new(0),
             leases: LeaseObserver::default(),
+            awaited: Awaited::new(),
             restored_revision: AtomicI64::new(0),
         }
     }

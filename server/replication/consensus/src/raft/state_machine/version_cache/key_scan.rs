@@ -66,7 +66,7 @@ async fn walk(
     let (mut from, mut records) = (Bytes::from_static(versions_span().0), 0);
     loop {
         let (noting, store) = (versions.clone(), store.clone());
-        let piece = tokio::task::spawn_blocking(move || {
+        let piece = holdfast_host::task::spawn_blocking(move || {
             // Take a new view for each step, because a view keeps memory tables alive.
             let records_max = limits::KEY_SCAN_STEP_RECORDS_MAX;
             note_piece(&noting, owner, &store.view(), from, records_max)

@@ -7,7 +7,6 @@ use bytes::Bytes;
 use holdfast_mvcc::{Newest, Reader, Write, likely_written, version_written};
 use holdfast_proto::command::Command;
 use holdfast_store::state::{StateStore, View};
-use tokio::task::JoinSet;
 
 use super::GroupVersionCache;
 use crate::limits;
@@ -24,18 +23,18 @@ impl GroupVersionCache {
     /// Reads the newest version of each key into the cache. The mutable borrow keeps writes out meanwhile.
     pub(in super::super) async fn read_ahead(&mut self, prefixes: &[Bytes], store: &StateStore) {
         let share = prefixes.len().div_ceil(limits::READ_AHEAD_THREADS_MAX);
-        let mut readers = JoinSet::new();
+        let mut readers = Vec::new();
         for part in prefixes.chunks(share.max(limits::READ_AHEAD_KEYS_MIN)) {
             let (part, view) = (part.to_vec(), store.view());
-            readers.spawn_blocking(move || {
+            readers.push(holdfast_host::task::spawn_blocking(move || {
                 let found = part
                     .into_iter()
                     .filter_map(|it| Some((newest(&view, &it)?, it)));
                 found.collect::<Vec<_>>()
-            });
+            }));
         }
-        while let Some(found) = readers.join_next().await {
-            for (newest, prefix) in found.unwrap_or_default() {
+        for reader in readers {
+            for (newest, prefix) in reader.await.unwrap_or_default() {
                 self.versions.remember(self.owner, &prefix, newest);
             }
         }

@@ -1,0 +1,47 @@
+//! Confirms a linearizable read on a follower with the nearest quorum, without asking the leader.
+//!
+//! ```text
+//!   follower ── where does your log end? ──▶ the other voters
+//!            ◀── the first answers that make a quorum with its own log
+//!            waits until it has applied the latest of these ends
+//! ```
+//!
+//! - Every committed entry is in a log of every quorum. So the latest end covers each write that was acknowledged
+//!   before the read arrived. Commit indexes would not, because a voter learns of a commit late.
+//! - An answer counts only if the voter's log has the same membership, and this node knows that it is committed. Other
+//!   voters can commit only after a quorum of these has a later membership.
+//! - A log can end in entries that never commit. Ends compare by term first, so the first entry of the next leader ends
+//!   the wait.
+
+use std::collections::BTreeSet;
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+
+use super::Group;
+
+impl Group {
+    /// Waits until the local state has every write that was acknowledged before this call, and returns its index.
+    /// Returns `None` if the leader must be asked instead.
+    pub(super) async fn read_from_nearest_quorum(&self) -> Option<u64> {
+        let (own, voters) = self.raft.log_report().await?;
+        let voters = voters.filter(|voters| voters.contains(&self.node_id))?;
+        let others = voters.iter().copied().filter(|it| *it != self.node_id);
+        let ask =
+            |voter| async move { (voter, self.read_confirmation.request_report(voter).await) };
+        let mut reports: FuturesUnordered<_> = others.map(ask).collect();
+
+        let mut latest = own.log_end.map(|end| (end.term, end.index));
+        let mut counted = BTreeSet::from([self.node_id]);
+        while !voters.is_quorum(|voter| counted.contains(&voter)) {
+            let (voter, report) = reports.next().await?;
+            // An older version reports no membership.
+            if let Some(report) = report.filter(|it| it.membership == own.membership) {
+                latest = latest.max(report.log_end.map(|end| (end.term, end.index)));
+                counted.insert(voter);
+            }
+        }
+        let mut published = self.raft.shared().watch();
+        let applied = published.until(|now| now.index.map(|index| (now.term, index)) >= latest);
+        applied.await.ok()?.index
+    }
+}

@@ -1,0 +1,46 @@
+//! The task that tells other voters what this node has synced, and commits by their notices. The rules are in
+//! `raft/follower_commit.rs`.
+
+use std::sync::Arc;
+
+use holdfast_proto::peer::{self, forward::Request};
+
+use super::Group;
+use crate::{limits, raft::NodeId};
+
+pub(super) fn spawn(group: &Arc<Group>) {
+    let (mut syncs, group) = (group.raft.syncs(), Arc::downgrade(group));
+    holdfast_host::task::spawn(async move {
+        while syncs.changed().await.is_ok()
+            && let Some(group) = group.upgrade()
+            && group.leadership().borrow().stopped.is_none()
+        {
+            let send = |to, notice| group.send_notice(to, notice);
+            group.raft.act_on_syncs(send).await;
+        }
+    });
+}
+
+impl Group {
+    /// Sends a notice once. If it is lost, the receiver learns of the commit from the leader.
+    fn send_notice(&self, to: NodeId, notice: peer::Synced) {
+        if self
+            .suspicions
+            .borrow()
+            .suspicion(self.node_id, to)
+            .is_some()
+        {
+            return;
+        }
+        let request = peer::Forward {
+            group_id: self.id(),
+            request: Some(Request::Synced(notice)),
+            ..Default::default()
+        };
+        // The transport discards a request whose future is dropped before it is sent.
+        let sent = self.transport.forward(to, request);
+        holdfast_host::task::spawn(async move {
+            let _ = tokio::time::timeout(limits::NOTICE_WAIT_MAX, sent).await;
+        });
+    }
+}

@@ -1,0 +1,247 @@
+//! Lets a follower see by itself that an entry is committed, a round trip before the leader could tell it.
+//!
+//! ```text
+//!   follower ── write ──▶ leader ── entry ──────────▶ follower: syncs it
+//!                         syncs it ── notice ───────▶ two of three have it: applies it, and answers its client
+//! ```
+//!
+//! An entry is committed when a quorum has synced it in the term of its leader. These conditions make that exact:
+//!
+//! 1. A node sends a notice only after its sync, and with the term in which it accepted the entries.
+//! 2. The follower counts itself only for entries that it has accepted from this leader, and has synced.
+//! 3. Only an entry of the leader's term commits. Earlier ones commit with it (Raft paper, figure 8).
+//! 4. The membership is committed and not joint. Learners never count.
+//! 5. The follower commits nothing beyond the leader's notice. The leader's read indexes cover all its notices, because
+//!    a client may have its answer before the leader knows of the commit.
+//!
+//! A leader of an older version sends no notices. So its followers wait for it, and its read indexes stay valid.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+};
+
+use holdfast_planted::planted;
+use holdfast_proto::peer;
+use openraft::{RaftState, async_runtime::WatchReceiver};
+use tokio::sync::watch;
+
+use super::{
+    NodeId, RaftGroup, Reach, ReadIndexError, Voters, codec,
+    synced::{Position, Positions},
+    type_config::{LogId, Membership, StoredMembership, TypeConfig, Vote},
+    voters::{settled_membership, voters_of},
+};
+use crate::limits;
+
+/// The part of openraft's state on which a commit depends.
+struct Facts {
+    vote: Vote,
+    committed: Option<LogId>,
+    membership: Arc<StoredMembership>,
+}
+
+impl Facts {
+    /// Returns `None` during an election or a change of the members.
+    fn of(state: &RaftState<TypeConfig>) -> Option<Self> {
+        Some(Self {
+            vote: Some(*state.vote_ref()).filter(|vote| vote.committed)?,
+            committed: state.local_committed().copied(),
+            membership: settled_membership(state)?,
+        })
+    }
+}
+
+/// Returns the last entry that the positions prove to be committed under the leader of `vote`.
+fn proven(me: NodeId, vote: &Vote, voters: &Voters, positions: &Positions) -> Option<LogId> {
+    let (term, leader) = (vote.leader_id.term, vote.leader_id.voted_for);
+    let synced = |node| Some(positions.get(&node).filter(|it| it.term == term)?.entry);
+    let limit = synced(me)?.min(synced(leader)?);
+    let has_quorum = |entry: &LogId| {
+        planted!(LearnerCommits => {
+            let nodes = positions.keys().filter(|node| synced(**node) >= Some(*entry));
+            return 2 * nodes.count() > voters.len();
+        });
+        voters.is_quorum(|node| synced(node) >= Some(*entry))
+    };
+    let entries = voters.iter().filter_map(|node| synced(*node));
+    let entry = entries.map(|it| it.min(limit)).filter(has_quorum).max();
+    planted!(FollowerCommitsOldTerm => return entry);
+    entry.filter(|entry| entry.leader_id.term == term)
+}
+
+/// Returns the followers that can commit sooner with a notice from `me`.
+fn recipients(me: NodeId, leader: NodeId, membership: &Membership) -> Vec<NodeId> {
+    planted!(LearnerCommits => return membership.nodes().map(|(id, _)| *id).filter(|id| *id != me).collect());
+    let voters = voters_of(membership);
+    let zones: BTreeMap<_, _> = membership.nodes().map(|(id, it)| (*id, &it.zone)).collect();
+    let helps = |to: NodeId| {
+        // The notices from these two zones reach `to` at about the same time as the entry.
+        let is_on_the_way = |node| [zones.get(&leader), zones.get(&to)].contains(&zones.get(&node));
+        voters.contains(&me)
+            && !voters.is_quorum(|node| node == leader || node == to)
+            && zones.get(&to) != zones.get(&leader)
+            && (is_on_the_way(me) || !voters.is_quorum(is_on_the_way))
+    };
+    let followers = voters
+        .iter()
+        .copied()
+        .filter(|to| ![me, leader].contains(to));
+    followers.filter(|to| me == leader || helps(*to)).collect()
+}
+
+impl RaftGroup {
+    /// Sets whether some voter is far away. Only then does this node send notices, and read from the nearest quorum.
+    /// The setting affects only speed, so nodes need not agree on it.
+    pub fn set_distant(&self, is_distant: bool) {
+        self.synced.is_distant.store(is_distant, Ordering::Relaxed);
+    }
+
+    /// Returns whether some voter is far away.
+    pub fn is_distant(&self) -> bool {
+        self.synced.is_distant.load(Ordering::Relaxed)
+    }
+
+    /// Records the notice of another voter.
+    pub(crate) fn handle_synced(&self, notice: &peer::Synced) {
+        let Some(entry) = notice.entry.filter(|_| notice.voter != self.node_id) else {
+            return;
+        };
+        // A commit may rest on this notice, so a later loss of these entries must be detected.
+        let (term, index) = (notice.term, entry.index);
+        let reach = Reach { term, index };
+        self.acked_states.keep(notice.voter, self.id, reach);
+        let entry = codec::log_id_from_wire(entry);
+        self.synced.record(notice.voter, Position { term, entry });
+    }
+
+    /// Subscribes to the events after which [`Self::act_on_syncs`] has work.
+    pub(crate) fn syncs(&self) -> watch::Receiver<()> {
+        self.synced.changed.subscribe()
+    }
+
+    /// Sends the notices of this node's last sync through `send`. On a follower, also commits what a quorum has synced.
+    pub(crate) async fn act_on_syncs(&self, send: impl Fn(NodeId, peer::Synced)) {
+        // Take the positions first. The membership is then at least as new as every entry that this node has synced.
+        let (me, positions) = (self.node_id, self.synced.positions.lock().clone());
+        let Ok(Some(facts)) = self.raft.with_raft_state(Facts::of).await else {
+            return;
+        };
+        let (term, leader) = (facts.vote.leader_id.term, facts.vote.leader_id.voted_for);
+        let membership = facts.membership.membership();
+        let Some(own) = positions.get(&me).filter(|own| own.term == term) else {
+            return;
+        };
+        if self.is_distant() && self.synced.sent.lock().replace(*own) != Some(*own) {
+            if me == leader {
+                *self.synced.announced.lock() = Some(own.entry);
+            }
+            let notice = peer::Synced {
+                voter: me,
+                term,
+                entry: Some(codec::log_id_to_wire(&own.entry)),
+            };
+            for to in recipients(me, leader, membership) {
+                send(to, notice);
+            }
+        }
+        let entry = proven(me, &facts.vote, &voters_of(membership), &positions);
+        if me != leader && entry > facts.committed {
+            // This fails only if the group has stopped.
+            let _ = self.commit_from_log(facts.vote, entry).await;
+        }
+    }
+
+    /// Returns the last entry that followers may have committed because of this node's notices as the leader.
+    pub(super) fn announced(&self) -> Option<LogId> {
+        planted!(ReadIndexMissesNotices => return None);
+        *self.synced.announced.lock()
+    }
+
+    /// Raises the result of `read_index`, so that it covers all that followers had committed before this call.
+    ///
+    /// It waits until the higher index is committed here. Otherwise a read could wait for an entry that a later leader
+    /// discards.
+    pub(crate) async fn covering_notices(
+        &self,
+        read_index: impl Future<Output = Result<u64, ReadIndexError>>,
+    ) -> Result<u64, ReadIndexError> {
+        let announced = self.announced();
+        let index = read_index.await?;
+        let Some(announced) = announced.filter(|it| it.index > index) else {
+            return Ok(index);
+        };
+        let mut metrics = self.raft.data_metrics();
+        let covered = async {
+            loop {
+                let committed = metrics.borrow_and_update().local_committed;
+                // Log ids compare by term first, so the commit of a later leader also ends the wait.
+                if let Some(committed) = committed.filter(|it| *it >= announced) {
+                    return Some(index.max(announced.index.min(committed.index)));
+                }
+                metrics.changed().await.ok()?;
+            }
+        };
+        let covered = tokio::time::timeout(limits::READ_INDEX_MAX, covered).await;
+        covered.ok().flatten().ok_or(ReadIndexError::NoQuorum)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::Voter;
+
+    /// Returns the index that node 2 commits under leader 1 of term 5. A position is (node, term, entry's term, index).
+    fn commits(voters: &[NodeId], positions: &[(NodeId, u64, u64, u64)]) -> Option<u64> {
+        let positions = positions.iter().map(|&(node, term, entry_term, index)| {
+            let entry = codec::log_id(entry_term, index);
+            (node, Position { term, entry })
+        });
+        let (vote, voters) = (Vote::new_committed(5, 1), Voters::new(voters.to_vec()));
+        proven(2, &vote, &voters, &positions.collect()).map(|entry| entry.index)
+    }
+
+    #[test]
+    fn a_follower_commits_what_it_and_the_leader_and_a_quorum_have_synced() {
+        let (three, five) = ([1, 2, 3], [1, 2, 3, 4, 5]);
+        assert_eq!(commits(&three, &[(1, 5, 5, 9), (2, 5, 5, 7)]), Some(7));
+        assert_eq!(commits(&three, &[(2, 5, 5, 9), (3, 5, 5, 9)]), None);
+        let leader_lags = [(1, 5, 5, 7), (2, 5, 5, 9), (3, 5, 5, 9)];
+        assert_eq!(commits(&three, &leader_lags), Some(7));
+        let third_lags = [(1, 5, 5, 9), (2, 5, 5, 9), (4, 5, 5, 8)];
+        assert_eq!(commits(&five, &third_lags), Some(8));
+        assert_eq!(commits(&five, &third_lags[..2]), None);
+    }
+
+    #[test]
+    fn other_terms_and_learners_do_not_count() {
+        assert_eq!(commits(&[1, 2, 3], &[(1, 5, 5, 9), (2, 5, 4, 7)]), None);
+        assert_eq!(commits(&[1, 2, 3], &[(1, 6, 5, 9), (2, 5, 5, 9)]), None);
+        assert_eq!(commits(&[1, 3, 4], &[(1, 5, 5, 9), (2, 5, 5, 9)]), None);
+    }
+
+    #[test]
+    fn notices_go_only_where_they_save_time() {
+        let all = |zones: &str, leader| {
+            let nodes = (1..).zip(zones.chars()).map(|(id, zone)| {
+                let zone = zone.to_string();
+                (
+                    id,
+                    Voter {
+                        zone,
+                        ..Voter::default()
+                    },
+                )
+            });
+            let membership = Membership::from(BTreeMap::from_iter(nodes));
+            let each = membership
+                .voter_ids()
+                .map(|me| recipients(me, leader, &membership));
+            format!("{:?}", Vec::from_iter(each))
+        };
+        assert_eq!(all("abc", 1), "[[2, 3], [], []]");
+        assert_eq!(all("aabbc", 1), "[[2, 3, 4, 5], [3, 4, 5], [4], [3], []]");
+        assert_eq!(all("aabbc", 5), "[[2], [1], [4], [3], [1, 2, 3, 4]]");
+    }
+}

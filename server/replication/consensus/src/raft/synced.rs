@@ -1,0 +1,57 @@
+//! Records how far this node and the other voters have synced their logs. `follower_commit.rs` acts on it.
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::type_config::{LogId, NodeId};
+
+/// A node has accepted the log of the leader of `term` up to `entry`, before any later vote, and has synced it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    pub term: u64,
+    pub entry: LogId,
+}
+
+/// The latest known position of each node, including this one.
+pub(super) type Positions = BTreeMap<NodeId, Position>;
+
+/// The synced positions of one group.
+#[derive(Default)]
+pub(super) struct Synced {
+    pub me: NodeId,
+    pub positions: Mutex<Positions>,
+    /// Signals a new position.
+    pub changed: watch::Sender<()>,
+    /// Some voter is far enough away that notices of syncs save more time than they cost.
+    pub is_distant: AtomicBool,
+    /// The last position of which this node has sent a notice.
+    pub sent: Mutex<Option<Position>>,
+    /// The last entry of which this node has sent a notice as the leader. Followers may have committed it.
+    pub announced: Mutex<Option<LogId>>,
+}
+
+impl Synced {
+    pub fn new(me: NodeId) -> Self {
+        Self {
+            me,
+            ..Self::default()
+        }
+    }
+
+    /// Records the position of a node. Notices may arrive in any order.
+    pub fn record(&self, node: NodeId, position: Position) {
+        self.positions
+            .lock()
+            .entry(node)
+            .and_modify(|known| *known = position.max(*known))
+            .or_insert(position);
+        if node != self.me || self.is_distant.load(Ordering::Relaxed) {
+            self.changed.send_replace(());
+        }
+    }
+}
