@@ -1,0 +1,131 @@
+//! The simulated nodes as a whole: their founding, their members, and the end of faults.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result};
+use holdfast_consensus::raft::{MemberChange, NodeId, Voter};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    determinism::TICK,
+    network::{Layout, LinkFaults, Network, Process},
+    node::{Node, Settings},
+};
+
+/// The time in which a cluster without faults must do what it is asked.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+pub struct Cluster {
+    pub network: Arc<Network>,
+    pub nodes: BTreeMap<NodeId, Node>,
+}
+
+/// Returns the deadline of a request that starts now.
+pub fn deadline() -> Instant {
+    Instant::now() + Duration::from_secs(1)
+}
+
+/// Repeats `attempt` until it has a result. `what` names that result in the error.
+pub async fn eventually<T>(what: &str, attempt: impl AsyncFn() -> Option<T>) -> Result<T> {
+    let repeated = async {
+        loop {
+            if let Some(result) = attempt().await {
+                return result;
+            }
+            sleep(10 * TICK).await;
+        }
+    };
+    let result = timeout(PATIENCE, repeated).await.ok();
+    result.with_context(|| format!("no {what} within {PATIENCE:?} without faults"))
+}
+
+pub fn voter(layout: &Layout, node: NodeId) -> Voter {
+    Voter {
+        zone: layout.zone(node).to_string(),
+        ..Voter::default()
+    }
+}
+
+/// Asks a leader for a change of its members. It may refuse, or the change may be interrupted.
+pub async fn change_members(leader: Process, change: MemberChange) {
+    let status = leader.group.status();
+    let [voters, learners] = [status.voters, status.learners].map(BTreeSet::from_iter);
+    let changed = leader
+        .group
+        .change_members((&voters, &learners), change.clone(), deadline())
+        .await;
+    tracing::info!(leader = leader.id.node, ?change, ?changed);
+}
+
+impl Cluster {
+    /// Starts a cluster in which the first `voters` nodes vote, and the others are learners.
+    pub async fn found(
+        layout: Layout,
+        voters: usize,
+        settings: Settings,
+        dir: &Path,
+    ) -> Result<Self> {
+        let network = Network::new(layout);
+        let node = |id: NodeId| Node::new(id, network.clone(), settings, dir.join(id.to_string()));
+        let nodes = layout.nodes().map(|id| (id, node(id))).collect();
+        let mut cluster = Self { network, nodes };
+        cluster.heal().await?;
+        let first = cluster.network.process(1).context("node 1 has started")?;
+        let voters = layout
+            .nodes()
+            .take(voters)
+            .map(|id| (id, voter(&layout, id)));
+        first.group.raft().initialize(voters.collect()).await?;
+        cluster.complete_members().await?;
+        Ok(cluster)
+    }
+
+    pub fn node(&mut self, id: NodeId) -> &mut Node {
+        self.nodes.get_mut(&id).expect("the layout has the node")
+    }
+
+    /// Ends all faults of links and disks, and starts all nodes.
+    pub async fn heal(&mut self) -> Result<()> {
+        *self.network.faults.lock() = LinkFaults::default();
+        for node in self.nodes.values_mut() {
+            *node.sync_time_max.lock() = Duration::ZERO;
+            node.start().await?;
+        }
+        Ok(())
+    }
+
+    /// Finishes an interrupted change of the voters, and makes every node a member.
+    pub async fn complete_members(&self) -> Result<()> {
+        let layout = self.network.layout;
+        let step = async || {
+            let leader = self.network.leader()?;
+            if leader.group.confirmed_members().await == Some(layout.nodes().collect()) {
+                return Some(());
+            }
+            let status = leader.group.status();
+            let members = [status.voters, status.learners].concat();
+            let change = if status.joining.is_empty() {
+                let missing = layout.nodes().find(|node| !members.contains(node))?;
+                MemberChange::AddLearner(missing, voter(&layout, missing))
+            } else {
+                MemberChange::End
+            };
+            change_members(leader, change).await;
+            None
+        };
+        eventually("leader with all members", step).await
+    }
+
+    /// Stops all nodes, and returns how many snapshots they have installed.
+    pub async fn stop(mut self) -> Result<u64> {
+        for node in self.nodes.values_mut() {
+            node.crash().await?;
+        }
+        Ok(self.nodes.values().map(|node| node.snapshots).sum())
+    }
+}

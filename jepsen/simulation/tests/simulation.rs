@@ -1,0 +1,34 @@
+//! Runs the simulation for a short time.
+
+#![allow(clippy::unwrap_used, reason = "all of this program is a test")]
+
+use std::process::Command;
+
+fn simulation(arguments: &str) -> String {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-simulation"));
+    let output = command.args(arguments.split(' ')).output().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{arguments}: {errors}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn a_seed_repeats_its_history_and_another_seed_does_not() {
+    let history = |seed| {
+        let output = simulation(&format!("run {seed}"));
+        output.split_once("history ").unwrap().1[..16].to_owned()
+    };
+    let histories = [1, 2, 3, 4].map(history);
+    assert_eq!(histories, [1, 2, 3, 4].map(history));
+    assert_ne!(histories[0], histories[1]);
+}
+
+#[test]
+fn histories_under_faults_are_valid() {
+    assert!(simulation("search --from 5 --seeds 10").starts_with("10 seeds passed"));
+}
+
+#[test]
+fn every_zone_writes_and_reads_in_one_round_trip() {
+    assert_eq!(simulation("latency").lines().count(), 1 + 3 * (3 + 5));
+}
