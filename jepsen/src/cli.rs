@@ -163,6 +163,9 @@ struct SuiteArgs {
     /// Run every scenario with a continuous backup, and compare its restores with the history
     #[arg(long)]
     backup: bool,
+    /// Round trip between the zones of each local cluster, in milliseconds
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=1_000))]
+    rtt_ms: Option<u64>,
     /// For `planted`: number of seeds to run for each bug and for the server without bugs
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
     seeds: u64,
@@ -299,6 +302,9 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
                 "the suite planted takes no --backup; it enables the backup for each bug that needs it"
             );
         }
+        if args.rtt_ms.is_some() {
+            bail!("the suite planted takes no --rtt-ms");
+        }
         let hunt = planted::Hunt {
             source: args.source,
             planted_bin: args.planted_bin,
@@ -332,6 +338,8 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
     for entry in &mut entries {
         entry.scenario.bin.clone_from(&args.bin);
         entry.scenario.backup |= args.backup;
+        let is_local = entry.scenario.cluster == ClusterKind::Local;
+        entry.scenario.rtt_ms = args.rtt_ms.filter(|_| is_local);
     }
     if args.list {
         for entry in &entries {

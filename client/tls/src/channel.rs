@@ -4,11 +4,12 @@ mod preface;
 
 use holdfast_proto::gathering::{Gathering, connect_lazy, tcp_connector};
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::{
     codegen::StdError,
     transport::{Channel, Endpoint, Uri},
 };
-use tower::{ServiceExt, service_fn};
+use tower::{ServiceExt, service_fn, util::BoxService};
 
 use self::preface::Prefaced;
 use crate::{
@@ -23,8 +24,16 @@ impl Dialer {
         if !self.is_secure() {
             return connect_lazy(endpoint);
         }
+        endpoint.connect_with_connector_lazy(self.connector(endpoint).map_response(TokioIo::new))
+    }
+
+    /// Returns the service that opens the connections of a channel, for a caller that wraps them.
+    pub fn connector(
+        &self,
+        endpoint: &Endpoint,
+    ) -> BoxService<Uri, impl AsyncRead + AsyncWrite + Send + Unpin + use<>, StdError> {
         let (dialer, tcp) = (self.clone(), tcp_connector(endpoint));
-        endpoint.connect_with_connector_lazy(service_fn(move |uri: Uri| {
+        BoxService::new(service_fn(move |uri: Uri| {
             let (dialer, tcp) = (dialer.clone(), tcp.clone());
             async move {
                 let socket = tcp.oneshot(uri.clone()).await?.into_inner();
@@ -40,7 +49,7 @@ impl Dialer {
                     _ => Prefaced::later(stream),
                 };
                 let stream = Revocable::new(stream, revocation);
-                Ok::<_, StdError>(TokioIo::new(Gathering::new(stream)))
+                Ok::<_, StdError>(Gathering::new(stream))
             }
         }))
     }

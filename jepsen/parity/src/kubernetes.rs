@@ -22,6 +22,10 @@ use holdfast_proto::etcdserverpb::{
     request_op::Request,
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
 
 use self::pods::Pod;
 use crate::{
@@ -58,6 +62,25 @@ pub struct Options {
     settling: Settling,
 }
 
+/// Returns the bytes that the nodes have sent to each other, by their own metrics.
+async fn peer_bytes(cluster: &Cluster) -> Result<f64> {
+    let mut bytes = 0.0;
+    for node in &cluster.nodes {
+        let (mut socket, mut metrics) = (TcpStream::connect(node.address).await?, String::new());
+        socket
+            .write_all(b"GET /metrics HTTP/1.0\r\nHost: localhost\r\n\r\n")
+            .await?;
+        socket.read_to_string(&mut metrics).await?;
+        let lines = metrics
+            .lines()
+            .filter(|it| it.starts_with("etcd_network_peer_sent_bytes_total"));
+        for (_, value) in lines.filter_map(|line| line.rsplit_once(' ')) {
+            bytes += value.parse::<f64>()?;
+        }
+    }
+    Ok(bytes)
+}
+
 pub async fn run(options: &Options) -> Result<()> {
     let programs = options.programs.identify()?;
     let start = async |side: usize| {
@@ -88,6 +111,14 @@ pub async fn run(options: &Options) -> Result<()> {
             Ok([rate])
         };
         table.add_rounds([measure], parts.len(), write).await?;
+    }
+
+    if options.nodes.get() > 1 {
+        let sent = [
+            peer_bytes(&clusters[0]).await?,
+            peer_bytes(&clusters[1]).await?,
+        ];
+        table.add("sent between the nodes, MiB", sent.map(|it| it / MEBIBYTE));
     }
 
     let read =

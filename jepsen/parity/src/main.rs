@@ -22,6 +22,7 @@ mod report;
 mod scale;
 mod speed;
 mod steadiness;
+mod svg;
 mod usage;
 mod zones;
 

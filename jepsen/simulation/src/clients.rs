@@ -141,23 +141,31 @@ pub async fn execute(group: &Group, op: &Op) -> Result<(Kind, Reply), GroupError
         }
         other => unreachable!("the workload `register` has no {other:?}"),
     };
-    let command = Command {
-        op: Some(op),
-        ..Command::default()
-    };
-    Ok(
-        match group.propose(command, deadline()).await?.answer.result {
-            Some(Answer::Put(it)) => (Kind::Ok, reply(it.header, Data::None)),
-            Some(Answer::DeleteRange(it)) => (Kind::Ok, reply(it.header, Data::Count(it.deleted))),
-            Some(Answer::Txn(it)) => match &it.responses[0].response {
-                Some(Response::ResponseRange(range)) => {
-                    (Kind::Fail, reply(it.header, version(range)))
-                }
-                _ => (Kind::Ok, reply(it.header, Data::None)),
-            },
-            other => panic!("a write was answered with {other:?}"),
+    Ok(match propose(group, op).await? {
+        Some(Answer::Put(it)) => (Kind::Ok, reply(it.header, Data::None)),
+        Some(Answer::DeleteRange(it)) => (Kind::Ok, reply(it.header, Data::Count(it.deleted))),
+        Some(Answer::Txn(it)) => match &it.responses[0].response {
+            Some(Response::ResponseRange(range)) => (Kind::Fail, reply(it.header, version(range))),
+            _ => (Kind::Ok, reply(it.header, Data::None)),
         },
-    )
+        other => panic!("a write was answered with {other:?}"),
+    })
+}
+
+/// Proposes a write. Some get a retry id, so that the group repeats them after an unknown outcome.
+pub async fn propose(group: &Group, op: command::Op) -> Result<Option<Answer>, GroupError> {
+    let proposed = if rand::random_bool(0.3) {
+        group
+            .propose_own(&mut group.own_write(op), deadline())
+            .await
+    } else {
+        let command = Command {
+            op: Some(op),
+            ..Command::default()
+        };
+        group.propose(command, deadline()).await
+    };
+    Ok(proposed?.answer.result)
 }
 
 /// Waits for some time, and then reads with that time as the staleness limit. The whole must be linearizable.

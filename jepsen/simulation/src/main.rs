@@ -14,6 +14,7 @@ mod cluster;
 mod determinism;
 mod faults;
 mod latency;
+mod leases;
 mod network;
 mod node;
 mod run;

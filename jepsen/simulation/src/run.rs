@@ -21,6 +21,7 @@ use crate::{
     cluster::{Cluster, deadline, eventually},
     determinism::simulate,
     faults::{self, any},
+    leases,
     network::{Layout, Network},
     node::Settings,
 };
@@ -115,7 +116,9 @@ async fn play(dir: &Path) -> Result<Outcome> {
         Clients::new(cluster.network.clone()),
         Instant::now() + FAULTY_TIME,
     );
-    let ((), faults) = tokio::join!(
+    let network = cluster.network.clone();
+    let ((), (), faults) = tokio::join!(
+        leases::work_until(&network, end),
         clients.work_until(end),
         faults::inject_until(&mut cluster, end)
     );

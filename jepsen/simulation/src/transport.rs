@@ -95,7 +95,7 @@ impl Transport {
         Ok((Link { network, from, to }, process))
     }
 
-    /// Sends one request, which `serve` answers on the other node. The request arrives even if the caller gives up.
+    /// Sends one request, which `serve` answers on the other node. Once sent, it arrives even if the caller gives up.
     fn call<T: Send + 'static, F: Future<Output = anyhow::Result<T>> + Send>(
         &self,
         to: NodeId,
@@ -103,14 +103,16 @@ impl Transport {
         serve: impl FnOnce(Process) -> F + Send + 'static,
     ) -> BoxFuture<Answer<T>> {
         let connected = self.connect(to);
-        let call = spawn(async move {
+        let call = async move {
             let (link, process) = connected?;
             link.carry(()).await?;
             let answer = serve(process).await.map_err(|error| lost(to, error));
             link.back().carry(answer).await?
-        });
+        };
         Box::pin(async move {
-            let ended = timeout(wait, call).await.map_err(|error| lost(to, error))?;
+            let ended = timeout(wait, spawn(call))
+                .await
+                .map_err(|error| lost(to, error))?;
             ended.map_err(|error| lost(to, error))?
         })
     }

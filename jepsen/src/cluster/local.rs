@@ -27,7 +27,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
-    Cluster, FaultError, Node, machine,
+    Cluster, End, FaultError, Link, Node, machine,
     machine::{Machine, zone_name},
     ports,
     process::Launch,
@@ -243,6 +243,17 @@ impl LocalCluster {
             self.spawn(node.id).map_err(|error| error.to_string())?;
         }
         self.machine.until_serving(founders).await
+    }
+
+    /// Sets the round trip between each two nodes of different zones. It lasts through all faults.
+    pub fn set_round_trips(&self, between: impl Fn(&Node, &Node) -> std::time::Duration) {
+        for one in &self.machine.nodes {
+            for other in self.machine.nodes.iter().filter(|it| it.zone != one.zone) {
+                let (from, to) = (End::Node(one.id), End::Node(other.id));
+                self.links
+                    .set_distance(Link { from, to }, between(one, other) / 2);
+            }
+        }
     }
 
     /// Returns the nodes that exited without being killed or stopped by the harness, with their exit status.

@@ -129,6 +129,9 @@ pub struct Scenario {
     /// Size of each node's disk in MiB, for the full-disk faults. Needs --cluster netns
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(64..=65_536))]
     pub disk_mib: Option<u64>,
+    /// Round trip between the zones of a local cluster, in milliseconds
+    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=1_000))]
+    pub rtt_ms: Option<u64>,
     /// Limit of open files for each node, for the idle-connections fault
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(64..=1_048_576))]
     pub nofile: Option<u64>,
@@ -282,6 +285,9 @@ impl Scenario {
         if let Some(mib) = self.disk_mib {
             flag("disk-mib", mib.to_string());
         }
+        if let Some(ms) = self.rtt_ms {
+            flag("rtt-ms", ms.to_string());
+        }
         if let Some(descriptors) = self.nofile {
             flag("nofile", descriptors.to_string());
         }
@@ -404,6 +410,7 @@ mod tests {
             spares: vec!["zone-a".into(), "zone-a".into()],
             keyspaces: 2,
             nofile: Some(256),
+            rtt_ms: Some(20),
             log_mib_max: Some(33),
             needs_snapshot: true,
             backup: true,

@@ -282,6 +282,9 @@ async fn start(
             &"--incident and --spares need --cluster local and --target holdfast",
         ));
     }
+    if scenario.rtt_ms.is_some() && scenario.cluster != ClusterKind::Local {
+        return Err(fault(&"--rtt-ms needs --cluster local"));
+    }
     let mut extra_args = backup::server_arguments(scenario, dir).map_err(SessionError::Cluster)?;
     extra_args.extend(scenario.server_arguments());
     Ok(match scenario.cluster {
@@ -300,7 +303,9 @@ async fn start(
                 seed,
             };
             let cluster = LocalCluster::start_with_spares(options, &scenario.spares).await;
-            Arc::new(cluster.map_err(|e| fault(&e))?)
+            let cluster = cluster.map_err(|e| fault(&e))?;
+            cluster.set_round_trips(|_, _| Duration::from_millis(scenario.rtt_ms.unwrap_or(0)));
+            Arc::new(cluster)
         }
         ClusterKind::Netns => {
             let options = NetnsOptions {

@@ -73,12 +73,15 @@ pub enum Survive {
 
 #[derive(Clone, Debug, Default, Args)]
 pub struct Settings {
-    /// Preferred zone of the leader; `auto` follows the writes [default: auto]
+    /// Preferred zone of the leader; `auto` chooses the fastest for the writers [default: auto]
     #[arg(long, value_name = "ZONE|auto")]
     pub home: Option<String>,
     /// Zones that take over when the home zone fails, in order [default: any]
     #[arg(long, value_delimiter = ',', value_name = "ZONE,...")]
     pub failover: Option<Vec<String>>,
+    /// Zones that may hold the data; "" allows all again [default: all]
+    #[arg(long, value_delimiter = ',', value_name = "ZONE,...")]
+    pub zones: Option<Vec<String>>,
     /// Failure that the keyspace must survive [default: zone with three or more zones, otherwise node]
     #[arg(long, value_enum)]
     pub survive: Option<Survive>,
@@ -154,6 +157,10 @@ impl Settings {
                 .collect();
             fields.push("failover");
         }
+        if let Some(zones) = self.zones {
+            settings.zones = zones.into_iter().filter(|zone| !zone.is_empty()).collect();
+            fields.push("zones");
+        }
         if let Some(survive) = self.survive {
             settings.survive = match survive {
                 Survive::Node => SurvivalGoal::Node,
@@ -217,11 +224,12 @@ fn survive(settings: &KeyspaceSettings) -> &'static str {
     }
 }
 
-/// Formats the quota, rate limit and compaction policy of a keyspace. Returns an empty string if none is set.
+/// Formats the zones, quota, rate limit and compaction policy of a keyspace. Returns an empty string if none is set.
 fn limits(settings: &KeyspaceSettings) -> String {
     let bytes = Some(settings.bytes_max).filter(|bytes| *bytes > 0);
     let requests = Some(settings.requests_per_second_max).filter(|requests| *requests > 0);
     let limits = [
+        (!settings.zones.is_empty()).then(|| format!("only in {}", settings.zones.join(","))),
         bytes.map(|bytes| size(i64::try_from(bytes).unwrap_or(i64::MAX))),
         requests.map(|requests| format!("{requests}/s")),
         auto_compaction::words(settings),
@@ -242,6 +250,7 @@ fn json(keyspace: &Keyspace, placed: Option<&PlacedKeyspace>) -> Value {
         "home": home(&settings),
         "found_home": keyspace.found_home,
         "failover": settings.failover,
+        "zones": settings.zones,
         "survive": survive(&settings),
         "replicas": settings.replicas,
         "owner": settings.owner,
@@ -398,6 +407,11 @@ pub async fn run(
                     );
                 }
                 let taken = answer.keyspace.as_ref().and_then(|k| k.settings.as_ref());
+                if taken.is_some_and(|taken| taken.zones != settings.zones) {
+                    eprintln!(
+                        "holdfastctl: the node is too old for --zones, so any zone may hold {name}; alter it after the upgrade"
+                    );
+                }
                 if taken.and_then(|taken| taken.auto_compaction) != settings.auto_compaction {
                     eprintln!(
                         "holdfastctl: the node is too old for --auto-compaction; alter {name} after the upgrade"

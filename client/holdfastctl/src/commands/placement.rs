@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::naming;
 use crate::{
     exit::{Code, Failure},
-    output::{Format, Screen, id},
+    output::{Format, Screen, id, micros},
 };
 
 #[derive(Debug, Subcommand)]
@@ -117,6 +117,14 @@ fn facts(explanation: &Explanation) -> Vec<[String; 2]> {
             ),
         )
     });
+    facts.extend(explanation.latencies.iter().map(|it| {
+        let times = format!(
+            "a write takes {}, a read {}",
+            micros(it.write_us),
+            micros(it.read_us)
+        );
+        fact(&format!("from {}", it.zone), times)
+    }));
     facts.extend(
         explanation
             .waits
@@ -147,6 +155,10 @@ fn explanation_json(explanation: &Explanation) -> Value {
         );
         voters.collect()
     };
+    let latencies = explanation
+        .latencies
+        .iter()
+        .map(|it| json!({ "zone": it.zone, "write_us": it.write_us, "read_us": it.read_us }));
     json!({
         "keyspace": explanation.keyspace,
         "group_id": explanation.group_id,
@@ -158,6 +170,7 @@ fn explanation_json(explanation: &Explanation) -> Value {
         "leader_reason": explanation.leader_reason,
         "voters": voters(&explanation.voters),
         "joining": voters(&explanation.joining),
+        "latencies": Value::from_iter(latencies),
         "next": explanation.next,
         "waits": explanation.waits,
         "risks": explanation.risks,

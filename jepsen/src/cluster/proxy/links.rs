@@ -1,8 +1,9 @@
 //! The faults of all links of a local cluster, shared by its proxies.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use holdfast_links::LinkState;
+use parking_lot::Mutex;
 
 use crate::{
     cluster::{End, FaultError, Link, LinkFault},
@@ -14,6 +15,8 @@ use crate::{
 #[derive(Debug)]
 pub struct Links {
     states: BTreeMap<Link, Arc<LinkState>>,
+    /// The delay that a link has even when it is healthy.
+    distances: Mutex<BTreeMap<Link, Duration>>,
 }
 
 impl Links {
@@ -29,6 +32,7 @@ impl Links {
         });
         Self {
             states: pairs.map(|link| (link, Arc::default())).collect(),
+            distances: Mutex::default(),
         }
     }
 
@@ -47,15 +51,26 @@ impl Links {
             }
         }
         for (link, fault) in links {
-            self.states[link].set(*fault);
+            self.set_one(link, *fault);
         }
         Ok(())
     }
 
+    /// Heals a link, and gives it a lasting delay. The delay of a fault is added to it.
+    pub fn set_distance(&self, link: Link, one_way: Duration) {
+        self.distances.lock().insert(link, one_way);
+        self.set_one(&link, LinkFault::default());
+    }
+
+    fn set_one(&self, link: &Link, mut fault: LinkFault) {
+        fault.delay += self.distances.lock().get(link).copied().unwrap_or_default();
+        self.states[link].set(fault);
+    }
+
     /// Heals all links.
     pub fn heal(&self) {
-        for state in self.states.values() {
-            state.set(LinkFault::default());
+        for link in self.states.keys() {
+            self.set_one(link, LinkFault::default());
         }
     }
 

@@ -318,8 +318,14 @@ impl NodeTls {
     }
 
     fn problems_in_use(&self) -> Vec<String> {
-        // An expired file has a warning of its own.
-        let has_expired = self.expiries().values().any(|end| *end < SystemTime::now());
+        // An expired certificate has a warning of its own.
+        let file = self
+            .clients
+            .credentials
+            .as_ref()
+            .and_then(|it| it.files().cert.as_deref());
+        let end = file.and_then(|file| self.expiries().get(file).copied());
+        let has_expired = end.is_some_and(|end| end < SystemTime::now());
         let checked = if has_expired {
             self.check_trust()
         } else {

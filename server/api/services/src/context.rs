@@ -348,8 +348,8 @@ impl ServiceContext {
     /// Returns the leader to report to clients. A quorum must confirm it.
     ///
     /// etcd nodes forget a leader after an election timeout. Holdfast nodes keep the last leader until another is
-    /// elected, and a leader that has lost its quorum keeps its term. So this function waits for a read-index
-    /// confirmation, unless the leader is known to be lost.
+    /// elected, and a leader that has lost its quorum keeps its term. So this function waits for a linearizable
+    /// read, unless the leader is known to be lost. That read asks the leader itself whenever it is in doubt.
     pub(super) async fn leader(&self, group: &Group) -> Option<u64> {
         let deadline = Instant::now() + limits::LEADER_SILENCE_MAX;
         let proof = tokio::select! {

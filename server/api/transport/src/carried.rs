@@ -78,7 +78,10 @@ impl Carried for Forwards {
 
     fn bytes(request: &peer::Forward) -> usize {
         match &request.request {
-            Some(peer::forward::Request::Command(command)) => command.len(),
+            Some(
+                peer::forward::Request::Command(command)
+                | peer::forward::Request::Lz4Command(command),
+            ) => command.len(),
             Some(peer::forward::Request::Leases(query)) => size_of_val(&query.ids[..]),
             _ => 0,
         }

@@ -7,39 +7,21 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures_util::{FutureExt, StreamExt};
 use holdfast_consensus::raft::{
     NodeId, PeerTransport, TransportError,
-    transport::{BoxFuture, BoxStream},
+    transport::{BoxFuture, BoxStream, Progress},
 };
 use holdfast_detector::PeerTrust;
 use holdfast_monitor::traces::Span;
-use holdfast_proto::peer::{self, forward::Request, peer_client::PeerClient};
-use holdfast_tls::Dialer;
+use holdfast_proto::peer::{self, forward::Request};
 use parking_lot::RwLock;
 use tokio::sync::watch;
-use tonic::{
-    Status, Streaming,
-    transport::{Endpoint, Error},
-};
+use tonic::{Status, Streaming, transport::Error};
 
+pub use super::connections::PeerAddress;
 use super::{
-    Gate,
-    backoff::Unreached,
-    carried::{Client, Forwards, Heartbeats, Messages},
-    link::Link,
-    signature::{Calls, Sender, Signature},
-    traffic::{Counted, Traffic},
-    trust::Trust,
-    until_error,
+    Gate, carried::Messages, compression::Compressible, connections::PeerConnection,
+    signature::Sender, traffic::Traffic, trust::Trust, until_error,
 };
 use crate::{heard::Heard, limits};
-
-/// The member id and URL of a peer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PeerAddress {
-    /// The peer's member id.
-    pub id: NodeId,
-    /// The URL of the peer port.
-    pub url: String,
-}
 
 /// The gRPC connections to all peers. They are opened on demand, and reopened after a failure.
 pub struct GrpcTransport {
@@ -55,20 +37,6 @@ pub struct GrpcTransport {
     pub trust: Trust,
     /// The calls in the other direction, which the peer port records.
     pub(super) heard: Heard,
-}
-
-/// The connections to one peer. There are several, so that large messages never delay urgent ones.
-pub(super) struct PeerConnection {
-    pub(super) client: Client,
-    appends: Client,
-    unreached: Arc<Unreached>,
-    snapshots: Client,
-    heartbeats: Link<Heartbeats>,
-    forwards: Link<Forwards>,
-    pub(super) calls: Calls,
-    pub(super) narrow_calls: Calls,
-    pub(super) watches: Calls,
-    pub(super) traffic: Traffic,
 }
 
 impl GrpcTransport {
@@ -150,7 +118,8 @@ impl GrpcTransport {
         &self,
         to: NodeId,
     ) -> Result<Option<peer::LeadingResponse>, TransportError> {
-        let mut client = self.peer(to)?.client.clone();
+        let connection = self.peer(to)?;
+        let mut client = connection.client.clone();
         let shares_history = self.gate.lets(to);
         let asked = client.leading(peer::LeadingRequest {});
         let answer = asked.map(|answer| match answer {
@@ -158,6 +127,10 @@ impl GrpcTransport {
             answer => answer.map(|response| response.map(Some)),
         });
         let mut answer = within(to, limits::PEER_PROBE_MAX, answer).await?;
+        let roster = self.trust.members.now();
+        let zone = |node| roster.node(node).map(|member| &member.zone);
+        let arrived = answer.as_ref().and_then(|answer| answer.arrived);
+        connection.polled(arrived, zone(to) != zone(self.sender.node_id));
         if !shares_history && let Some(answer) = &mut answer {
             // A read index is valid only within one history of the log.
             for led in &mut answer.groups {
@@ -177,7 +150,9 @@ impl GrpcTransport {
         let request = peer::FetchSnapshotRequest { group_id };
         let answer = client.fetch_snapshot(request).await;
         let chunks = answer.map_err(|status| failed(from, &status))?.into_inner();
-        Ok(Box::pin(until_error(chunks)))
+        Ok(Box::pin(
+            until_error(chunks).map(Compressible::decompressed),
+        ))
     }
 
     /// Returns the connections to a peer. Fails unless that peer has confirmed that this node has lost no data.
@@ -201,69 +176,6 @@ impl GrpcTransport {
                 why: "it is not a member of the cluster".into(),
             })
     }
-}
-
-impl PeerConnection {
-    fn new(
-        sender: Sender,
-        peer: &PeerAddress,
-        dialer: &Dialer,
-        patience: Duration,
-        forward_queue_max: usize,
-    ) -> Result<Self, Error> {
-        let endpoint = Endpoint::from_shared(peer.url.clone())?
-            .connect_timeout(patience)
-            .tcp_nodelay(true)
-            .tcp_keepalive(Some(limits::PEER_KEEPALIVE_INTERVAL))
-            .http2_keep_alive_interval(limits::PEER_KEEPALIVE_INTERVAL)
-            .keep_alive_timeout(limits::PEER_KEEPALIVE_TIMEOUT)
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES);
-        let traffic = Traffic::default();
-        let connect = || {
-            let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
-            let calls = Calls::new(dialer.channel(&endpoint), Signature::new(sender, peer.id));
-            PeerClient::new(Counted::client(calls, traffic.clone()))
-                .max_decoding_message_size(message_max)
-                .max_encoding_message_size(message_max)
-        };
-        let client = connect();
-        let narrow = (endpoint.clone()).initial_stream_window_size(limits::NARROW_WINDOW_BYTES);
-        let batch_bytes_max = limits::FORWARD_BATCH_BYTES_MAX as usize;
-        Ok(Self {
-            heartbeats: Link::new(
-                peer.id,
-                Heartbeats(client.clone()),
-                limits::HEARTBEAT_QUEUE_MAX,
-                batch_bytes_max,
-                patience,
-            ),
-            forwards: Link::new(
-                peer.id,
-                Forwards(client.clone().max_decoding_message_size(usize::MAX)),
-                forward_queue_max,
-                batch_bytes_max,
-                patience,
-            ),
-            client,
-            appends: connect(),
-            unreached: Arc::default(),
-            snapshots: connect(),
-            calls: Calls::new(dialer.channel(&endpoint), Signature::new(sender, peer.id)),
-            narrow_calls: Calls::new(dialer.channel(&narrow), Signature::new(sender, peer.id)),
-            watches: for_watches(endpoint, dialer, Signature::new(sender, peer.id)),
-            traffic,
-        })
-    }
-}
-
-/// A connection for relayed watch streams. Their clients may stop reading, so each stream gets a small window.
-fn for_watches(endpoint: Endpoint, dialer: &Dialer, signature: Signature) -> Calls {
-    let endpoint = endpoint
-        .initial_stream_window_size(limits::WATCH_RELAY_WINDOW_BYTES)
-        .initial_connection_window_size(limits::WATCH_RELAY_CONNECTION_WINDOW_BYTES);
-    Calls::new(dialer.channel(&endpoint), signature)
 }
 
 /// Converts a gRPC status to a transport error. Only a failed connect or an explicit refusal proves that the message
@@ -372,15 +284,26 @@ impl PeerTransport for GrpcTransport {
     ) -> BoxFuture<Result<BoxStream<Result<peer::AppendResponse, TransportError>>, TransportError>>
     {
         let peer = self.member(to);
-        let peer = peer.map(|p| (p.appends.clone(), p.unreached.clone()));
+        let peer = peer.map(|p| {
+            (
+                p.appends.clone(),
+                p.unreached.clone(),
+                requests.map(p.compressor()).boxed(),
+            )
+        });
         Box::pin(async move {
-            let (mut client, unreached) = peer?;
+            let (mut client, unreached, requests) = peer?;
             unreached.check(to)?;
             let opened = client.append(Messages(requests)).await;
             let opened = opened.map_err(|status| failed(to, &status));
             unreached.note(&opened);
             Ok(answers(to, opened?.into_inner()))
         })
+    }
+
+    fn append_progress(&self, to: NodeId) -> Arc<Progress> {
+        let progress = self.peer(to).map(|p| p.append_progress.clone());
+        progress.unwrap_or_default()
     }
 
     fn heartbeat(
@@ -409,9 +332,12 @@ impl PeerTransport for GrpcTransport {
         chunks: BoxStream<peer::SnapshotChunk>,
     ) -> BoxFuture<Result<BoxStream<Result<peer::SnapshotAck, TransportError>>, TransportError>>
     {
-        let client = self.peer(to).map(|p| p.snapshots.clone());
+        let peer = self
+            .peer(to)
+            .map(|p| (p.snapshots.clone(), chunks.map(p.compressor()).boxed()));
         Box::pin(async move {
-            let stream = { client? }
+            let (mut client, chunks) = peer?;
+            let stream = client
                 .snapshot(Messages(chunks))
                 .await
                 .map_err(|s| failed(to, &s))?;
@@ -431,7 +357,7 @@ impl PeerTransport for GrpcTransport {
         };
         let span = Span::of_call_to(to);
         request.traceparent = (span.as_ref().map(Span::traceparent).unwrap_or_default()).into();
-        let sent = peer.map(|p| p.forwards.send(request));
+        let sent = peer.map(|p| p.forwards.send(p.compressor()(request)));
         Box::pin(async move {
             let _span = span;
             sent?.await

@@ -10,7 +10,8 @@
 //!                                          └─▶ LeaderCache: where to forward requests; alarms
 //! ```
 //!
-//! The leader's heartbeats keep the quorum's last answer recent, so no other node needs to ask the followers.
+//! The leader's heartbeats keep the quorum's last answer recent, so no other node needs to ask the followers. The answer
+//! also says how much of this node's data has reached the peer (`bulk.rs`).
 
 use std::{
     collections::HashMap,
@@ -48,6 +49,7 @@ pub(super) fn led_here(keyspaces: &Keyspaces) -> peer::LeadingResponse {
     });
     peer::LeadingResponse {
         groups: groups.collect(),
+        arrived: None,
     }
 }
 

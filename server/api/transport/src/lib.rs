@@ -18,8 +18,11 @@ mod activity;
 pub mod applying;
 mod backoff;
 mod batches;
+mod bulk;
 mod carried;
 pub mod client;
+mod compression;
+mod connections;
 mod each_peer;
 mod forward;
 #[cfg(test)]

@@ -31,6 +31,14 @@ pub const FORWARDED_ANSWER_BYTES_MAX: u64 = 1024 * MIB;
 pub const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Time in which a peer must answer a ping. After it the connection is closed.
 pub const PEER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval between two checks of a connection for entries or snapshots.
+pub const BULK_CHECK_EVERY: Duration = Duration::from_millis(500);
+/// Most checks in a row at which such a connection is silent and makes no progress. At the bound it is closed.
+pub const BULK_SILENT_CHECKS_MAX: u32 = 6;
+/// Time for which a ping on such a connection may wait behind data. After it the connection is closed.
+pub const BULK_PING_WAIT_MAX: Duration = Duration::from_secs(3_600);
+/// Smallest entry, command or chunk that is compressed for another zone. Smaller ones seldom shrink.
+pub const COMPRESSED_BYTES_MIN: usize = 512;
 /// Time between two reachability probes to a peer.
 pub const PEER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a reachability probe.

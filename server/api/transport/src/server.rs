@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     batches::{Replies, Reply, answer_forward, answer_heartbeat, forwarded_bytes, serve_batches},
+    compression::Compressible,
     gate::{Gate, UNSURE},
     hello, leader_poll,
     trust::Trust,
@@ -151,6 +152,13 @@ impl PeerServer {
         }
     }
 
+    /// Returns a function that tells whether the sender of a stream is by then known to be a duplicate process.
+    fn copy_check<T>(&self, from: NodeId, request: &Request<T>) -> impl Fn() -> bool + use<T> {
+        let process_id = number(request, metadata::PROCESS_ID);
+        let contacts = self.gossip.recognition.contacts.clone();
+        move || process_id.is_some_and(|id| contacts.knows_other_process(from, id))
+    }
+
     /// Returns the Raft group for a vote or append. Fails if this node may not vote for or acknowledge the sender.
     fn voting_group(&self, from: NodeId, id: GroupId) -> Result<Arc<Group>, Status> {
         if !self.participation.gate.lets(from) {
@@ -245,6 +253,7 @@ impl Peer for PeerServer {
         let acked_states = self.data.acked().clone();
         let requests = first
             .chain(until_error(requests))
+            .map(Compressible::decompressed)
             .inspect(move |request| keep_flushed(&acked_states, from, group_id, request));
         let answers = group.raft().handle_append(requests);
         Ok(Response::new(Box::pin(answers.map(|a| a.map_err(status)))))
@@ -258,12 +267,8 @@ impl Peer for PeerServer {
     ) -> Reply<Self::HeartbeatStream> {
         let from = self.check_incarnation(&request)?;
         // Accept the stream from any process: a node probes with an empty stream before it has introduced itself.
-        let process_id = number(&request, metadata::PROCESS_ID);
-        let contacts = self.gossip.recognition.contacts.clone();
-        let is_known = move |_: &peer::HeartbeatBatch| {
-            let is_copy = process_id.is_some_and(|id| contacts.knows_other_process(from, id));
-            std::future::ready(!is_copy)
-        };
+        let is_copy = self.copy_check(from, &request);
+        let is_known = move |_: &peer::HeartbeatBatch| std::future::ready(!is_copy());
         let keyspaces = self.keyspaces.clone();
         let gate = self.participation.gate.clone();
         let acked_states = self.data.acked().clone();
@@ -314,10 +319,10 @@ impl Peer for PeerServer {
                     }
                 }
             };
-            let receive =
-                group
-                    .raft()
-                    .receive_snapshot(header, Box::pin(until_error(chunks)), progress);
+            let chunks = until_error(chunks).map(Compressible::decompressed);
+            let receive = group
+                .raft()
+                .receive_snapshot(header, Box::pin(chunks), progress);
             let (received, ()) = tokio::join!(receive, relay);
             if let Err(e) = received {
                 tracing::warn!(from, error = %e, "a snapshot was not received");
@@ -334,10 +339,20 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::FetchSnapshotRequest>,
     ) -> Reply<Self::FetchSnapshotStream> {
-        self.check_incarnation(&request)?;
+        let peer = self
+            .gossip
+            .transport
+            .peer(self.check_incarnation(&request)?);
+        let compress = peer
+            .map_err(|e| Status::unavailable(e.to_string()))?
+            .compressor();
         let group = self.group(request.get_ref().group_id)?;
         let chunks = group.raft().stream_snapshot().await.map_err(status)?;
-        let chunks = chunks.map(|chunk| chunk.map_err(|e| Status::internal(e.to_string())));
+        let chunks = chunks.map(move |chunk| {
+            chunk
+                .map(&compress)
+                .map_err(|e| Status::internal(e.to_string()))
+        });
         Ok(Response::new(Box::pin(chunks)))
     }
 
@@ -360,11 +375,13 @@ impl Peer for PeerServer {
     ) -> Reply<peer::LeadingResponse> {
         let from = self.check_incarnation(&request)?;
         // Report no leaderships to a peer that has not confirmed that this node has lost no data.
-        let answer = if self.participation.gate.lets(from) {
+        let mut answer = if self.participation.gate.lets(from) {
             leader_poll::led_here(&self.keyspaces)
         } else {
             peer::LeadingResponse::default()
         };
+        let peer = self.gossip.transport.peer(from).ok();
+        answer.arrived = peer.map(|peer| peer.traffic.arrived());
         Ok(Response::new(answer))
     }
 
@@ -430,18 +447,24 @@ impl Peer for PeerServer {
     ) -> Reply<Self::ForwardStream> {
         let from = self.check_incarnation(&request)?;
         let (gate, keyspaces) = (self.participation.gate.clone(), self.keyspaces.clone());
-        let traces = self.traces.clone();
+        let (traces, is_copy) = (self.traces.clone(), self.copy_check(from, &request));
         let requests = until_error(request.into_inner()).map(|batch| batch.requests);
         let replies = serve_batches(
             requests,
             move |mut request: peer::Forward| {
-                // A node speaks only for its own log.
+                // A node speaks only for its own log, and a copy of it for none.
                 if let Some(peer::forward::Request::Synced(notice)) = &mut request.request {
                     notice.voter = from;
+                    notice.entry.take_if(|_| is_copy());
                 }
                 let parent = Some(&*request.traceparent).filter(|it| !it.is_empty());
                 let span = parent.and_then(|_| traces.start("propose", parent));
-                answer_forward(gate.lets(from), keyspaces.clone(), span, request)
+                answer_forward(
+                    gate.lets(from),
+                    keyspaces.clone(),
+                    span,
+                    request.decompressed(),
+                )
             },
             forwarded_bytes,
             |replies| peer::ForwardReplyBatch { replies },

@@ -72,7 +72,10 @@ impl Peer for PartlyStalled {
             read_index: 7,
             ..Default::default()
         }];
-        Ok(Response::new(peer::LeadingResponse { groups }))
+        Ok(Response::new(peer::LeadingResponse {
+            groups,
+            arrived: None,
+        }))
     }
 
     async fn hello(&self, _: Request<peer::HelloRequest>) -> Reply<peer::HelloResponse> {

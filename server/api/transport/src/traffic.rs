@@ -12,8 +12,8 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use holdfast_consensus::raft::NodeId;
-use holdfast_proto::metadata::NODE_ID;
-use http::{HeaderMap, Request, Response};
+use holdfast_proto::{metadata::NODE_ID, peer};
+use http::{Request, Response};
 use http_body_util::BodyExt;
 use hyper::body::Body as HttpBody;
 use tonic::{body::Body, codegen::StdError, server::NamedService};
@@ -28,10 +28,24 @@ pub struct Traffic {
     pub received_bytes: Arc<AtomicU64>,
     /// Probes that the peer has not answered, or has refused.
     pub failures: Arc<AtomicU64>,
+    /// The part of `received_bytes` that are requests of append streams.
+    append_bytes: Arc<AtomicU64>,
+    /// The part of `received_bytes` that are snapshots which the peer sends as a leader.
+    snapshot_bytes: Arc<AtomicU64>,
 }
 
-/// Finds the counters for the request and the response of a call, from the request's metadata.
-type Counters = Arc<dyn Fn(&HeaderMap) -> [Arc<AtomicU64>; 2] + Send + Sync>;
+impl Traffic {
+    /// Returns the report from which the peer sees that its data arrives.
+    pub(crate) fn arrived(&self) -> peer::Arrived {
+        peer::Arrived {
+            append_bytes: self.append_bytes.load(Ordering::Relaxed),
+            snapshot_bytes: self.snapshot_bytes.load(Ordering::Relaxed),
+        }
+    }
+}
+
+/// Finds the counters for the request and the response of a call.
+type Counters = Arc<dyn Fn(&Request<Body>) -> [Vec<Arc<AtomicU64>>; 2] + Send + Sync>;
 
 /// A gRPC client or server whose bodies are counted.
 #[derive(Clone)]
@@ -43,8 +57,9 @@ pub(crate) struct Counted<S> {
 impl<S> Counted<S> {
     /// Counts the calls to one peer.
     pub(crate) fn client(inner: S, traffic: Traffic) -> Self {
-        let counters =
-            move |_: &HeaderMap| [traffic.sent_bytes.clone(), traffic.received_bytes.clone()];
+        let counters = move |_: &Request<Body>| {
+            [&traffic.sent_bytes, &traffic.received_bytes].map(|it| vec![it.clone()])
+        };
         let counters = Arc::new(counters);
         Self { inner, counters }
     }
@@ -54,25 +69,34 @@ impl<S> Counted<S> {
         inner: S,
         find: impl Fn(NodeId) -> Option<Traffic> + Send + Sync + 'static,
     ) -> Self {
-        let counters = move |headers: &HeaderMap| {
-            let from = headers
+        let counters = move |request: &Request<Body>| {
+            let from = request
+                .headers()
                 .get(NODE_ID)
                 .and_then(|id| id.to_str().ok()?.parse().ok());
             let traffic = from.and_then(&find).unwrap_or_default();
-            [traffic.received_bytes, traffic.sent_bytes]
+            let mut asked = vec![traffic.received_bytes];
+            match request.uri().path().rsplit('/').next() {
+                Some("Append") => asked.push(traffic.append_bytes),
+                Some("Snapshot") => asked.push(traffic.snapshot_bytes),
+                _ => {}
+            }
+            [asked, vec![traffic.sent_bytes]]
         };
         let counters = Arc::new(counters);
         Self { inner, counters }
     }
 }
 
-fn counted<B>(body: B, bytes: Arc<AtomicU64>) -> Body
+fn counted<B>(body: B, counters: Vec<Arc<AtomicU64>>) -> Body
 where
     B: HttpBody<Data = Bytes, Error: Into<StdError>> + Send + 'static,
 {
     Body::new(body.map_frame(move |frame| {
         let length = frame.data_ref().map_or(0, Bytes::len);
-        bytes.fetch_add(length as u64, Ordering::Relaxed);
+        for bytes in &counters {
+            bytes.fetch_add(length as u64, Ordering::Relaxed);
+        }
         frame
     }))
 }
@@ -95,7 +119,7 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let [asked, answered] = (self.counters)(request.headers());
+        let [asked, answered] = (self.counters)(&request);
         let response = self.inner.call(request.map(|body| counted(body, asked)));
         let count = |response: Response<B>| response.map(|body| counted(body, answered));
         response.map_ok(count).boxed()

@@ -372,7 +372,9 @@ fn place(
     let voters = match placement_spec::place(name, &settings, cluster, &others) {
         Ok(placed) => return Ok(placed),
         // As for `default`, every node of a small cluster votes.
-        Err(_) if cluster.nodes.len() < 3 => cluster.nodes.keys().copied().collect(),
+        Err(_) if cluster.nodes.len() < 3 && settings.zones.is_empty() => {
+            cluster.nodes.keys().copied().collect()
+        }
         // Some nodes may be down, but the replaced keyspace has just answered, so its voters have a quorum.
         Err(_) if settings == present_settings && !present.voters.is_empty() => present.voters,
         Err(unmet) => {

@@ -155,7 +155,7 @@ fn may_decide(now: &Leadership, node: NodeId) -> bool {
     now.leader == Some(node) && now.stopped.is_none()
 }
 
-/// Returns whether the controller manages a keyspace. It ignores `default` until its settings or the members change.
+/// Returns whether the controller manages a keyspace. It ignores `default` until that has a record in the registry.
 pub(crate) fn is_placed(keyspace: &Keyspace) -> bool {
     keyspace.mod_revision > 0
 }

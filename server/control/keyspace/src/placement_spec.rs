@@ -4,9 +4,12 @@ use std::{collections::BTreeMap, time::Duration};
 
 use holdfast_consensus::{group::KeyspaceLimits, raft::NodeId};
 use holdfast_placement::{Cluster, Home, Load, Objectives, PlacementSpec, Survive, Unmet};
-use holdfast_proto::v1::{Keyspace, KeyspaceSettings, Member, SurvivalGoal};
+use holdfast_proto::v1::{Keyspace, KeyspaceSettings, Member, Roster, SurvivalGoal};
 
-use super::registry::{ChangeError, Contents};
+use super::{
+    registry::{ChangeError, Contents},
+    roster::features::KEYSPACE_ZONES,
+};
 use crate::limits::{
     KEYSPACE_FAILOVER_ZONES_MAX as FAILOVER_ZONES_MAX,
     KEYSPACE_OWNER_CHARACTERS_MAX as OWNER_CHARACTERS_MAX, KEYSPACE_REPLICAS_MAX as REPLICAS_MAX,
@@ -43,17 +46,23 @@ pub fn check(settings: &KeyspaceSettings) -> Result<(), String> {
         let right = format!("must be at most {REPLICAS_MAX}");
         return refuse("replicas", &settings.replicas, &right);
     }
-    if settings.failover.len() > FAILOVER_ZONES_MAX {
-        let right = format!("must name at most {FAILOVER_ZONES_MAX} zones");
-        return refuse("failover", &settings.failover.len(), &right);
+    for (field, zones) in [("failover", &settings.failover), ("zones", &settings.zones)] {
+        if zones.len() > FAILOVER_ZONES_MAX {
+            let right = format!("must name at most {FAILOVER_ZONES_MAX} zones");
+            return refuse(field, &zones.len(), &right);
+        }
+        if zones.iter().any(String::is_empty) {
+            return refuse(field, &"\"\"", "must be names of zones");
+        }
     }
-    if settings.failover.iter().any(String::is_empty) {
-        return refuse("failover", &"\"\"", "must be names of zones");
-    }
-    let mut zones = settings.failover.iter().chain([&settings.home]);
+    let mut zones = settings
+        .failover
+        .iter()
+        .chain(&settings.zones)
+        .chain([&settings.home]);
     if let Some(zone) = zones.find(|zone| zone.chars().count() > ZONE_CHARACTERS_MAX) {
         let right = format!("a zone has at most {ZONE_CHARACTERS_MAX} characters");
-        return refuse("home, failover", &beginning(zone), &right);
+        return refuse("home, failover, zones", &beginning(zone), &right);
     }
     if let Some(policy) = settings.auto_compaction
         && policy.revisions > 0
@@ -92,18 +101,21 @@ pub fn of(name: &str, settings: &KeyspaceSettings, cluster: &Cluster) -> Placeme
             zone => Home::Zone(zone.to_owned()),
         },
         failover: settings.failover.clone(),
+        zones: settings.zones.clone(),
         survive: match settings.survive() {
             SurvivalGoal::Node => Survive::Node,
             SurvivalGoal::Zone => Survive::Zone,
-            SurvivalGoal::Unspecified => possible_goal(cluster),
+            SurvivalGoal::Unspecified => possible_goal(&settings.zones, cluster),
         },
         replicas: usize::try_from(settings.replicas).ok().filter(|n| *n > 0),
     }
 }
 
-/// Returns the best survival goal that the cluster's number of zones allows.
-fn possible_goal(cluster: &Cluster) -> Survive {
-    if cluster.zones().len() >= ZONES_FOR_SURVIVAL {
+/// Returns the best survival goal that the `allowed` zones of the cluster can meet. An empty list allows all.
+fn possible_goal(allowed: &[String], cluster: &Cluster) -> Survive {
+    let mut zones = cluster.zones();
+    zones.retain(|zone| allowed.is_empty() || allowed.iter().any(|it| it == zone));
+    if zones.len() >= ZONES_FOR_SURVIVAL {
         Survive::Zone
     } else {
         Survive::Node
@@ -160,6 +172,17 @@ fn load(contents: &Contents, cluster: &Cluster) -> BTreeMap<NodeId, Load> {
     load
 }
 
+/// Refuses a limit to some zones while a member may still ignore it.
+fn check_feature(settings: &KeyspaceSettings, contents: &Contents) -> Result<(), ChangeError> {
+    let is_enabled = |(roster, _): &(Roster, i64)| roster.has_feature(KEYSPACE_ZONES);
+    if settings.zones.is_empty() || contents.roster.as_ref().is_some_and(is_enabled) {
+        return Ok(());
+    }
+    Err(ChangeError::Refused(format!(
+        "zones needs a feature that is not enabled yet; upgrade all nodes, and run `holdfastctl feature enable {KEYSPACE_ZONES}`"
+    )))
+}
+
 /// Returns the record for a new keyspace, with its initial voters.
 pub fn place(
     name: &str,
@@ -167,6 +190,7 @@ pub fn place(
     cluster: &Cluster,
     contents: &Contents,
 ) -> Result<Keyspace, ChangeError> {
+    check_feature(settings, contents)?;
     let spec = of(name, settings, cluster);
     let mut settings = settings.clone();
     let id = contents.next_group();
@@ -217,6 +241,12 @@ fn voters_of_small_cluster(
         unmet,
         Unmet::UnknownZone { .. } | Unmet::RepeatedZone { .. }
     );
+    if !settings.zones.is_empty() && !names_wrong_zone {
+        let zones = settings.zones.join(", ");
+        return Err(ChangeError::Refused(format!(
+            "within the zones {zones}: {unmet}"
+        )));
+    }
     if !is_small || names_wrong_zone || nodes.is_empty() {
         return Err(ChangeError::Refused(unmet.to_string()));
     }
@@ -243,7 +273,7 @@ pub fn election_order(keyspace: &Keyspace, zones: &BTreeMap<NodeId, String>) -> 
 }
 
 /// The settings that affect placement. Other settings can be altered whatever the state of the nodes.
-const PLACING: [&str; 4] = ["home", "failover", "survive", "replicas"];
+const PLACING: [&str; 5] = ["home", "failover", "zones", "survive", "replicas"];
 
 /// Checks that the current nodes can satisfy a keyspace after `fields` were altered. Its voters move later.
 pub fn check_altered(
@@ -257,6 +287,7 @@ pub fn check_altered(
     }
     let settings = keyspace.settings.clone().unwrap_or_default();
     let spec = of(&keyspace.name, &settings, cluster);
+    check_feature(&settings, contents)?;
     let load = load(contents, cluster);
     let choice = holdfast_placement::choose_voters(keyspace.group_id, &spec, None, cluster, &load);
     match choice {

@@ -241,12 +241,12 @@ impl Registry {
     pub async fn write_home(
         &self,
         keyspace: &Keyspace,
+        is_settled: bool,
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
         let system = self.system().ok_or(ChangeError::NotRunning)?;
         let now = self.local(&system)?;
-        let on_record = now.keyspaces.get(&keyspace.name);
-        if on_record.is_none_or(|now| now.found_home == keyspace.found_home) {
+        if !now.lacks_home(&keyspace.name, &keyspace.found_home, is_settled) {
             return Ok(false);
         }
         self.changed(records::found_home(keyspace), deadline).await

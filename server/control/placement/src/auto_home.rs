@@ -1,21 +1,33 @@
-//! Chooses the automatic home of a keyspace: the zone that most of its writes come from.
+//! Chooses the automatic home of a keyspace: the zone from which its writers get the lowest mean latency.
 //!
-//! Writes are counted in time windows. A zone becomes the home when its share of the writes exceeds a threshold in
-//! several consecutive windows. So a burst, a nightly batch job or a client that moved briefly does not change the
-//! home. An idle window counts for no zone.
+//! Writes are counted in time windows. A zone becomes the home when several consecutive windows favour it. So a burst,
+//! a nightly batch job or a client that moved briefly does not change the home. An idle window counts for no zone.
+//! Where distance makes no difference, a window favours the zone that most writes come from.
+//!
+//! The first home of a keyspace is only a guess. Between far zones, short windows correct it soon after writes begin.
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::Policy;
+use crate::{Cluster, Policy};
+
+/// The number of writes from each zone in one window.
+type Writes<'a> = BTreeMap<&'a str, u64>;
+/// The zones that may be the home, each with the mean latency of the writes, if that is known.
+type Latencies<'a> = BTreeMap<&'a str, Option<Duration>>;
 
 /// The automatic home zone of a keyspace, and the write statistics that may change it.
 #[derive(Clone, Debug)]
 pub(crate) struct AutoHome {
     pub(crate) home: String,
+    /// Writes have confirmed or chosen the home, so it is no longer a guess.
+    pub(crate) is_settled: bool,
     pub(crate) window_ends: Duration,
+    is_short_window: bool,
+    /// The short windows so far that had enough writes.
+    short_windows: u32,
     /// The write counters of each zone at the start of the current window.
     counted: BTreeMap<String, u64>,
-    /// The zone that sent most writes in the latest windows, and the number of these consecutive windows.
+    /// The zone that the latest windows favour, and the number of these consecutive windows.
     candidate: Option<(String, u32)>,
     /// A summary of the writes in the last window, for the operator.
     pub(crate) saw: String,
@@ -24,28 +36,48 @@ pub(crate) struct AutoHome {
 impl AutoHome {
     pub(crate) fn new(
         home: String,
+        is_settled: bool,
         writes: &BTreeMap<String, u64>,
-        now: Duration,
-        policy: &Policy,
+        cluster: &Cluster,
     ) -> Self {
-        Self {
+        let mut auto = Self {
             home,
-            window_ends: now.saturating_add(policy.auto_window),
-            counted: writes.clone(),
+            is_settled,
+            window_ends: cluster.now,
+            is_short_window: false,
+            short_windows: 0,
+            counted: BTreeMap::new(),
             candidate: None,
             saw: "no window of writes is complete yet".to_owned(),
+        };
+        auto.start_window(writes, cluster);
+        auto
+    }
+
+    fn start_window(&mut self, writes: &BTreeMap<String, u64>, cluster: &Cluster) {
+        let has_far_zones = cluster.round_trips.longest() >= Some(cluster.policy.far_round_trip);
+        self.is_short_window = has_far_zones && !self.is_settled;
+        self.window_ends = cluster.now.saturating_add(self.window(&cluster.policy).0);
+        self.counted = writes.clone();
+    }
+
+    /// Returns the length of the current window, and the fewest writes with which it counts.
+    fn window(&self, policy: &Policy) -> (Duration, u64) {
+        if self.is_short_window {
+            (policy.first_home_window, policy.first_home_writes_min)
+        } else {
+            (policy.auto_window, policy.auto_writes_min)
         }
     }
 
-    /// Evaluates the current window if it has ended, and starts the next. `may_be_home` tells whether a zone can lead.
-    pub(crate) fn update(
+    /// Evaluates the current window if it has ended, and starts the next.
+    pub(crate) fn update<'a>(
         &mut self,
         writes: &BTreeMap<String, u64>,
-        now: Duration,
-        policy: &Policy,
-        may_be_home: impl Fn(&str) -> bool,
+        cluster: &Cluster,
+        predict: impl Fn(&Writes<'_>) -> Latencies<'a>,
     ) {
-        if now < self.window_ends {
+        if cluster.now < self.window_ends {
             return;
         }
         let in_window = writes.iter().map(|(zone, count)| {
@@ -53,49 +85,75 @@ impl AutoHome {
             // A counter that decreased was reset to zero.
             (zone.as_str(), count.checked_sub(before).unwrap_or(*count))
         });
-        let in_window: BTreeMap<&str, u64> = in_window.collect();
-        let total: u64 = in_window
-            .values()
-            .fold(0, |sum, count| sum.saturating_add(*count));
-        let most = in_window.iter().max_by_key(|(_, count)| **count);
-        let favoured = most.filter(|(zone, count)| {
-            let share = u128::from(**count) * 100;
-            total >= policy.auto_writes_min.max(1)
-                && share > u128::from(total) * u128::from(policy.auto_share_percent)
-                && may_be_home(zone)
-        });
-        let favoured = favoured.map(|(zone, _)| *zone);
-        self.candidate = match (favoured, self.candidate.take()) {
-            (Some(zone), _) if zone == self.home => None,
-            (Some(zone), Some((before, windows))) if before == zone => Some((before, windows + 1)),
-            (Some(zone), _) => Some((zone.to_owned(), 1)),
-            (None, _) => None,
-        };
-        self.saw = saw(&in_window, total, policy);
-        match self.candidate.take() {
-            Some((zone, windows)) if windows >= policy.auto_windows => {
-                self.saw.push_str(&format!(
-                    "; {zone} became home after {windows} windows in a row, it was {}",
-                    self.home
-                ));
-                self.home = zone;
+        let in_window: Writes<'_> = in_window.collect();
+        let total = in_window.values().copied().fold(0, u64::saturating_add);
+        let (policy, (length, writes_min)) = (&cluster.policy, self.window(&cluster.policy));
+        self.saw = saw(&in_window, total, length, writes_min);
+
+        // An outage moves the writers for longer than short windows last.
+        let is_typical =
+            !self.is_short_window || cluster.candidates().all(|(id, _)| cluster.is_up(*id));
+        let earlier = self.candidate.take();
+        if is_typical && total >= writes_min.max(1) {
+            if let Some(zone) = self.favoured(&in_window, total, &predict(&in_window), policy) {
+                let earlier = earlier.filter(|(it, _)| it == zone);
+                self.count_for(zone, earlier.map_or(1, |(_, windows)| windows + 1), policy);
             }
-            Some((zone, windows)) => {
-                let needed = policy.auto_windows;
-                let text = format!("; {windows} of {needed} windows in a row favour {zone}");
-                self.saw.push_str(&text);
-                self.candidate = Some((zone, windows));
-            }
-            None => {}
+            self.short_windows += u32::from(self.is_short_window);
+            self.is_settled |= !self.is_short_window
+                || (self.short_windows >= 2 * policy.auto_windows && self.candidate.is_none());
         }
-        self.counted = writes.clone();
-        self.window_ends = now.saturating_add(policy.auto_window);
+        self.start_window(writes, cluster);
+    }
+
+    /// Returns the zone that would have been a better home for these writes.
+    fn favoured<'a>(
+        &mut self,
+        writes: &Writes<'_>,
+        total: u64,
+        latencies: &Latencies<'a>,
+        policy: &Policy,
+    ) -> Option<&'a str> {
+        let now = latencies.get(self.home.as_str()).copied().flatten();
+        let known = latencies
+            .iter()
+            .filter_map(|(zone, it)| Some(((*it)?, *zone)));
+        let fastest = known.min();
+        if let Some((now, (then, zone))) = now.zip(fastest)
+            && now - then >= policy.auto_gain_min.max(now / 20)
+        {
+            let (now, then) = (now.as_millis(), then.as_millis());
+            self.saw += &format!("; with {zone} as home they take {then} ms instead of {now}");
+            return Some(zone);
+        }
+        let (busiest, count) = writes.iter().max_by_key(|(_, count)| **count)?;
+        let (zone, then) = latencies.iter().find(|(zone, _)| *zone == busiest)?;
+        let dominates =
+            u128::from(*count) * 100 > u128::from(total) * u128::from(policy.auto_share_percent);
+        // With half of the least gain as the limit, the rule above never undoes this move.
+        let is_slower = then
+            .zip(fastest)
+            .is_some_and(|(then, (best, _))| then - best > policy.auto_gain_min / 2);
+        (dominates && !is_slower && *zone != self.home).then_some(*zone)
+    }
+
+    /// Records that `windows` consecutive windows favour `zone`.
+    fn count_for(&mut self, zone: &str, windows: u32, policy: &Policy) {
+        let needed = policy.auto_windows;
+        if windows < needed {
+            self.saw += &format!("; {windows} of {needed} windows in a row favour {zone}");
+            self.candidate = Some((zone.to_owned(), windows));
+            return;
+        }
+        let old = std::mem::replace(&mut self.home, zone.to_owned());
+        self.saw += &format!("; {zone} became home after {windows} windows in a row, it was {old}");
+        self.is_settled = true;
     }
 }
 
 /// Summarizes a window, such as "of 1200 writes in 600 s: zone-b 82 %, zone-a 18 %".
-fn saw(in_window: &BTreeMap<&str, u64>, total: u64, policy: &Policy) -> String {
-    let window = policy.auto_window.as_secs_f64();
+fn saw(in_window: &Writes<'_>, total: u64, window: Duration, writes_min: u64) -> String {
+    let window = window.as_secs_f64();
     let mut zones: Vec<_> = in_window.iter().filter(|(_, count)| **count > 0).collect();
     zones.sort_by_key(|(zone, count)| (std::cmp::Reverse(**count), **zone));
     let zones = zones.into_iter().map(|(zone, count)| {
@@ -103,7 +161,7 @@ fn saw(in_window: &BTreeMap<&str, u64>, total: u64, policy: &Policy) -> String {
         format!("{zone} {percent} %")
     });
     let zones: Vec<String> = zones.collect();
-    let few = if total < policy.auto_writes_min {
+    let few = if total < writes_min {
         ", too few to count"
     } else {
         ""
@@ -122,16 +180,15 @@ mod tests {
 
     /// Runs one window for each pair of write counts from the zones a and b. Returns the home after each window.
     fn homes(windows: &[(u64, u64)]) -> (Vec<String>, AutoHome) {
-        let policy = Policy::default();
+        let mut cluster = Cluster::default();
         let mut writes = BTreeMap::from([("a".to_owned(), 0), ("b".to_owned(), 0)]);
-        let mut now = Duration::ZERO;
-        let mut auto = AutoHome::new("a".to_owned(), &writes, now, &policy);
+        let mut auto = AutoHome::new("a".to_owned(), false, &writes, &cluster);
         let mut homes = Vec::new();
         for (a, b) in windows {
             *writes.get_mut("a").unwrap() += a;
             *writes.get_mut("b").unwrap() += b;
-            now += WINDOW;
-            auto.update(&writes, now, &policy, |_| true);
+            cluster.now += WINDOW;
+            auto.update(&writes, &cluster, |_| [("a", None), ("b", None)].into());
             homes.push(auto.home.clone());
         }
         (homes, auto)
@@ -165,15 +222,16 @@ mod tests {
 
     #[test]
     fn a_counter_that_was_reset_counts_from_zero() {
-        let policy = Policy::default();
+        let mut cluster = Cluster::default();
         let mut auto = AutoHome::new(
             "a".to_owned(),
+            false,
             &BTreeMap::from([("a".to_owned(), 1_000_000)]),
-            Duration::ZERO,
-            &policy,
+            &cluster,
         );
         let writes = BTreeMap::from([("a".to_owned(), 5_000)]);
-        auto.update(&writes, WINDOW, &policy, |_| true);
+        cluster.now += WINDOW;
+        auto.update(&writes, &cluster, |_| [("a", None)].into());
         assert_eq!(auto.saw, "of 5000 writes in 600 s: a 100 %");
     }
 }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   spec ─▶ zones in order: home, failover as listed, the others (those with voters first, then the nearest)
+//!        ─▶ without those that are not allowed, or much farther away than needed
 //!        ─▶ how many voters each: goal zone  one each in turn, home two of five, never a quorum in a zone
 //!                                 goal node  as many as fit, zone after zone: a quorum near home
 //!        ─▶ which nodes of a zone: those that vote already, then the fittest with the fewest replicas
@@ -9,9 +10,12 @@
 //!
 //! - The choice is stable: if the chosen nodes are the current voters, they are chosen again. The exception is a new
 //!   keyspace. It is placed on nodes that are up, in any zone, and moves near its home when the nodes there return.
-//! - A voter is dropped only if it is permanently down or its zone has too many voters. A short outage is no reason.
+//! - A voter is dropped only if it is permanently down, or its zone has too many voters, is too far away or is not
+//!   allowed. A short outage is no reason.
 //! - A strict choice meets the survival goal or returns an error. A lenient choice, for existing keyspaces, returns the
 //!   best possible voters when the goal cannot be met.
+
+mod distance;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -85,7 +89,7 @@ pub fn choose_voters(
     cluster: &Cluster,
     load: &BTreeMap<NodeId, Load>,
 ) -> Result<Choice, Unmet> {
-    let index = Index::new(cluster);
+    let index = Index::new(cluster).for_spec(spec).into_owned();
     let none = BTreeSet::new();
     let choice_input = ChoiceInput {
         keyspace,
@@ -185,8 +189,9 @@ impl ChoiceInput<'_> {
 
     /// Returns voters that satisfy the spec, or the reason why there are none.
     pub(crate) fn strict(&self, index: &Index<'_>, load: Loads<'_>) -> Result<Picked, Unmet> {
+        let index = &*index.for_spec(self.spec);
         self.check_zones(index)?;
-        let order = self.order(index);
+        let mut order = self.order(index);
         let replicas = self.replicas(index, &order);
         let usable = index.usable();
         let survive = self.spec.survive;
@@ -208,6 +213,7 @@ impl ChoiceInput<'_> {
                 usable,
             });
         }
+        self.drop_far_zones(index, &mut order, replicas);
         let counts = match survive {
             Survive::Node => fill(index, &order, replicas, self.voters.is_empty()),
             Survive::Zone => {
@@ -224,7 +230,8 @@ impl ChoiceInput<'_> {
     /// Returns the best voters for a survival goal that cannot be met: as many as the nodes allow, spread as evenly as
     /// possible. Returns `None` if fewer than three nodes are usable.
     pub(crate) fn lenient(&self, index: &Index<'_>, load: Loads<'_>) -> Option<Picked> {
-        let order = self.order(index);
+        let index = &*index.for_spec(self.spec);
+        let mut order = self.order(index);
         let usable = index.usable();
         let mut replicas = self.replicas(index, &order).max(3);
         replicas -= 1 - replicas % 2;
@@ -234,6 +241,7 @@ impl ChoiceInput<'_> {
         while replicas > usable {
             replicas -= 2;
         }
+        self.drop_far_zones(index, &mut order, replicas);
         let counts = match self.spec.survive {
             Survive::Node => fill(index, &order, replicas, self.voters.is_empty()),
             Survive::Zone => spread(index, &order, replicas, (replicas - 1) / 2)
@@ -250,6 +258,10 @@ impl ChoiceInput<'_> {
                 .map(|zone| zone.name.to_owned())
                 .collect()
         };
+        if let Some(zone) = self.spec.zones.iter().find(|it| index.zone(it).is_none()) {
+            let (role, zone, known) = ("zones", zone.clone(), known());
+            return Err(Unmet::UnknownZone { role, zone, known });
+        }
         let home = self.home.into_iter().map(|zone| ("home", zone));
         let failover = self.spec.failover.iter();
         let named = home.chain(failover.map(|zone| ("failover", zone.as_str())));
@@ -264,6 +276,9 @@ impl ChoiceInput<'_> {
             if index.zone(&zone).is_none() {
                 let known = known();
                 return Err(Unmet::UnknownZone { role, zone, known });
+            }
+            if !self.spec.allows(&zone) {
+                return Err(Unmet::OutsideZones { role, zone });
             }
             if !is_found {
                 seen.push(zone);

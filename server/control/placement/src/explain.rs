@@ -2,13 +2,15 @@
 //!
 //! It uses the same decision code as [`plan`](crate::plan()), so it shows what the next plan will decide.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use crate::{
     Action, KeyspaceId, Memory, NodeId, Observed, Placed,
     decide::{Decision, Subject, View},
     index::{Index, State},
+    latency::{Latency, predict},
     memory::Record,
+    quorum::working_voters,
     risk::risks_of,
 };
 
@@ -39,6 +41,8 @@ pub struct Explanation {
     pub waits: Vec<String>,
     /// The reasons why the keyspace refuses writes or does not meet its survival goal, as text.
     pub risks: Vec<String>,
+    /// The predicted latency from each zone whose round trips are known.
+    pub latencies: BTreeMap<String, Latency>,
 }
 
 /// Returns the voters that a keyspace should have next, ignoring load balance. Returns `None` for an unknown keyspace.
@@ -72,7 +76,13 @@ pub fn explain(observed: &Observed, memory: &Memory, keyspace: KeyspaceId) -> Op
     let next = decision.voters.as_ref().or(decision.leader.as_ref());
     let next = next.map(|next| format!("{}: {}", next.action, subject.reason(&next.reason)));
     let (voters, joining) = placed(&subject);
+    let (count, answering) = (voters.len(), working_voters(&index, observation));
+    let latencies = index.zones.iter().filter_map(|zone| {
+        let latency = predict(&index, observation.leader?, count, &answering, zone.name)?;
+        Some((zone.name.to_owned(), latency))
+    });
     Some(Explanation {
+        latencies: latencies.collect(),
         keyspace,
         name: spec.name.clone(),
         home: record.home(spec).map(str::to_owned),

@@ -1,7 +1,9 @@
 //! Stores the zones and nodes of a cluster in arrays, so that placement decisions compare indexes instead of names.
 //! This matters with a thousand keyspaces.
 
-use crate::{Cluster, Health, NodeId};
+use std::borrow::Cow;
+
+use crate::{Cluster, Health, NodeId, PlacementSpec};
 
 /// The health of a node, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,7 +42,7 @@ pub(crate) struct IndexedNode {
 }
 
 /// A zone, with the positions of its usable nodes in [`Index::nodes`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct IndexedZone<'a> {
     pub(crate) name: &'a str,
     pub(crate) usable: Vec<usize>,
@@ -50,7 +52,7 @@ pub(crate) struct IndexedZone<'a> {
 ///
 /// - `zones` are in the order of their names, and each has a node, which may be dead.
 /// - `nodes` are in the order of their ids.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Index<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) zones: Vec<IndexedZone<'a>>,
@@ -87,6 +89,19 @@ impl<'a> Index<'a> {
                 state,
                 is_usable,
             });
+        }
+        index
+    }
+
+    /// Returns the index in which only the zones that `spec` allows have usable nodes.
+    pub(crate) fn for_spec(&self, spec: &PlacementSpec) -> Cow<'_, Self> {
+        let mut index = Cow::Borrowed(self);
+        let zones = self.zones.iter().enumerate();
+        for (at, zone) in zones.filter(|(_, zone)| !spec.allows(zone.name)) {
+            for node in &zone.usable {
+                index.to_mut().nodes[*node].is_usable = false;
+                index.to_mut().zones[at].usable.clear();
+            }
         }
         index
     }

@@ -13,7 +13,7 @@
 //!      │       │    Memory (since when, how often, what next)    │
 //!      └───────┼─────────────────────────────────────────────────┘
 //!              ├──▶ risks      what the loss of a zone or a node would stop
-//!              ├──▶ what_if    the leader and the write latency after a loss
+//!              ├──▶ what_if    the leader and the latency after a loss
 //!              └──▶ explain    why a keyspace is where it is, and what it waits for
 //!
 //!   the leader is lost: election_order ranks the candidates; planning corrects the result later
@@ -38,6 +38,7 @@ mod choice;
 mod decide;
 mod explain;
 mod index;
+mod latency;
 mod memory;
 mod observed;
 mod order;
@@ -55,6 +56,7 @@ mod what_if;
 
 pub use choice::{Choice, Load, Placed, choose_voters};
 pub use explain::{Explanation, explain, wanted_voters};
+pub use latency::Latency;
 pub use memory::{Memory, Refusal};
 pub use observed::{Objectives, Observation, Observed, WritesRefused};
 pub use order::election_order;
@@ -64,4 +66,4 @@ pub use risk::{Risk, risks};
 pub use spec::{Home, PlacementSpec, Survive, Unmet};
 pub use step::{Action, Step};
 pub use topology::{Cluster, Health, KeyspaceId, Node, NodeId, RoundTrips};
-pub use what_if::{Broken, Outlook, WhatIf, WriteLatency, predict_write, what_if};
+pub use what_if::{Broken, Outlook, WhatIf, ZoneLatency, what_if};

@@ -55,6 +55,15 @@ impl Memory {
         Some(&auto.home)
     }
 
+    /// Returns whether writes have confirmed or chosen the automatic home. Until then, it moves after a short time.
+    pub fn is_auto_home_settled(&self, keyspace: KeyspaceId) -> bool {
+        let auto = self
+            .keyspaces
+            .get(&keyspace)
+            .and_then(|it| it.auto.as_ref());
+        auto.is_some_and(|auto| auto.is_settled)
+    }
+
     /// Returns a summary of the writes per zone in the last time window, for a keyspace with an automatic home.
     pub fn auto_saw(&self, keyspace: KeyspaceId) -> Option<&str> {
         let auto = self.keyspaces.get(&keyspace)?.auto.as_ref()?;
@@ -64,13 +73,18 @@ impl Memory {
     /// Sets the current home of a keyspace with [`Home::Auto`](crate::Home::Auto). Pass
     /// [`Choice::home`](crate::Choice::home) for a new keyspace, or the value of [`auto_home`](Self::auto_home) from an
     /// earlier planner. Without this call, the leader's zone becomes the home.
-    pub fn restore_auto_home(&mut self, keyspace: KeyspaceId, home: &str, observed: &Observed) {
+    pub fn restore_auto_home(
+        &mut self,
+        keyspace: KeyspaceId,
+        home: &str,
+        is_settled: bool,
+        observed: &Observed,
+    ) {
         let Some(observation) = observed.keyspaces.get(&keyspace) else {
             return;
         };
-        let Cluster { now, policy, .. } = &observed.cluster;
         let writes = &observation.writes_by_zone;
-        let auto = AutoHome::new(home.to_owned(), writes, *now, policy);
+        let auto = AutoHome::new(home.to_owned(), is_settled, writes, &observed.cluster);
         let index = Index::new(&observed.cluster);
         self.record(keyspace, observation, &index).auto = Some(auto);
     }

@@ -406,6 +406,8 @@ impl Planner<'_> {
 }
 
 #[cfg(test)]
+mod distance_tests;
+#[cfg(test)]
 mod tests;
 #[cfg(test)]
 mod voters_tests;

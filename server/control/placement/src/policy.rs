@@ -47,13 +47,22 @@ pub struct Policy {
     pub catch_up_patience: Duration,
     /// The length of the time window in which writes are counted to choose an automatic home. Default: 10 min.
     pub auto_window: Duration,
-    /// The number of consecutive time windows that a zone must dominate to become the automatic home. Default: 3.
+    /// The number of consecutive time windows that must favour a zone before it becomes the automatic home. Default: 3.
     pub auto_windows: u32,
-    /// A zone dominates a time window if its share of the writes exceeds this percentage. Default: 60, because with
-    /// less, a move would slow down about as many writes as it speeds up.
+    /// Among equally fast zones, a time window favours one with more than this percentage of the writes. Default: 60,
+    /// because with less, a move would slow down about as many writes as it speeds up.
     pub auto_share_percent: u64,
     /// A time window with fewer writes counts for no zone, so an idle keyspace keeps its home. Default: 1,000.
     pub auto_writes_min: u64,
+    /// The length of a time window while the first home of a keyspace is chosen between far zones. Default: 10 s.
+    pub first_home_window: Duration,
+    /// Replaces `auto_writes_min` in those short windows. Default: 30.
+    pub first_home_writes_min: u64,
+    /// A zone is a faster home if it saves the writers this time, and a twentieth of their latency. Default: 2 ms,
+    /// which is above the noise of the measurements.
+    pub auto_gain_min: Duration,
+    /// Zones with this round trip are far apart. It is also the least gain for which a voter moves. Default: 10 ms.
+    pub far_round_trip: Duration,
     /// The expected stall of writes after a leader fails. Used only for predictions. Default: 1 s.
     pub failover_expected: Duration,
 }
@@ -79,6 +88,10 @@ impl Default for Policy {
             auto_windows: 3,
             auto_share_percent: 60,
             auto_writes_min: 1_000,
+            first_home_window: Duration::from_secs(10),
+            first_home_writes_min: 30,
+            auto_gain_min: Duration::from_millis(2),
+            far_round_trip: Duration::from_millis(10),
             failover_expected: Duration::from_secs(1),
         }
     }

@@ -17,7 +17,7 @@ pub(crate) fn next_voters(
     observation: &Observation,
     index: &Index<'_>,
 ) -> BTreeSet<NodeId> {
-    let voters = &observation.voters;
+    let (voters, index) = (&observation.voters, &*index.for_spec(&observation.spec));
     let is_short = ideal
         .as_ref()
         .is_none_or(|ideal| ideal.len() < voters.len().min(wanted_count(observation, index)));
@@ -64,7 +64,11 @@ pub(crate) fn next_voters(
 fn wanted_count(observation: &Observation, index: &Index<'_>) -> usize {
     let spec = &observation.spec;
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
-    for (_, node) in index.cluster.candidates() {
+    for (_, node) in index
+        .cluster
+        .candidates()
+        .filter(|(_, it)| spec.allows(&it.zone))
+    {
         *zones.entry(&node.zone).or_default() += 1;
     }
     let can_spread_five = zones.values().map(|nodes| *nodes.min(&2)).sum::<usize>() >= 5;

@@ -92,6 +92,13 @@ pub(crate) fn risks_of(
             "the current nodes cannot satisfy this placement: {unmet}"
         ));
     }
+    let replicas = voters.union(&observation.learners).copied();
+    let outside: Vec<NodeId> = replicas
+        .filter(|node| !observation.spec.allows(index.zone_of(*node)))
+        .collect();
+    if !outside.is_empty() {
+        risks.push(format!("replicas outside its zones: {}", nodes(&outside)));
+    }
     let sick = voters.iter().copied();
     let sick: Vec<NodeId> = sick
         .filter(|node| index.state(*node) == State::Sick)

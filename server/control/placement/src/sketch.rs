@@ -30,6 +30,15 @@ pub(crate) fn cluster(drawn: &str) -> Cluster {
     cluster
 }
 
+/// Sets round trips in milliseconds, from a string such as `"a b 60, a c 80"`.
+pub(crate) fn set_round_trips(cluster: &mut Cluster, drawn: &str) {
+    for link in drawn.split(", ") {
+        let words: Vec<&str> = link.split(' ').collect();
+        let round_trip = millis(words[2].parse().unwrap());
+        cluster.round_trips.set(words[0], words[1], round_trip);
+    }
+}
+
 /// Creates a placement spec from a list such as `"a, b, c"`: the home zone, then the failover zones.
 pub(crate) fn spec(survive: Survive, zones: &str) -> PlacementSpec {
     let mut zones = zones.split(", ").map(str::to_owned);

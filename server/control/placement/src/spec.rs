@@ -11,7 +11,7 @@ use thiserror::Error;
 pub enum Home {
     /// The leader should be in the zone with this name.
     Zone(String),
-    /// The leader should be in the zone that has sent most of the writes for a long time.
+    /// The leader should be in the zone that gives the writers the lowest latency.
     Auto,
 }
 
@@ -43,6 +43,8 @@ pub struct PlacementSpec {
     pub home: Home,
     /// The zones that take over the leadership from the home, in order of preference. Unlisted zones come last.
     pub failover: Vec<String>,
+    /// The zones that may hold replicas. If empty, all may.
+    pub zones: Vec<String>,
     /// The survival goal: the loss of one node, or of one zone.
     pub survive: Survive,
     /// The number of voters: odd, and at least 3. `None` means 3, or 5 for the goal `zone` if the nodes allow it.
@@ -56,9 +58,15 @@ impl PlacementSpec {
             name: name.into(),
             home,
             failover: Vec::new(),
+            zones: Vec::new(),
             survive: Survive::Zone,
             replicas: None,
         }
+    }
+
+    /// Returns whether a zone may hold replicas of the keyspace.
+    pub fn allows(&self, zone: &str) -> bool {
+        self.zones.is_empty() || self.zones.iter().any(|it| it == zone)
     }
 
     /// Returns the configured home zone, or `auto_home` if the home is automatic.
@@ -78,12 +86,22 @@ pub enum Unmet {
     /// The spec names a zone that has no node.
     #[error("{role} names zone {zone}, which has no node; zones with nodes: {}", list(.known))]
     UnknownZone {
-        /// The field of the spec that names the zone: `home` or `failover`.
+        /// The field of the spec that names the zone: `home`, `failover` or `zones`.
         role: &'static str,
         /// The name of the unknown zone.
         zone: String,
         /// All zones that have a node.
         known: Vec<String>,
+    },
+    /// The home or a failover zone may not hold the keyspace.
+    #[error(
+        "{role} names zone {zone}, which is not among the zones of the keyspace; change one of the two settings"
+    )]
+    OutsideZones {
+        /// The field of the spec that names the zone: `home` or `failover`.
+        role: &'static str,
+        /// The name of the zone.
+        zone: String,
     },
     /// A zone appears twice among the home and the failover zones.
     #[error("zone {zone} is named twice in home and failover order; once is enough")]

@@ -69,6 +69,15 @@ impl RoundTrips {
         };
         self.by_zones.get(first)?.get(second).copied()
     }
+
+    /// Returns the longest measured round trip.
+    pub(crate) fn longest(&self) -> Option<Duration> {
+        self.by_zones
+            .values()
+            .flat_map(BTreeMap::values)
+            .max()
+            .copied()
+    }
 }
 
 /// The nodes of the cluster at one moment, and the placement policy.

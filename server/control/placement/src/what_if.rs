@@ -1,15 +1,4 @@
-//! Predicts how the loss of zones or nodes would affect each keyspace: its leader, its write latency and its
-//! objectives.
-//!
-//! A write takes one round trip from the client to the leader, and one from the leader to the nearest quorum:
-//!
-//! ```text
-//!   client ──▶ leader ──▶ nearest voters until a majority has it
-//!          ◀──        ◀──
-//! ```
-//!
-//! Disks and queues are ignored, so the prediction is a lower bound. A round trip within a zone counts as zero if it
-//! was never measured, such as in a zone with one node.
+//! Predicts how the loss of zones or nodes would affect each keyspace: its leader, its latency and its objectives.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,8 +6,9 @@ use std::{
 };
 
 use crate::{
-    KeyspaceId, NodeId, Observation, Observed, RoundTrips, election_order,
+    KeyspaceId, NodeId, Observation, Observed, election_order,
     index::{Index, State},
+    latency::{Latency, predict},
     quorum::{is_fit, majority, working_voters},
 };
 
@@ -42,8 +32,8 @@ pub struct Outlook {
     pub voters_left: BTreeSet<NodeId>,
     /// The number of voters that form a quorum.
     pub quorum: usize,
-    /// The predicted write latency for a client in each zone that has a node.
-    pub write_latency: BTreeMap<String, WriteLatency>,
+    /// The predicted latency for a client in each zone that has a node.
+    pub latencies: BTreeMap<String, ZoneLatency>,
     /// The guarantees and objectives that the loss would violate.
     pub broken: Vec<Broken>,
 }
@@ -55,14 +45,14 @@ impl Outlook {
     }
 }
 
-/// The predicted latency of a write. A value is `None` without a leader or a quorum, or if a round trip was never
+/// The predicted latency from one zone. A value is `None` without a leader or a quorum, or if a round trip was never
 /// measured.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WriteLatency {
+pub struct ZoneLatency {
     /// The latency before the loss of zones or nodes.
-    pub now: Option<Duration>,
+    pub now: Option<Latency>,
     /// The latency after the loss of zones or nodes.
-    pub then: Option<Duration>,
+    pub then: Option<Latency>,
 }
 
 /// A guarantee or objective that a loss of zones or nodes would violate.
@@ -168,12 +158,11 @@ fn outlook(
         now.filter(|leader| left.contains(leader))
             .or_else(|| successor(index, keyspace, observation, &voters, &left))
     };
-    let round_trips = &index.cluster.round_trips;
     let latency = |leader: Option<NodeId>, answering: &BTreeSet<NodeId>, zone: &str| {
-        predict_write(leader?, &voters, answering, zone, round_trips)
+        predict(index, leader?, voters.len(), answering, zone)
     };
-    let write_latency = index.zones.iter().map(|zone| {
-        let latency = WriteLatency {
+    let latencies = index.zones.iter().map(|zone| {
+        let latency = ZoneLatency {
             now: latency(now, &answering, zone.name),
             then: latency(then, &left, zone.name),
         };
@@ -184,7 +173,7 @@ fn outlook(
         leader_now: now,
         leader_then: then,
         quorum,
-        write_latency: write_latency.collect(),
+        latencies: latencies.collect(),
         broken: broken(index, observation, then),
         voters_left: left,
     }
@@ -237,36 +226,6 @@ fn broken(index: &Index<'_>, observation: &Observation, then: Option<NodeId>) ->
         broken.push(Broken::Rpo { objective });
     }
     broken
-}
-
-/// Predicts the latency of a write from `client_zone`: the round trip to the leader, plus the leader's round trip to
-/// the nearest quorum.
-///
-/// `voters` maps each voter to its zone. `answering` lists the voters that are up, including the leader. Returns `None`
-/// if they are no quorum, or if a needed round trip was never measured.
-pub fn predict_write(
-    leader: NodeId,
-    voters: &BTreeMap<NodeId, String>,
-    answering: &BTreeSet<NodeId>,
-    client_zone: &str,
-    round_trips: &RoundTrips,
-) -> Option<Duration> {
-    let home = voters.get(&leader)?;
-    let between = |one: &str, other: &str| {
-        let within = (one == other).then_some(Duration::ZERO);
-        round_trips.between(one, other).or(within)
-    };
-    let to_leader = between(client_zone, home)?;
-    let others = voters.iter();
-    let others = others.filter(|(node, _)| **node != leader && answering.contains(node));
-    let mut away: Vec<Option<Duration>> = others.map(|(_, zone)| between(home, zone)).collect();
-    // Unmeasured round trips sort last, because they cannot be assumed to be short.
-    away.sort_by_key(|away| (away.is_none(), *away));
-    let to_quorum = match majority(voters.len()) - 1 {
-        0 => Duration::ZERO,
-        needed => (*away.get(needed - 1)?)?,
-    };
-    Some(to_leader + to_quorum)
 }
 
 #[cfg(test)]

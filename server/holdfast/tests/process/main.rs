@@ -19,6 +19,7 @@ mod data_directory;
 mod deadlines;
 mod detector;
 mod diagnostics;
+mod distance;
 mod docs;
 mod each_file;
 mod elsewhere;

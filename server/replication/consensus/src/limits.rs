@@ -45,6 +45,8 @@ pub const DISTANT_ROUND_TRIP_MIN: Duration = Duration::from_millis(1);
 pub const NOTICE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Longest wait of a read for the nearest quorum, plus two round trips. At the bound: it asks the leader.
 pub const QUORUM_READ_WAIT_MAX: Duration = Duration::from_millis(50);
+/// After the nearest quorum has failed to confirm a read, reads go straight to the leader for this long.
+pub const QUORUM_READ_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Replaces [`ENTRY_LINGER_IN_FLIGHT_MIN`] between distant voters, where even a light load keeps many commands in flight.
 pub const ENTRY_LINGER_DISTANT_IN_FLIGHT_MIN: usize = 128;
 
@@ -104,6 +106,8 @@ pub const APPEND_BYTES_MAX: u64 = 4 * MIB;
 /// How often the timeout for a peer's acknowledgement of entries doubles after consecutive timeouts. A link must carry
 /// the largest append message within the longest timeout.
 pub const APPEND_SILENCES_DOUBLED_MAX: u32 = 3;
+/// The most timeouts that are added to the wait for an acknowledgement while data still reaches the peer.
+pub const APPEND_SILENCES_WITH_PROGRESS_MAX: u32 = 8;
 /// First pause before an unreachable peer is tried again. Each further pause doubles.
 pub const PEER_RETRY_MIN: Duration = Duration::from_millis(40);
 /// Longest pause before an unreachable peer is tried again. A peer that returns is found within it.

@@ -110,6 +110,7 @@ fn take(
         match field.as_str() {
             "home" => settings.home.clone_from(&given.home),
             "failover" => settings.failover.clone_from(&given.failover),
+            "zones" => settings.zones.clone_from(&given.zones),
             "survive" => settings.survive = given.survive,
             "replicas" => settings.replicas = given.replicas,
             "owner" => settings.owner.clone_from(&given.owner),
@@ -126,7 +127,7 @@ fn take(
                 let other = placement_spec::beginning(other);
                 return Err(format!(
                     "fields: {other} is not one of home, failover, survive, replicas, owner, rto_ms, rpo_ms, \
-                     availability_ppm, latency, bytes_max, requests_per_second_max, auto_compaction"
+                     availability_ppm, latency, bytes_max, requests_per_second_max, auto_compaction, zones"
                 ));
             }
         }

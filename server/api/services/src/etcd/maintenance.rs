@@ -221,6 +221,8 @@ impl Maintenance for MaintenanceService {
     async fn defragment(&self, request: Request<DefragmentRequest>) -> Reply<DefragmentResponse> {
         let replica = self.replica(&request).await?;
         if let Ok(group) = &replica {
+            // Another node may have answered the compaction before this one has applied it.
+            self.context.leader(group).await;
             let compacted = group.read().0.revisions.compact;
             let _ =
                 tokio::time::timeout(limits::DEFRAGMENT_WAIT_MAX, group.collected_to(compacted))

@@ -26,6 +26,8 @@ pub(super) struct Found {
     keyspace: Keyspace,
     /// Describes the writes that led to the choice, for the placement history.
     saw: String,
+    /// Writes have confirmed or chosen the zone.
+    is_settled: bool,
 }
 
 /// Copies the recorded home zones into the planner's `memory`, for keyspaces that have none there.
@@ -34,7 +36,7 @@ pub(super) fn restore(registry: &Contents, observed: &Observed, memory: &mut Mem
     for keyspace in follow_writes(registry, observed) {
         let (id, home) = (keyspace.group_id, keyspace.found_home.as_str());
         if zones.contains(home) && memory.auto_home(id).is_none() {
-            memory.restore_auto_home(id, home, observed);
+            memory.restore_auto_home(id, home, registry.settled_homes.contains(&id), observed);
         }
     }
 }
@@ -44,13 +46,17 @@ pub(super) fn found(registry: &Contents, observed: &Observed, memory: &Memory) -
     let found = follow_writes(registry, observed).filter_map(|keyspace| {
         let id = keyspace.group_id;
         let home = memory.auto_home(id)?;
-        (keyspace.found_home != home).then(|| Found {
-            keyspace: Keyspace {
-                found_home: home.to_owned(),
-                ..keyspace.clone()
-            },
-            saw: memory.auto_saw(id).unwrap_or_default().to_owned(),
-        })
+        let is_settled = memory.is_auto_home_settled(id);
+        registry
+            .lacks_home(&keyspace.name, home, is_settled)
+            .then(|| Found {
+                is_settled,
+                keyspace: Keyspace {
+                    found_home: home.to_owned(),
+                    ..keyspace.clone()
+                },
+                saw: memory.auto_saw(id).unwrap_or_default().to_owned(),
+            })
     });
     found.collect()
 }
@@ -94,10 +100,19 @@ impl Writer {
 impl Controller {
     /// Writes the chosen home zones to the registry and the placement history, unless they are already recorded.
     async fn write_homes(&self, system: &Arc<Group>, found: Vec<Found>) {
-        for Found { keyspace, saw } in found {
+        for Found {
+            keyspace,
+            saw,
+            is_settled,
+        } in found
+        {
             let (name, home) = (&keyspace.name, &keyspace.found_home);
             let deadline = Instant::now() + WRITTEN_WITHIN;
-            match self.registry.write_home(&keyspace, deadline).await {
+            match self
+                .registry
+                .write_home(&keyspace, is_settled, deadline)
+                .await
+            {
                 Ok(true) => {
                     let action = format!("make {home} its home");
                     placement_history::write(system, name, &action, &saw, String::new()).await;

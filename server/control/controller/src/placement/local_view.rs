@@ -132,7 +132,16 @@ pub(super) fn explanation(
         });
         voters.collect()
     };
+    let latencies = explained
+        .latencies
+        .into_iter()
+        .map(|(zone, it)| v1::ZoneLatency {
+            zone,
+            write_us: micros(it.write),
+            read_us: micros(it.read),
+        });
     Some(v1::Explanation {
+        latencies: latencies.collect(),
         keyspace: explained.name,
         group_id: explained.keyspace,
         owner: String::new(),

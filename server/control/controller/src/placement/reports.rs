@@ -343,11 +343,11 @@ fn distances(cluster: &Cluster) -> Vec<ZoneDistance> {
 }
 
 fn outlook_of(keyspace: &Keyspace, outlook: Outlook) -> KeyspaceOutlook {
-    let writes = outlook.write_latency.into_iter();
+    let writes = outlook.latencies.into_iter();
     let writes = writes.map(|(zone, latency)| WriteOutlook {
         zone,
-        now_us: latency.now.map(micros),
-        then_us: latency.then.map(micros),
+        now_us: latency.now.map(|it| micros(it.write)),
+        then_us: latency.then.map(|it| micros(it.write)),
     });
     KeyspaceOutlook {
         name: outlook.name,

@@ -130,28 +130,36 @@ pub(crate) fn next_chore(
 }
 
 impl Controller {
-    /// Writes the records that a new cluster lacks: the roster, and `default` once the members have changed.
+    /// Writes the records that a new cluster lacks: the roster, and `default` once it needs placement. That is at the
+    /// founding if the nodes are far apart, and otherwise after the first change of the members.
     pub(super) async fn write_missing_records(&self, registry: &Contents) {
         let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
         let roster = self.registry.members.now();
-        let written = if registry.roster.is_none() && roster.has_feature(features::MEMBERS) {
-            self.registry
-                .write_roster((*roster).clone(), 0, deadline)
-                .await
-                .map(drop)
-        } else if roster.has_changed
-            && registry
-                .keyspaces
-                .get(DEFAULT)
-                .is_some_and(|default| !is_placed(default))
-        {
-            self.registry
+        let is_new = registry.roster.is_none() && roster.has_feature(features::MEMBERS);
+        let is_spread = || {
+            let far = self.observer.cluster().policy.far_round_trip;
+            let round_trips = self.observer.reporter.round_trips();
+            round_trips.iter().any(|(_, times)| times.floor >= far)
+        };
+        let is_unplaced = registry
+            .keyspaces
+            .get(DEFAULT)
+            .is_some_and(|it| !is_placed(it));
+        let mut written = Ok(());
+        if is_unplaced && (roster.has_changed || (is_new && is_spread())) {
+            written = self
+                .registry
                 .alter(DEFAULT, |_, _| Ok(()), deadline)
                 .await
-                .map(drop)
-        } else {
-            Ok(())
-        };
+                .map(drop);
+        }
+        if is_new && written.is_ok() {
+            written = self
+                .registry
+                .write_roster((*roster).clone(), 0, deadline)
+                .await
+                .map(drop);
+        }
         if let Err(error) = written {
             tracing::debug!(%error, "a record of the system keyspace is not written yet");
         }

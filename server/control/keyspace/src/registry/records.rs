@@ -20,7 +20,7 @@ pub(super) mod backup;
 mod compaction;
 mod recovery;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use holdfast_consensus::{
@@ -77,6 +77,9 @@ pub struct Contents {
     pub roster: Option<(Roster, i64)>,
     /// The alarms that were raised by hand, and the revision at which they were written, by group.
     pub alarms: BTreeMap<GroupId, (Vec<AlarmMember>, i64)>,
+    /// The groups whose automatic home was recorded more than once. The first record is a guess, and writes cause each
+    /// later one.
+    pub settled_homes: BTreeSet<GroupId>,
     /// When automatic actions resume, in milliseconds since 1970.
     pub(crate) paused_until_ms: u64,
     /// Automatic home zones by group. They are held here during decoding, until the keyspace's record is read.
@@ -91,6 +94,13 @@ impl Contents {
     /// Returns the group id for the next new keyspace.
     pub fn next_group(&self) -> GroupId {
         self.next_group.0
+    }
+
+    /// Returns whether the record of a keyspace's automatic home must be written to say this.
+    pub fn lacks_home(&self, name: &str, home: &str, is_settled: bool) -> bool {
+        self.keyspaces.get(name).is_some_and(|it| {
+            it.found_home != home || (is_settled && !self.settled_homes.contains(&it.group_id))
+        })
     }
 
     /// Reads the registry from a view of `system`. `members` are the voters of `default` if it has no record.
@@ -198,6 +208,7 @@ impl Contents {
             let home = String::from_utf8(kv.value.to_vec());
             let home = home.map_err(|e| damaged(e.to_string()))?;
             self.homes.insert(id, home);
+            self.settled_homes.extend((kv.version > 1).then_some(id));
         } else if let Some(id) = key.strip_prefix(compaction::PREFIX) {
             let id = id.parse().map_err(|_| damaged("no number".to_owned()))?;
             self.compactions.insert(id, decode(kv)?);

@@ -12,6 +12,8 @@ pub const RESTORE: &str = "restore";
 pub const REPLACE: &str = "replace";
 /// The feature that allows giving a user a default keyspace.
 pub const USER_KEYSPACES: &str = "user-keyspaces";
+/// The feature that allows limiting a keyspace to some zones. An older placement controller would ignore that limit.
+pub const KEYSPACE_ZONES: &str = "keyspace-zones";
 
 /// The cluster has used authentication. The first `auth enable` sets it, so it is not in [`ALL`].
 ///
@@ -27,6 +29,10 @@ pub const ALL: &[(&str, &str)] = &[
         "a keyspace serves until a restore has loaded its replacement",
     ),
     (USER_KEYSPACES, "a user can have a default keyspace"),
+    (
+        KEYSPACE_ZONES,
+        "a keyspace can name the zones that may hold its data",
+    ),
 ];
 
 /// The state machine version of the last release without the feature `restore`.

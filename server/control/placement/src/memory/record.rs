@@ -302,22 +302,29 @@ impl Record {
         observation: &Observation,
         index: &Index<'_>,
     ) {
-        let Cluster { now, policy, .. } = index.cluster;
-        let writes = &observation.writes_by_zone;
-        if observation.spec.home != Home::Auto {
-            self.auto = None;
+        let (spec, writes) = (&observation.spec, &observation.writes_by_zone);
+        let known = self.auto.take().filter(|auto| spec.allows(&auto.home));
+        if spec.home != Home::Auto {
             return;
         }
-        if let Some(auto) = &mut self.auto {
-            let may_be_home = |zone: &str| index.usable_zones().any(|usable| usable == zone);
-            auto.update(writes, *now, policy, may_be_home);
+        let index = &*index.for_spec(spec);
+        if let Some(mut auto) = known {
+            auto.update(writes, index.cluster, |writes| {
+                let latency = |home| {
+                    let mut input = self.choice_input(keyspace, observation, &observation.voters);
+                    input.home = Some(home);
+                    input.mean_write_latency(index, writes)
+                };
+                index.usable_zones().map(|it| (it, latency(it))).collect()
+            });
+            self.auto = Some(auto);
             return;
         }
         // The leader's zone is the first home, until the write statistics select another zone.
         let led = observation.leader.map(|leader| index.zone_of(leader));
-        let home = led.filter(|zone| !zone.is_empty());
+        let home = led.filter(|zone| !zone.is_empty() && spec.allows(zone));
         if let Some(home) = home.or_else(|| hashed_home(index, keyspace)) {
-            self.auto = Some(AutoHome::new(home.to_owned(), writes, *now, policy));
+            self.auto = Some(AutoHome::new(home.to_owned(), false, writes, index.cluster));
         }
     }
 

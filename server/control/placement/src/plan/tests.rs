@@ -248,7 +248,9 @@ fn an_automatic_home_that_was_found_survives_the_planner() {
         PlacementSpec::new("orders", Home::Auto),
         &[1, 2, 4, 5, 7],
     );
-    world.memory.restore_auto_home(7, "b", &world.observed);
+    world
+        .memory
+        .restore_auto_home(7, "b", true, &world.observed);
     world.run(secs(60));
     assert_eq!(world.memory.auto_home(7), Some("b"));
     assert!([4, 5].contains(&world.seen(7).leader.unwrap()));

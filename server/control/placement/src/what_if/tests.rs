@@ -1,6 +1,6 @@
 use super::*;
 use crate::{
-    Objectives, Survive,
+    Objectives, RoundTrips, Survive,
     sketch::{World, millis, spec},
 };
 
@@ -22,15 +22,24 @@ fn lost(world: &World, zones: &[&str], nodes: &[NodeId]) -> Outlook {
     what_if(&world.observed, &zones, &nodes).keyspaces[&7].clone()
 }
 
+fn write(latency: Option<Latency>) -> Option<Duration> {
+    Some(latency?.write)
+}
+
 #[test]
-fn a_write_costs_the_way_to_the_leader_and_on_to_the_nearest_quorum() {
+fn a_write_costs_the_way_to_the_leader_and_back_through_a_quorum() {
     let world = far_apart();
     let outlook = lost(&world, &[], &[]);
     assert_eq!(outlook.leader_then, Some(1));
     // Node 2 answers after 1 ms, node 3 after 20 ms: three of five.
-    assert_eq!(outlook.write_latency["a"].now, Some(millis(1 + 20)));
-    assert_eq!(outlook.write_latency["b"].now, Some(millis(20 + 20)));
-    assert_eq!(outlook.write_latency["c"].then, Some(millis(70 + 20)));
+    assert_eq!(write(outlook.latencies["a"].now), Some(millis(1 + 20)));
+    // The third copy is one hop within a zone away.
+    let hop = millis(1) / 2;
+    assert_eq!(
+        write(outlook.latencies["b"].now),
+        Some(millis(1 + 20) + hop)
+    );
+    assert_eq!(write(outlook.latencies["c"].then), Some(millis(70)));
     assert_eq!(outlook.broken, []);
 }
 
@@ -45,7 +54,7 @@ fn the_loss_of_home_moves_leadership_along_the_order_and_writes_become_slower() 
         "{outlook:?}"
     );
     assert_eq!(outlook.voters_left, [3, 4, 5].into());
-    assert_eq!(outlook.write_latency["b"].then, Some(millis(1 + 50)));
+    assert_eq!(write(outlook.latencies["b"].then), Some(millis(1 + 50)));
     let expected = Some(Duration::from_secs(1));
     let objective = millis(500);
     assert_eq!(
@@ -82,7 +91,7 @@ fn without_a_quorum_there_is_no_leader_and_every_objective_breaks() {
     let outlook = lost(&world, &["a"], &[5]);
     assert!(!outlook.has_quorum());
     assert_eq!(outlook.leader_then, None);
-    assert_eq!(outlook.write_latency["b"].then, None);
+    assert_eq!(write(outlook.latencies["b"].then), None);
     let texts: Vec<String> = outlook.broken.iter().map(Broken::to_string).collect();
     assert_eq!(
         texts,
@@ -108,10 +117,10 @@ fn what_was_never_measured_is_not_predicted() {
     world.observed.cluster.round_trips = RoundTrips::default();
     world.observed.cluster.round_trips.set("a", "b", millis(20));
     let outlook = lost(&world, &[], &[]);
-    assert_eq!(outlook.write_latency["c"].now, None);
-    assert_eq!(outlook.write_latency["b"].now, Some(millis(20 + 20)));
+    assert_eq!(write(outlook.latencies["c"].now), None);
+    assert_eq!(write(outlook.latencies["b"].now), Some(millis(20)));
     // An unmeasured round trip within a zone counts as zero. Nodes 1 and 2 share a zone.
-    assert_eq!(outlook.write_latency["a"].now, Some(millis(20)));
+    assert_eq!(write(outlook.latencies["a"].now), Some(millis(20)));
 }
 
 #[test]

@@ -152,7 +152,12 @@ impl Sim {
             let before = std::mem::take(&mut self.memory);
             for id in self.writers.keys() {
                 if let Some(home) = before.auto_home(*id) {
-                    self.memory.restore_auto_home(*id, home, &self.observed);
+                    self.memory.restore_auto_home(
+                        *id,
+                        home,
+                        before.is_auto_home_settled(*id),
+                        &self.observed,
+                    );
                 }
             }
         }

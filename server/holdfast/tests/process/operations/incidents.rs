@@ -6,14 +6,13 @@ use std::{
 };
 
 use holdfast_client::{Client, proto::v1::Incident};
-use holdfast_links::{LinkFault, LinkState, carry};
-use holdfast_server::config::PeerRoute;
+use holdfast_links::{LinkFault, LinkState};
 use holdfast_testing::wait::holds_in;
-use rand::{SeedableRng, rngs::StdRng};
-use tokio::net::TcpListener;
+use rand::rngs::StdRng;
 
-use super::dev::{command, local, output};
+use super::dev::{command, output};
 use crate::{
+    distance::route_through,
     harness::{Cluster, PATIENCE, run, run_alone, until},
     protocol::requests::put_request,
 };
@@ -90,25 +89,9 @@ fn a_lost_quorum_is_shown_while_it_lasts_and_reported_afterwards() {
 /// Starts three nodes with node 1 as the leader. If `has_link`, node 1 reaches the others through the returned link.
 async fn start(rng: &mut StdRng, has_link: bool) -> (Cluster, Arc<LinkState>) {
     let (mut cluster, link) = (Cluster::down(rng, |_| {}), Arc::new(LinkState::default()));
-    for (from, to) in [(1, 2), (1, 3), (2, 1), (3, 1)]
-        .into_iter()
-        .filter(|_| has_link)
-    {
-        let (socket, link) = (TcpListener::bind(local(0)).await.unwrap(), link.clone());
-        let url = format!("http://{}", socket.local_addr().unwrap());
-        let route = PeerRoute { id: to, url };
-        cluster
-            .node_mut(from)
-            .configure(|it| it.node.peer_routes.push(route.clone()));
-        let target = cluster.node(to).config.node.peer_addr;
-        tokio::spawn(async move {
-            while let Ok((opener, _)) = socket.accept().await {
-                let link = link.clone();
-                tokio::spawn(async move {
-                    carry(opener, target, &link, &link, StdRng::seed_from_u64(0)).await
-                });
-            }
-        });
+    if has_link {
+        route_through(&mut cluster, 1, 2, &link).await;
+        route_through(&mut cluster, 1, 3, &link).await;
     }
     cluster.start_all_and_wait().await;
     cluster.make_leader(1).await;

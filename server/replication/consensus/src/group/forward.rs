@@ -30,7 +30,10 @@ impl Group {
                 self.raft.handle_synced(&notice);
                 return peer::ForwardReply { id, reply: None };
             }
-            None => error(Kind::Stopped, None, "the request names no operation"),
+            // The transport has decompressed every command that is intact.
+            None | Some(forward::Request::Lz4Command(_)) => {
+                error(Kind::Stopped, None, "the request names no operation")
+            }
         };
         peer::ForwardReply {
             id,

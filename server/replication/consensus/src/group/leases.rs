@@ -38,7 +38,8 @@
 //! - A revocation deletes all keys of the lease in one revision.
 //! - A lease is reported as expired only after its revocation is committed. So no later leader revives it.
 //!   The exception is a lease that a restore has marked as not renewable: its keep-alives fail while it still exists.
-//! - A follower only forwards keep-alives. Its own disk and state can lag without harm to a lease.
+//! - A follower only forwards keep-alives. Its own disk and state can lag without harm to a lease, while the other
+//!   voters can still commit.
 
 mod deadlines;
 pub(super) mod expiry;

@@ -16,8 +16,10 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use holdfast_proto::peer;
 
 use super::Group;
+use crate::{limits, raft::Voters};
 
 impl Group {
     /// Waits until the local state has every write that was acknowledged before this call, and returns its index.
@@ -25,6 +27,13 @@ impl Group {
     pub(super) async fn read_from_nearest_quorum(&self) -> Option<u64> {
         let (own, voters) = self.raft.log_report().await?;
         let voters = voters.filter(|voters| voters.contains(&self.node_id))?;
+        let wait = limits::QUORUM_READ_WAIT_MAX + 2 * self.raft.round_trip();
+        tokio::time::timeout(wait, self.catch_up_with(&voters, own))
+            .await
+            .ok()?
+    }
+
+    async fn catch_up_with(&self, voters: &Voters, own: peer::Vouched) -> Option<u64> {
         let others = voters.iter().copied().filter(|it| *it != self.node_id);
         let ask =
             |voter| async move { (voter, self.read_confirmation.request_report(voter).await) };

@@ -35,6 +35,8 @@ pub(super) struct Confirmation {
     given: Option<Instant>,
     /// When the last read began that the nearest quorum has confirmed. The leader was not in doubt then.
     quorum_read: Option<Instant>,
+    /// Until then, reads skip the nearest quorum.
+    quorum_reads_resume: Option<Instant>,
     /// Since when all read-index requests have been without success.
     unconfirmed_since: Option<Instant>,
     /// When the regular poll of the leader began. The poll confirms the quorum even without reads.
@@ -223,13 +225,15 @@ impl Group {
     async fn read_nearby(&self) -> bool {
         // Health checks use reads to test the leader, so a leader that is in doubt must be asked.
         let follows = self.serving_leader().is_some_and(|it| !self.leads(it));
-        if !follows || self.seems_leaderless() {
+        let asked = Instant::now();
+        let is_paused = self.confirmation.lock().quorum_reads_resume > Some(asked);
+        if !follows || is_paused || self.seems_leaderless() {
             return false;
         }
-        let asked = Instant::now();
-        let wait = limits::QUORUM_READ_WAIT_MAX + 2 * self.raft.round_trip();
-        let Ok(Some(index)) = tokio::time::timeout(wait, self.read_from_nearest_quorum()).await
-        else {
+        let Some(index) = self.read_from_nearest_quorum().await else {
+            // The cause tends to last, for example voters of an older version.
+            let resume = Instant::now() + limits::QUORUM_READ_RETRY_AFTER;
+            self.confirmation.lock().quorum_reads_resume = Some(resume);
             return false;
         };
         self.learn_read_index(index, asked);

@@ -15,6 +15,9 @@
 //! while the node keeps its data. Votes only rise. Within one term, a follower's log never ends before an index that
 //! it has matched, because only a leader of another term could truncate it. A leader truncates nothing in its own
 //! term.
+//!
+//! A follower that commits by itself answers its client before its acknowledgement reaches the leader. If that
+//! acknowledgement is lost too, no node can notice that the follower's log has later lost just these entries.
 
 use std::collections::BTreeMap;
 

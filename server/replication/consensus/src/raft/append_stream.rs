@@ -11,7 +11,7 @@
 //! ```
 //!
 //! - **Silence** is the time in which a request waits and no answer arrives. Every answer resets it, however many
-//!   requests wait. So a slow peer does not count as silent.
+//!   requests wait. So a slow peer does not count as silent. Nor does a peer that still receives data, up to a limit.
 //! - After a silence, openraft starts again. It sends a snapshot if the entries that the peer needs are purged. The
 //!   allowed silence doubles each time in a row, up to [`limits::APPEND_SILENCES_DOUBLED_MAX`] times. So a peer
 //!   behind a slow link finally receives even a large request.
@@ -37,7 +37,7 @@ use tokio::time::{Instant, Sleep};
 
 use super::{
     snapshot_transfers::Sending,
-    transport::{BoxStream, PeerTransport, TransportError},
+    transport::{BoxStream, PeerTransport, Progress, TransportError},
     type_config::{GroupId, NodeId},
 };
 use crate::limits;
@@ -66,6 +66,16 @@ impl Silences {
     fn allowed(&self) -> Duration {
         let doubled = self.in_a_row.load(Ordering::Relaxed);
         self.first * 2_u32.pow(doubled.min(limits::APPEND_SILENCES_DOUBLED_MAX))
+    }
+
+    /// Returns when to give up on an answer that is awaited since `since`.
+    fn due(&self, since: Instant, progress: &Progress) -> Instant {
+        // The data may be that of other groups, so it must not extend the wait forever.
+        let latest = since + self.allowed() * limits::APPEND_SILENCES_WITH_PROGRESS_MAX;
+        progress
+            .latest()
+            .map_or(since, |at| at.clamp(since, latest))
+            + self.allowed()
     }
 
     fn end(&self) {
@@ -125,16 +135,23 @@ pub(super) async fn open(
             answers: None,
         }),
     });
-    let opening = transport.append(silences.to, Box::pin(Requests(flow.clone())));
-    let opened = match tokio::time::timeout(silences.allowed(), opening).await {
-        Ok(opened) => opened,
-        Err(_) => Err(silences.give_up()),
+    // The peer accepts the stream only after the whole first request has arrived.
+    let mut opening = transport.append(silences.to, Box::pin(Requests(flow.clone())));
+    let (since, progress) = (Instant::now(), transport.append_progress(silences.to));
+    let opened = loop {
+        let due = silences.due(since, &progress);
+        match tokio::time::timeout_at(due, &mut opening).await {
+            Ok(opened) => break opened,
+            Err(_) if silences.due(since, &progress) > due => {}
+            Err(_) => break Err(silences.give_up()),
+        }
     };
     match opened {
         Ok(answers) => Ok(Answers {
             answers,
             timer: Box::pin(tokio::time::sleep(silences.allowed())),
             silences,
+            progress,
             flow,
         }),
         Err(e) => {
@@ -243,6 +260,7 @@ impl Stream for Requests {
 pub(super) struct Answers {
     answers: BoxStream<Result<peer::AppendResponse, TransportError>>,
     silences: Silences,
+    progress: Arc<Progress>,
     flow: Arc<Flow>,
     timer: Pin<Box<Sleep>>,
 }
@@ -274,7 +292,7 @@ impl Stream for Answers {
                 return Poll::Ready(Some(Err(self.silences.leave_behind())));
             }
         };
-        let due = since + self.silences.allowed();
+        let due = self.silences.due(since, &self.progress);
         if self.timer.deadline() != due {
             self.timer.as_mut().reset(due);
         }

@@ -147,8 +147,12 @@ impl RaftGroup {
         }
         let entry = proven(me, &facts.vote, &voters_of(membership), &positions);
         if me != leader && entry > facts.committed {
-            // This fails only if the group has stopped.
-            let _ = self.commit_from_log(facts.vote, entry).await;
+            // openraft commits at once, but answers only after its pending syncs. The next notice must not wait for them.
+            let group = self.clone();
+            holdfast_host::task::spawn(async move {
+                // This fails only if the group has stopped.
+                let _ = group.commit_from_log(facts.vote, entry).await;
+            });
         }
     }
 

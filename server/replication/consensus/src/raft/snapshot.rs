@@ -447,6 +447,7 @@ impl ChunkWriter<'_> {
             crc32c: crc32c::crc32c(&data),
             data,
             last,
+            is_lz4: false,
         };
         self.seq += 1;
         self.tx

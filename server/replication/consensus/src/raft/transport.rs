@@ -4,10 +4,12 @@
 //! by itself, uses separate channels for snapshots and replication, and merges the heartbeats of many groups into one
 //! message.
 
-use std::{future::Future, pin::Pin, time::Duration};
+use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use futures_util::Stream;
 use holdfast_proto::peer;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::type_config::NodeId;
 
@@ -52,6 +54,25 @@ pub enum TransportError {
     },
 }
 
+/// Tells whether data is still reaching a peer. On a thin link, a large message takes long to be answered.
+#[derive(Debug, Default)]
+pub struct Progress(Mutex<(u64, Option<Instant>)>);
+
+impl Progress {
+    /// Records the peer's count of the bytes that have arrived.
+    pub fn report(&self, bytes: u64) {
+        let mut known = self.0.lock();
+        if known.0 != bytes {
+            *known = (bytes, Some(Instant::now()));
+        }
+    }
+
+    /// Returns when the count last changed.
+    pub fn latest(&self) -> Option<Instant> {
+        self.0.lock().1
+    }
+}
+
 /// Sends Raft messages and forwarded requests to other nodes.
 pub trait PeerTransport: Send + Sync + 'static {
     /// Sends a RequestVote or Pre-Vote message.
@@ -84,6 +105,11 @@ pub trait PeerTransport: Send + Sync + 'static {
         to: NodeId,
         requests: BoxStream<peer::AppendRequest>,
     ) -> BoxFuture<Result<BoxStream<Result<peer::AppendResponse, TransportError>>, TransportError>>;
+
+    /// Returns the progress of the append streams to a node, for all groups together.
+    fn append_progress(&self, _to: NodeId) -> Arc<Progress> {
+        Arc::default()
+    }
 
     /// Sends one heartbeat. The transport merges concurrent heartbeats of different groups into one message.
     fn heartbeat(

@@ -256,6 +256,7 @@ fn run(steps: &[Step], limits: Limits) {
                 };
                 let client_id = client.map(|client| vec![client]).unwrap_or_default().into();
                 let command = Command {
+                    ticket: None,
                     client_id,
                     request_seq,
                     retried,

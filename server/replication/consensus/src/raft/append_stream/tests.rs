@@ -209,3 +209,15 @@ async fn the_log_of_a_leader_is_purged_beside_a_peer_that_confirms_nothing() {
     .await;
     raft.shutdown().await;
 }
+
+#[test]
+fn data_that_still_arrives_extends_the_wait_up_to_a_limit() {
+    let (allowed, progress) = (Duration::from_secs(1), Progress::default());
+    let silences = Silences::new(1, SILENT, allowed);
+    progress.report(7);
+    let at = progress.latest().unwrap();
+    progress.report(7);
+    assert_eq!(silences.due(at + allowed, &progress), at + 2 * allowed);
+    assert_eq!(silences.due(at - 5 * allowed, &progress), at + allowed);
+    assert_eq!(silences.due(at - 9 * allowed, &progress), at);
+}

@@ -71,6 +71,7 @@ impl Runner {
     ) -> Result<String> {
         let client = args.take_key("client").unwrap_or_default();
         let command = command::Command {
+            ticket: None,
             client_id: client.as_bytes().to_vec().into(),
             request_seq: requests::number(args, "seq")?.try_into()?,
             retried: tags.contains("retried"),

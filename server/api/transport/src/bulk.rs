@@ -1,0 +1,141 @@
+//! Connections for entries and snapshots. They stay open on a thin link, as long as their data arrives.
+//!
+//! A ping waits behind the data of its own connection, for many seconds on a thin link. So a late answer proves
+//! nothing. Instead, the peer reports on another connection how many bytes have arrived (`leader_poll.rs`). A
+//! connection is closed when it is silent and that number stands still.
+
+use std::{
+    io::{self, IoSlice},
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use holdfast_consensus::raft::transport::Progress;
+use holdfast_tls::Dialer;
+use hyper_util::rt::TokioIo;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::{Instant, Interval, MissedTickBehavior, interval},
+};
+use tonic::transport::{Channel, Endpoint};
+use tower::ServiceExt;
+
+use crate::limits;
+
+/// Creates a channel that connects on first use. `progress` has the peer's reports about it.
+pub(super) fn channel(dialer: &Dialer, endpoint: &Endpoint, progress: Arc<Progress>) -> Channel {
+    // Pings are still sent, so that a healthy idle connection is not silent.
+    let endpoint = endpoint
+        .clone()
+        .keep_alive_timeout(limits::BULK_PING_WAIT_MAX);
+    let watch = move |connection| TokioIo::new(Watched::new(connection, progress.clone()));
+    endpoint.connect_with_connector_lazy(dialer.connector(&endpoint).map_response(watch))
+}
+
+/// A connection whose reads fail after a time without input and without progress.
+struct Watched<S> {
+    inner: S,
+    progress: Arc<Progress>,
+    progress_seen: Option<Instant>,
+    checks: Interval,
+    /// Checks are counted instead of time, so that a pause of this process closes nothing.
+    silent_checks: u32,
+}
+
+impl<S> Watched<S> {
+    fn new(inner: S, progress: Arc<Progress>) -> Self {
+        let mut checks = interval(limits::BULK_CHECK_EVERY);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        Self {
+            inner,
+            progress,
+            progress_seen: None,
+            checks,
+            silent_checks: 0,
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if let Poll::Ready(read) = Pin::new(&mut self.inner).poll_read(cx, buf) {
+            self.silent_checks = 0;
+            return Poll::Ready(read);
+        }
+        while self.checks.poll_tick(cx).is_ready() {
+            let latest = self.progress.latest();
+            if std::mem::replace(&mut self.progress_seen, latest) != latest {
+                self.silent_checks = 0;
+            }
+            self.silent_checks += 1;
+            if self.silent_checks > limits::BULK_SILENT_CHECKS_MAX {
+                let why = "the peer is silent, and receives no data";
+                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, why)));
+            }
+        }
+        Poll::Pending
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.inner).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.inner).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.inner.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_ends_only_after_both_input_and_progress_have_stopped() {
+        let ((near, mut far), progress) = (tokio::io::duplex(64), Arc::new(Progress::default()));
+        let mut connection = Watched::new(near, progress.clone());
+        let start = Instant::now();
+        tokio::spawn(async move {
+            for second in 0.. {
+                if second < 20 {
+                    far.write_u8(0).await.unwrap();
+                }
+                progress.report(second.clamp(20, 60));
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+        });
+        let error = connection.read_to_end(&mut Vec::new()).await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert_eq!(start.elapsed().as_secs(), 63);
+    }
+}

@@ -1,0 +1,165 @@
+//! Tests of nodes that are far apart, or behind a thin link.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_client::proto::v1::KeyspaceSettings;
+use holdfast_links::{LinkFault, LinkState, carry};
+use holdfast_server::config::PeerRoute;
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use tokio::net::TcpListener;
+
+use crate::{
+    harness::{Cluster, PATIENCE, run, until},
+    http::client::Http,
+    placement::until_led_by,
+};
+
+/// Leads the connections between two stopped nodes through `link`, in both directions.
+pub async fn route_through(cluster: &mut Cluster, one: u64, other: u64, link: &Arc<LinkState>) {
+    for (from, to) in [(one, other), (other, one)] {
+        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", socket.local_addr().unwrap());
+        let route = PeerRoute { id: to, url };
+        cluster
+            .node_mut(from)
+            .configure(|it| it.node.peer_routes.push(route.clone()));
+        let (target, link) = (cluster.node(to).config.node.peer_addr, link.clone());
+        tokio::spawn(async move {
+            while let Ok((opener, _)) = socket.accept().await {
+                let link = link.clone();
+                tokio::spawn(async move {
+                    carry(opener, target, &link, &link, StdRng::seed_from_u64(0)).await
+                });
+            }
+        });
+    }
+}
+
+/// Starts three nodes with these round trips between 1 and 2, 1 and 3, and 2 and 3. Returns those links.
+async fn start(rng: &mut StdRng, round_trips_ms: [u64; 3]) -> (Cluster, [Arc<LinkState>; 3]) {
+    let (mut cluster, links) = (Cluster::down(rng, |_| {}), <[Arc<LinkState>; 3]>::default());
+    for (at, (one, other)) in [(1, 2), (1, 3), (2, 3)].into_iter().enumerate() {
+        links[at].set(LinkFault::distance(
+            Duration::from_millis(round_trips_ms[at]) / 2,
+        ));
+        route_through(&mut cluster, one, other, &links[at]).await;
+    }
+    cluster.start_all_and_wait().await;
+    (cluster, links)
+}
+
+async fn sent_bytes(cluster: &Cluster, from: u64, to: u64) -> usize {
+    let (_, metrics) = Http::connect(cluster.node(from))
+        .await
+        .get("/metrics")
+        .await;
+    let name = format!("etcd_network_peer_sent_bytes_total{{To=\"{to}\"}} ");
+    let value = metrics.lines().find_map(|line| line.strip_prefix(&name));
+    value.unwrap().parse().unwrap()
+}
+
+/// The limits are the times that the leader's answers need, so a slow machine cannot make this pass.
+#[test]
+fn a_follower_answers_before_the_leader_could() {
+    run(async |rng| {
+        let (cluster, _) = start(rng, [200, 200, 20]).await;
+        let home = KeyspaceSettings {
+            home: "zone-a".into(),
+            ..Default::default()
+        };
+        let client = cluster.stock_client(2).await;
+        client.create_keyspace("far", home).await.unwrap();
+        until_led_by(&cluster, "far", 1, 2, PATIENCE).await;
+        let client = client.keyspace("far").unwrap();
+        until("one round trip", PATIENCE, async || {
+            let start = Instant::now();
+            let put = client.put("key", "value").await.unwrap();
+            let put_ms = start.elapsed().as_millis();
+            assert_eq!(
+                client.get("key").await.unwrap().kvs[0].mod_revision,
+                put.header.unwrap().revision
+            );
+            let get_ms = start.elapsed().as_millis() - put_ms;
+            let is_early = (200..400).contains(&put_ms) && get_ms < 200;
+            is_early
+                .then_some(())
+                .ok_or(format!("put {put_ms} ms, get {get_ms} ms"))
+        })
+        .await;
+    });
+}
+
+#[test]
+fn commands_and_entries_cross_zones_compressed() {
+    run(async |rng| {
+        let cluster = Cluster::start(rng).await;
+        cluster.make_leader(1).await;
+        let (client, value) = (
+            cluster.stock_client(2).await,
+            "a pod's status ".repeat(10_000),
+        );
+        let sent = async || sent_bytes(&cluster, 2, 1).await + sent_bytes(&cluster, 1, 3).await;
+        until("a small transfer", PATIENCE, async || {
+            let before = sent().await;
+            client.put("key", value.clone()).await.unwrap();
+            let read = cluster.stock_client(3).await.get("key").await.unwrap();
+            assert_eq!(read.kvs[0].value, value);
+            let bytes = sent().await - before;
+            (bytes < value.len() / 4)
+                .then_some(())
+                .ok_or(format!("{bytes} bytes"))
+        })
+        .await;
+    });
+}
+
+mod slow {
+    use super::*;
+
+    /// The entry is under way for longer than the timeouts of a ping and of an acknowledgement.
+    #[test]
+    fn an_entry_crosses_a_thin_link_once() {
+        run(async |rng| {
+            let (cluster, links) = start(rng, [0; 3]).await;
+            cluster.make_leader(1).await;
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            links[1].set(LinkFault {
+                bytes_per_second: 100_000,
+                ..Default::default()
+            });
+            let mut value = vec![0; 1_200_000];
+            rng.fill_bytes(&mut value);
+            cluster.client(1).await.put("key", value).await.unwrap();
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            assert!(sent_bytes(&cluster, 1, 3).await < 1_500_000);
+        });
+    }
+
+    #[test]
+    fn default_finds_the_home_opposite_the_longest_link() {
+        run(async |rng| {
+            let (cluster, _) = start(rng, [60, 200, 60]).await;
+            for node in 1..=3 {
+                let client = cluster.client(node).await;
+                tokio::spawn(async move {
+                    loop {
+                        // The pause gives each zone the same rate, whatever its latency.
+                        let pause = tokio::time::sleep(Duration::from_millis(300));
+                        let _ = tokio::join!(client.put("key", "value").into_future(), pause);
+                    }
+                });
+            }
+            let client = cluster.client(1).await;
+            until("the home in zone b", 2 * PATIENCE, async || {
+                let described = client.describe_keyspace("default").await.unwrap();
+                let home = described.0.found_home;
+                (home == "zone-b").then_some(()).ok_or(home)
+            })
+            .await;
+            until_led_by(&cluster, "default", 2, 1, PATIENCE).await;
+        });
+    }
+}
