@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use holdfast_proto::{
     etcdserverpb::{MemberListRequest, cluster_client::ClusterClient},
-    v1::{NodesRequest, admin_client::AdminClient},
+    v1::{MemberRole, NodesRequest, admin_client::AdminClient},
 };
 use tokio::time::Instant;
 use tonic::{Code, Request, Status};
@@ -29,6 +29,7 @@ pub(crate) struct Discovery {
 pub(crate) struct SeenNode {
     pub(crate) id: u64,
     pub(crate) zone: Option<Arc<str>>,
+    /// `None` if the address is unusable, or the node is an arbiter.
     pub(crate) url: Option<Arc<str>>,
 }
 
@@ -69,8 +70,9 @@ pub(crate) async fn discover(
                     .map_or(0, |n| n.id);
                 let nodes = response.nodes.into_iter().map(|n| SeenNode {
                     id: n.id,
+                    url: usable(&n.client_url, is_secure)
+                        .filter(|_| n.role() != MemberRole::Arbiter),
                     zone: Some(n.zone).filter(|zone| !zone.is_empty()).map(Arc::from),
-                    url: usable(&n.client_url, is_secure),
                 });
                 return Ok(Discovery {
                     kind: ServerKind::Holdfast,

@@ -166,6 +166,9 @@ struct SuiteArgs {
     /// Round trip between the zones of each local cluster, in milliseconds
     #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=1_000))]
     rtt_ms: Option<u64>,
+    /// Give each local cluster with an odd number of nodes an arbiter and a reader, except for incidents
+    #[arg(long)]
+    roles: bool,
     /// For `planted`: number of seeds to run for each bug and for the server without bugs
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
     seeds: u64,
@@ -302,8 +305,8 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
                 "the suite planted takes no --backup; it enables the backup for each bug that needs it"
             );
         }
-        if args.rtt_ms.is_some() {
-            bail!("the suite planted takes no --rtt-ms");
+        if args.rtt_ms.is_some() || args.roles {
+            bail!("the suite planted takes no --rtt-ms and no --roles");
         }
         let hunt = planted::Hunt {
             source: args.source,
@@ -340,6 +343,8 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
         entry.scenario.backup |= args.backup;
         let is_local = entry.scenario.cluster == ClusterKind::Local;
         entry.scenario.rtt_ms = args.rtt_ms.filter(|_| is_local);
+        let allows_roles = entry.scenario.incident.is_none() && entry.scenario.nodes % 2 == 1;
+        entry.scenario.roles = args.roles && is_local && allows_roles;
     }
     if args.list {
         for entry in &entries {

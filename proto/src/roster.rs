@@ -1,6 +1,6 @@
 //! Helper methods on the roster of members, shared by servers and clients.
 
-use crate::v1::{Member, MemberState, Roster};
+use crate::v1::{Keyspace, Member, MemberRole, MemberState, Roster};
 
 impl Roster {
     /// Returns the member with this id, in any state.
@@ -19,6 +19,12 @@ impl Roster {
         self.nodes().find(|member| member.id == id)
     }
 
+    /// Returns the ids of the members with this role.
+    pub fn with_role(&self, role: MemberRole) -> impl Iterator<Item = u64> {
+        let members = self.members.iter().filter(move |it| it.role() == role);
+        members.map(|member| member.id)
+    }
+
     /// Returns whether this cluster has the id `cluster_id`, or was recovered from a cluster with that id.
     pub fn continues(&self, cluster_id: u64) -> bool {
         self.cluster_id == cluster_id || self.former_cluster_ids.contains(&cluster_id)
@@ -27,6 +33,29 @@ impl Roster {
     /// Returns whether the feature `name` is enabled.
     pub fn has_feature(&self, name: &str) -> bool {
         self.features.iter().any(|feature| feature == name)
+    }
+}
+
+impl MemberRole {
+    /// Returns the role as the setting `node.role` names it.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Full => "full",
+            Self::Arbiter => "arbiter",
+            Self::Reader => "reader",
+        }
+    }
+}
+
+impl Keyspace {
+    /// Returns whether `node` answers the clients of this keyspace from its own replica.
+    pub fn is_served_by(&self, node: u64) -> bool {
+        self.voters.contains(&node) || self.readers.contains(&node)
+    }
+
+    /// Returns whether `node` has a replica, even one that still catches up.
+    pub fn has_replica_on(&self, node: u64) -> bool {
+        self.is_served_by(node) || self.learners.contains(&node)
     }
 }
 
@@ -40,6 +69,11 @@ impl Member {
     /// certificate.
     pub fn is_at(&self, peer_url: &str) -> bool {
         self.peer_url.rsplit("://").next() == peer_url.rsplit("://").next()
+    }
+
+    /// Returns whether the member has the role `reader`, and so never votes.
+    pub fn is_reader(&self) -> bool {
+        self.role() == MemberRole::Reader
     }
 
     /// Returns whether the member is about to be removed from the roster.

@@ -4,6 +4,9 @@
 # the names cannot change later. The numbers can.
 #   zones: {eu-west-1a: 1, eu-west-1b: 1, eu-west-1c: 1}
 zones: {}
+# Zones whose pods are arbiters, or readers. The three zones above do not count those of readers, which may be added later.
+#   roles: {eu-west-1c: arbiter, us-east-1a: reader}
+roles: {}
 # The label of Kubernetes nodes whose values are the names above.
 zoneLabel: topology.kubernetes.io/zone
 # The DNS domain of the Kubernetes cluster. It cannot change later.

@@ -22,6 +22,7 @@ use std::{
     path::{Path, PathBuf},
     process::ExitStatus,
     sync::Arc,
+    time::Duration,
 };
 
 use parking_lot::Mutex;
@@ -41,6 +42,13 @@ const STARTS_MAX: usize = 5;
 /// Part of a message that all targets log when a port is taken, in lower case.
 const PORT_TAKEN: &str = "address already in use";
 
+/// With roles, the zone whose nodes are arbiters.
+pub const ARBITER_ZONE: &str = "zone-c";
+/// With roles, the zone of the reader.
+pub const READER_ZONE: &str = "zone-far";
+/// Time limit for the reader to get its replica of the default keyspace.
+const READS_WITHIN: Duration = Duration::from_secs(60);
+
 /// The settings for starting a local cluster.
 #[derive(Clone, Debug)]
 pub struct LocalOptions {
@@ -52,6 +60,8 @@ pub struct LocalOptions {
     pub nodes: usize,
     /// Number of zones. Nodes are assigned to them round-robin. The default is one zone per node.
     pub zones: Option<usize>,
+    /// Whether the nodes of [`ARBITER_ZONE`] are arbiters, and one further node is a reader in [`READER_ZONE`].
+    pub roles: bool,
     /// Directory for data and logs. It is created if needed, and must not hold another cluster's data.
     pub dir: PathBuf,
     /// Additional command-line arguments for every node.
@@ -66,6 +76,13 @@ pub struct LocalOptions {
     pub power_cuts: bool,
     /// Seed for the random parts of link faults.
     pub seed: u64,
+}
+
+impl LocalOptions {
+    /// Returns the number of nodes that run from the start: the founders, and the reader.
+    fn members(&self) -> usize {
+        self.nodes + usize::from(self.roles)
+    }
 }
 
 /// Why a local cluster was not started. None of its processes is left running.
@@ -140,6 +157,11 @@ impl LocalCluster {
                 known.join(", ")
             )));
         }
+        if options.roles && (zones < 3 || options.nodes.is_multiple_of(2)) {
+            // The faults count the reader like a voter. Only then is a minority of all nodes one of the voters too.
+            let why = "--roles needs three zones or more, and an odd number of nodes";
+            return Err(StartError::Options(why.to_owned()));
+        }
         let bin = options.target.find(options.bin.as_deref())?;
         let version = options.target.version(&bin).await?;
         options.dir = machine::claim(&options.dir).map_err(StartError::Options)?;
@@ -168,7 +190,7 @@ impl LocalCluster {
     ) -> Result<Self, StartError> {
         let mut machine =
             Machine::new(options.target, options.dir.clone()).map_err(StartError::Io)?;
-        let count = options.nodes + spares.len();
+        let count = options.members() + spares.len();
         let held = ports::free(4 * count).map_err(refused("found no free ports"))?;
         let addr = |listener: &TcpListener| {
             listener
@@ -199,8 +221,9 @@ impl LocalCluster {
             };
             let client_proxy = proxy(client_addr, Openers::Clients)?;
             let peer_proxy = proxy(peer_addr, Openers::Nodes(machine.owners.clone()))?;
-            let zone = match index.checked_sub(options.nodes) {
+            let zone = match index.checked_sub(options.members()) {
                 Some(spare) => spares[spare].clone(),
+                None if index == options.nodes => READER_ZONE.to_owned(),
                 None => zone_name(index % zones),
             };
             machine.nodes.push(Node {
@@ -236,17 +259,36 @@ impl LocalCluster {
         })
     }
 
-    /// Starts the founders and waits until they serve.
+    /// Starts the founders and the reader, and waits until they serve.
     async fn come_up(&self) -> Result<(), String> {
         let founders = &self.machine.nodes[..self.options.nodes];
         for node in founders {
             self.spawn(node.id).map_err(|error| error.to_string())?;
         }
-        self.machine.until_serving(founders).await
+        self.machine.until_serving(founders).await?;
+        for reader in &self.machine.nodes[self.options.nodes..self.options.members()] {
+            let reads = tokio::time::timeout(READS_WITHIN, self.join_as_reader(reader)).await;
+            reads.map_err(|_| format!("node {} does not become a reader", reader.id))??;
+        }
+        Ok(())
+    }
+
+    async fn join_as_reader(&self, node: &Node) -> Result<(), String> {
+        self.joined.lock().insert(node.id);
+        self.spawn(node.id).map_err(|error| error.to_string())?;
+        let client = crate::tls::client()
+            .endpoints([&node.direct])
+            .discover(false);
+        let client = client.connect_lazy().map_err(|error| error.to_string())?;
+        // Only a node with a replica of its own describes that replica.
+        while !matches!(client.describe_keyspace("default").await, Ok((_, Some(_)))) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        Ok(())
     }
 
     /// Sets the round trip between each two nodes of different zones. It lasts through all faults.
-    pub fn set_round_trips(&self, between: impl Fn(&Node, &Node) -> std::time::Duration) {
+    pub fn set_round_trips(&self, between: impl Fn(&Node, &Node) -> Duration) {
         for one in &self.machine.nodes {
             for other in self.machine.nodes.iter().filter(|it| it.zone != one.zone) {
                 let (from, to) = (End::Node(one.id), End::Node(other.id));
@@ -311,6 +353,11 @@ impl LocalCluster {
             log: self.machine.output(node),
             descriptors_max: self.options.nofile,
         };
+        match &*plan.member.zone {
+            ARBITER_ZONE if self.options.roles => launch.args.push("--role=arbiter".into()),
+            READER_ZONE => launch.args.push("--role=reader".into()),
+            _ => {}
+        }
         // A joining node gets a new member id, so its default name differs from its number in the harness.
         let name = format!("{}-{node}", if has_joined { "spare" } else { "node" });
         let tls = crate::tls::node_flags(&name);

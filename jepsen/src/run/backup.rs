@@ -109,6 +109,7 @@ pub(super) async fn restore_all(
         bin: scenario.bin.clone(),
         nodes: 1,
         zones: None,
+        roles: false,
         dir: options.dir.join(RESTORED),
         extra_args: Vec::new(),
         env: scenario.server_env.clone(),

@@ -116,6 +116,9 @@ pub struct Scenario {
     /// Zones of the spare nodes that the nemesis `join` starts, such as zone-a,zone-b. Holdfast only
     #[arg(long, value_name = "ZONES", value_delimiter = ',')]
     pub spares: Vec<String>,
+    /// Make the nodes of zone-c arbiters, and add a reader in a zone of its own. Holdfast only
+    #[arg(long, conflicts_with = "incident")]
+    pub roles: bool,
     /// Number of keyspaces to create, with home zones spread over all zones. Each is used from every zone
     /// and checked separately. 0 uses the default keyspace. Holdfast only
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=100))]
@@ -297,6 +300,9 @@ impl Scenario {
         if self.expected != Expected::default() {
             flag("expected", self.expected.to_string());
         }
+        if self.roles {
+            args.push("--roles".to_owned());
+        }
         if self.needs_snapshot {
             args.push("--needs-snapshot".to_owned());
         }
@@ -411,6 +417,7 @@ mod tests {
             keyspaces: 2,
             nofile: Some(256),
             rtt_ms: Some(20),
+            roles: true,
             log_mib_max: Some(33),
             needs_snapshot: true,
             backup: true,

@@ -23,7 +23,7 @@ use crate::{
     cluster::{
         Cluster, Node,
         existing::{ExistingCluster, File},
-        local::{LocalCluster, LocalOptions},
+        local::{ARBITER_ZONE, LocalCluster, LocalOptions, READER_ZONE},
         netns::{NetnsCluster, NetnsOptions, Topology},
         target::Target,
     },
@@ -124,8 +124,10 @@ async fn observe(
     interrupted: watch::Receiver<bool>,
     started: SystemTime,
 ) -> Result<Results, SessionError> {
+    let mut may_lead = cluster.nodes().to_vec();
+    may_lead.retain(|node| !(scenario.roles && [ARBITER_ZONE, READER_ZONE].contains(&&*node.zone)));
     let options = Options {
-        keyspaces: Keyspace::planned(scenario.keyspaces, cluster.nodes()),
+        keyspaces: Keyspace::planned(scenario.keyspaces, &may_lead),
         settings: Settings {
             workload: scenario.workload,
             seed,
@@ -277,9 +279,9 @@ async fn start(
 ) -> Result<Arc<dyn Cluster>, SessionError> {
     let fault = |error: &dyn std::fmt::Display| SessionError::Cluster(error.to_string());
     let can_join = scenario.cluster == ClusterKind::Local && scenario.target == Target::Holdfast;
-    if !can_join && (scenario.incident.is_some() || !scenario.spares.is_empty()) {
+    if !can_join && (scenario.incident.is_some() || !scenario.spares.is_empty() || scenario.roles) {
         return Err(fault(
-            &"--incident and --spares need --cluster local and --target holdfast",
+            &"--incident, --spares and --roles need --cluster local and --target holdfast",
         ));
     }
     if scenario.rtt_ms.is_some() && scenario.cluster != ClusterKind::Local {
@@ -294,6 +296,7 @@ async fn start(
                 bin: scenario.bin.clone(),
                 nodes: scenario.nodes as usize,
                 zones: scenario.zones.map(|zones| zones as usize),
+                roles: scenario.roles,
                 dir: dir.to_owned(),
                 extra_args,
                 env: scenario.server_env.clone(),

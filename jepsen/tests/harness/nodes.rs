@@ -113,6 +113,7 @@ pub fn plain(target: Target, bin: PathBuf, dir: &Path) -> LocalOptions {
         bin: Some(bin),
         nodes: 3,
         zones: None,
+        roles: false,
         dir: dir.to_owned(),
         extra_args: Vec::new(),
         env: Vec::new(),

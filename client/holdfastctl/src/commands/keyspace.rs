@@ -262,6 +262,7 @@ fn json(keyspace: &Keyspace, placed: Option<&PlacedKeyspace>) -> Value {
         "latency": settings.latency.map(|it| json!({"target_ppm": it.target_ppm, "within_ms": it.within_ms})),
         "auto_compaction": auto_compaction::json(&settings),
         "voters": keyspace.voters,
+        "readers": keyspace.readers,
         "create_revision": keyspace.create_revision,
         "mod_revision": keyspace.mod_revision,
     });
@@ -289,7 +290,14 @@ fn row(keyspace: &Keyspace) -> [String; 8] {
         home,
         settings.failover.join(","),
         survive(&settings).to_owned(),
-        numbers(&keyspace.voters),
+        match &keyspace.readers[..] {
+            [] => numbers(&keyspace.voters),
+            readers => format!(
+                "{} (readers {})",
+                numbers(&keyspace.voters),
+                numbers(readers)
+            ),
+        },
         settings.owner.clone(),
         limits(&settings),
     ]

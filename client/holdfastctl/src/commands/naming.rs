@@ -1,6 +1,6 @@
 //! Formats keyspaces for output: lists of names, owners and replica lag.
 
-use holdfast_client::proto::v1::ReplicaLag;
+use holdfast_client::proto::v1::{MemberRole, ReplicaLag};
 use serde_json::{Value, json};
 
 /// The number of names that are printed from a long list.
@@ -11,6 +11,14 @@ pub fn with_owner(name: &str, owner: &str) -> String {
     match owner {
         "" => name.to_owned(),
         owner => format!("{name} ({owner})"),
+    }
+}
+
+/// Adds the role of an arbiter or a reader to the state of a node: "active (reader)".
+pub fn with_role(state: &str, role: MemberRole) -> String {
+    match role {
+        MemberRole::Full => state.to_owned(),
+        role => format!("{state} ({})", role.name()),
     }
 }
 

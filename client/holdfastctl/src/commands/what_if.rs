@@ -121,7 +121,13 @@ fn cells(outlook: &KeyspaceOutlook, zones: &BTreeMap<u64, &str>) -> Vec<String> 
         format!("{left}, needs {}", outlook.quorum),
     ];
     cells.extend(outlook.writes.iter().map(write));
-    cells.push(outlook.broken.join("; "));
+    let readers = outlook
+        .readers_left
+        .iter()
+        .filter(|_| outlook.leader_then == 0);
+    let readers = readers.map(|node| format!("reader {} keeps a copy", id(*node)));
+    let breaks: Vec<String> = outlook.broken.iter().cloned().chain(readers).collect();
+    cells.push(breaks.join("; "));
     cells
 }
 
@@ -173,6 +179,7 @@ fn json(response: &WhatIfResponse) -> Value {
             "leader_now": outlook.leader_now,
             "leader_then": outlook.leader_then,
             "voters_left": outlook.voters_left,
+            "readers_left": outlook.readers_left,
             "quorum": outlook.quorum,
             "writes": writes.collect::<Vec<_>>(),
             "broken": outlook.broken,

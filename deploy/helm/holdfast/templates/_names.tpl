@@ -18,9 +18,23 @@
 {{ include "holdfast.name" . }}.{{ .Release.Namespace }}.svc
 {{- end }}
 
+{{/* The role of a zone, or nothing. Takes (list $ ZONE). */}}
+{{- define "holdfast.role" -}}
+{{ get ((first .).Values.roles | default dict) (last .) }}
+{{- end }}
+
+{{/* The zones that have a founder, sorted and separated by spaces. Readers found nothing. */}}
+{{- define "holdfast.votingZones" -}}
+{{- $zones := list }}
+{{- range keys .Values.zones | sortAlpha }}
+{{- if ne (include "holdfast.role" (list $ .)) "reader" }}{{ $zones = append $zones . }}{{ end }}
+{{- end }}
+{{- join " " $zones }}
+{{- end }}
+
 {{/* The value of --initial-cluster. A node with a certificate reads http:// as https://. */}}
 {{- define "holdfast.founders" -}}
-{{- range $index, $zone := keys .Values.zones | sortAlpha }}
+{{- range $index, $zone := include "holdfast.votingZones" . | splitList " " }}
 {{- $host := printf "%s-0.%s" (include "holdfast.statefulSet" (list $ $zone)) (include "holdfast.domain" $) }}
 {{- if $index }},{{ end }}{{ add1 $index }}={{ $zone }}=http://{{ $host }}:2380=http://{{ $host }}:2379
 {{- end }}

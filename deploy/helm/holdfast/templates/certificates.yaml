@@ -17,6 +17,11 @@ spec:
     - {{ printf "%s.%s" $pod (include "holdfast.domain" $) | quote }}
     - {{ include "holdfast.clientHost" $ | quote }}
     - {{ printf "%s.%s" (include "holdfast.clientHost" $) $.Values.clusterDomain | quote }}
+    {{- if eq (include "holdfast.role" (list $ $zone)) "reader" }}
+    {{- $readers := printf "%s-readers.%s.svc" (include "holdfast.name" $) $.Release.Namespace }}
+    - {{ quote $readers }}
+    - {{ printf "%s.%s" $readers $.Values.clusterDomain | quote }}
+    {{- end }}
     # For kubectl port-forward.
     - localhost
   usages: [digital signature, server auth, client auth]

@@ -7,8 +7,13 @@
 {{- if not .Values.image.repository }}
   {{- fail "image.repository is missing: build deploy/Containerfile, push the image, and give its name" }}
 {{- end }}
-{{- if lt (len .Values.zones) 3 }}
-  {{- fail "zones needs at least three zones, each with its number of pods: --set zones.a=1,zones.b=1,zones.c=1" }}
+{{- range $zone, $role := .Values.roles }}
+  {{- if not (hasKey $.Values.zones $zone) }}
+    {{- fail (printf "roles names the zone %s, which is not in zones" $zone) }}
+  {{- end }}
+{{- end }}
+{{- if lt (len (include "holdfast.votingZones" . | splitList " ")) 3 }}
+  {{- fail "zones needs at least three zones that vote, each with its number of pods: --set zones.a=1,zones.b=1,zones.c=1" }}
 {{- end }}
 {{- if and .Values.tls.issuer.name (not .Values.tls.enabled) }}
   {{- fail "tls.issuer.name has no effect without tls.enabled=true" }}
@@ -35,5 +40,5 @@
 {{- /* A node with another list of founders belongs to another cluster. */}}
 {{- $installed := lookup "v1" "ConfigMap" .Release.Namespace $name | dig "data" "founders" "" }}
 {{- if and $installed (ne $installed (include "holdfast.founders" .)) }}
-  {{- fail (printf "the names in zones and clusterDomain cannot change. The founders are %s" $installed) }}
+  {{- fail (printf "the names of the zones that vote and clusterDomain cannot change. The founders are %s" $installed) }}
 {{- end }}

@@ -1,4 +1,4 @@
-# For clients. It leads to the pods that are ready.
+# For clients. It leads to the pods that are ready, except arbiters and readers.
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,6 +10,21 @@ spec:
     {{- include "holdfast.selector" . | nindent 4 }}
   ports:
     - {name: client, port: 2379, targetPort: client}
+{{- if has "reader" (values (.Values.roles | default dict)) }}
+---
+# For the clients of readers.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ printf "%s-readers" (include "holdfast.name" .) | quote }}
+  labels:
+    {{- include "holdfast.labels" . | nindent 4 }}
+spec:
+  selector:
+    {{- include "holdfast.selector" . | nindent 4 }}
+  ports:
+    - {name: client, port: 2379, targetPort: reader}
+{{- end }}
 ---
 # Gives each pod its DNS name. Pods must find each other before they can become ready.
 apiVersion: v1

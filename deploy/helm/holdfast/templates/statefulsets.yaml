@@ -4,7 +4,10 @@ StatefulSet would leave them to the scheduler. Here the node selector makes the 
 */}}
 {{- $name := include "holdfast.name" . }}
 {{- $tls := .Values.tls }}
-{{- range $index, $zone := keys .Values.zones | sortAlpha }}
+{{- $founder := 0 }}
+{{- range $zone := keys .Values.zones | sortAlpha }}
+{{- $role := include "holdfast.role" (list $ $zone) }}
+{{- if ne $role "reader" }}{{ $founder = add1 $founder }}{{ end }}
 {{- $set := include "holdfast.statefulSet" (list $ $zone) }}
 {{- $replicas := get $.Values.zones $zone | int }}
 {{- $host := printf "$(POD_NAME).%s" (include "holdfast.domain" $) }}
@@ -75,13 +78,15 @@ spec:
         - name: holdfast
           image: {{ printf "%s:%s" $.Values.image.repository ($.Values.image.tag | default $.Chart.AppVersion) | quote }}
           imagePullPolicy: {{ quote $.Values.image.pullPolicy }}
-          # The first pod of a zone is a founder. All others join.
+          # The first pod of a zone is a founder, unless it is a reader. All others join.
           command:
             - sh
             - -c
             - |
               case $POD_NAME in
-                *-0) set -- --id {{ add1 $index }} --initial-cluster "$FOUNDERS" ;;
+                {{- if ne $role "reader" }}
+                *-0) set -- --id {{ $founder }} --initial-cluster "$FOUNDERS" ;;
+                {{- end }}
                 *) set -- --join "$JOIN" ;;
               esac
               case $POD_IP in
@@ -99,6 +104,9 @@ spec:
             - {name: HOLDFAST_CLUSTER_NAME, value: {{ quote $name }}}
             - {name: HOLDFAST_NODE_NAME, value: "$(POD_NAME)"}
             - {name: HOLDFAST_NODE_ZONE, value: {{ quote $zone }}}
+            {{- with $role }}
+            - {name: HOLDFAST_NODE_ROLE, value: {{ . }}}
+            {{- end }}
             - {name: HOLDFAST_NODE_DATA_DIR, value: /var/lib/holdfast/data}
             - {name: HOLDFAST_NODE_ADVERTISE_CLIENT_URL, value: "http://{{ $host }}:2379"}
             - {name: HOLDFAST_NODE_ADVERTISE_PEER_URL, value: "http://{{ $host }}:2380"}
@@ -126,7 +134,8 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           ports:
-            - {name: client, containerPort: 2379}
+            {{- /* A Service leads only to the pods that have its port by name. */}}
+            - {name: {{ has $role (list "arbiter" "reader") | ternary $role "client" }}, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
           # A node may first have to replay its log or wait for a member id. It gets ten minutes.

@@ -33,7 +33,7 @@ impl Cluster for LocalCluster {
     }
 
     fn spares(&self) -> Vec<NodeId> {
-        let spares = self.machine.nodes.iter().skip(self.options.nodes);
+        let spares = self.machine.nodes.iter().skip(self.options.members());
         spares.map(|node| node.id).collect()
     }
 

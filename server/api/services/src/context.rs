@@ -283,12 +283,12 @@ impl ServiceContext {
         let me = self.config.node.id;
         let is_elsewhere = |contents: &Contents| {
             let keyspace = contents.keyspaces.get(name)?;
-            let mut refusal = if !keyspace.voters.contains(&me) {
+            let mut refusal = if !keyspace.is_served_by(me) {
                 status::not_served(format_args!(
                     "keyspace {name:?} is on nodes {:?}, and this is node {me}; ask one of them",
                     keyspace.voters
                 ))
-            } else if keyspace.voters.len() > 1 && self.does_not_run(name) {
+            } else if keyspace.voters != [me] && self.does_not_run(name) {
                 self.unknown_keyspace(name)
             } else {
                 return None;

@@ -199,7 +199,7 @@ impl ServiceContext {
         matches!(path, BEGIN_RESTORE | RESTORE | LOAD)
             && self.registry.known().is_none_or(|contents| {
                 let keyspace = contents.keyspaces.get(keyspace);
-                keyspace.is_none_or(|it| it.voters.contains(&self.config.node.id))
+                keyspace.is_none_or(|it| it.is_served_by(self.config.node.id))
             })
     }
 
@@ -309,14 +309,14 @@ impl ServiceContext {
         }
     }
 
-    /// Returns whether this node is a voter whose replica will run soon. Serializable reads on one voter never go back
+    /// Returns whether this node is a voter or reader whose replica will run soon. Serializable reads on one voter never go back
     /// in time, so they must not be forwarded to a replica that may be ahead. A quarantined replica is exempt from this
     /// guarantee.
     fn will_answer_stale_reads(&self, keyspace: &str) -> bool {
         let contents = self.registry.known();
         let keyspace = contents.as_ref().and_then(|c| c.keyspaces.get(keyspace));
         keyspace.is_some_and(|keyspace| {
-            keyspace.voters.contains(&self.config.node.id)
+            keyspace.is_served_by(self.config.node.id)
                 && !self.integrity.quarantined.contains(keyspace.group_id)
         })
     }

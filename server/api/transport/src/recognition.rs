@@ -194,15 +194,17 @@ impl Recognition {
         own_id != 0 && presence.cluster_id != 0 && presence.cluster_id != own_id
     }
 
-    /// Whether these peers and this node are a majority of the members, or a quorum of the voters of `system`.
+    /// Whether these peers and this node are a majority of the members other than readers, or a quorum of the voters of
+    /// `system`.
     ///
     /// With the second rule, spare nodes that are down cannot block the voters.
     pub fn is_quorum(&self, peers: &BTreeSet<NodeId>) -> bool {
         let (me, roster) = (self.data.ids().1, self.registry.members.now());
         let counts = |id: NodeId| id == me || peers.contains(&id);
-        let counted = roster.nodes().filter(|member| counts(member.id)).count();
+        let may_vote = || roster.nodes().filter(|member| !member.is_reader());
+        let counted = may_vote().filter(|member| counts(member.id)).count();
         let system = self.registry.system();
-        2 * counted > roster.nodes().count()
+        2 * counted > may_vote().count()
             || system.is_some_and(|system| system.raft().voters().is_quorum(counts))
     }
 

@@ -25,6 +25,8 @@ pub struct NodeConfig {
     pub name: String,
     /// What the node does when it has lost data.
     pub rejoin: Rejoin,
+    /// Whether the node votes, leads and serves clients.
+    pub role: Role,
     /// Failure domain of the node. Empty if not set.
     pub zone: String,
     /// Directory for all data of the node. Empty if not set.
@@ -63,6 +65,20 @@ pub enum Rejoin {
     Auto,
     /// The node stays out of the cluster.
     Never,
+}
+
+/// The role that a node asks for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// The role that the cluster has recorded, or `Full` for a new node. So a forgotten setting changes nothing.
+    Keep,
+    /// The node votes, leads and serves clients.
+    Full,
+    /// The node votes, but passes each leadership on, and is not offered to clients.
+    Arbiter,
+    /// The node has replicas and serves clients, but never votes.
+    Reader,
 }
 
 /// The route from this node to another one.
@@ -108,6 +124,9 @@ section! {
         /// What to do if the data directory is empty, old or damaged: auto gets a new member id and copies the data
         /// from other nodes; never stays out of the cluster.
         rejoin: Rejoin = Rejoin::Auto, Choice(&["auto", "never"]), "rejoin";
+        /// Role of this node: full votes, leads and serves clients; arbiter only votes; reader only serves clients.
+        /// keep is the role that the cluster has recorded, or full for a new node.
+        role: Role = Role::Keep, Choice(&["keep", "full", "arbiter", "reader"]), "role";
         /// Failure domain of this node, such as its data centre.
         zone: String = String::new(), Text, "zone", "";
         /// Directory for all data of this node. Each node needs its own.
@@ -144,6 +163,7 @@ impl From<NodeConfig> for NodeSection {
             id: node.id,
             name: node.name,
             rejoin: node.rejoin,
+            role: node.role,
             zone: node.zone,
             data_dir: node.data_dir,
             client_addr: Addresses {
@@ -167,6 +187,7 @@ impl From<NodeSection> for NodeConfig {
             id: node.id,
             name: node.name,
             rejoin: node.rejoin,
+            role: node.role,
             zone: node.zone,
             data_dir: node.data_dir,
             client_addr: node.client_addr.first,

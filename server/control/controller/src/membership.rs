@@ -64,7 +64,9 @@ use std::{
 };
 
 use holdfast_consensus::raft::NodeId;
-use holdfast_proto::v1::{ClusterEvent, JoinRequest, JoinResponse, Member, MemberState, Roster};
+use holdfast_proto::v1::{
+    ClusterEvent, JoinRequest, JoinResponse, Member, MemberRole, MemberState, Roster,
+};
 
 use self::overview::Overview;
 pub use self::{error::MembershipError, readiness::Readiness};
@@ -301,6 +303,29 @@ impl Membership {
                 ..
             } = member;
             let text = format!("member {id} is now in zone {zone}, at {peer_url} and {client_url}");
+            if self.commit(draft, id, &text, deadline).await?.is_some() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Changes the role of a member. A voter becomes a reader only if other nodes can take its votes.
+    pub async fn set_role(
+        &self,
+        id: NodeId,
+        role: MemberRole,
+        deadline: Instant,
+    ) -> Result<(), MembershipError> {
+        loop {
+            let mut draft = self.draft(deadline).await?;
+            changes::set_role(&mut draft.roster, id, role)?;
+            if draft.roster == draft.read.0 {
+                return Ok(());
+            }
+            if role == MemberRole::Reader {
+                Overview::take(self).await?.check_can_go(id, false)?;
+            }
+            let text = format!("member {id} now has the role {}", role.name());
             if self.commit(draft, id, &text, deadline).await?.is_some() {
                 return Ok(());
             }

@@ -113,7 +113,7 @@ pub fn of(name: &str, settings: &KeyspaceSettings, cluster: &Cluster) -> Placeme
 
 /// Returns the best survival goal that the `allowed` zones of the cluster can meet. An empty list allows all.
 fn possible_goal(allowed: &[String], cluster: &Cluster) -> Survive {
-    let mut zones = cluster.zones();
+    let mut zones = cluster.voting_zones();
     zones.retain(|zone| allowed.is_empty() || allowed.iter().any(|it| it == zone));
     if zones.len() >= ZONES_FOR_SURVIVAL {
         Survive::Zone
@@ -231,7 +231,7 @@ fn voters_of_small_cluster(
     contents: &Contents,
 ) -> Result<Vec<NodeId>, ChangeError> {
     let nodes = cluster.nodes.keys().copied();
-    let mut nodes: Vec<NodeId> = nodes.filter(|id| !cluster.excluded.contains(id)).collect();
+    let mut nodes: Vec<NodeId> = nodes.filter(|id| cluster.may_vote(*id)).collect();
     let is_small = nodes.len() < NODES_FOR_SURVIVAL;
     // A second node that does not vote in `system` must not be needed by any keyspace.
     let is_spare = |member: &Member| member.awaits_votes && !member.must_vote;
@@ -239,7 +239,7 @@ fn voters_of_small_cluster(
     nodes.retain(|id| cluster.is_up(*id) && !member(*id).is_some_and(is_spare));
     let names_wrong_zone = matches!(
         unmet,
-        Unmet::UnknownZone { .. } | Unmet::RepeatedZone { .. }
+        Unmet::UnknownZone { .. } | Unmet::RepeatedZone { .. } | Unmet::CannotLead { .. }
     );
     if !settings.zones.is_empty() && !names_wrong_zone {
         let zones = settings.zones.join(", ");

@@ -79,19 +79,17 @@ fn compare(contents: &Contents, me: NodeId, assigned: &[Assignment]) -> Work {
     let drop = here.iter().copied();
     let drop = drop.filter(|id| contents.dropped.contains(*id)).collect();
     let wanted = contents.keyspaces.values();
-    let wanted = wanted.filter(|keyspace| runs(keyspace, me) && !here.contains(&keyspace.group_id));
+    let wanted =
+        wanted.filter(|keyspace| keyspace.has_replica_on(me) && !here.contains(&keyspace.group_id));
     let create = wanted.map(replacement::assignment);
     let left = contents.keyspaces.values();
-    let left = left.filter(|keyspace| !runs(keyspace, me) && here.contains(&keyspace.group_id));
+    let left =
+        left.filter(|keyspace| !keyspace.has_replica_on(me) && here.contains(&keyspace.group_id));
     Work {
         drop,
         create: create.collect(),
         leave: left.cloned().collect(),
     }
-}
-
-fn runs(keyspace: &Keyspace, node: NodeId) -> bool {
-    keyspace.voters.contains(&node) || keyspace.learners.contains(&node)
 }
 
 /// Limits the rate of warnings: the last error, when it first occurred and when it was last logged.
@@ -269,7 +267,7 @@ impl Reconciler {
         let (name, group) = (&keyspace.name, keyspace.group_id);
         let now = self.registry.read(deadline).await?;
         let now = now.keyspaces.get(name).filter(|now| now.group_id == group);
-        let Some(now) = now.filter(|now| !runs(now, self.node)) else {
+        let Some(now) = now.filter(|now| !now.has_replica_on(self.node)) else {
             return Ok(());
         };
         self.starts.mark_idle(group);

@@ -27,7 +27,7 @@ use std::{sync::Arc, time::Instant};
 use holdfast_proto::{
     command::{Command, answer::Result as Outcome, command::Op},
     etcdserverpb::TxnRequest,
-    v1::{Keyspace, PlacementRecord},
+    v1::{Keyspace, MemberRole, PlacementRecord},
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -137,10 +137,7 @@ impl Registry {
                 voters: self.members.now().nodes().map(|member| member.id).collect(),
                 ..self.system_keyspace()
             };
-            group.set_election_order(&placement_spec::election_order(
-                &system,
-                &self.members.zones(),
-            ));
+            self.rank_leaders(group, &system);
             return;
         }
         let contents = self.known();
@@ -152,20 +149,25 @@ impl Registry {
         }
     }
 
+    fn rank_leaders(&self, group: &Group, keyspace: &Keyspace) {
+        let arbiters = Vec::from_iter(self.members.now().with_role(MemberRole::Arbiter));
+        let mut order = placement_spec::election_order(keyspace, &self.members.zones());
+        order.sort_by_key(|node| arbiters.contains(node));
+        group.set_election_order(&order);
+        group.set_arbiters(arbiters);
+    }
+
     fn configure(&self, group: &Group, keyspace: &Keyspace) {
-        group.set_election_order(&placement_spec::election_order(
-            keyspace,
-            &self.members.zones(),
-        ));
+        self.rank_leaders(group, keyspace);
         group.set_limits(placement_spec::limits(keyspace));
         group.set_alarms(self.raised_alarms(keyspace.group_id));
     }
 
-    /// Lets the local group of a keyspace serve clients only while the registry lists node `me` as a voter.
+    /// Lets the local group of a keyspace serve clients only while the registry lists node `me` as a voter or a reader.
     pub(super) fn update_serving(&self, keyspace: &Keyspace, me: NodeId) {
         planted!(OldVotersGoOn => return);
-        let serves = keyspace.voters.contains(&me);
-        self.keyspaces.serve(keyspace.group_id, serves);
+        self.keyspaces
+            .serve(keyspace.group_id, keyspace.is_served_by(me));
     }
 
     /// Returns the placement decisions for one keyspace or for all, oldest first. The read is linearizable.

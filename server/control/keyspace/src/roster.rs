@@ -18,9 +18,9 @@ pub mod features;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use holdfast_config::Config;
+use holdfast_config::{Config, Role};
 use holdfast_consensus::raft::NodeId;
-use holdfast_proto::v1::{Member, Roster};
+use holdfast_proto::v1::{Member, MemberRole, Roster};
 use tokio::sync::watch;
 
 /// The newest member list (roster) that this node has seen.
@@ -86,6 +86,16 @@ impl Members {
             Arc::make_mut(known).members[at].peer_url = peer_url.to_owned();
             true
         });
+    }
+}
+
+/// Returns the role that the settings name, or `None` if the node keeps its recorded role.
+pub fn configured_role(config: &Config) -> Option<MemberRole> {
+    match config.node.role {
+        Role::Keep => None,
+        Role::Full => Some(MemberRole::Full),
+        Role::Arbiter => Some(MemberRole::Arbiter),
+        Role::Reader => Some(MemberRole::Reader),
     }
 }
 

@@ -280,6 +280,9 @@ impl ChoiceInput<'_> {
             if !self.spec.allows(&zone) {
                 return Err(Unmet::OutsideZones { role, zone });
             }
+            if !index.cluster.can_lead(&zone) {
+                return Err(Unmet::CannotLead { role, zone });
+            }
             if !is_found {
                 seen.push(zone);
             }
@@ -352,7 +355,8 @@ impl ChoiceInput<'_> {
         if five { 5 } else { 3 }
     }
 
-    /// Picks the nodes within each zone. It prefers current voters, then healthy nodes, then nodes with fewer replicas.
+    /// Picks the nodes within each zone. It prefers nodes that may lead, then current voters, then healthy nodes, then
+    /// nodes with fewer replicas.
     fn pick(&self, index: &Index<'_>, shares: &Shares, load: Loads<'_>) -> Picked {
         let mut picked = Vec::with_capacity(shares.counts.iter().sum());
         for ((zone, role), count) in shares.order.iter().zip(&shares.counts) {
@@ -362,6 +366,7 @@ impl ChoiceInput<'_> {
             let nodes = index.zones[*zone].usable.iter().map(|at| index.nodes[*at]);
             let fitness = |node: NodeId, state: State| {
                 (
+                    index.is_arbiter(node),
                     !self.voters.contains(&node),
                     state,
                     self.leader != Some(node),
@@ -395,9 +400,9 @@ impl ChoiceInput<'_> {
 
 /// Selects a usable zone by a hash of the keyspace id, as the first home of a keyspace without write statistics.
 pub(crate) fn hashed_home<'a>(index: &Index<'a>, keyspace: KeyspaceId) -> Option<&'a str> {
-    let count = index.usable_zones().count();
+    let count = index.possible_homes().count();
     let at = tie_breaker(keyspace, 0).checked_rem(count as u64)?;
-    index.usable_zones().nth(at as usize)
+    index.possible_homes().nth(at as usize)
 }
 
 /// Returns the number of voters per zone, filling each zone completely before the next. A new keyspace needs a quorum

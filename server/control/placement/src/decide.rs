@@ -4,6 +4,7 @@
 //!   voters    an unwanted learner    ─▶ remove it
 //!             a wanted voter missing ─▶ add it as learner ─▶ caught up? ─▶ one joint change to the wanted voters
 //!                                                             (a leader that is to leave hands over first)
+//!   readers   with the wanted voters, a wanted reader missing ─▶ add it as learner
 //!   leader    a voter in a better zone, healthy and caught up for long enough ─▶ transfer
 //! ```
 //!
@@ -18,7 +19,7 @@ use crate::{
     Action, KeyspaceId, Load, NodeId, Observation, Policy,
     index::{Index, State},
     memory::{NodeRecord, Record, Swap},
-    order::{rank, tie_breaker},
+    order::tie_breaker,
     quorum::{Shortage, guard, guard_present, is_fit},
     step::nodes as list,
 };
@@ -43,6 +44,7 @@ pub(crate) enum Class {
 #[derive(Clone, Debug)]
 pub(crate) enum Reason {
     Join(NodeId),
+    Reader,
     NotWanted,
     Promote,
     BesideLeader,
@@ -139,7 +141,7 @@ impl Subject<'_> {
 
     fn rank(&self, node: NodeId) -> usize {
         let spec = &self.observation.spec;
-        rank(spec, self.record.home(spec), self.view.index.zone_of(node))
+        self.view.index.rank(spec, self.record.home(spec), node)
     }
 
     fn is_fit(&self, node: NodeId) -> bool {
@@ -167,11 +169,11 @@ impl Subject<'_> {
     }
 
     fn voters(&self, leader: NodeId, waits: &mut Vec<Wait>) -> Option<Proposal> {
-        let target = &self.record.target;
+        let (target, readers) = (&self.record.target, &self.record.readers);
         let Observation {
             voters, learners, ..
         } = self.observation;
-        if voters == target && learners.is_empty() {
+        if voters == target && learners == readers {
             return None;
         }
         let class = self.class();
@@ -179,11 +181,18 @@ impl Subject<'_> {
             waits.push(Wait::Quorum(shortage));
             return None;
         }
-        if let Some(stale) = learners.difference(target).next() {
+        if let Some(stale) = learners.difference(target).find(|it| !readers.contains(it)) {
             return Some(Proposal {
                 class,
                 action: Action::RemoveLearner(*stale),
                 reason: Reason::NotWanted,
+            });
+        }
+        if voters == target {
+            return Some(Proposal {
+                class: Class::Balance,
+                action: Action::AddLearner(*readers.difference(learners).next()?),
+                reason: Reason::Reader,
             });
         }
         let mut is_ready = true;
@@ -364,6 +373,7 @@ impl Subject<'_> {
         let peers = self.observation.voters.iter().copied();
         let peers = peers.filter(|node| {
             *node != leader
+                && !index.is_arbiter(*node)
                 && index.node(*node).is_some_and(|node| node.zone == zone)
                 && own - leaders(*node) >= 2
                 && self.is_fit(*node)
@@ -378,6 +388,7 @@ impl Subject<'_> {
     pub(crate) fn reason(&self, reason: &Reason) -> String {
         match reason {
             Reason::Join(node) => self.why_wanted(*node),
+            Reason::Reader => "it is a reader, and the keyspace allows its zone".to_owned(),
             Reason::NotWanted => "it is not among the wanted voters".to_owned(),
             Reason::Promote | Reason::BesideLeader => {
                 let leaving: Vec<NodeId> = self.leaving().collect();

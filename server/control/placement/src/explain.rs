@@ -77,9 +77,9 @@ pub fn explain(observed: &Observed, memory: &Memory, keyspace: KeyspaceId) -> Op
     let next = next.map(|next| format!("{}: {}", next.action, subject.reason(&next.reason)));
     let (voters, joining) = placed(&subject);
     let (count, answering) = (voters.len(), working_voters(&index, observation));
-    let latencies = index.zones.iter().filter_map(|zone| {
-        let latency = predict(&index, observation.leader?, count, &answering, zone.name)?;
-        Some((zone.name.to_owned(), latency))
+    let latencies = index.client_zones().filter_map(|zone| {
+        let latency = predict(&index, observation.leader?, count, &answering, zone)?;
+        Some((zone.to_owned(), latency))
     });
     Some(Explanation {
         latencies: latencies.collect(),

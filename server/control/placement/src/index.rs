@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use crate::{Cluster, Health, NodeId, PlacementSpec};
+use crate::{Cluster, Health, NodeId, PlacementSpec, order::rank};
 
 /// The health of a node, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +37,7 @@ pub(crate) struct IndexedNode {
     pub(crate) id: NodeId,
     pub(crate) zone: usize,
     pub(crate) state: State,
-    /// Whether the node may hold replicas: it is neither permanently down nor excluded.
+    /// Whether the node may get votes: it is not permanently down, not excluded, and no reader.
     pub(crate) is_usable: bool,
 }
 
@@ -79,7 +79,7 @@ impl<'a> Index<'a> {
                 Health::Down { .. } if cluster.is_permanently_down(*id) => State::Dead,
                 Health::Down { .. } => State::Down,
             };
-            let is_usable = state != State::Dead && !cluster.excluded.contains(id);
+            let is_usable = state != State::Dead && cluster.may_vote(*id);
             if is_usable {
                 index.zones[zone].usable.push(index.nodes.len());
             }
@@ -128,6 +128,34 @@ impl<'a> Index<'a> {
 
     pub(crate) fn is_usable(&self, id: NodeId) -> bool {
         self.node(id).is_some_and(|node| node.is_usable)
+    }
+
+    pub(crate) fn is_arbiter(&self, id: NodeId) -> bool {
+        self.cluster.arbiters.contains(&id)
+    }
+
+    /// Returns the rank of a node as a leader, which is that of its zone. Arbiters come last.
+    pub(crate) fn rank(&self, spec: &PlacementSpec, home: Option<&str>, id: NodeId) -> usize {
+        if self.is_arbiter(id) {
+            return usize::MAX;
+        }
+        rank(spec, home, self.zone_of(id))
+    }
+
+    /// Returns the zones that clients use: all but those that have only arbiters.
+    pub(crate) fn client_zones(&self) -> impl Iterator<Item = &'a str> {
+        let has_server = |zone: &usize| {
+            let mut nodes = self.nodes.iter();
+            nodes.any(|node| node.zone == *zone && !self.is_arbiter(node.id))
+        };
+        let zones = (0..self.zones.len()).filter(has_server);
+        zones.map(|zone| self.zones[zone].name)
+    }
+
+    /// Returns the zones that may become an automatic home.
+    pub(crate) fn possible_homes(&self) -> impl Iterator<Item = &'a str> {
+        let zones = self.usable_zones();
+        zones.filter(|zone| self.cluster.can_lead(zone))
     }
 
     /// Returns the number of nodes that may hold replicas.

@@ -26,6 +26,7 @@
 //! - **No step loses a quorum.** Voters change only while a majority of the old and a majority of the new voters are
 //!   healthy and caught up. A new replica is a learner until it has caught up.
 //! - **Leadership never goes to a node that is unhealthy, lags, or whose lag is unknown.**
+//! - **Roles hold.** A reader never gets a vote. An arbiter votes, but is never preferred as the leader.
 //! - **Moves are rate-limited.** Leaders move a few at a time ([`Policy`]), and only to nodes that have been healthy
 //!   for a while. A flapping node waits longer each time.
 //! - **Nothing moves back and forth.** A replica or leader in an allowed place stays there. A move for balance needs a
@@ -45,6 +46,7 @@ mod order;
 mod plan;
 mod policy;
 mod quorum;
+mod readers;
 mod replacement;
 mod risk;
 #[cfg(test)]
@@ -62,6 +64,7 @@ pub use observed::{Objectives, Observation, Observed, WritesRefused};
 pub use order::election_order;
 pub use plan::plan;
 pub use policy::Policy;
+pub use readers::wanted_readers;
 pub use risk::{Risk, risks};
 pub use spec::{Home, PlacementSpec, Survive, Unmet};
 pub use step::{Action, Step};

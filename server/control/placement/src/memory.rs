@@ -26,8 +26,8 @@ pub struct Memory {
     pub(crate) keyspaces: BTreeMap<KeyspaceId, Record>,
     /// The nodes at the last planner run: id, zone, health, and whether the node was usable.
     known: Vec<(NodeId, String, State, bool)>,
-    /// The members that had to vote at the last planner run.
-    must_vote: BTreeSet<NodeId>,
+    /// At the last planner run: the members that had to vote, the arbiters, and the healthy and other readers.
+    special: [BTreeSet<NodeId>; 4],
     pub(crate) changes: Changes,
     /// The time of the last rate-limited leadership transfer.
     pub(crate) last_leader_move: Option<Duration>,
@@ -118,8 +118,13 @@ impl Memory {
             is_member || record.seats != Load::default() || record.leaders > 0
         });
         self.changes.see(&mut self.known, index);
-        if self.must_vote != observed.cluster.must_vote {
-            self.must_vote.clone_from(&observed.cluster.must_vote);
+        let cluster = &observed.cluster;
+        let readers = cluster.readers.difference(&cluster.excluded);
+        let (healthy, other) = readers.partition(|id| index.state(**id) == State::Healthy);
+        let (must_vote, arbiters) = (cluster.must_vote.clone(), cluster.arbiters.clone());
+        let special = [must_vote, arbiters, healthy, other];
+        if self.special != special {
+            self.special = special;
             self.changes.usable += 1;
         }
         if self.keyspaces.keys().eq(observed.keyspaces.keys()) {

@@ -23,7 +23,7 @@ pub struct Observation {
     pub spec: PlacementSpec,
     /// The voters in the latest committed membership.
     pub voters: BTreeSet<NodeId>,
-    /// The non-voting replicas. The planner removes a learner that is not a target voter.
+    /// The non-voting replicas. The planner removes a learner that is neither a target voter nor a wanted reader.
     pub learners: BTreeSet<NodeId>,
     /// The leader that a quorum follows, or `None` if there is none.
     pub leader: Option<NodeId>,

@@ -316,11 +316,12 @@ impl Planner<'_> {
         })
     }
 
-    /// Returns whether a node has been healthy for long enough to receive a leadership or a replica.
+    /// Returns whether a node may relieve another one: it is no arbiter, and has been healthy for long enough.
     fn is_steady(&self, node: NodeId) -> bool {
         let Cluster { now, policy, .. } = self.cluster();
         let record = self.nodes.get(&node);
         self.index.state(node) == State::Healthy
+            && !self.index.is_arbiter(node)
             && record.is_some_and(|record| record.healthy_for(*now) >= record.wait(policy))
     }
 
@@ -407,6 +408,8 @@ impl Planner<'_> {
 
 #[cfg(test)]
 mod distance_tests;
+#[cfg(test)]
+mod roles_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

@@ -46,8 +46,7 @@ pub(crate) fn next_voters(
     }
     ideal.filter(|_| !is_short).unwrap_or_else(|| {
         let cluster = index.cluster;
-        let stays =
-            |node: &NodeId| cluster.nodes.contains_key(node) && !cluster.excluded.contains(node);
+        let stays = |node: &NodeId| cluster.may_vote(*node);
         let mut staying: BTreeSet<NodeId> = voters.iter().copied().filter(stays).collect();
         if staying.len() == 1 {
             staying.extend(spares(voters, index).find(|node| cluster.must_vote.contains(node)));

@@ -103,6 +103,14 @@ pub enum Unmet {
         /// The name of the zone.
         zone: String,
     },
+    /// The home or a failover zone has no node that may lead.
+    #[error("{role} names zone {zone}, which cannot lead: it has only arbiters or readers")]
+    CannotLead {
+        /// The field of the spec that names the zone: `home` or `failover`.
+        role: &'static str,
+        /// The name of the zone.
+        zone: String,
+    },
     /// A zone appears twice among the home and the failover zones.
     #[error("zone {zone} is named twice in home and failover order; once is enough")]
     RepeatedZone {

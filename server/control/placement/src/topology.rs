@@ -91,6 +91,10 @@ pub struct Cluster {
     pub nodes: BTreeMap<NodeId, Node>,
     /// Members that must hold no replica. Their votes count until their replicas have moved.
     pub excluded: BTreeSet<NodeId>,
+    /// Members that vote, but do not keep a leadership.
+    pub arbiters: BTreeSet<NodeId>,
+    /// Members that never vote. Each has a replica of every keyspace that allows its zone.
+    pub readers: BTreeSet<NodeId>,
     /// Members that vote even as the second node of a cluster, because an operator asked for it.
     pub must_vote: BTreeSet<NodeId>,
     /// The measured network round trips between the zones.
@@ -130,10 +134,29 @@ impl Cluster {
         lost_since.any(|since| self.now.saturating_sub(since) < self.policy.zone_dead_after)
     }
 
-    /// Returns the nodes that are not excluded, including those that are down.
+    /// Returns whether a node is a member that may be chosen as a voter, even if it is down.
+    pub fn may_vote(&self, node: NodeId) -> bool {
+        self.nodes.contains_key(&node)
+            && !self.excluded.contains(&node)
+            && !self.readers.contains(&node)
+    }
+
+    /// Returns the nodes that may vote, including those that are down.
     pub(crate) fn candidates(&self) -> impl Iterator<Item = (&NodeId, &Node)> {
+        self.nodes.iter().filter(|(id, _)| self.may_vote(**id))
+    }
+
+    /// Returns whether a zone has a node that is neither an arbiter nor a reader.
+    pub fn can_lead(&self, zone: &str) -> bool {
+        let mut nodes = self.nodes.iter().filter(|(_, node)| node.zone == zone);
+        nodes.any(|(id, _)| !self.arbiters.contains(id) && !self.readers.contains(id))
+    }
+
+    /// Returns the zones that have a node other than a reader, even if it is down.
+    pub fn voting_zones(&self) -> BTreeSet<&str> {
         let nodes = self.nodes.iter();
-        nodes.filter(|(id, _)| !self.excluded.contains(id))
+        let voting = nodes.filter(|(id, _)| !self.readers.contains(id));
+        voting.map(|(_, node)| node.zone.as_str()).collect()
     }
 
     /// Returns the zones that have a node, even if it is down.

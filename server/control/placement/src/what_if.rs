@@ -30,9 +30,11 @@ pub struct Outlook {
     pub leader_then: Option<NodeId>,
     /// The voters that survive the loss and can acknowledge writes.
     pub voters_left: BTreeSet<NodeId>,
+    /// The readers whose replicas survive the loss.
+    pub readers_left: BTreeSet<NodeId>,
     /// The number of voters that form a quorum.
     pub quorum: usize,
-    /// The predicted latency for a client in each zone that has a node.
+    /// The predicted latency for a client in each zone that has a node other than an arbiter.
     pub latencies: BTreeMap<String, ZoneLatency>,
     /// The guarantees and objectives that the loss would violate.
     pub broken: Vec<Broken>,
@@ -161,14 +163,17 @@ fn outlook(
     let latency = |leader: Option<NodeId>, answering: &BTreeSet<NodeId>, zone: &str| {
         predict(index, leader?, voters.len(), answering, zone)
     };
-    let latencies = index.zones.iter().map(|zone| {
+    let latencies = index.client_zones().map(|zone| {
         let latency = ZoneLatency {
-            now: latency(now, &answering, zone.name),
-            then: latency(then, &left, zone.name),
+            now: latency(now, &answering, zone),
+            then: latency(then, &left, zone),
         };
-        (zone.name.to_owned(), latency)
+        (zone.to_owned(), latency)
     });
+    let readers = observation.learners.intersection(&index.cluster.readers);
+    let is_left = |node: &NodeId| index.cluster.is_up(*node) && !is_lost(*node);
     Outlook {
+        readers_left: readers.copied().filter(is_left).collect(),
         name: observation.spec.name.clone(),
         leader_now: now,
         leader_then: then,
@@ -179,8 +184,8 @@ fn outlook(
     }
 }
 
-/// Predicts the winner of the election: the first surviving voter in the election order, preferring those that are
-/// healthy and caught up.
+/// Predicts the next lasting leader: the first surviving voter in the election order, preferring those that are no
+/// arbiters, healthy and caught up.
 fn successor(
     index: &Index<'_>,
     keyspace: KeyspaceId,
@@ -194,7 +199,11 @@ fn successor(
     let order = order.into_iter().filter(|node| left.contains(node));
     order.min_by_key(|node| {
         let is_fit = is_fit(index, observation, policy, *node);
-        (!is_fit, index.state(*node) != State::Healthy)
+        (
+            index.is_arbiter(*node),
+            !is_fit,
+            index.state(*node) != State::Healthy,
+        )
     })
 }
 

@@ -33,6 +33,14 @@ pub struct DevArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=i64::from(ZONES_MAX)))]
     pub nodes_per_zone: u16,
 
+    /// Make the last zone a single arbiter, which votes but does not lead
+    #[arg(long)]
+    pub arbiter: bool,
+
+    /// Add a further zone with one reader, which serves clients but does not vote
+    #[arg(long)]
+    pub reader: bool,
+
     /// Simulate round-trip times between zones, such as zone-a:zone-b=60ms,zone-a:zone-c=80ms. An extra
     /// table lists client addresses with the same delays
     #[arg(long, value_name = "ZONE:ZONE=TIME,...", value_delimiter = ',')]
@@ -113,12 +121,24 @@ impl DevArgs {
             tls: self.tls,
             zones: self.zones,
             nodes_per_zone: self.nodes_per_zone,
+            has_arbiter: self.arbiter,
+            has_reader: self.reader,
             distances: self.rtt.clone(),
         }
     }
 
     /// Checks the rules that involve more than one flag.
     pub fn check(&self) -> Result<(), String> {
+        if self.arbiter && self.zones < 3 {
+            return Err(
+                "--arbiter is the third site beside two others: give --zones 3 or more".to_owned(),
+            );
+        }
+        if self.reader && self.zones == ZONES_MAX {
+            return Err(format!(
+                "--reader adds a zone, and there are at most {ZONES_MAX}: give fewer --zones"
+            ));
+        }
         let shape = self.shape();
         distance::check(&self.rtt, shape.zones())?;
         if shape.last_port() > u32::from(u16::MAX) {

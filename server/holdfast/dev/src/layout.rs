@@ -19,6 +19,7 @@ use std::{
 };
 
 use holdfast_client::TlsFiles;
+use holdfast_proto::v1::MemberRole;
 
 use super::{
     certificates,
@@ -43,6 +44,10 @@ pub struct Shape {
     pub zones: u16,
     /// The number of nodes in each zone, at most [`ZONES_MAX`].
     pub nodes_per_zone: u16,
+    /// Whether the last of these zones has a single arbiter instead.
+    pub has_arbiter: bool,
+    /// Whether a further zone has one reader.
+    pub has_reader: bool,
     /// The simulated round-trip times between zones.
     pub distances: Vec<Distance>,
     /// Whether all ports use TLS.
@@ -55,6 +60,8 @@ impl Default for Shape {
             base_port: 2379,
             zones: 3,
             nodes_per_zone: 1,
+            has_arbiter: false,
+            has_reader: false,
             distances: Vec::new(),
             tls: false,
         }
@@ -64,12 +71,26 @@ impl Default for Shape {
 impl Shape {
     /// Returns the names of the zones in use.
     pub fn zones(&self) -> &'static [&'static str] {
-        &ZONES[..usize::from(self.zones)]
+        &ZONES[..usize::from(self.zones) + usize::from(self.has_reader)]
+    }
+
+    /// Returns the zone and the role of each node. The founders come first, round-robin over their zones.
+    fn nodes(&self) -> Vec<(&'static str, MemberRole)> {
+        let (zones, mut nodes) = (usize::from(self.zones), Vec::new());
+        for round in 0..self.nodes_per_zone {
+            let full = &ZONES[..zones - usize::from(self.has_arbiter)];
+            nodes.extend(full.iter().map(|zone| (*zone, MemberRole::Full)));
+            if self.has_arbiter && round == 0 {
+                nodes.push((ZONES[zones - 1], MemberRole::Arbiter));
+            }
+        }
+        nodes.extend(self.has_reader.then(|| (ZONES[zones], MemberRole::Reader)));
+        nodes
     }
 
     /// Returns the highest port that a node may use.
     pub fn last_port(&self) -> u32 {
-        let nodes = u32::from(self.zones * self.nodes_per_zone);
+        let nodes = self.nodes().len() as u32;
         // Without `--rtt`, a node uses only two ports.
         let of_node = if self.distances.is_empty() {
             2
@@ -100,6 +121,8 @@ pub struct NodePlan {
     pub id: u64,
     /// The name of the node's zone, such as `zone-a`.
     pub zone: &'static str,
+    /// A reader joins the cluster, and the other nodes found it.
+    pub role: MemberRole,
     /// The port on which the node listens for clients.
     pub client_port: u16,
     /// The port on which the node listens for other nodes.
@@ -159,12 +182,12 @@ impl NodePlan {
     }
 }
 
-/// Plans the nodes, and assigns them to the zones round-robin. [`Shape::last_port`] must not exceed 65535.
+/// Plans the nodes. [`Shape::last_port`] must not exceed 65535.
 pub fn plan(data_dir: &Path, shape: &Shape) -> Vec<NodePlan> {
     let zones = shape.zones();
-    (1..=shape.zones * shape.nodes_per_zone)
-        .map(|id| {
-            let zone = zones[usize::from(id - 1) % zones.len()];
+    (1..)
+        .zip(shape.nodes())
+        .map(|(id, (zone, role)): (u16, _)| {
             let client_port = shape.base_port + (id - 1) * PORT_STEP;
             let others = zones.iter().copied().filter(|other| *other != zone);
             // Compute proxy ports only for zones with a distance. For the other zones, the port number could overflow.
@@ -180,6 +203,7 @@ pub fn plan(data_dir: &Path, shape: &Shape) -> Vec<NodePlan> {
             NodePlan {
                 id: u64::from(id),
                 zone,
+                role,
                 client_port,
                 peer_port: client_port + 1,
                 routes: routes.collect(),
@@ -197,8 +221,9 @@ pub fn start_args(
     all: &[NodePlan],
     node_flags: &[String],
 ) -> Vec<std::ffi::OsString> {
-    let members: Vec<String> = all
-        .iter()
+    let founders = all.iter().filter(|node| node.role != MemberRole::Reader);
+    let members: Vec<String> = founders
+        .clone()
         .map(|node| {
             format!(
                 "{}={}={}={}",
@@ -210,15 +235,23 @@ pub fn start_args(
         })
         .collect();
     let mut args: Vec<std::ffi::OsString> = vec!["start".into()];
+    if node.role == MemberRole::Reader {
+        let urls: Vec<String> = founders.map(NodePlan::client_url).collect();
+        args.extend(["--join".into(), urls.join(",").into()]);
+    } else {
+        args.extend(["--id".into(), node.id.to_string().into()]);
+        args.extend(["--initial-cluster".into(), members.join(",").into()]);
+    }
+    if node.role != MemberRole::Full {
+        args.extend(["--role".into(), node.role.name().into()]);
+    }
     for (flag, value) in [
-        ("--id", node.id.to_string()),
         ("--zone", node.zone.to_owned()),
         ("--client-addr", format!("127.0.0.1:{}", node.client_port)),
         ("--advertise-client-url", node.client_url()),
         ("--peer-addr", format!("127.0.0.1:{}", node.peer_port)),
         ("--advertise-peer-url", node.peer_url()),
         ("--cluster-name", "holdfast-dev".to_owned()),
-        ("--initial-cluster", members.join(",")),
     ] {
         args.push(flag.into());
         args.push(value.into());
@@ -276,6 +309,31 @@ mod tests {
     }
 
     #[test]
+    fn an_arbiter_is_alone_in_its_zone_and_a_reader_comes_last() {
+        let shape = Shape {
+            nodes_per_zone: 2,
+            has_arbiter: true,
+            has_reader: true,
+            ..Shape::default()
+        };
+        let nodes = plan(Path::new("data"), &shape);
+        let nodes = nodes
+            .iter()
+            .map(|it| format!("{} {}", &it.zone[5..], it.role.name()));
+        assert_eq!(
+            Vec::from_iter(nodes),
+            [
+                "a full",
+                "b full",
+                "c arbiter",
+                "a full",
+                "b full",
+                "d reader"
+            ]
+        );
+    }
+
+    #[test]
     fn proxy_ports_are_all_distinct() {
         let far = |zones: [&str; 2]| Distance {
             zones: zones.map(str::to_owned),
@@ -290,7 +348,7 @@ mod tests {
             zones: ZONES_MAX,
             nodes_per_zone: 2,
             distances,
-            tls: false,
+            ..Shape::default()
         };
         let nodes = plan(Path::new("data"), &shape);
         let mut ports: Vec<u16> = Vec::new();

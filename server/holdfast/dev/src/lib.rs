@@ -45,6 +45,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context;
+use holdfast_proto::v1::MemberRole;
 use tokio::sync::mpsc;
 
 pub use args::{DevArgs, DevCommand};
@@ -221,7 +222,10 @@ fn table(nodes: &[NodePlan], data_dir: &Path) -> String {
     for node in nodes {
         table.add_row([
             node.id.to_string(),
-            node.zone.to_owned(),
+            match node.role {
+                MemberRole::Full => node.zone.to_owned(),
+                role => format!("{} ({})", node.zone, role.name()),
+            },
             node.client_url(),
             node.peer_url(),
             node.data_dir.display().to_string(),

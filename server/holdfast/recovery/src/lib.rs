@@ -171,6 +171,7 @@ impl Plan {
                         commands: skip_to(continues_at),
                     });
                     keyspace.voters = vec![voter];
+                    keyspace.readers.clear();
                     keyspace.learners = holders(&survivors, group)
                         .filter(|id| *id != voter)
                         .collect();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use holdfast_consensus::raft::{NodeId, Voter};
 use holdfast_keyspace::roster::{changes::default_name, features};
-use holdfast_proto::v1::{Member, MemberState, Roster};
+use holdfast_proto::v1::{Member, MemberRole, MemberState, Roster};
 
 use crate::{error::RecoveryError, survivor::Survivor};
 
@@ -50,7 +50,7 @@ pub(crate) fn former(
 /// Returns the roster of the recovered cluster, and the names of the lost members.
 ///
 /// A lost member's id is never used again. A new id is reserved for its address, so the machine can rejoin if it
-/// returns.
+/// returns. If only arbiters and readers have survived, they become full members.
 pub(crate) fn recovered(
     former: &Roster,
     survivors: &[Survivor],
@@ -75,6 +75,10 @@ pub(crate) fn recovered(
         ..former.clone()
     };
     holdfast_planted::planted!(RecoveryKeepsClusterId => roster.cluster_id = former.cluster_id);
+    let role = |survivor: &Survivor| former.node(survivor.node.node_id).map(Member::role);
+    let can_lead = survivors
+        .iter()
+        .any(|it| role(it) == Some(MemberRole::Full));
     let mut reserved = Vec::new();
     for member in roster
         .members
@@ -86,6 +90,9 @@ pub(crate) fn recovered(
             .find(|survivor| survivor.node.node_id == member.id)
         {
             member.incarnation = survivor.node.incarnation;
+            if !can_lead {
+                member.set_role(MemberRole::Full);
+            }
             continue;
         }
         if !member.is_departing() {

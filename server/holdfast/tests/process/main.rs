@@ -54,6 +54,7 @@ mod protocol;
 mod recovery;
 mod refusals;
 mod retry_table;
+mod roles;
 mod rolling;
 mod stale_reads;
 mod stopping;

@@ -18,10 +18,10 @@ use crate::{
     harness::{Cluster, PATIENCE, run, until},
 };
 
-const CONFIRM: [&str; 2] = ["--confirm", "accept the loss"];
+pub const CONFIRM: [&str; 2] = ["--confirm", "accept the loss"];
 
 /// Returns whether the command succeeded, and all that it printed.
-fn recover(cluster: &Cluster, survivors: &[u64], flags: &[&str]) -> (bool, String) {
+pub fn recover(cluster: &Cluster, survivors: &[u64], flags: &[&str]) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast"));
     command.arg("recover").args(flags).stdin(Stdio::null());
     for id in survivors {

@@ -12,7 +12,7 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use holdfast_api::MetricsPort;
 use holdfast_config::{Config, Rejoin};
 use holdfast_identity::{Contents, DataDir, Identity, IdentityError, Session, replace_identity};
-use holdfast_keyspace::roster::changes::RuleError;
+use holdfast_keyspace::roster::{changes::RuleError, configured_role};
 use holdfast_net::tls::NodeTls;
 use holdfast_proto::v1::{FormerMember, JoinRequest, Member, Roster};
 use holdfast_transport::applying::{Contact, NoAdmission};
@@ -183,7 +183,9 @@ impl<'a> Applicant<'a> {
     async fn send(&self, former: Option<FormerMember>, only_as_new: bool) -> Answer {
         let cluster_of_data = former.as_ref().map_or(0, |former| former.cluster_id);
         let (node, cluster_name) = (&self.config.node, &self.config.cluster.name);
+        let role = configured_role(self.config);
         let member = Member {
+            role: role.unwrap_or_default().into(),
             name: node.name.clone(),
             zone: node.zone.clone(),
             peer_url: node.advertise_peer_url.clone(),
@@ -196,6 +198,7 @@ impl<'a> Applicant<'a> {
             member: Some(member),
             former,
             only_as_new,
+            has_role: role.is_some(),
         };
         let contacts = self.contacts.iter();
         let mut asked: FuturesUnordered<_> = contacts

@@ -1,6 +1,6 @@
 //! Applies roster changes to the node's connections, its failure detector, and the roster copy in its data directory.
 //!
-//! It also records the node's own name, zone and addresses in the roster, because they may change with a restart.
+//! It also records the node's own name, zone, role and addresses in the roster, because they may change with a restart.
 
 use std::{collections::BTreeSet, sync::atomic::Ordering, time::Instant};
 
@@ -9,7 +9,7 @@ use holdfast_config::Config;
 use holdfast_consensus::raft::NodeId;
 use holdfast_controller::membership::MembershipError;
 use holdfast_detector::PeerList;
-use holdfast_keyspace::roster::features;
+use holdfast_keyspace::roster::{configured_role, features};
 use holdfast_proto::v1::{Member, Roster};
 use holdfast_transport::client::PeerAddress;
 
@@ -63,6 +63,7 @@ impl Inner {
             self.find_moved_peers(),
             self.stay_out_if_superseded(),
             self.record_own_addresses(),
+            self.record_own_role(),
         );
     }
 
@@ -149,6 +150,35 @@ impl Inner {
         let known = connected_peers(config, &self.context.registry.members.now());
         urls.retain(|url| known.iter().all(|peer| peer.url != *url));
         join_all(urls.iter().map(|url| gossip.look_for_member_at(url))).await;
+    }
+
+    /// Asks for the configured role until the cluster grants it. A refusal ends when the members change.
+    async fn record_own_role(&self) {
+        let (context, mut logged) = (&self.context, String::new());
+        let (me, Some(role)) = (context.config.node.id, configured_role(&context.config)) else {
+            return;
+        };
+        self.gate.opened().await;
+        loop {
+            let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
+            let Err(error) = context.membership.set_role(me, role, deadline).await else {
+                return;
+            };
+            let is_refused = !matches!(
+                error,
+                MembershipError::Registry(_) | MembershipError::Leaderless(_)
+            );
+            if is_refused && logged != error.to_string() {
+                logged = error.to_string();
+                tracing::warn!(%error, role = role.name(), "this node keeps its former role for now");
+            }
+            let pause = if is_refused {
+                limits::JOIN_REFUSED_INTERVAL
+            } else {
+                limits::JOIN_RETRY_INTERVAL
+            };
+            tokio::time::sleep(pause).await;
+        }
     }
 
     async fn record_own_addresses(&self) {

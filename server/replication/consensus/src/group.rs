@@ -172,6 +172,8 @@ pub struct Group {
     writes: AtomicU64,
     /// The voters, in the order in which placement prefers them as leader. The lock is held only to copy the list.
     election_order: RwLock<Arc<[NodeId]>>,
+    /// The members that vote, but do not keep a leadership.
+    arbiters: RwLock<Vec<NodeId>>,
     raising: Raising,
     admission: Admission,
     quota: Quota,
@@ -197,7 +199,7 @@ crate::thread_safe! {
     Group {
         keyspace, node_id, raft, log, transport, suspicions, powerless, writes, election_order, raising, admission,
         quota, leases, read_confirmation, index_batcher, read_batcher, confirmation, freshness, leader_silence_max,
-        proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed, own_retry_ids
+        proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed, own_retry_ids, arbiters
     }
 }
 
@@ -241,6 +243,7 @@ impl Group {
                 degraded: Default::default(),
                 writes: AtomicU64::new(0),
                 election_order: RwLock::new(Arc::from([])),
+                arbiters: RwLock::default(),
                 raising,
                 admission: Admission::new(
                     limits.proposals_in_flight_max,
@@ -311,6 +314,16 @@ impl Group {
         if **self.election_order.read() != *order {
             *self.election_order.write() = Arc::from(order);
         }
+    }
+
+    /// Sets the members that pass each leadership on. This affects only who leads, so nodes need not agree on it.
+    pub fn set_arbiters(&self, arbiters: Vec<NodeId>) {
+        *self.arbiters.write() = arbiters;
+    }
+
+    /// Returns whether a member passes each leadership on.
+    pub fn is_arbiter(&self, node: NodeId) -> bool {
+        self.arbiters.read().contains(&node)
     }
 
     /// Returns the underlying Raft instance, which handles the messages of peers.

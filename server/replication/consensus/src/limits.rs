@@ -195,6 +195,8 @@ pub const HAND_OVERS_MAX: usize = 16;
 pub const WELL_STALL_MAX: Duration = Duration::from_millis(300);
 /// If a stalled node still leads after this time, the other voters campaign against it.
 pub const SICK_OVERDUE_AFTER: Duration = Duration::from_millis(1_600);
+/// Interval at which an arbiter that leads checks whether another voter can take over.
+pub const ARBITER_CHECK_EVERY: Duration = Duration::from_millis(20);
 /// Shortest interval between two attempts to transfer a leadership because of a stall.
 pub const SICK_HAND_OVER_EVERY: Duration = Duration::from_secs(2);
 /// A peer counts as not healthy for this long after its stall has ended.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use self::member_list::Listed;
 use super::{autopilot::pause_note, start_command::host_and_port, waiting::WaitArgs};
 use crate::{
-    commands::naming::some_of,
+    commands::naming::{self, some_of},
     exit::{Code, Failure, warn},
     output::{self, Format, Screen, id},
 };
@@ -69,6 +69,9 @@ pub struct AddArgs {
     /// The zone of the node, for the printed command
     #[arg(long, value_name = "ZONE")]
     node_zone: Option<String>,
+    /// The role of the node, for the printed command [default: full]
+    #[arg(long, value_parser = ["full", "arbiter", "reader"])]
+    role: Option<String>,
     /// The URL for clients, for the printed command [default: the peer URL with its port minus 1]
     #[arg(long, value_parser = url, value_name = "URL")]
     client_url: Option<String>,
@@ -171,7 +174,7 @@ fn row(list: &ListMembersResponse, listed: Listed<'_>) -> [String; 9] {
         member.name.clone(),
         member.zone.clone(),
         member.client_url.trim_start_matches("http://").to_owned(),
-        listed.state().to_owned(),
+        naming::with_role(listed.state(), member.role()),
         health,
         replicas.clone().filter(|r| r.is_voter).count().to_string(),
         replicas.filter(|r| r.is_leader).count().to_string(),
@@ -197,6 +200,7 @@ fn node_json(listed: Listed<'_>) -> Value {
         "zone": member.zone,
         "peer_url": member.peer_url,
         "client_url": member.client_url,
+        "role": member.role().name(),
         "state": listed.state(),
         "is_up": status.is_up,
         "is_degraded": status.is_degraded,

@@ -179,7 +179,8 @@ impl ClusterState {
             ..Replicas::default()
         };
         for keyspace in &self.overview.keyspaces {
-            if !keyspace.voters.contains(&node) && !keyspace.learners.contains(&node) {
+            let holders = [&keyspace.voters, &keyspace.learners, &keyspace.readers];
+            if !holders.iter().any(|nodes| nodes.contains(&node)) {
                 continue;
             }
             match self.lag(keyspace, node) {

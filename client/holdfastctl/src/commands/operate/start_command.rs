@@ -11,6 +11,7 @@ pub struct StartCommand<'a> {
     pub join: Vec<String>,
     pub name: Option<&'a str>,
     pub zone: Option<&'a str>,
+    pub role: Option<&'a str>,
     pub peer_url: Option<&'a str>,
     /// Defaults to the peer URL with its port minus 1.
     pub client_url: Option<&'a str>,
@@ -21,6 +22,9 @@ impl fmt::Display for StartCommand<'_> {
         write!(f, "holdfast start --join {}", quote(&self.join.join(",")))?;
         if let Some(name) = self.name.filter(|name| !name.is_empty()) {
             write!(f, " --name {}", quote(name))?;
+        }
+        if let Some(role) = self.role.filter(|role| *role != "full") {
+            write!(f, " --role {role}")?;
         }
         let zone = quote(self.zone.unwrap_or("ZONE"));
         write!(f, " --zone {zone} --data-dir /var/lib/holdfast")?;
@@ -80,6 +84,7 @@ mod tests {
             name: Some("it's $x"),
             zone: None,
             peer_url: Some("http://db4:2380"),
+            role: Some("full"),
             client_url: Some("http://[::1]:99"),
         };
         assert_eq!(

@@ -85,7 +85,7 @@ fn node_cells(node: &PlacedNode, row: Option<&Row>, keyspaces: &[PlacedKeyspace]
         node.zone.clone(),
         id(node.id),
         row.map_or_else(String::new, |row| strip(&row.endpoint).to_owned()),
-        state(node, keyspaces),
+        naming::with_role(&state(node, keyspaces), node.role()),
         format!("{} of {}", led.len(), replicas.count()),
         naming::some_of(&led),
         lag,
@@ -181,6 +181,7 @@ pub(super) fn json(placement: &OverviewResponse) -> Value {
                 NodeHealth::Down => "down",
             },
             "down_ms": node.down_ms,
+            "role": node.role().name(),
         })
     });
     let distances = placement.distances.iter().map(|way| {
@@ -208,6 +209,7 @@ fn keyspace_json(keyspace: &PlacedKeyspace) -> Value {
         "leader": keyspace.leader,
         "voters": keyspace.voters,
         "learners": keyspace.learners,
+        "readers": keyspace.readers,
         "lags": naming::lags(&keyspace.lags),
         "risks": keyspace.risks,
     })

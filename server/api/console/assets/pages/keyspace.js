@@ -107,11 +107,7 @@ export function keyspace(page) {
     const nodes = activity.nodes;
     const rows = nodes.map(({ member }) => {
       const isLeader = placed.leader === member.id;
-      const role = isLeader
-        ? "leader"
-        : placed.voters?.includes(member.id)
-          ? "voter"
-          : placed.learners?.includes(member.id) && "learner";
+      const role = isLeader ? "leader" : ["voter", "reader", "learner"].find((it) => placed[`${it}s`]?.includes(member.id));
       return {
         member,
         role,

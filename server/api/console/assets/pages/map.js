@@ -154,14 +154,23 @@ class ClusterMap {
     });
     const lag = worstLag(this.keyspaces(), node.id);
     const progress = tone === "bad" ? "" : lag ? `${count(lag.entries)} entries behind` : "current";
+    const duty = roleBadge(node) || element("span", {}, `leads ${led.length}`);
     return element(
       "div",
       { className: `node ${tone}` },
       element("p", {}, element("strong", {}, this.name(node.id)), badge(tone, state)),
-      element("p", { className: "muted" }, element("span", {}, `leads ${led.length}`), element("span", {}, progress)),
+      element("p", { className: "muted" }, duty, element("span", {}, progress)),
       element("div", { className: "leaders" }, chips),
     );
   }
+}
+
+/**
+ * Names an arbiter or a reader. Other nodes get no badge.
+ * @param {Message} node
+ */
+export function roleBadge(node) {
+  return node.role && badge("", node.role.replace("MEMBER_ROLE_", "").toLowerCase());
 }
 
 /**

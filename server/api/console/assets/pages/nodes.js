@@ -3,7 +3,7 @@
 import { report } from "../api.js";
 import { badge, element, fill, hint, keyspaceLink, notice, numbers, Table } from "../dom.js";
 import { count, duration, micros } from "../format.js";
-import { worstLag } from "./map.js";
+import { roleBadge, worstLag } from "./map.js";
 
 /** @import { Message } from "../api.js" */
 
@@ -29,7 +29,7 @@ export function nodes(page) {
     [
       { title: "Node", cell: (it) => element("span", { className: "whole" }, it.member.name) },
       { title: "Zone", cell: (it) => element("span", { className: "whole" }, it.member.zone) },
-      { title: "State", cell: state },
+      { title: "State", cell: (it) => [state(it), " ", roleBadge(it.member)] },
       { title: "Version", cell: (it) => it.version },
       numbers("Up for", (it) => it.uptime_ms, duration),
       numbers("Requests/s", (it) => rate(it.load), count),

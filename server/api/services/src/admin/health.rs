@@ -70,7 +70,7 @@ pub(crate) async fn report(mut reporter: HealthReporter, context: Arc<ServiceCon
         }
         for keyspace in known.iter().flat_map(|known| known.keyspaces.values()) {
             let is_stopped = context.keyspaces.is_stopped(&keyspace.name);
-            if is_stopped || !keyspace.voters.contains(&context.config.node.id) {
+            if is_stopped || !keyspace.is_served_by(context.config.node.id) {
                 let leader = context.keyspaces.led.leader(keyspace.group_id);
                 let is_led = leader.is_some_and(|(_, age)| age <= limits::PEER_LOST_AFTER);
                 serving.entry(keyspace.name.as_str()).or_insert(is_led);

@@ -173,6 +173,7 @@ impl Admin for AdminService {
                     zone: member.zone.clone(),
                     client_url: member.client_url.clone(),
                     peer_url: member.peer_url.clone(),
+                    role: member.role,
                     answering: member.id == self.context.config.node.id,
                 })
                 .collect(),

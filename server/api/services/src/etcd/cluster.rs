@@ -3,6 +3,7 @@
 //! In etcd, a change of members is one step. Here it lasts until the replicas have moved, and the answers follow that:
 //!
 //! - A new member is a learner until it has its votes. Only then does a promotion succeed.
+//! - A reader is always a learner, and an arbiter has no client URL. So clients that sync their endpoints use neither.
 //! - A removed member that runs is listed until it has lost its votes. Only then does the removal succeed.
 
 use std::{sync::Arc, time::Instant};
@@ -15,7 +16,7 @@ use holdfast_proto::etcdserverpb::{
     MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader, cluster_server::Cluster,
 };
-use holdfast_proto::v1::{self, MemberState};
+use holdfast_proto::v1::{self, MemberRole, MemberState};
 use tonic::{Request, Response, Status};
 
 use crate::limits;
@@ -224,8 +225,10 @@ fn as_in_etcd(member: &v1::Member) -> Member {
             .map(|_| member.name.clone())
             .unwrap_or_default(),
         peer_ur_ls: vec![member.peer_url.clone()],
-        client_ur_ls: client_url.into_iter().collect(),
-        is_learner: member.state() == MemberState::Learner || member.awaits_votes,
+        client_ur_ls: Vec::from_iter(client_url.filter(|_| member.role() != MemberRole::Arbiter)),
+        is_learner: member.state() == MemberState::Learner
+            || member.awaits_votes
+            || member.is_reader(),
     }
 }
 

@@ -119,7 +119,7 @@ pub(crate) async fn hand_over(
     let deadline = deadline.min(Instant::now() + limits::HAND_OVER_REQUEST_MAX);
     group.hand_over(to, deadline).await.map_err(|e| match e {
         HandOverError::NotLeader(_) => status::not_leader(),
-        HandOverError::NotAVoter(_) => status::bad_transferee(),
+        HandOverError::NotAVoter(_) | HandOverError::Arbiter(_) => status::bad_transferee(),
         HandOverError::NoVoterReady(_) | HandOverError::TimedOut => {
             Status::unavailable(format!("holdfast: {e}"))
         }

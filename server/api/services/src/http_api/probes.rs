@@ -207,13 +207,16 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Returns whether this node waits for a promotion, or is a learner of the keyspace.
+    /// Returns whether this node waits for a promotion, or is a learner of the keyspace. A reader is neither.
     fn is_learner(&self) -> bool {
         let (me, roster) = (
             self.context.config.node.id,
             self.context.registry.members.now(),
         );
         let is_learner_of = |group: &Arc<Group>| group.status().learners.contains(&me);
+        if roster.member(me).is_some_and(|member| member.is_reader()) {
+            return false;
+        }
         roster.member(me).map(|member| member.state()) == Some(MemberState::Learner)
             || self.group.as_ref().is_some_and(is_learner_of)
     }

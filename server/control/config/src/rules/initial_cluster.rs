@@ -32,6 +32,13 @@ impl Rules {
                 "a node that founds a cluster needs a number of 1 or more: --id 1; to join a cluster, use --join",
             );
         }
+        if node.role == crate::Role::Reader && config.cluster.join.is_empty() {
+            self.refuse(
+                "node.role",
+                "reader",
+                "a reader cannot found a cluster, because founders vote: use --join instead of --id and --initial-cluster",
+            );
+        }
         if !node.name.is_empty() {
             self.name("node.name", &node.name, "db-1");
         }

@@ -1,7 +1,7 @@
 //! The current state of all members and their replicas, and the checks of whether a member can safely be removed.
 
 use holdfast_consensus::raft::NodeId;
-use holdfast_placement::{Health, Observation, Observed, wanted_voters};
+use holdfast_placement::{Health, Observation, Observed, wanted_readers, wanted_voters};
 use holdfast_proto::v1::{
     Keyspace, ListMembersResponse, Member, MemberReplica, MemberStatus, Roster,
 };
@@ -128,7 +128,7 @@ impl Overview {
             return Err(MembershipError::Leaderless(keyspace.to_owned()));
         }
         let cluster = &self.observed.cluster;
-        let stays = |id: &NodeId| *id != node && !cluster.excluded.contains(id);
+        let stays = |id: &NodeId| *id != node && cluster.may_vote(*id);
         for (keyspace, seen) in self.all().filter(|(_, seen)| seen.voters.contains(&node)) {
             let staying: Vec<NodeId> = seen.voters.iter().copied().filter(stays).collect();
             let is_spare =
@@ -161,7 +161,10 @@ impl Overview {
                     .filter(|node| self.is_up(*node));
                 nodes.all(|node| seen.voters.contains(&node) || seen.learners.contains(&node))
             } else {
-                seen.learners.is_empty() && keyspace.learners.is_empty()
+                let readers = wanted_readers(&self.observed.cluster, seen);
+                seen.learners == readers
+                    && keyspace.learners.is_empty()
+                    && keyspace.readers.len() == readers.len()
             };
             let may_move = roster.has_changed || is_placed(keyspace);
             let has_its_voters =

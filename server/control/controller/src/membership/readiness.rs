@@ -3,7 +3,7 @@
 //! A node is ready when all of this holds:
 //!
 //! - If it is a new member, it has its votes.
-//! - In `system` and in each keyspace in which it votes, the leader replicates to it, and it has caught up.
+//! - In `system` and in each keyspace in which it votes or reads, the leader replicates to it, and it has caught up.
 //! - Since its start, each running peer has reached it. A peer may still use an old address of this node.
 //!
 //! A load balancer drops a node that is not ready, so a fault elsewhere must not make all nodes unready:
@@ -99,7 +99,7 @@ fn lagging(me: NodeId, overview: &Overview, reports: &NodeReports, was_ready: bo
     };
     let problems = overview.all().filter_map(|(keyspace, seen)| {
         let (id, name) = (keyspace.group_id, &keyspace.name);
-        if id != SYSTEM_GROUP && !seen.voters.contains(&me) {
+        if id != SYSTEM_GROUP && !seen.voters.contains(&me) && !keyspace.readers.contains(&me) {
             return None;
         }
         let why = match (seen.leader, seen.lag_of(me)) {

@@ -2,12 +2,13 @@
 //!
 //! ```text
 //!   joins    registry: learner ─▶ its node runs the group ─▶ group: learner ─▶ caught up ─▶ group: voter ─▶ registry
+//!   reads    registry: learner ─▶ its node runs the group ─▶ group: learner ─▶ caught up ─▶ registry: reader
 //!   leaves   group: learner ─▶ registry: learner ─▶ clients are served elsewhere
 //!                           ─▶ registry: removed ─▶ its node stops the group ─▶ group: removed ─▶ data deleted
 //! ```
 //!
-//! - A node runs the group if the registry names it, and serves clients if the registry names it as a voter. So a
-//!   node enters the registry before it enters the group. It serves until neither lists it as a voter.
+//! - A node runs the group if the registry names it, and serves clients if the registry names it as a voter or a
+//!   reader. So a node enters the registry before it enters the group. It serves until neither lists it as a voter.
 //! - The next pass of any controller completes an interrupted change. It ends a joint configuration that lasts longer
 //!   than a change takes, and updates the registry to match the group.
 
@@ -162,12 +163,21 @@ pub(super) fn left_over(registry: &Contents, observed: &Observed) -> Vec<LeftOve
         if seen.changing {
             return Some(LeftOver::Joint(id, leader));
         }
-        let same =
-            seen.voters == sorted(&keyspace.voters) && seen.learners == sorted(&keyspace.learners);
+        let is_caught_up = |lag| lag <= observed.cluster.policy.lag_entries_max;
+        let (readers, learners): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+            seen.learners.iter().partition(|node| {
+                observed.cluster.readers.contains(node)
+                    && (keyspace.readers.contains(node)
+                        || seen.lag_of(**node).is_some_and(is_caught_up))
+            });
+        let same = seen.voters == sorted(&keyspace.voters)
+            && learners == sorted(&keyspace.learners)
+            && readers == sorted(&keyspace.readers);
         (!same).then(|| {
             LeftOver::Registry(Box::new(Keyspace {
                 voters: seen.voters.iter().copied().collect(),
-                learners: seen.learners.iter().copied().collect(),
+                learners: learners.into_iter().collect(),
+                readers: readers.into_iter().collect(),
                 ..keyspace.clone()
             }))
         })
@@ -245,7 +255,7 @@ impl Controller {
             Action::AddLearner(node) => {
                 let member = self.new_member(*node)?;
                 let joins = |keyspace: &mut Keyspace| {
-                    if !keyspace.voters.contains(node) && !keyspace.learners.contains(node) {
+                    if !keyspace.has_replica_on(*node) {
                         keyspace.learners.push(*node);
                     }
                 };
@@ -253,7 +263,10 @@ impl Controller {
                 Change::AddLearner(member)
             }
             Action::RemoveLearner(node) => {
-                let leaves = |keyspace: &mut Keyspace| keyspace.learners.retain(|n| n != node);
+                let leaves = |keyspace: &mut Keyspace| {
+                    keyspace.learners.retain(|n| n != node);
+                    keyspace.readers.retain(|n| n != node);
+                };
                 self.registered(name, id, leaves).await?;
                 self.until_stopped(id, *node).await;
                 Change::RemoveLearner(*node)
@@ -274,6 +287,18 @@ impl Controller {
         let Action::ChangeVoters(voters) = &step.action else {
             return self.ask_leader(leader, request).await;
         };
+        // A drop of the keyspace does not wait for readers. So a former reader must be a learner before it votes.
+        let registry = self.registry.known().ok_or("the registry cannot be read")?;
+        let readers = registry.keyspaces.get(name).map(|it| sorted(&it.readers));
+        if readers.is_some_and(|readers| !readers.is_disjoint(voters)) {
+            let learns = |keyspace: &mut Keyspace| {
+                let former = keyspace
+                    .readers
+                    .extract_if(.., |node| voters.contains(node));
+                keyspace.learners.extend(former);
+            };
+            self.registered(name, id, learns).await?;
+        }
         let votes = |keyspace: &mut Keyspace| {
             let members = keyspace.voters.iter().chain(&keyspace.learners);
             let learners = members.copied().filter(|node| !voters.contains(node));
@@ -415,6 +440,22 @@ mod tests {
         };
         assert_eq!((&*done.voters, &*done.learners), (&[1, 2, 4][..], &[3][..]));
         assert_eq!((done.mod_revision, &*done.founders), (9, &[1, 2, 3][..]));
+    }
+
+    #[test]
+    fn a_reader_serves_once_it_has_caught_up_and_then_stays() {
+        let mut registry = registry(&[1, 2, 3], &[4]);
+        let mut observed = observed(Some(2), &[1, 2, 3], &[4]);
+        observed.cluster.readers.insert(4);
+        assert_eq!(left_over(&registry, &observed), []);
+        let mut caught_up = observed.clone();
+        caught_up.keyspaces.get_mut(&7).unwrap().lag.insert(4, 0);
+        let Some(LeftOver::Registry(done)) = left_over(&registry, &caught_up).pop() else {
+            panic!("the reader was not recorded");
+        };
+        assert_eq!((&*done.learners, &*done.readers), (&[][..], &[4][..]));
+        registry.keyspaces.insert("orders".into(), *done);
+        assert_eq!(left_over(&registry, &observed), []);
     }
 
     #[test]

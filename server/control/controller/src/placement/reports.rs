@@ -117,7 +117,13 @@ impl ClusterState {
 fn has_survival_goal(keyspace: &Keyspace, cluster: &Cluster) -> bool {
     let asked = keyspace.settings.as_ref().map(|s| s.survive());
     let is_asked = asked.is_some_and(|goal| goal != SurvivalGoal::Unspecified);
-    is_asked || cluster.nodes.len() >= 3
+    is_asked
+        || cluster
+            .nodes
+            .keys()
+            .filter(|id| !cluster.readers.contains(id))
+            .count()
+            >= 3
 }
 
 fn owner(keyspace: &Keyspace) -> String {
@@ -246,7 +252,7 @@ impl Reports {
 /// Fills in the parts of a keyspace's spec that its settings leave open. An automatic home becomes the recorded home.
 /// An unspecified survival goal becomes the best goal that the voters meet.
 fn complete_spec(seen: &mut Observation, keyspace: &Keyspace, cluster: &Cluster) {
-    if seen.spec.home == Home::Auto && cluster.zones().contains(keyspace.found_home.as_str()) {
+    if seen.spec.home == Home::Auto && cluster.can_lead(&keyspace.found_home) {
         seen.spec.home = Home::Zone(keyspace.found_home.clone());
     }
     let asked = keyspace.settings.as_ref().map(|s| s.survive());
@@ -290,6 +296,8 @@ fn placed(keyspace: &Keyspace, seen: &Observation, risks: Vec<String>) -> Placed
         node_id: *node_id,
         entries: *entries,
     });
+    let learners = seen.learners.iter();
+    let learners = learners.filter(|node| !keyspace.readers.contains(node));
     PlacedKeyspace {
         name: keyspace.name.clone(),
         group_id: keyspace.group_id,
@@ -300,7 +308,8 @@ fn placed(keyspace: &Keyspace, seen: &Observation, risks: Vec<String>) -> Placed
         },
         leader: seen.leader.unwrap_or(0),
         voters: seen.voters.iter().copied().collect(),
-        learners: seen.learners.iter().copied().collect(),
+        learners: learners.copied().collect(),
+        readers: keyspace.readers.clone(),
         lags: lags.collect(),
         risks,
     }
@@ -322,6 +331,12 @@ fn nodes(observed: &Observed) -> Vec<PlacedNode> {
             zone: node.zone.clone(),
             health: health.into(),
             down_ms: micros(down) / 1_000,
+            role: match (cluster.arbiters.contains(id), cluster.readers.contains(id)) {
+                (true, _) => v1::MemberRole::Arbiter,
+                (_, true) => v1::MemberRole::Reader,
+                _ => v1::MemberRole::Full,
+            }
+            .into(),
         }
     });
     nodes.collect()
@@ -355,6 +370,7 @@ fn outlook_of(keyspace: &Keyspace, outlook: Outlook) -> KeyspaceOutlook {
         leader_now: outlook.leader_now.unwrap_or(0),
         leader_then: outlook.leader_then.unwrap_or(0),
         voters_left: outlook.voters_left.into_iter().collect(),
+        readers_left: outlook.readers_left.into_iter().collect(),
         quorum: u32::try_from(outlook.quorum).unwrap_or(u32::MAX),
         writes: writes.collect(),
         broken: outlook.broken.iter().map(ToString::to_string).collect(),

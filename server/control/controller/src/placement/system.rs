@@ -16,7 +16,7 @@ use std::{
 };
 
 use holdfast_consensus::{group::Group, raft::NodeId};
-use holdfast_placement::{Action, Home, Observed};
+use holdfast_placement::{Action, Home, Observed, wanted_readers};
 use holdfast_proto::{
     peer::{self, change_members_request::Change},
     v1::Roster,
@@ -42,7 +42,10 @@ impl SystemGroup {
     pub(crate) fn prepare(&self, observed: &mut Observed) {
         let candidates = self.candidates.lock();
         if let Some(seen) = observed.keyspaces.get_mut(&SYSTEM_GROUP) {
+            // To the planner, every member already is the learner that a reader should be.
+            let readers = wanted_readers(&observed.cluster, seen);
             seen.learners.retain(|node| candidates.contains(node));
+            seen.learners.extend(readers);
         }
         settle_home(observed);
     }
@@ -66,7 +69,8 @@ pub(crate) fn settle_home(observed: &mut Observed) {
     };
     let mut zones: BTreeMap<&str, (usize, bool)> = BTreeMap::new();
     for voter in &seen.voters {
-        if let Some(node) = observed.cluster.nodes.get(voter) {
+        let node = observed.cluster.nodes.get(voter);
+        if let Some(node) = node.filter(|node| observed.cluster.can_lead(&node.zone)) {
             let (voters, leads) = zones.entry(&node.zone).or_default();
             *voters += 1;
             *leads |= seen.leader == Some(*voter);
@@ -113,8 +117,7 @@ pub(crate) fn next_chore(
         registry.keyspaces.values().all(|keyspace| {
             let seen = observed.keyspaces.get(&keyspace.group_id);
             let seen = seen.filter(|seen| seen.leader.is_some() && !seen.changing);
-            !keyspace.voters.contains(id)
-                && !keyspace.learners.contains(id)
+            !keyspace.has_replica_on(*id)
                 && seen.is_some_and(|seen| !seen.voters.contains(id) && !seen.learners.contains(id))
         })
     };

@@ -12,7 +12,7 @@ use holdfast_placement::{Cluster, Health, Node};
 use holdfast_planted::planted;
 use holdfast_proto::{
     peer::{Outages, PlacedResponse},
-    v1::{MemberState, Roster},
+    v1::{MemberRole, MemberState, Roster},
 };
 
 use crate::limits;
@@ -27,6 +27,8 @@ pub(crate) fn cluster(
 ) -> Cluster {
     let mut cluster = Cluster {
         now,
+        arbiters: roster.with_role(MemberRole::Arbiter).collect(),
+        readers: roster.with_role(MemberRole::Reader).collect(),
         ..Cluster::default()
     };
     cluster.policy.dead_after = config.dead_after();

@@ -27,8 +27,8 @@ pub(crate) fn settle_homes(observed: &mut Observed) {
     }
 }
 
-/// Returns a keyspace that `member` waits for. Either the member is to vote in it and does not yet, or a former id of
-/// its node is still a voter. `observed` must have passed [`settle_homes`].
+/// Returns a keyspace that `member` waits for. Either the member is to vote in it or to read it and does not yet, or a
+/// former id of its node is still a voter. `observed` must have passed [`settle_homes`].
 pub(crate) fn missing<'a>(
     member: &Member,
     roster: &Roster,
@@ -46,9 +46,15 @@ pub(crate) fn missing<'a>(
         };
         // A node serves a keyspace only once the registry also lists it.
         let votes = seen.voters.contains(&id) && !seen.changing && keyspace.voters.contains(&id);
-        let is_wanted =
-            || wanted_voters(observed, keyspace.group_id).is_some_and(|it| it.contains(&id));
-        seen.voters.iter().any(is_former_id) || (member.awaits_votes && !votes && is_wanted())
+        let is_awaited = || {
+            if member.is_reader() {
+                let reads = keyspace.group_id == SYSTEM_GROUP || keyspace.readers.contains(&id);
+                let is_active = member.state() == MemberState::Active;
+                return !reads && is_active && seen.spec.allows(&member.zone);
+            }
+            !votes && wanted_voters(observed, keyspace.group_id).is_some_and(|it| it.contains(&id))
+        };
+        seen.voters.iter().any(is_former_id) || (member.awaits_votes && is_awaited())
     })
 }
 
@@ -62,7 +68,9 @@ pub(super) fn complete(
     let is_waiting = |member: &&Member| {
         // The second node of a cluster stays a learner until it is promoted, or a third node joins.
         let is_second = system.voters.len() == 1 && !system.voters.contains(&member.id);
-        member.awaits_votes && member.state() != MemberState::Learner && !is_second
+        member.awaits_votes
+            && member.state() != MemberState::Learner
+            && (member.is_reader() || !is_second)
     };
     let mut waiting: Vec<&Member> = roster.nodes().filter(is_waiting).collect();
     if waiting.is_empty() || !observed.keyspaces.contains_key(&SYSTEM_GROUP) {

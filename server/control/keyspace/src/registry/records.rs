@@ -174,6 +174,7 @@ impl Contents {
                 settings: Some(settings),
                 voters,
                 learners: record.learners,
+                readers: record.readers,
                 founders: record.founders,
                 create_revision: kv.create_revision,
                 mod_revision: kv.mod_revision,
@@ -335,6 +336,7 @@ fn record(keyspace: &Keyspace) -> Vec<u8> {
             keyspace.voters.clone()
         },
         learners: keyspace.learners.clone(),
+        readers: keyspace.readers.clone(),
         restored_revision: keyspace.restored_revision,
         restored_from: keyspace.restored_from.clone(),
         is_staged: keyspace.is_staged,

@@ -9,12 +9,14 @@
 //! - An id is assigned only once. A node that has lost data gets a new id, under which it has acknowledged nothing.
 //! - A node may set its data aside only for the cluster that owns the data, and only at its member's address.
 //! - A new id awaits its votes, and so does a promoted learner. The controller ends that wait.
+//! - A change of a role leaves three members that may vote, or one that may lead.
 //! - Members that are not departing have different names and different peer URLs.
 
 use holdfast_config::{name_problem, url_problem};
 use holdfast_consensus::raft::NodeId;
-use holdfast_proto::v1::{FormerMember, JoinRequest, Member, MemberState, Roster};
+use holdfast_proto::v1::{FormerMember, JoinRequest, Member, MemberRole, MemberState, Roster};
 
+use super::features;
 use crate::limits;
 
 /// Why a roster cannot change as asked.
@@ -81,9 +83,12 @@ pub enum RuleError {
         "this node was member {0}, and its data directory is empty; put the data back, or start with --rejoin auto"
     )]
     WouldReplace(NodeId),
-    /// The last active member cannot be drained or removed.
+    /// The last active member that may lead cannot be drained or removed.
     #[error("no other member could hold the replicas of member {0}; add a node first")]
     LastMember(NodeId),
+    /// A node cannot have the role that it asks for.
+    #[error("this node cannot have the role {0}: {1}")]
+    Role(&'static str, &'static str),
 }
 
 /// The result of a request to join.
@@ -146,6 +151,13 @@ pub fn admit(
     };
     let predecessor = predecessor.cloned();
     check_unique(roster, predecessor.as_ref().map_or(0, |old| old.id), &node)?;
+    let role = match &predecessor {
+        Some(old) if !request.has_role => old.role(),
+        old => {
+            check_role(roster, old.as_ref(), node.role())?;
+            node.role()
+        }
+    };
     let (id, admission) = match &predecessor {
         Some(reserved) if !reserved.has_started() => (reserved.id, Admission::Joined(reserved.id)),
         Some(old) if request.only_as_new => return Err(RuleError::WouldReplace(old.id)),
@@ -170,7 +182,12 @@ pub fn admit(
     *member_mut(roster, id)? = Member {
         id,
         name,
-        state: predecessor.state,
+        role: role.into(),
+        // A reader is never promoted, so it must not wait for that.
+        state: match predecessor.state() {
+            MemberState::Learner if role == MemberRole::Reader => MemberState::Active.into(),
+            state => state.into(),
+        },
         first_id: predecessor.first_id,
         awaits_votes: true,
         must_vote: predecessor.must_vote,
@@ -178,6 +195,38 @@ pub fn admit(
     };
     roster.has_changed = true;
     Ok(admission)
+}
+
+/// Checks that `member`, or a new node, may get `role`.
+fn check_role(roster: &Roster, member: Option<&Member>, role: MemberRole) -> Result<(), RuleError> {
+    if role == member.map_or(MemberRole::Full, Member::role) {
+        return Ok(());
+    }
+    let others = roster.nodes().filter(|other| {
+        other.state() == MemberState::Active && member.is_none_or(|it| it.id != other.id)
+    });
+    let roles: Vec<MemberRole> = others.map(Member::role).collect();
+    let voters = roles.iter().filter(|it| **it != MemberRole::Reader).count();
+    let why = if !roster.has_feature(features::ROLES) {
+        "upgrade all nodes, and run `holdfastctl feature enable roles`"
+    } else if role != MemberRole::Full && !roles.contains(&MemberRole::Full) {
+        "no other node could lead"
+    } else if role == MemberRole::Reader && member.is_some_and(Member::has_started) && voters < 3 {
+        "fewer than three nodes could vote; add a node first"
+    } else {
+        return Ok(());
+    };
+    Err(RuleError::Role(role.name(), why))
+}
+
+/// Changes the role of a member.
+pub fn set_role(roster: &mut Roster, id: NodeId, role: MemberRole) -> Result<(), RuleError> {
+    let member = roster.member(id).ok_or(RuleError::NotFound(id))?;
+    check_role(roster, Some(member), role)?;
+    // Placement ignores `system` and `default` until the members have changed.
+    roster.has_changed |= member.is_reader() != (role == MemberRole::Reader);
+    member_mut(roster, id)?.set_role(role);
+    Ok(())
 }
 
 /// Returns the error for a rejoining node whose peer URL belongs to no member.
@@ -249,6 +298,7 @@ pub fn set_state(roster: &mut Roster, id: NodeId, state: MemberState) -> Result<
         check_unique(roster, id, member)?;
     } else if !roster
         .nodes()
+        .filter(|other| other.role() == MemberRole::Full)
         .any(|other| other.id != id && other.state() == MemberState::Active)
     {
         return Err(RuleError::LastMember(id));
@@ -261,6 +311,7 @@ pub fn set_state(roster: &mut Roster, id: NodeId, state: MemberState) -> Result<
 /// Returns whether a promotion applies to `member`: it is a learner, or no promotion has reported that it votes.
 pub fn can_be_promoted(member: &Member) -> bool {
     match member.state() {
+        _ if member.is_reader() => false,
         MemberState::Learner => true,
         MemberState::Active => member.has_started() && (member.awaits_votes || member.must_vote),
         MemberState::Draining | MemberState::Leaving | MemberState::Replaced => false,

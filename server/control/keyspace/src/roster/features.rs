@@ -14,6 +14,8 @@ pub const REPLACE: &str = "replace";
 pub const USER_KEYSPACES: &str = "user-keyspaces";
 /// The feature that allows limiting a keyspace to some zones. An older placement controller would ignore that limit.
 pub const KEYSPACE_ZONES: &str = "keyspace-zones";
+/// The feature that allows arbiters and readers. An older node would drop the roles from the roster.
+pub const ROLES: &str = "roles";
 
 /// The cluster has used authentication. The first `auth enable` sets it, so it is not in [`ALL`].
 ///
@@ -33,6 +35,7 @@ pub const ALL: &[(&str, &str)] = &[
         KEYSPACE_ZONES,
         "a keyspace can name the zones that may hold its data",
     ),
+    (ROLES, "a node can be an arbiter or a reader"),
 ];
 
 /// The state machine version of the last release without the feature `restore`.

@@ -11,9 +11,9 @@ use crate::{
     auto_home::AutoHome,
     choice::{ChoiceInput, hashed_home},
     index::{Index, State},
-    order::rank,
     quorum::is_fit,
     replacement::next_voters,
+    wanted_readers,
 };
 
 /// A step that the planner has issued, and whose effect is not observed yet.
@@ -49,6 +49,8 @@ pub(crate) struct Record {
     basis: Basis,
     /// The voters that the keyspace should have.
     pub(crate) target: BTreeSet<NodeId>,
+    /// The learners that the keyspace should have for good.
+    pub(crate) readers: BTreeSet<NodeId>,
     /// The target voters as counted in `NodeRecord::seats`, each with whether it is in the home zone.
     seats: Vec<(NodeId, bool)>,
     pub(crate) swap: Option<Swap>,
@@ -77,6 +79,7 @@ impl Record {
             spec,
             basis: Basis::default(),
             target: BTreeSet::new(),
+            readers: BTreeSet::new(),
             seats: Vec::new(),
             swap: None,
             moving_since: None,
@@ -118,7 +121,7 @@ impl Record {
         };
         is_at_rest
             && !observation.changing
-            && observation.learners.is_empty()
+            && observation.learners == self.readers
             && observation.voters == self.target
             && observation.spec == self.spec
             && self.auto.as_ref().is_none_or(|auto| now < auto.window_ends)
@@ -133,7 +136,7 @@ impl Record {
         is_up_to_nodes: bool,
     ) {
         let has_all = self.target == observation.voters
-            && observation.learners.is_empty()
+            && observation.learners == self.readers
             && self.issued.is_none()
             && !observation.changing;
         self.is_quiet = has_all && self.settled.is_some();
@@ -164,6 +167,7 @@ impl Record {
         }
         self.conclude_issued(observation, *now, policy);
         self.update_auto_home(keyspace, observation, index);
+        self.readers = wanted_readers(index.cluster, observation);
         let basis = &self.basis;
         let is_chosen = basis.changes.usable == changes.usable
             && basis.home.as_deref() == self.home(&observation.spec)
@@ -192,7 +196,7 @@ impl Record {
         }
         if self.target == observation.voters {
             self.swap = None;
-            if observation.learners.is_empty() {
+            if observation.learners == self.readers {
                 self.moving_since = None;
             }
         }
@@ -279,6 +283,7 @@ impl Record {
                 .map_or(Load::default(), |record| record.seats)
         };
         (record.target, record.swap) = record.choose(keyspace, observation, index, &load);
+        record.readers = wanted_readers(index.cluster, observation);
         record.settled = record.settled_leader(observation, index);
         record
     }
@@ -288,7 +293,7 @@ impl Record {
     fn settled_leader(&self, observation: &Observation, index: &Index<'_>) -> Option<NodeId> {
         let spec = &observation.spec;
         let home = self.home(spec);
-        let rank = |node: NodeId| rank(spec, home, index.zone_of(node));
+        let rank = |node: NodeId| index.rank(spec, home, node);
         let leader = observation.leader?;
         let own = rank(leader);
         let mut others = observation.voters.iter();
@@ -303,7 +308,8 @@ impl Record {
         index: &Index<'_>,
     ) {
         let (spec, writes) = (&observation.spec, &observation.writes_by_zone);
-        let known = self.auto.take().filter(|auto| spec.allows(&auto.home));
+        let may_be_home = |zone: &str| spec.allows(zone) && index.cluster.can_lead(zone);
+        let known = self.auto.take().filter(|auto| may_be_home(&auto.home));
         if spec.home != Home::Auto {
             return;
         }
@@ -315,14 +321,14 @@ impl Record {
                     input.home = Some(home);
                     input.mean_write_latency(index, writes)
                 };
-                index.usable_zones().map(|it| (it, latency(it))).collect()
+                index.possible_homes().map(|it| (it, latency(it))).collect()
             });
             self.auto = Some(auto);
             return;
         }
         // The leader's zone is the first home, until the write statistics select another zone.
         let led = observation.leader.map(|leader| index.zone_of(leader));
-        let home = led.filter(|zone| !zone.is_empty() && spec.allows(zone));
+        let home = led.filter(|zone| may_be_home(zone));
         if let Some(home) = home.or_else(|| hashed_home(index, keyspace)) {
             self.auto = Some(AutoHome::new(home.to_owned(), false, writes, index.cluster));
         }

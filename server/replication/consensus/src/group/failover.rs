@@ -21,8 +21,9 @@
 //! - Everything in flight is bounded: one message per peer and poll, and a fixed number of campaigns.
 //!
 //! A leader that hears no quorum also refuses requests instead of letting them wait ([`Group::is_powerless`]). A
-//! leader whose disk hangs transfers its leadership ([`degraded`]).
+//! leader whose disk hangs transfers its leadership ([`degraded`]), and so does an [`arbiter`].
 
+mod arbiter;
 mod decision;
 mod degraded;
 mod poll;
@@ -89,6 +90,8 @@ struct Watched {
     unheard_since: Option<Instant>,
     /// When this node last tried to transfer its leadership because of a stall.
     handed_over_at: Option<Instant>,
+    /// The last transfer that this node has started as an arbiter.
+    passing_on: Option<tokio::task::JoinHandle<()>>,
 }
 
 /// What failover tracks about a peer: its restarts and its response times.
@@ -145,6 +148,7 @@ impl Failover {
             resigned: None,
             unheard_since: None,
             handed_over_at: None,
+            passing_on: None,
         };
         self.groups.lock().insert(group.id(), watched);
         self.wake.notify_one();
@@ -298,6 +302,9 @@ impl Failover {
                 let due = self.check_power(watched, &group, &suspicions, &surroundings, now);
                 next = next.min(due.unwrap_or(next));
                 self.hand_over_if_sick(watched, &group, &suspicions, now);
+                if self.pass_on_if_arbiter(watched, &group, &suspicions) {
+                    next = next.min(now + limits::ARBITER_CHECK_EVERY);
+                }
                 if group.judge_degraded(&suspicions, &surroundings.voters, now) {
                     degraded_replicas += 1;
                     next = next.min(now + limits::DEGRADED_HOLD / 2);

@@ -21,6 +21,9 @@ pub enum HandOverError {
     /// The target is not a voter of the group.
     #[error("node {0} is not a voter of the group")]
     NotAVoter(NodeId),
+    /// The target would pass the leadership on at once.
+    #[error("node {0} is an arbiter, so it does not lead")]
+    Arbiter(NodeId),
     /// No other voter has caught up with the leader's log.
     #[error("no other voter has caught up: {0}")]
     NoVoterReady(String),
@@ -49,16 +52,18 @@ impl Group {
         if to == Some(self.node_id) {
             return Ok(self.node_id);
         }
+        if let Some(to) = to.filter(|to| self.is_arbiter(*to)) {
+            return Err(HandOverError::Arbiter(to));
+        }
         let suspicions = self.suspicions.borrow().clone();
-        // Prefer healthy voters, and among them the longest log.
-        let mut ready: Vec<(bool, u64, NodeId)> = status
+        // Prefer healthy voters, then those that are no arbiters, and then the longest log.
+        let fitness = |node| (is_well(&suspicions, node), !self.is_arbiter(node));
+        let mut ready: Vec<(_, u64, NodeId)> = status
             .matched
             .iter()
             .filter(|(node, _)| status.voters.contains(node) && **node != self.node_id)
             .filter(|(node, _)| to.is_none_or(|to| to == **node))
-            .filter_map(|(node, matched)| {
-                matched.map(|at| (is_well(&suspicions, *node), at, *node))
-            })
+            .filter_map(|(node, matched)| matched.map(|at| (fitness(*node), at, *node)))
             .filter(|(_, index, _)| {
                 index + limits::HAND_OVER_LAG_ENTRIES_MAX >= status.last_log_index
             })

@@ -130,6 +130,7 @@ pub async fn add(
             join: join_urls(list, member.id),
             name: Some(&member.name),
             zone: args.node_zone.as_deref(),
+            role: args.role.as_deref(),
             peer_url: Some(&args.peer_url),
             client_url: args.client_url.as_deref(),
         };
@@ -287,6 +288,7 @@ pub async fn replace(
         let command = StartCommand {
             join: join_urls(list, old.id()),
             zone: Some(&old.member.zone),
+            role: Some(old.member.role().name()),
             ..StartCommand::default()
         };
         let intro = format!("Start a node that can replace {}:", old.label());

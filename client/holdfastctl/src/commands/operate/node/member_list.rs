@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_client::proto::v1::{
-    ListMembersResponse, Member, MemberReplica, MemberState, MemberStatus,
+    ListMembersResponse, Member, MemberReplica, MemberRole, MemberState, MemberStatus,
 };
 
 use crate::{
@@ -113,14 +113,15 @@ impl<'a> Listed<'a> {
         replicas.filter(|replica| replica.is_voter || replica.keyspace != SYSTEM)
     }
 
+    /// Returns whether this node has a replica of the keyspace that has caught up.
+    fn follows(&self, keyspace: &str) -> bool {
+        let mut replicas = self.status.replicas.iter();
+        replicas.any(|replica| replica.keyspace == keyspace && replica.is_caught_up)
+    }
+
     /// Returns whether the placement controller may put replicas on this node.
     fn can_receive(&self) -> bool {
         self.member.state() == MemberState::Active && self.status.is_up && !self.status.is_degraded
-    }
-
-    fn follows_system(&self) -> bool {
-        let mut replicas = self.status.replicas.iter();
-        replicas.any(|replica| replica.keyspace == SYSTEM && replica.is_caught_up)
     }
 }
 
@@ -134,8 +135,16 @@ pub fn label(name: &str, node: u64) -> String {
 }
 
 /// Returns the keyspaces in which no healthy node can replace `old` as a voter. With `is_strict`, a node only counts if
-/// replication to it works, and if the voters stay spread over the same number of zones.
+/// replication to it works, if it may lead where `old` may, and if the voters stay spread over the same number of zones.
+/// A reader then needs another reader in its zone.
 pub fn without_spare(list: &ListMembersResponse, old: Listed<'_>, is_strict: bool) -> Vec<String> {
+    let spares = of(list).filter(|listed| listed.id() != old.id() && listed.can_receive());
+    if is_strict && old.member.is_reader() {
+        let beside = spares.filter(|it| it.member.is_reader() && it.member.zone == old.member.zone);
+        let mut keyspaces = Vec::from_iter(old.duties().map(|it| it.keyspace.clone()));
+        keyspaces.retain(|keyspace| !beside.clone().any(|it| it.follows(keyspace)));
+        return keyspaces;
+    }
     let mut voters: BTreeMap<&str, Vec<&Member>> = BTreeMap::new();
     for listed in of(list) {
         for replica in listed.duties().filter(|replica| replica.is_voter) {
@@ -143,8 +152,10 @@ pub fn without_spare(list: &ListMembersResponse, old: Listed<'_>, is_strict: boo
             keyspace.push(listed.member);
         }
     }
-    let spares = of(list).filter(|listed| listed.id() != old.id() && listed.can_receive());
-    let spares = spares.filter(|listed| !is_strict || listed.follows_system());
+    let spares = spares.filter(|listed| {
+        let fits = [MemberRole::Full, old.member.role()].contains(&listed.member.role());
+        !listed.member.is_reader() && (!is_strict || (fits && listed.follows(SYSTEM)))
+    });
     let spares: Vec<&Member> = spares.map(|listed| listed.member).collect();
     let has_spare = |voters: &[&Member]| {
         let others = voters.iter().filter(|voter| voter.id != old.id());
@@ -180,7 +191,7 @@ pub fn moving_off(list: &ListMembersResponse, old: Listed<'_>) -> Pending {
     let mut left: BTreeMap<String, Option<u64>> = BTreeMap::new();
     left.extend(old.duties().map(|replica| (replica.keyspace.clone(), None)));
     let mut copying = None;
-    for new in of(list).filter(|listed| listed.id() != old.id()) {
+    for new in of(list).filter(|listed| listed.id() != old.id() && !listed.member.is_reader()) {
         for replica in new.duties().filter(|replica| !replica.is_voter) {
             if let Some(lag) = left.get_mut(&replica.keyspace) {
                 *lag = replica.lag_entries;

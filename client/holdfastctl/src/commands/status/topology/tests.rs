@@ -12,6 +12,7 @@ fn node(id: u64, zone: &str, health: NodeHealth) -> PlacedNode {
         } else {
             0
         },
+        ..Default::default()
     }
 }
 

@@ -253,3 +253,20 @@ fn a_promotion_can_be_repeated_until_it_has_reported_its_success() {
     member.must_vote = false;
     assert!(!can_be_promoted(member));
 }
+
+#[test]
+fn a_role_needs_the_feature_and_leaves_enough_voters_and_a_leader() {
+    let mut roster = three();
+    let refusal =
+        |roster: &mut Roster, id, role| set_role(roster, id, role).unwrap_err().to_string();
+    assert!(refusal(&mut roster, 3, MemberRole::Arbiter).contains("feature enable roles"));
+    roster.features.push(features::ROLES.to_owned());
+    assert!(refusal(&mut roster, 3, MemberRole::Reader).contains("fewer than three"));
+    set_role(&mut roster, 3, MemberRole::Arbiter).unwrap();
+    set_role(&mut roster, 2, MemberRole::Arbiter).unwrap();
+    assert!(refusal(&mut roster, 1, MemberRole::Arbiter).contains("could lead"));
+    let drained = set_state(&mut roster, 1, MemberState::Draining);
+    assert_eq!(drained, Err(RuleError::LastMember(1)));
+    join(&mut roster, node(4, 4), None).unwrap();
+    set_role(&mut roster, 3, MemberRole::Reader).unwrap();
+}

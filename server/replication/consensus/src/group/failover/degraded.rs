@@ -133,7 +133,7 @@ impl Failover {
         let status = group.status();
         let well = |node: NodeId| status.voters.contains(&node) && is_well(suspicions, node);
         let (&target, _) = (status.matched.iter())
-            .filter(|(node, _)| **node != self.me && well(**node))
+            .filter(|(node, _)| **node != self.me && well(**node) && !group.is_arbiter(**node))
             .max_by_key(|(_, matched)| **matched)?;
         Some((stalled.part, target))
     }
@@ -146,14 +146,14 @@ fn log_transfer(group: &Group, part: Part, done: Result<NodeId, HandOverError>) 
             group,
             leader,
             ?part,
-            "leadership handed over, because a part of this node does not get on (it has stalled)"
+            "leadership handed over, because a component of this node has stalled"
         ),
         Err(HandOverError::NotLeader(_)) => {}
         Err(error) => tracing::warn!(
             group,
             ?part,
             %error,
-            "a part of this node does not get on (it has stalled), and the leadership was not handed over"
+            "a component of this node has stalled, and the leadership was not handed over"
         ),
     }
 }
