@@ -88,7 +88,7 @@ pub(crate) struct Pass {
 
 impl Pass {
     /// Returns whether the breaker was closed when the request was sent. A failure of such a request opens the breaker,
-    /// so it can happen only once per request and opening.
+    /// so a request fails in this way at most once each time that a breaker opens.
     pub(crate) fn was_closed(self) -> bool {
         self.was_closed
     }
@@ -150,8 +150,8 @@ impl Breaker {
         }
     }
 
-    /// Records that a request is sent, even if the breaker does not admit it. Returns the pass for reporting its
-    /// outcome.
+    /// Records that a request is sent, even if the breaker does not admit it. Returns the breaker's current state,
+    /// which the caller hands back when it reports the outcome.
     pub(crate) fn enter(&mut self, now: Instant) -> Pass {
         if self.state == BreakerState::HalfOpen {
             self.trial = Some(now);

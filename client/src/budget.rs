@@ -27,7 +27,8 @@ const REPEATS_PER_SECOND: f64 = 10.0;
 /// The time over which earned retries decay. It is longer than one disturbance, and shorter than the gap between two.
 const DECAY_TIME: Duration = Duration::from_secs(10);
 
-/// A token bucket for retries. `balance` is never negative, and at most what the requests of about [`DECAY_TIME`] earn.
+/// A token bucket for retries. The number of available retries is never negative, and at most what the requests of
+/// about [`DECAY_TIME`] earn.
 #[derive(Debug)]
 pub(crate) struct Budget {
     balance: f64,
@@ -43,7 +44,8 @@ impl Budget {
         }
     }
 
-    /// Updates the balance to the time `now`. It moves exponentially towards the balance of an idle client.
+    /// Updates the number of available retries to the time `now`. It moves exponentially towards that of an idle
+    /// client.
     fn settle(&mut self, now: Instant) {
         let elapsed = now.saturating_duration_since(self.as_of);
         let kept = (-elapsed.as_secs_f64() / DECAY_TIME.as_secs_f64()).exp();

@@ -134,7 +134,7 @@ struct Call<'a, R> {
     tried: Vec<Arc<Endpoint>>,
     /// Whether an earlier attempt of this write may have taken effect.
     is_outcome_unknown: bool,
-    /// Whether several attempts of the current round run in parallel, so that another one may take effect.
+    /// Whether several attempts run in parallel, so that one may take effect although another has failed.
     hedged: bool,
     /// The budget that each retry was taken from. The retries are refunded if the request succeeds.
     paid: Vec<&'a Mutex<Budget>>,

@@ -48,7 +48,7 @@ pub(crate) struct Settings {
     pub(crate) discover: bool,
     pub(crate) refresh_interval: Duration,
     pub(crate) hang_after: Duration,
-    /// How long the choice of the cluster waits for seeds that are listed before the first one that answered.
+    /// How long the choice of the cluster waits for configured endpoints that are listed before the first to answer.
     pub(crate) earlier_seeds_timeout: Duration,
 }
 
@@ -269,9 +269,9 @@ impl Cluster {
         });
     }
 
-    /// Removes discovered endpoints whose nodes are gone or that duplicate a seed. Adds and returns the new ones.
+    /// Removes discovered endpoints whose nodes are gone or that duplicate a configured one. Adds and returns new ones.
     ///
-    /// - If a seed is silent, its node may have moved, so the node's address from the list is used too.
+    /// - If a configured endpoint is silent, its node may have moved, so its address from the node list is used too.
     /// - An endpoint that is missing from the list is kept while it serves requests. The list may come from a removed
     ///   or partitioned node that does not know the newer members.
     fn merge(
@@ -459,7 +459,7 @@ async fn refresh(cluster: Weak<Cluster>, interval: Duration) {
         let Some(endpoint) = asked.get(turn % asked.len().max(1)) else {
             continue;
         };
-        // This also detects a seed whose node has restarted with another address or id.
+        // This also detects a configured endpoint whose node has restarted with another address or id.
         let answer = ask(&cluster, endpoint).await;
         let Some(cluster) = cluster.upgrade() else {
             return;

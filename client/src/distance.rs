@@ -17,10 +17,10 @@ const SAMPLES: usize = 8;
 /// Endpoints whose round-trip times differ by at most this much count as equally near. Load alone can add this much. As
 /// a result, nearby zones of one region share the requests, unless the user configures the client's zone.
 const EQUAL_WITHIN: Duration = Duration::from_millis(5);
-/// A distance is updated only if it changes by more than this, so that noise does not move endpoints between tiers.
+/// A distance is updated only if it changes by more than this, so that noise does not change the ranking of endpoints.
 const STAYS_WITHIN: Duration = Duration::from_millis(3);
 
-/// The tier of endpoints without a measurement, if other endpoints have one. It ranks after all measured tiers.
+/// The distance rank of endpoints without a measurement, if other endpoints have one. It comes after all other ranks.
 pub(crate) const UNMEASURED: u8 = u8::MAX - 1;
 
 /// The recent round-trip times of one endpoint.
@@ -34,7 +34,7 @@ pub(crate) struct Distance {
 }
 
 impl Distance {
-    /// Records a round-trip sample. Returns whether the settled distance has changed.
+    /// Records a round-trip sample. Returns whether the round-trip time that is used for ranking has changed.
     pub(crate) fn observe(&mut self, round_trip: Duration) -> bool {
         self.samples[self.next] = Some(round_trip);
         self.next = (self.next + 1) % SAMPLES;

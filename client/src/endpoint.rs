@@ -100,7 +100,7 @@ pub(crate) struct Endpoint {
     /// Whether the first request to this configured endpoint has been answered or has failed.
     pub(crate) contacted: AtomicBool,
     epoch: Instant,
-    /// The time of the endpoint's last response, in milliseconds after `epoch`.
+    /// The time of the endpoint's last response, in milliseconds after this value was created.
     heard_ms: AtomicU64,
     /// Whether a task is currently checking if this endpoint hangs.
     examined: AtomicBool,

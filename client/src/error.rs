@@ -36,7 +36,7 @@ struct Details {
     endpoint: Option<Arc<str>>,
     attempts: u32,
     budget_spent: bool,
-    /// The server's explanation, if `kind` has no place for it.
+    /// The server's explanation, if the error's `ErrorKind` variant has no field for a message.
     cause: Option<Box<str>>,
 }
 

@@ -231,7 +231,7 @@ fn class_of_txn(txn: &TxnRequest) -> Class {
 mod tests {
     use super::*;
 
-    /// The client reports that a failed read had no effect.
+    /// The client reports that a failed read had no effect, which would be wrong for these requests.
     #[test]
     fn the_requests_of_a_restore_are_not_reads() {
         assert_eq!(LoadRequest::default().class(), Class::Idempotent);

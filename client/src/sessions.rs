@@ -37,7 +37,7 @@ pub(crate) const LANES: usize = 16;
 /// The retry ids of one client in one keyspace, as a list of lanes with one client id each.
 pub(crate) struct Sessions {
     lanes: Vec<Mutex<Lane>>,
-    /// Notified when a write ends, or a lane is opened or closed, so that waiting writes check the lanes again.
+    /// Notified when a write ends, or a client id is registered or given up, so that waiting writes try again.
     changed: Notify,
 }
 
@@ -50,7 +50,7 @@ pub(crate) struct Session {
 
 enum Lane {
     Closed,
-    /// A task is registering a client id for this lane.
+    /// A task is registering a client id for this position in the client's list of ids.
     Opening,
     Open(Window),
 }
@@ -105,7 +105,7 @@ impl Window {
 pub(crate) enum Claim<'a> {
     /// The retry id for the write.
     Ticket(Ticket<'a>),
-    /// The caller must register a client id for this lane, and then request a retry id again.
+    /// The caller must register a further client id, and then request a retry id again.
     Open(Opening),
 }
 
@@ -116,7 +116,8 @@ pub(crate) struct Ticket<'a> {
     seq: u64,
 }
 
-/// A lane whose client id is being registered. Dropping it without calling `open` closes the lane again.
+/// A position (lane) in the client's list of ids, reserved while a client id is being registered for it. Dropping it
+/// without calling `open` frees the position again.
 ///
 /// Other writes wait for the registration. So a spawned task must own this value, not the future of a write, which the
 /// caller could stop polling.
@@ -149,7 +150,7 @@ impl Sessions {
                         }));
                     }
                 }
-                // Register one lane at a time, because every client id uses memory in the cluster.
+                // Register one client id at a time, because each uses memory in the cluster.
                 Lane::Opening => return None,
                 Lane::Closed => {
                     *lane = Lane::Opening;
@@ -164,14 +165,14 @@ impl Sessions {
         None
     }
 
-    /// Returns a new retry id, or a lane that the caller must register. Waits while all lanes are full or one is being
-    /// registered.
+    /// Returns a new retry id, or asks the caller to register a further client id. Waits while all client ids have the
+    /// maximum of writes in flight, or one is being registered.
     pub(crate) async fn claim(self: &Arc<Self>) -> Claim<'_> {
         if let Some(claim) = self.try_claim() {
             return claim;
         }
         loop {
-            // Create the notification future before checking the lanes, so that no notification is missed.
+            // Create the notification future before looking for a free retry id, so that no notification is missed.
             let changed = self.changed.notified();
             if let Some(claim) = self.try_claim() {
                 // An ended write wakes only one waiter but may free several numbers, so each successful waiter wakes
@@ -209,7 +210,7 @@ impl Ticket<'_> {
 
 impl Drop for Ticket<'_> {
     fn drop(&mut self) {
-        // If the lane has a new client id by now, this sequence number is not part of its window.
+        // If this write's client id has been replaced, its sequence number is not in the window of the new id.
         if let Lane::Open(window) = &mut *self.sessions.lanes[self.session.lane].lock()
             && window.id == self.session.id
         {
@@ -220,7 +221,8 @@ impl Drop for Ticket<'_> {
 }
 
 impl Opening {
-    /// Opens the lane with the assigned client id. `width` is the number of responses that the cluster keeps for it.
+    /// Starts using the client id that the cluster assigned. `width` is the number of responses that the cluster keeps
+    /// for it.
     pub(crate) fn open(mut self, id: MetadataValue<Ascii>, width: u64) {
         *self.sessions.lanes[self.lane].lock() = Lane::Open(Window::new(id, width));
         self.opened = true;

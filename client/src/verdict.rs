@@ -30,7 +30,7 @@ pub(crate) struct Verdict {
     /// Whether the state machine itself refused the request. Then no attempt with the same retry id has taken effect.
     pub(crate) settled: bool,
     pub(crate) fault: Fault,
-    /// The server's explanation, if `kind` has no place for it.
+    /// The server's explanation, if the error's `ErrorKind` variant has no field for a message.
     cause: Option<Box<str>>,
 }
 

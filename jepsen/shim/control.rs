@@ -9,7 +9,7 @@ use crate::layout::{
 use crate::{sys, true_clock};
 
 static HEAD: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
-/// Path of the control file. Like `DATA_DIR`, it is copied from the environment of the process.
+/// Path of the control file, which the shim shares with the harness. It is copied from the environment of the process.
 static CONTROL_PATH: AtomicPtr<c_char> = AtomicPtr::new(std::ptr::null_mut());
 static DATA_DIR: AtomicPtr<c_char> = AtomicPtr::new(std::ptr::null_mut());
 /// Set in a forked child process, which must not write to its parent's journal.

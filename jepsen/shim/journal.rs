@@ -284,7 +284,7 @@ pub fn sync(fd: c_int, make: impl FnOnce() -> c_int) -> c_int {
         && let Some((at, slot, resets, mark)) = marked
     {
         let _still = locked(&CHANGING[at % LOCKS]);
-        // After a reset of the slot, the records before `mark` are already gone.
+        // If the file's ring was reset during the sync, the records from before the sync are already gone.
         if slot.resets.load(Ordering::Relaxed) == resets {
             forget(slot, at, mark);
         }
@@ -292,7 +292,7 @@ pub fn sync(fd: c_int, make: impl FnOnce() -> c_int) -> c_int {
     result
 }
 
-/// Drops the records before `mark`. The caller holds the file's lock.
+/// Drops a file's undo records before the position `mark` in its ring buffer. The caller holds the file's lock.
 fn forget(slot: &Slot, at: usize, mark: u64) {
     let freed = slot.freed.load(Ordering::Relaxed);
     if mark <= slot.start.load(Ordering::Relaxed) {
@@ -315,7 +315,7 @@ fn forget(slot: &Slot, at: usize, mark: u64) {
     }
 }
 
-/// Calls `piece` with the file offset and the length of a range of a ring. A range that wraps around has two pieces.
+/// Calls `piece` with the file offset and the length of a range of a ring buffer: twice if the range wraps around.
 fn in_ring(at: usize, position: u64, bytes: u64, mut piece: impl FnMut(u64, u64)) {
     let from = position % RING_BYTES;
     let first = bytes.min(RING_BYTES - from);

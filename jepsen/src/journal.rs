@@ -141,8 +141,8 @@ impl Journal {
             state.next += 1;
             state.next - 1
         };
-        // Sync only commands: their effect on another machine outlives a crash of this one, but a local process does
-        // not.
+        // Sync only faults that a command heals. They are on another machine and outlive a crash of this one. A local
+        // process does not.
         let sync = matches!(remedy, Remedy::Command { .. });
         let what = what.into();
         self.append(&Line::Broken { id, what, remedy }, sync)?;

@@ -223,7 +223,7 @@ pub async fn run(
         let led = leaders::until_all_are_led(observer).await;
         led.map_err(RunError::Setup)?;
     }
-    // Only stock clients select their keyspace by host name. In a workload with retries, all clients use metadata.
+    // Only stock etcd clients select their keyspace by host name. In a workload with retries, all clients use metadata.
     if !options.settings.workload.retries() {
         keyspaces::are_named_by_host(&options.keyspaces, &nodes, observer).await?;
     }
@@ -331,7 +331,7 @@ pub async fn run(
         let mut states = Vec::new();
         // If the harness failed to heal a fault, a node's state is no evidence against that node.
         if healed.is_ok() {
-            // Placement may move a replica while its state is being queried. In that case, query the new voters.
+            // The cluster may move a replica while its state is being queried. In that case, query the new voters.
             for moves in 0.. {
                 held = tokio::select! {
                     reported = clients.states(&shared.active, &taking_part, &absent, &held) => {

@@ -29,7 +29,7 @@ use crate::{
     verdict::judge,
 };
 
-/// The result of one round of attempts.
+/// The result of an attempt, together with the parallel attempts that were started because it was slow.
 pub(super) enum Round<T> {
     Answer(T),
     Failed(Status, Sent),

@@ -21,8 +21,8 @@ fn is_pending(endpoint: &Arc<Endpoint>) -> bool {
 }
 
 impl Cluster {
-    /// Waits until every seed has answered or failed and the last failure is an authentication or permission error.
-    /// Returns that error.
+    /// Waits until every configured endpoint has answered or failed and the last failure is an authentication or
+    /// permission error. Returns that error.
     pub(crate) async fn wait_for_denial(&self) -> Error {
         let mut contacts = self.contacts.subscribe();
         loop {
@@ -41,7 +41,8 @@ impl Cluster {
         Some(self.cluster_id.load(Ordering::Relaxed)).filter(|id| *id != 0)
     }
 
-    /// Records the cluster of an endpoint, and returns whether it is the client's. The caller holds `learning`.
+    /// Records the cluster of an endpoint, and returns whether it is the client's. The caller holds the lock
+    /// `learning`, which serializes updates of the endpoint list.
     pub(super) fn accept(&self, from: &Endpoint, cluster_id: u64) -> bool {
         if self.id().is_none_or(|ours| ours == cluster_id) {
             from.foreign.store(0, Ordering::Relaxed);
@@ -69,7 +70,7 @@ impl Cluster {
         Some(Error::new(kind, Effect::None))
     }
 
-    /// Records that the first request to a seed has been answered or has failed.
+    /// Records that the first request to a configured endpoint has been answered or has failed.
     pub(super) fn contacted(&self, seed: &Endpoint) {
         seed.contacted.store(true, Ordering::Release);
         self.contacts.send_replace(());
@@ -80,7 +81,8 @@ impl Cluster {
         while !holds(&self.endpoints()) && contacts.changed().await.is_ok() {}
     }
 
-    /// Waits for the seeds that are listed before `from`, because they have priority in choosing the cluster.
+    /// Waits for the configured endpoints that are listed before `from`, which has just answered. They have priority in
+    /// choosing the cluster.
     pub(super) async fn wait_for_earlier_seeds(&self, from: &Endpoint, discovered: &Discovery) {
         let is_listed = |seed: &Endpoint| {
             let mut urls = discovered.nodes.iter().flat_map(|node| &node.url);
@@ -90,12 +92,12 @@ impl Cluster {
             let mut earlier = endpoints.iter().take_while(|seed| seed.url != from.url);
             self.id().is_some() || earlier.all(|seed| !is_pending(seed) || is_listed(seed))
         });
-        // A seed that hangs must not make the connect fail.
+        // A configured endpoint that hangs must not make the connect fail.
         let _ = timeout(self.settings.earlier_seeds_timeout, chosen).await;
     }
 
-    /// Waits until a seed's answer has set the client's cluster id. Returns early with one seed, or if all seeds
-    /// failed.
+    /// Waits until the answer of a configured endpoint has set the client's cluster id. Returns early if only one
+    /// endpoint is configured, or if all have failed.
     pub(crate) async fn wait_for_choice(&self) {
         self.wait_until(|endpoints| {
             self.id().is_some() || endpoints.len() == 1 || !endpoints.iter().any(is_pending)

@@ -34,7 +34,7 @@ impl Sessions {
     }
 }
 
-/// Returns sessions in which every lane already has a client id.
+/// Returns the retry id state of a client that has already registered all its client ids.
 fn open() -> Arc<Sessions> {
     let sessions = Sessions::new();
     for (at, lane) in sessions.lanes.iter().enumerate() {
@@ -58,7 +58,8 @@ fn one_writer_registers_for_a_lane_while_the_others_wait() {
         assert_eq!((ticket.client_id(), ticket.seq()), (id("a"), seq));
         held.push(ticket);
     }
-    // The first lane is full, so the second is being registered. The first must stay usable meanwhile.
+    // The first client id has no free sequence number, so a second is being registered. The first must stay usable
+    // meanwhile.
     let opening = sessions.must_open();
     held.remove(0);
     let ticket = sessions
@@ -88,7 +89,7 @@ fn a_forgotten_id_is_not_used_again_and_its_writes_end_quietly() {
     );
     sessions.forget(first.session());
     sessions.must_open().open(id("b"), WINDOW);
-    // The second write with the old id reports it as forgotten too. This must not close the lane of the new id.
+    // The second write with the old id reports it as forgotten too. This must not discard the new id.
     sessions.forget(second.session());
     let third = sessions.try_ticket().expect("open");
     assert_eq!((third.client_id(), third.seq()), (id("b"), 1));
@@ -135,7 +136,7 @@ async fn a_full_client_waits_until_the_oldest_write_of_a_lane_ends() {
         tickets.push(ticket);
     }
     assert_eq!(tickets.len() as u64, WINDOW * LANES as u64);
-    // This write is not the oldest of its lane, so ending it frees no sequence number yet.
+    // This write is not the oldest of its client id, so ending it frees no sequence number yet.
     drop(tickets.remove(5));
     assert!(
         timeout(Duration::from_millis(20), sessions.ticket())

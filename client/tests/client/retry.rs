@@ -236,7 +236,7 @@ async fn any_other_refusal_leaves_the_outcome_unknown() {
 async fn numbers_in_flight_stay_within_the_window_of_the_server() {
     let mock = Mock::holdfast(&["a", "b"]);
     let client = mock.client().await;
-    // The second write of every client id is held, so that id must stop 127 sequence numbers later.
+    // The mock delays the second write of every client id, so that id may use only 127 further sequence numbers.
     mock.world.script(|write| match write.seq {
         2 => Fate::Held,
         _ => Fate::Served,

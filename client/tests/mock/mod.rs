@@ -56,7 +56,7 @@ use tonic::{
     transport::Server,
 };
 
-/// The timeout of each wait. It is shorter than the timers that the tests set so that they never fire.
+/// The timeout of each wait in a test. It is shorter than the client timeouts that tests set to disable a timer.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 /// Waits until `holds` returns true.

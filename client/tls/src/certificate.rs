@@ -23,7 +23,8 @@ pub struct Certificate {
     pub not_after: SystemTime,
     /// Whether the certificate allows server authentication. True if it has no extended key usage.
     pub may_serve: bool,
-    /// Whether the certificate has `CA:TRUE` and no key usage against it, so that its holder can issue certificates.
+    /// Whether the certificate has `CA:TRUE` and no key usage that forbids signing, so that its holder can issue
+    /// certificates.
     pub may_sign: bool,
     /// The signers of this certificate that may be a client's or a node's own certificate. It is empty until
     /// [`Credentials::with_signers`](crate::Credentials::with_signers) has been called.

@@ -152,8 +152,8 @@ impl Credentials {
     /// Returns whether a server with this CA file may accept a client's certificate. The CAs of `other` may serve as
     /// intermediates.
     ///
-    /// `false` proves that no client can have the certificate. So neither a revocation nor a search that has given up
-    /// leads to `false`.
+    /// Callers take `false` as proof that the certificate was not issued for a client of this server. So the result is
+    /// `true` for a revoked certificate, and if the search for a chain stopped at its limit.
     pub fn trusts_client(&self, certificate: &Certificate, other: &Self) -> bool {
         let mut chain = certificate.intermediates.to_vec();
         let others = other.authorities();
@@ -230,8 +230,8 @@ impl Credentials {
         self.accept_beside(None, socket).await
     }
 
-    /// Like [`Self::accept`], but the handshake uses `peers` if the client asks for nothing but [`PEER_URL_PROTOCOL`].
-    /// No other protocol can then be chosen.
+    /// Like [`Self::accept`], but the handshake uses `peers`, the credentials of the peer port, if the client asks for
+    /// nothing but [`PEER_URL_PROTOCOL`]. No other protocol can then be chosen.
     pub async fn accept_beside(
         &self,
         peers: Option<&Self>,

@@ -46,7 +46,7 @@ pub(crate) fn other(error: impl std::error::Error + Send + Sync + 'static) -> Er
     CertificateError::Other(OtherError(Arc::new(error))).into()
 }
 
-/// Returns whether the search for a chain ended at its bound, so that a valid chain may exist.
+/// Returns whether the search for a certificate chain stopped at its work limit, so that a valid chain may exist.
 pub(crate) fn has_given_up(error: &Error) -> bool {
     let Error::InvalidCertificate(CertificateError::Other(OtherError(error))) = error else {
         return false;
@@ -61,7 +61,7 @@ pub(crate) fn has_given_up(error: &Error) -> bool {
     )
 }
 
-/// Explains the errors that only a certificate of another form can mend, and names the remedy.
+/// Explains errors in a certificate's extensions or constraints, which need a new certificate, and says how to get one.
 fn explain_form(error: &CertificateError) -> Option<String> {
     const CRITICAL: &str = "the certificate has an unknown critical extension";
     let why = match error {

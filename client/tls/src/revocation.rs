@@ -42,7 +42,7 @@ fn id(der: &[u8]) -> Option<Id> {
     ))
 }
 
-/// The contents of a file.
+/// The parsed revocation lists of one file.
 #[derive(Default)]
 pub(crate) struct Lists {
     /// The revoked serial numbers, by issuer.
@@ -107,6 +107,8 @@ pub(crate) struct Revocations {
     state: Mutex<State>,
 }
 
+/// The last loaded revocation file, its parsed lists, and the open connections that a reload may have to end.
+///
 /// - `lists` are the contents of `bytes`, which is `None` before the first load.
 /// - No certificate in `connections` is in `lists`. A closed connection stays until the next reload.
 #[derive(Default)]
@@ -167,7 +169,7 @@ impl Revocations {
         let ids: Vec<_> = chain.filter_map(id).collect();
         let (revoke, revoked) = oneshot::channel();
         let mut state = self.state.lock();
-        // A reload may have come since the handshake.
+        // The lists may have been reloaded since the handshake, and now revoke this certificate.
         if ids.iter().any(|id| state.lists.has(id)) {
             let _ = revoke.send(());
         } else {

@@ -113,7 +113,8 @@ impl Authorities {
         let verified = match parsed {
             Some(parsed) if parsed.version() != X509Version::V3 || parsed.is_ca() => {
                 if parsed.version() == X509Version::V3 {
-                    // webpki can read this one, and its parser is the stricter one.
+                    // webpki can parse a certificate of version 3, and is stricter than the fallback's parser, so run
+                    // it too.
                     ParsedCertificate::try_from(certificate)?;
                 }
                 let signers = signers.iter().filter_map(|der| parse_whole(der)).collect();
@@ -198,7 +199,7 @@ impl Authorities {
         let has_issued =
             |ca: &X509Certificate<'_>| chain.iter().any(|it| it.issuer() == ca.subject());
         let cas: Vec<_> = self.parsed().filter(has_issued).collect();
-        // The real cause is a missing CA.
+        // If no trusted CA has issued any certificate of the chain, that is the real cause.
         cas.first()?;
         let of_key = chain.iter().chain(&cas).find_map(unsupported_key);
         let mut issued = chain.iter().enumerate();

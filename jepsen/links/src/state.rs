@@ -7,7 +7,8 @@ use tokio::{sync::watch, time::Instant};
 
 use crate::LinkFault;
 
-/// The most unused time that a link with a bandwidth limit can catch up on. It compensates for late timers.
+/// A link with a bandwidth limit may send the unused bandwidth of at most this time in a burst. This compensates for
+/// late timers.
 const CREDIT: Duration = Duration::from_millis(20);
 
 /// The state of one direction of a link, shared by all its connections.

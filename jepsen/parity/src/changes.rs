@@ -109,7 +109,7 @@ struct Trial<'a> {
     options: &'a Options,
     server: &'a Program,
     round: usize,
-    /// Dropped before the cluster, which removes the directory.
+    /// The nodes that were removed from the cluster. They are dropped before the cluster, which deletes their data.
     removed: Vec<Node>,
     cluster: Cluster,
     /// The nodes that can still join. The last one is next.
@@ -125,7 +125,7 @@ impl Trial<'_> {
         let seats = seats.chain(&self.newcomers);
         let endpoints = Vec::from_iter(seats.map(|seat| seat.client.to_string()));
         let tls = cluster.nodes[0].tls.as_ref();
-        // Of many clients, some connect at the worst moment. An eager one always does.
+        // Of many real clients, some connect to a node as soon as its port opens. With `-eager`, this one always does.
         let (directory, flags) = (cluster.directory(), ["-eager"]);
         let mut client = GoClient::start(&options.client, &endpoints, tls, directory, &flags)?;
         let start = client.report().await?;
@@ -235,7 +235,7 @@ impl Trial<'_> {
         Ok(self.cluster.connect(0).await?.ask(method, request).await?)
     }
 
-    /// Returns the id of the member with this seat, if there is one.
+    /// Returns the id of the member that has the peer URL of `seat`, if there is one.
     async fn member_id(&self, seat: Seat) -> Result<Option<u64>> {
         let request = MemberListRequest { linearizable: true };
         let list: MemberListResponse = self.ask(MEMBER_LIST, &request).await?;

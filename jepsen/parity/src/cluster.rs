@@ -45,7 +45,7 @@ enum Kind {
 /// The place of a node in its cluster.
 #[derive(Clone, Copy)]
 pub struct Seat {
-    /// The number in the node's name. It is also the member id of a founder of Holdfast.
+    /// The number in the node's name. For an initial member of a Holdfast cluster, it is also the member id.
     pub id: u64,
     /// The number in the name of its zone.
     pub zone: u64,
@@ -55,7 +55,7 @@ pub struct Seat {
 }
 
 impl Seat {
-    /// Returns the seat of a founder, with free ports and a zone of its own.
+    /// Chooses free ports and a zone of its own for an initial member of a cluster.
     pub fn new(id: u64) -> Self {
         Seat {
             id,

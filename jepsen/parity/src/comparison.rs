@@ -16,7 +16,7 @@ use crate::{
 
 pub const MEBIBYTE: f64 = 1024.0 * 1024.0;
 
-/// How to wait for merges and garbage collection.
+/// The options for waiting until a cluster has finished the background work of its storage, such as garbage collection.
 #[derive(Args)]
 pub struct Settling {
     /// A cluster has settled when it is idle and its state keeps its size for this long

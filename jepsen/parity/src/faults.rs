@@ -24,7 +24,8 @@ use crate::{
 
 /// How long a fault lasts at least. The client's report then waits until all its workers have made progress.
 const HELD: Duration = Duration::from_secs(1);
-/// The same for a client that sends calls to a silent node. Its keep-alive closes that connection after 12 s.
+/// How long a fault lasts at least if the client sends calls to a silent node. The client's keep-alive closes that
+/// connection after 12 s.
 const HELD_UNTIL_KEEP_ALIVE: Duration = Duration::from_secs(14);
 
 #[derive(Clone, Copy, PartialEq, ValueEnum)]
@@ -83,7 +84,8 @@ pub async fn run(options: &Options) -> Result<bool> {
     Ok(has_passed)
 }
 
-/// A write that the lost leader had received fails, because its outcome is unknown. So failed calls are acceptable.
+/// Returns whether what the client noticed during a fault is acceptable. Failed calls are: a write that the lost leader
+/// had received fails, because its outcome is unknown.
 fn is_acceptable(report: &Report, endpoints: Endpoints, gap_max: Duration) -> bool {
     let is_stuck = report.failed.keys().any(|it| it.ends_with("no progress"));
     let is_quick = Duration::from_millis(report.write_gap_ms) <= gap_max;

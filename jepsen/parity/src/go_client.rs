@@ -142,13 +142,13 @@ impl Results {
     pub fn add(&mut self, event: &str, server: &Program, report: Report) {
         let now = humantime::format_rfc3339_millis(std::time::SystemTime::now());
         eprintln!("{now} {}, {event}: {report:?}", server.version);
-        // The first two words are the name and the number.
+        // The first two words of `--version` are the server's name and its version number.
         let version = Vec::from_iter(server.version.split(' ').take(2)).join(" ");
         let labels = [event.to_owned(), version];
         match self.rows.iter_mut().find(|(known, _)| *known == labels) {
             Some((_, reports)) => reports.push(report),
             None => {
-                // The rows of one event stand together.
+                // Insert the row after the other rows of the same fault or change.
                 let same = self.rows.iter().rposition(|(known, _)| known[0] == event);
                 let at = same.map_or(self.rows.len(), |at| at + 1);
                 self.rows.insert(at, (labels, vec![report]));

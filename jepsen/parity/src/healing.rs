@@ -46,7 +46,7 @@ enum Failure {
     QuorumLost,
 }
 
-/// How long a fault lasts, and after how long a node counts as dead.
+/// How long a fault lasts. It is also the nodes' setting `--dead-after-ms`, after which a silent node counts as dead.
 const HELD: Duration = Duration::from_secs(3);
 const KEYS: usize = 10_000;
 /// The id of the first spare node. Each zone has one.

@@ -162,7 +162,7 @@ pub async fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// The state of a pod in one cluster. Both numbers are zero before the pod is created.
+/// The mod revision and the version of a pod in one cluster. Both are zero before the pod is created.
 #[derive(Clone, Copy, Default)]
 struct Stored {
     revision: i64,

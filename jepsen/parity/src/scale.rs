@@ -222,7 +222,7 @@ async fn put_at_random(
 async fn disk_reads_per_get(cluster: &Cluster, keys: u64, gets: u64) -> Result<[f64; 2]> {
     get_at_random(cluster, keys, gets, 0).await?;
     let [all, rate] = get_at_random(cluster, keys, gets, 1).await?;
-    // Gets of one cached key read no file. Their calls, if any, are those on sockets and timers.
+    // Measure a baseline: gets of one cached key read no file, so their read calls are those on sockets and timers.
     get_at_random(cluster, 1, 1, 2).await?;
     let [other, _] = get_at_random(cluster, 1, gets.div_ceil(10), 2).await?;
     eprintln!("read calls per get: {all:.2} for random keys, {other:.2} for one cached key");

@@ -33,7 +33,7 @@ use crate::{
 
 /// The nodes are assigned to these zones in turn.
 const ZONES: [&str; 3] = ["a", "b", "c"];
-/// The time in which a cluster finishes its founding, or notices new distances.
+/// The time in which a new cluster finishes its start, or a running one notices changed round-trip times.
 const SETTLING: Duration = Duration::from_secs(3);
 
 #[derive(Args)]

@@ -74,7 +74,7 @@ impl Clients {
             return (Kind::Fail, None);
         };
         let invocation = ClientEvent {
-            // A process of the history ends at an unknown outcome, so each operation gets its own.
+            // In a history, a process may do nothing after an unknown outcome. So each operation gets a new process id.
             process: self.history.lock().events.len() as u64,
             node,
             keyspace: 0,
@@ -168,7 +168,8 @@ pub async fn propose(group: &Group, op: command::Op) -> Result<Option<Answer>, G
     Ok(proposed?.answer.result)
 }
 
-/// Waits for some time, and then reads with that time as the staleness limit. The whole must be linearizable.
+/// Waits for some time, and then reads with that time as the staleness limit. The wait and the read together must be
+/// linearizable, as one operation.
 async fn read_with_limit(group: &Group, key: u64) -> Result<(Kind, Reply), GroupError> {
     let limit = rand::random_range(1..100) * TICK;
     // Many events share one reading of the simulated clock, so wait a tick longer.

@@ -57,13 +57,14 @@ pub fn simulate<T: Send>(
         runtime.spawn(advance_time());
         runtime.block_on(simulation(dir.path()))
     };
-    // A new thread has not drawn the keys of its hash maps yet.
+    // Run on a new thread, so that the random hash keys of its hash maps come from the simulation's seed.
     let result = std::thread::scope(|scope| scope.spawn(run).join());
     NOW_NANOS.store(0, Ordering::Relaxed);
     result.expect("a panic ends the process")
 }
 
-/// Advances both clocks. tokio would do so only when all tasks wait, but some spin until the time has changed.
+/// Advances tokio's clock and the simulated system clock. tokio would advance time only when all tasks wait, but some
+/// tasks spin until the time has changed.
 async fn advance_time() {
     loop {
         for _ in 0..TURNS_PER_TICK {

@@ -55,7 +55,7 @@ pub struct Node {
     pub sync_time_max: Arc<Mutex<Duration>>,
     /// The tasks that a crash ends at once.
     tasks: Vec<JoinHandle<()>>,
-    /// The snapshots that earlier processes of this node have installed.
+    /// The number of Raft snapshots that this node had installed before its latest crash.
     pub snapshots: u64,
 }
 

@@ -99,7 +99,7 @@ async fn play(dir: &Path) -> Result<Outcome> {
         ("abcab", 3),
         ("abcab", 5),
     ]);
-    // With round trips of 0, some or all nodes do not use the paths for distant voters.
+    // With round trips of 0, some or all nodes skip the read and write optimizations for distant voters.
     let round_trips_ms = any([[60, 80, 30], [10, 40, 20], [4, 4, 4], [0, 0, 20], [0, 0, 0]]);
     let layout = Layout {
         zones,

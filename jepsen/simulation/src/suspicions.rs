@@ -1,4 +1,4 @@
-//! Stands in for the failure detector, and for the poll by which followers learn the age of their state.
+//! Simulates the failure detector, and the periodic request to the leader by which a follower learns how stale it is.
 
 use std::{
     collections::BTreeMap,

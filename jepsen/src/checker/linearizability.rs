@@ -251,7 +251,7 @@ fn explain(key: Key, calls: &[Call], operations: &[Operation<'_>], deadline: Ins
         Answer::Linearizable | Answer::OutOfTime => Vec::new(),
     };
     let required: Vec<&Call> = core.iter().filter(|call| !call.optional).collect();
-    // Show an optional write only if a required call saw its value.
+    // Show a write with an unknown outcome only if a completed call saw its value.
     let sources: Vec<&Call> = core
         .iter()
         .filter(|call| call.optional)

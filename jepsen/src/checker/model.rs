@@ -46,7 +46,7 @@ pub enum Effect {
     Append(Vec<i64>),
     /// Changes an account's balance by this amount.
     Shift(i64),
-    /// Deletes the key, which ends its generation.
+    /// Deletes the key. A later put creates it again, with a new create revision and version 1.
     Delete,
 }
 
@@ -477,8 +477,8 @@ impl<'a> Normal<'a> {
                 })
                 .collect();
             let list = found[at].as_deref()?;
-            // If the list lacks the transaction's own appends, check it at the revision after the transaction. The
-            // missing elements are then reported.
+            // A read must show the transaction's own earlier appends. If it does not, check it against the state after
+            // the transaction, so that they are reported as missing.
             let (revision, list) = match list.strip_suffix(own.as_slice()) {
                 Some(list) => (before, list),
                 None => (revision, list),

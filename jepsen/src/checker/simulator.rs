@@ -392,7 +392,8 @@ impl Run {
     fn final_reads(&mut self) {
         let reads = self.all_reads();
         self.store.strikes.bug = Bug::None;
-        // This process number is unused, because a client's number grows by the number of clients per unknown outcome.
+        // Use a process number that no client can have reached. A client's process number grows by the number of
+        // clients after each unknown outcome.
         let process = (self.config.operations + 1) as u64 * self.config.clients as u64;
         for op in reads {
             let from = self.history.events.len();

@@ -69,7 +69,7 @@ struct Broken {
 
 /// A cluster that the harness did not start and controls through shell commands.
 ///
-/// `nodes` and `entries` have the same ids.
+/// Its nodes and the entries of its cluster file have the same ids.
 pub struct ExistingCluster {
     path: PathBuf,
     target: String,

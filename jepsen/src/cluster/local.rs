@@ -42,9 +42,9 @@ const STARTS_MAX: usize = 5;
 /// Part of a message that all targets log when a port is taken, in lower case.
 const PORT_TAKEN: &str = "address already in use";
 
-/// With roles, the zone whose nodes are arbiters.
+/// The zone whose nodes are arbiters, in a cluster that is started with `--roles`.
 pub const ARBITER_ZONE: &str = "zone-c";
-/// With roles, the zone of the reader.
+/// The zone of the reader (a node with non-voting replicas), in a cluster that is started with `--roles`.
 pub const READER_ZONE: &str = "zone-far";
 /// Time limit for the reader to get its replica of the default keyspace.
 const READS_WITHIN: Duration = Duration::from_secs(60);
@@ -70,7 +70,8 @@ pub struct LocalOptions {
     pub env: Vec<(String, String)>,
     /// Limit on each node's open files. The default is the harness's own limit.
     pub nofile: Option<u64>,
-    /// Whether to preload the shim, which sync faults, clock faults and power cuts need.
+    /// Whether to preload the library that intercepts a node's libc calls, which sync faults, clock faults and power
+    /// cuts need.
     pub preload: bool,
     /// Whether to record unsynced writes, which power cuts need. This slows writes down.
     pub power_cuts: bool,
@@ -79,7 +80,7 @@ pub struct LocalOptions {
 }
 
 impl LocalOptions {
-    /// Returns the number of nodes that run from the start: the founders, and the reader.
+    /// Returns the number of nodes that run from the start, including the extra reader node of `--roles`.
     fn members(&self) -> usize {
         self.nodes + usize::from(self.roles)
     }
@@ -117,7 +118,7 @@ struct Plan {
 
 /// A cluster of processes on this machine.
 ///
-/// The nodes of `machine` and `plans` have the same ids in the same order.
+/// Its processes and their saved listen addresses are listed in the same order of node ids.
 pub struct LocalCluster {
     options: LocalOptions,
     bin: PathBuf,
@@ -158,7 +159,8 @@ impl LocalCluster {
             )));
         }
         if options.roles && (zones < 3 || options.nodes.is_multiple_of(2)) {
-            // The faults count the reader like a voter. Only then is a minority of all nodes one of the voters too.
+            // Faults count the non-voting reader like a voter. A minority of all nodes is also a minority of the voters
+            // only if the number of voters is odd.
             let why = "--roles needs three zones or more, and an odd number of nodes";
             return Err(StartError::Options(why.to_owned()));
         }
@@ -181,7 +183,7 @@ impl LocalCluster {
         )))
     }
 
-    /// Chooses the ports, starts the proxies and prepares the shim. Starts no node.
+    /// Chooses the ports, starts the proxies and prepares the preloaded fault library. Starts no node.
     fn assemble(
         options: LocalOptions,
         spares: &[String],
@@ -280,7 +282,7 @@ impl LocalCluster {
             .endpoints([&node.direct])
             .discover(false);
         let client = client.connect_lazy().map_err(|error| error.to_string())?;
-        // Only a node with a replica of its own describes that replica.
+        // The response describes a local replica only once this node has one.
         while !matches!(client.describe_keyspace("default").await, Ok((_, Some(_)))) {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

@@ -153,8 +153,8 @@ impl Machine {
         })
     }
 
-    /// Prepares the shim for sync faults, clock faults and power cuts. Nodes that start later preload it. Does nothing
-    /// for etcd, because the shim cannot affect a Go program.
+    /// Prepares the shim, a library that intercepts libc calls, for sync faults, clock faults and power cuts. Nodes
+    /// that start later preload it. Does nothing for etcd, because the shim cannot affect a Go program.
     pub(super) fn load_libraries(&mut self, power_cuts: bool) -> io::Result<()> {
         if self.target == Target::Etcd {
             return Ok(());

@@ -53,7 +53,7 @@ use super::{
 };
 use crate::history::NodeId;
 
-/// The environment variable that describes the network to the harness process in the hub namespace.
+/// The environment variable that describes the network to the harness process that runs inside it.
 pub const VARIABLE: &str = "HOLDFAST_JEPSEN_NETNS";
 /// The client port of every node. Each node has its own namespace, so the port is always free.
 const CLIENT_PORT: u16 = 2379;
@@ -82,7 +82,8 @@ pub struct NetnsOptions {
     pub tmpfs_bytes: Option<u64>,
     /// Limit on each node's open files. The default is the harness's own limit.
     pub nofile: Option<u64>,
-    /// Whether to preload the shim, which sync faults, clock faults and power cuts need.
+    /// Whether to preload the library that intercepts a node's libc calls, which sync faults, clock faults and power
+    /// cuts need.
     pub preload: bool,
     /// Whether to record unsynced writes, which power cuts need. This slows writes down.
     pub power_cuts: bool,
@@ -108,7 +109,7 @@ pub struct NetnsCluster {
 
 impl NetnsCluster {
     /// Starts all nodes in an existing network and waits up to a minute until they serve. The caller must be in the
-    /// network's hub namespace.
+    /// network's hub namespace, the one with the bridge that connects the nodes.
     ///
     /// # Errors
     ///
@@ -179,7 +180,7 @@ impl NetnsCluster {
         })
     }
 
-    /// Creates the nodes' directories, mounts their disks and prepares the shim.
+    /// Creates the nodes' directories, mounts their disks and prepares the preloaded fault library.
     fn prepare_files(&mut self) -> Result<(), NetnsError> {
         for id in self.members.iter().map(|member| member.id) {
             let dir = self.machine.node_dir(id);
@@ -227,7 +228,7 @@ impl NetnsCluster {
             members: &self.members,
             extra: &self.options.extra_args,
         });
-        // Set the variables with `env` after `ip`, so that the shim is not loaded into `ip` itself.
+        // Set the variables with `env` after `ip`, so that the fault library is not preloaded into `ip` itself.
         let mut words: Vec<OsString> = vec![self.ip.clone().into()];
         words.extend(["netns", "exec", &self.topology.namespace(node), "env"].map(Into::into));
         if let Some(preload) = &self.machine.preload {
@@ -251,7 +252,8 @@ impl NetnsCluster {
         self.machine.spawn(node, &launch.behind(words))
     }
 
-    /// Returns the node's data directory. It is a subdirectory of the disk, so the node does not see the ballast file.
+    /// Returns the node's data directory. It is a subdirectory of the disk, so the node does not see the file with
+    /// which the harness fills the disk.
     fn node_data(&self, node: NodeId) -> PathBuf {
         self.machine.node_dir(node).join("data")
     }

@@ -70,7 +70,8 @@ struct Loaded {
     shared: Shared,
     /// The node's data directory, set at its first start. The lock is held only briefly.
     data_dir: Mutex<Option<PathBuf>>,
-    /// Number of journals started so far. The lock is held while a new one is started.
+    /// Number of undo journals (records of unsynced writes) started so far. The lock is held while a new one is
+    /// started.
     journals: Mutex<u64>,
 }
 
@@ -83,7 +84,7 @@ pub struct TakenBack {
     pub bytes: u64,
 }
 
-/// Counts the calls that the shim has intercepted on a node, across all its restarts.
+/// Counts the calls that the preloaded fault library has intercepted on a node, across all its restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
     /// Number of processes that loaded the shim.
@@ -279,7 +280,7 @@ impl Preload {
 }
 
 impl Loaded {
-    /// Discards the current journal, and starts an empty one if `on` is true.
+    /// Discards the current journal of unsynced writes, and starts an empty one if `on` is true.
     fn begin_journal(&self, on: bool) {
         let control = self.shared.control();
         let mut journals = self.journals.lock();

@@ -126,8 +126,8 @@ impl<'a> Conductor<'a> {
         Ok(())
     }
 
-    /// Waits until the fault fits the blast radius, and returns its target nodes. The wait is needed because a node may
-    /// be slow to return from an earlier fault.
+    /// Waits until the fault would not break more nodes than the plan allows, and returns its target nodes. The wait is
+    /// needed because a node may be slow to return from an earlier fault.
     async fn wait_for_safe_targets(&mut self, fault: &Fault) -> Result<BTreeSet<NodeId>, String> {
         let deadline = Instant::now() + self.plan.healed_within.0;
         loop {
@@ -290,7 +290,7 @@ impl<'a> Conductor<'a> {
     pub async fn heal(mut self) -> Result<(), String> {
         self.heal_now.send_replace(true);
         while let Some(repaired) = self.repairs.join_next().await {
-            // `note_repair` stores the error in `left_broken`.
+            // Ignore the error here. It is also stored with the faults that are left unhealed.
             let _ = self.note_repair(repaired);
         }
         if !self.left_broken.is_empty() {

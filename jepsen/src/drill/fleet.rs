@@ -73,7 +73,7 @@ fn dev_nodes(dir: &Path) -> anyhow::Result<Vec<NodeEntry>> {
                 .unwrap_or_default()
                 .to_owned(),
             direct: None,
-            // The supervisor restarts the node.
+            // The start command does nothing, because `holdfast dev` restarts the node itself.
             start: Some("true".to_owned()),
             kill: signal("KILL"),
             stop: signal("TERM"),

@@ -46,7 +46,7 @@ fn seconds<const N: u64>() -> Time {
 pub(super) struct Plan {
     /// The scenario name shown on the scoreboard.
     pub name: Spanned<String>,
-    /// A file with the nodes and their commands.
+    /// The path of a cluster file, which lists the nodes and the commands that break and repair them.
     pub cluster: Option<Spanned<PathBuf>>,
     /// The data directory of a running `holdfast dev`.
     pub dev: Option<Spanned<PathBuf>>,

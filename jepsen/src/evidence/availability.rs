@@ -257,7 +257,7 @@ fn faults(history: &History, load: &[&Span<'_>], load_end: u64) -> Vec<FaultRepo
         }
     }
     let mut reports: Vec<FaultReport> = reports.into_values().collect();
-    // A fault that was skipped or had no effect does not end the window of an earlier fault.
+    // Write gaps are attributed to a fault until a later one begins. Skipped or ineffective faults do not count.
     let begins: Vec<u64> = reports
         .iter()
         .filter(|report| report.skipped.is_none() && report.disproved.is_none())
@@ -280,7 +280,8 @@ impl FaultReport {
         let mut end = load_end;
         if let Some(healed) = self.healed_ns {
             end = end.min(healed + GRACE_NS);
-            // Faults may overlap, so only a fault that begins after this one has healed ends the window.
+            // Faults may overlap. So a later fault ends the period in which write gaps are attributed to this one only
+            // if it begins after this one has healed.
             let next = begins.iter().filter(|&&next| next > healed).min();
             end = end.min(next.copied().unwrap_or(u64::MAX));
         }
@@ -297,7 +298,7 @@ impl FaultReport {
         let under_way = writes
             .iter()
             .any(|span| span.invoked_at < end && span.completed_at.unwrap_or(u64::MAX) > begin);
-        // `outages::attribute` fills in the real value once all windows are known.
+        // 0 is a placeholder. The real recovery time is set later, when each write gap is attributed to a fault.
         self.rto_ns = (begin < end && under_way).then_some(0);
     }
 }

@@ -72,7 +72,7 @@ pub struct Expected {
     pub unhurt_within_ms: Option<u64>,
 }
 
-/// The command-line prefixes of the expectations that take a time.
+/// The prefixes of the command-line pass conditions that take a duration, as in `replaced-within=3s`.
 const REPLACED_WITHIN: &str = "replaced-within=";
 const UNAFFECTED_WITHIN: &str = "unhurt-within=";
 

@@ -42,7 +42,7 @@ pub struct ActiveFaults {
     claims: Arc<Mutex<Claims>>,
     /// Background tasks of each fault, such as those that hold connections open. Dropping a set ends its tasks.
     tasks: Arc<Mutex<BTreeMap<u64, JoinSet<()>>>>,
-    /// The run's blast radius, or a larger one that the fault's name implies, as in `kill-all`.
+    /// How many nodes may be unavailable at once: the run's limit, or a larger one for a fault such as `kill-all`.
     radius: BlastRadius,
     /// Nodes that are currently not members.
     spares: Arc<parking_lot::Mutex<BTreeSet<NodeId>>>,
@@ -63,7 +63,7 @@ impl ActiveFaults {
         }
     }
 
-    /// Returns a handle to the same cluster and claims, with another blast radius.
+    /// Returns a handle to the same cluster and active faults, with another limit on unavailable nodes.
     pub fn within(mut self, radius: BlastRadius) -> Self {
         self.radius = radius;
         self
@@ -182,7 +182,7 @@ impl ActiveFaults {
         done
     }
 
-    /// Stops counting these nodes as at risk in the blast radius.
+    /// Stops counting these nodes as likely to exit, so they no longer count against the limit on unavailable nodes.
     pub(super) async fn no_risk(&self, nodes: &[NodeId]) {
         let mut claims = self.claims.lock().await;
         claims.at_risk.retain(|node| !nodes.contains(node));
@@ -263,8 +263,8 @@ impl ActiveFaults {
         self.bring_down(&[node], self.cluster.stop(node)).await
     }
 
-    /// Runs `how` to take down all these nodes, and claims them. If it fails, the unclaimed nodes are started again,
-    /// because no fault would heal them.
+    /// Runs `how` to take down all these nodes, and records that a fault holds them down. If it fails, the nodes that
+    /// no other fault holds down are started again, because no fault would heal them.
     async fn bring_down(
         &self,
         nodes: &[NodeId],

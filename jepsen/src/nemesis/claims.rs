@@ -24,7 +24,7 @@ pub(super) struct Claims {
     pub(super) out: BTreeMap<NodeId, String>,
     /// Nodes that a fault may force to exit. Their exit is not an error.
     pub(super) may_end: BTreeSet<NodeId>,
-    /// The nodes in `may_end` that are likely to exit. They count against the blast radius.
+    /// The nodes that a fault is likely to make exit. They count against the limit on unavailable nodes.
     pub(super) at_risk: BTreeSet<NodeId>,
     /// Nodes that had already exited by themselves when a fault took them down, with their exit status.
     pub(super) crashed: BTreeMap<NodeId, ExitStatus>,

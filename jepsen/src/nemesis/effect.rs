@@ -267,7 +267,8 @@ impl Held {
         let (hit, others): (Vec<Node>, Vec<Node>) = nodes
             .into_iter()
             .partition(|node| injected.nodes.contains(&node.id));
-        // Only a partition made by a command from the cluster file can be disproved. The harness trusts its own.
+        // Only a partition made by a command from the cluster file can be disproved. The harness trusts the partitions
+        // that it makes itself.
         let by_command = active.cluster().describe().kind == KIND;
         let mut checks: Vec<BoxFuture<'static, (NodeId, Effect)>> = Vec::new();
         for node in hit {

@@ -30,7 +30,7 @@ const MEMBERS_LEFT: usize = 3;
 /// Time between two polls of a removed node, and between two attempts to remove it.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Adds a random spare node, and waits until placement has given it its replicas.
+/// Adds a random spare node, and waits until the cluster has given it its replicas.
 pub(super) async fn join(active: &ActiveFaults, rng: &mut StdRng) -> Result<Injected, FaultError> {
     let spares = active.spares();
     let Some(node) = spares.choose(rng).copied() else {

@@ -18,7 +18,7 @@ pub struct Roster {
     pub members: Vec<Member>,
     /// Keyspaces without a leader. The list of their replicas may be outdated.
     pub leaderless: Vec<String>,
-    /// Whether placement has no pending change of voters.
+    /// Whether the cluster has no pending change of voters.
     pub is_settled: bool,
 }
 

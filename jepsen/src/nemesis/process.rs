@@ -86,8 +86,8 @@ async fn kill_behind_silence(
 /// nodes resume after the leader's lease has ended. Their election timers have expired, so they become candidates at
 /// once.
 ///
-/// The failure detector wins them no votes, because it knows that they lag. It does not stop their candidacy either,
-/// because they must first detect again which node is silent.
+/// The fast election after a detected leader failure wins the paused nodes no votes, because they are known to lag. It
+/// does not prevent their timer-based candidacy either, because they must first detect again which node is silent.
 pub(super) async fn lagging_candidate(
     active: &ActiveFaults,
     id: u64,

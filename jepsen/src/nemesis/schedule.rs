@@ -92,7 +92,7 @@ pub struct Shared {
     pub faults: AtomicU64,
     /// Faults that may overlap hold this lock for reading. A fault that must run alone holds it for writing.
     pub turn: RwLock<()>,
-    /// Makes faults wait for the blast radius in first-come, first-served order. Lock it before `turn`.
+    /// Makes faults wait in first-come, first-served order while too many nodes are unavailable. Lock it before `turn`.
     pub queue: Mutex<()>,
 }
 
@@ -172,7 +172,7 @@ async fn strike(
     };
     drop(place);
     tell(Phase::Broken, &injected.nodes, &injected.detail);
-    // An exclusive fault needs the lock only while it is injected.
+    // A fault that must not overlap with others needs the exclusive lock only while it is being injected.
     let _together = match turn {
         Turn::Together(guard) => Some(guard),
         Turn::Alone(guard) => {

@@ -29,7 +29,7 @@ use crate::{
     history::NodeId,
 };
 
-/// How long the workload writes while the lagging nodes are down. The victim later loses these writes.
+/// How long the workload writes while a minority is down. One node that acknowledges these writes later loses them.
 const WRITES_FOR: Duration = Duration::from_millis(800);
 /// The fewest revisions by which a node must advance after its files were copied.
 const FORGETS_AT_LEAST: i64 = 10;

@@ -240,8 +240,8 @@ impl<'a> Restorer<'a> {
         command
     }
 
-    /// Waits until the archive contains `revision`, and returns the periods that it covers. A timeout is no error here,
-    /// because the restore of the latest state will reveal the gap.
+    /// Waits until the backup archive contains `revision`, and returns its restorable revision ranges. A timeout is no
+    /// error here, because the restore of the latest state will reveal the gap.
     async fn periods_through(&self, revision: i64) -> Result<Vec<Period>, Error> {
         let deadline = Instant::now() + RECOVERY_PATIENCE;
         loop {

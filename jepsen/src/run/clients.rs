@@ -101,7 +101,8 @@ impl Clients<'_> {
         let keyspaces = &self.options.keyspaces;
         let assignment = Assignment::of(number, settings.concurrency, self.nodes, keyspaces);
         let bound = (!settings.workload.retries()).then_some(assignment.node);
-        // With an even number of nodes, alternate per round. Otherwise stock clients would always use the same nodes.
+        // Workers alternate between two kinds of client. With an even number of nodes, shift that pattern after each
+        // round over the nodes. Otherwise each kind would always use the same nodes.
         let nodes = self.nodes.len() as u64;
         let rounds = assignment.rank / nodes * u64::from(nodes.is_multiple_of(2));
         let odd = (assignment.rank + rounds) % 2 == 1;

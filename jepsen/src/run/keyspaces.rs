@@ -23,7 +23,8 @@ const MADE_WITHIN: Duration = Duration::from_secs(20);
 const HOME_WITHIN: Duration = Duration::from_secs(40);
 /// How long a node may take to serve a request that selects its keyspace by host name.
 const NAMED_WITHIN: Duration = Duration::from_secs(5);
-/// A marker key that is written by keyspace name and read back by host name. The load never uses it.
+/// A key that tests whether a host name selects the right keyspace: it is written by keyspace name and read back by
+/// host name. The load never uses it.
 const MARK: &str = "jepsen-named-by-host";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 

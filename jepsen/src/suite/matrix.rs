@@ -64,8 +64,8 @@ const BOUNDED_LOG: [&str; 3] = [
     "--log-segment-bytes=1MiB",
     "--request-bytes-max=512KiB",
 ];
-/// The size limit for `BOUNDED_LOG`. It covers the retained entries, those written until the next checkpoint, and
-/// segments kept for reuse.
+/// The size limit for the Raft log in scenarios that purge it often. It covers the retained entries, those written
+/// until the next checkpoint, and segments kept for reuse.
 const BOUNDED_LOG_MIB_MAX: u64 = 33;
 
 /// A disk size that holds two minutes of load several times over, so only the nemesis fills it. The disks are in RAM: a
@@ -297,7 +297,7 @@ impl Line {
                 Some(_) => ClusterKind::Netns,
                 None => ClusterKind::Local,
             },
-            // A scenario with several nemeses exists to test overlapping faults, so do not limit them.
+            // A scenario with several nemeses exists to test overlapping faults, so any number of nodes may be down.
             blast_radius: if self.nemesis.contains(',') {
                 BlastRadius::All
             } else {

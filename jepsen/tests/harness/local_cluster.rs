@@ -277,7 +277,7 @@ async fn a_file_with_commands_drives_nodes_that_run_already() {
     cluster.pause(2).await.unwrap();
     assert!(cluster.is_running(2).await);
     expect_refusals(node).await;
-    // Shutting down the harness's handle resumes the node.
+    // When the harness releases an existing cluster, it resumes the paused node.
     cluster.shut_down().await;
     expect_value(node, "before").await;
     cluster.stop(2).await.unwrap();

@@ -23,7 +23,7 @@ use crate::nodes::{
 
 /// The timeout of a request that is expected to fail.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(3);
-/// The environment variable with the shell script that `outer` runs in the hub namespace.
+/// The environment variable with the shell script that the test `outer` runs in the harness's network namespace.
 const SCRIPT: &str = "HOLDFAST_JEPSEN_TEST_SCRIPT";
 
 fn network(nodes: usize) -> Network {
@@ -143,7 +143,7 @@ async fn break_and_heal(cluster: &NetnsCluster) {
     expect_value(&nodes[0], "full-1").await;
     note("a disk was full");
 
-    // A power cut needs the shim, and node 4 does not exist.
+    // Each call must fail: a power cut needs the preloaded fault library, and node 4 does not exist.
     for error in [
         cluster.cut_power(&[1]).await.unwrap_err(),
         cluster.pause(4).await.unwrap_err(),
@@ -244,7 +244,7 @@ mod needs_netns {
             assert!(text.contains("do not fit a network of 2"), "{text}");
             options.nodes = 2;
             let text = attach(options.clone());
-            // bash takes the first argument, `start`, for a script.
+            // The node's program is bash here, which takes the first argument, `start`, for a script.
             assert!(text.contains("start: No such file"), "{text}");
             let text = attach(options.clone());
             assert!(text.contains("another directory"), "{text}");
@@ -267,7 +267,7 @@ mod needs_netns {
         assert_eq!(hub, format!("hf-{id}-hub"));
         assert_eq!(outer.wait().unwrap().code(), Some(42));
         assert_eq!(namespaces_of(id), Vec::<String>::new());
-        // A process without the variable has no topology.
+        // The test's own process has no network layout in its environment variables.
         assert!(Topology::from_environment().unwrap().is_none());
     }
 
@@ -311,7 +311,7 @@ mod needs_netns {
         let (inner, sleeper) = ids.split_once(' ').unwrap();
         outer.kill().unwrap();
         outer.wait().unwrap();
-        // The kernel kills the inner process. The next network kills that process's children.
+        // The kernel kills the harness's child in the namespace. Creating the next network kills that child's children.
         wait("the inner process ends", || state(inner).is_none());
         assert_eq!(namespaces_of(outer.id()).len(), 3);
         drop(network(1));

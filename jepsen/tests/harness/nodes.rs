@@ -24,8 +24,9 @@ const ONE_TRY: Duration = Duration::from_secs(4);
 
 /// Ignored tests share this lock. A test takes it exclusively if the load of others could look like a fault.
 pub static MACHINE: RwLock<()> = RwLock::const_new(());
-/// A process has one network at a time. Also, `heal` and each new network remove the namespaces of every dead harness,
-/// which another test may still inspect. Take this lock after `MACHINE`.
+/// The lock for tests that create network namespaces. A process has one such network at a time. Also, `heal` and each
+/// new network remove the namespaces of every dead harness, which another test may still inspect. Take this lock after
+/// `MACHINE`.
 pub static NETWORKS: Mutex<()> = Mutex::new(());
 
 /// Takes the locks that a test with network namespaces needs.
@@ -106,7 +107,7 @@ pub fn isolation(node: u64, fault: LinkFault) -> Vec<(Link, LinkFault)> {
         .collect()
 }
 
-/// Returns the options for three local nodes without the shim.
+/// Returns the options for three local nodes without the preloaded fault library.
 pub fn plain(target: Target, bin: PathBuf, dir: &Path) -> LocalOptions {
     LocalOptions {
         target,

@@ -1,5 +1,5 @@
-//! Tests of the shim in a real process. This program starts itself with the shim loaded, changes files and dies by
-//! SIGKILL. The files must then be restored to their last synced state.
+//! Tests of the shim, a preloaded library that injects faults, in a real process. This program starts itself with the
+//! shim loaded, changes files and dies by SIGKILL. The files must then be restored to their last synced state.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -385,7 +385,7 @@ fn count_at(path: &Path, at: u64) -> u64 {
     read.map_or(0, |()| u64::from_le_bytes(bytes))
 }
 
-// ---- syncs ----------------------------------------------------------------------------------------
+// ---- delayed and failing syncs --------------------------------------------------------------------
 
 fn syncs(dir: &Path) {
     let file = File::create(dir.join("data/log")).unwrap();
@@ -441,7 +441,7 @@ fn a_sync_that_is_being_delayed_ends_when_the_fault_does() {
     assert!(child.wait().unwrap().success());
 }
 
-// ---- clocks ---------------------------------------------------------------------------------------
+// ---- shifts of the wall clock ---------------------------------------------------------------------
 
 /// Returns the wall clock in seconds.
 fn now() -> f64 {
@@ -485,7 +485,7 @@ fn only_the_wall_clock_is_shifted() {
     assert!(bench.preload.seen(NODE).unwrap().clock);
 }
 
-// ---- reach and cost -------------------------------------------------------------------------------
+// ---- which programs the shim can intercept, and its overhead --------------------------------------
 
 #[test]
 fn programs_that_bypass_the_shim_are_recognized() {

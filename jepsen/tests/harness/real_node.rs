@@ -1,5 +1,5 @@
-//! Tests a real node under each fault of the shim, and with damaged files. `HOLDFAST_BIN` names another program to
-//! test. `REAL_NODE_SEEDS` sets the number of seeds.
+//! Tests a real node under each fault of the preloaded fault library (the shim), and with damaged files. `HOLDFAST_BIN`
+//! names another program to test. `REAL_NODE_SEEDS` sets the number of seeds.
 
 use std::{
     collections::BTreeMap,

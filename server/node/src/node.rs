@@ -387,7 +387,7 @@ impl Node {
             *self.inner.owned.lock().await = None;
             self.inner.starts.until_all_ended().await;
             let groups = self.context.keyspaces.take_all();
-            // A peer may have forwarded a write until now.
+            // Peers could forward writes until now, so wait for the answers to those too.
             client_port::until_answered(&groups, drained_by).await;
             for group in groups {
                 group.raft().shutdown().await;

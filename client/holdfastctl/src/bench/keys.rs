@@ -78,7 +78,7 @@ impl Keys {
         bounds
     }
 
-    /// Returns the warning for keys that are not deleted.
+    /// Returns the warning to print if the benchmark's keys remain in the cluster.
     pub(super) fn leftovers(&self) -> String {
         format!(
             "keys remain under {:?}; `del --prefix` removes them",

@@ -249,7 +249,8 @@ async fn wait_for_home(
     })
 }
 
-/// Measures every pair of zones. In each round the clients use different keyspaces, so they do not delay each other.
+/// Measures the latency for every pair of client zone and home zone. Clients that run at the same time use different
+/// keyspaces, so they do not delay each other.
 async fn measure(
     global: &Global,
     args: &ZonesArgs,

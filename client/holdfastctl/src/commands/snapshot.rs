@@ -195,14 +195,16 @@ fn create_private(path: &OsStr) -> io::Result<File> {
         .open(path)
 }
 
-/// Prefers answers that a quorum has confirmed, and takes those of one node once that has failed.
+/// Sends the requests of `snapshot save`. They require a quorum until one fails for lack of it. From then on, the
+/// answer of a single node is accepted.
 #[derive(Default)]
 struct Quorum {
     is_lost: bool,
 }
 
 impl Quorum {
-    /// Calls `ask`, whose argument says whether the answer needs a quorum.
+    /// Sends a request, and falls back to one node's answer if there is no quorum. The argument of the closure says
+    /// whether the answer needs a quorum.
     async fn ask<T, F>(&mut self, ask: impl Fn(bool) -> F) -> Result<T, Failure>
     where
         F: Future<Output = holdfast_client::Result<T>>,

@@ -35,7 +35,8 @@ impl Cluster {
 
     /// Like [`Self::start`], with a continuous backup to a directory if `has_backup` is set.
     pub fn start_with_backup(zones: &[&str], has_backup: bool) -> Self {
-        // Take the `MACHINE` lock recursively, because a test that starts two clusters already holds it.
+        // This lock keeps clusters from running during tests that need an idle machine. Take it recursively, because a
+        // test that starts two clusters already holds it.
         let (_shared, runtime) = (MACHINE.read_recursive(), Runtime::new().unwrap());
         let (mut rng, count) = (rand::make_rng(), zones.len() as u64);
         let servers = holdfast_launcher::Cluster::start_of(&mut rng, count, |config| {

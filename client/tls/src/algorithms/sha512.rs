@@ -1,4 +1,4 @@
-//! ECDSA with SHA-512 on the curves P-256 and P-384, from graviola.
+//! ECDSA with SHA-512 on the curves P-256 and P-384, from the cryptography crate graviola.
 
 use graviola::{
     hashing::Sha512,
@@ -8,7 +8,8 @@ use rustls::pki_types::{
     AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id,
 };
 
-/// Returns no algorithm on a processor that lacks graviola's instructions, because graviola would panic there.
+/// Returns the algorithms for ECDSA with SHA-512. Returns none on a processor that lacks the instructions which the
+/// crate graviola needs, because it would panic there.
 pub(super) fn algorithms() -> &'static [&'static dyn SignatureVerificationAlgorithm] {
     if graviola::util::is_cpu_supported() {
         &[&Ecdsa::P256, &Ecdsa::P384]

@@ -13,10 +13,11 @@ use tokio::{
     sync::oneshot,
 };
 
-/// Tells one connection whether the certificate of its other side has been revoked. The default never does.
+/// Tells one connection whether the certificate of its other side has been revoked. The default value never reports a
+/// revocation.
 #[derive(Debug, Default)]
 pub struct Revocation {
-    /// `None` once it has completed.
+    /// Receives the notice of a revocation. `None` once the channel has delivered it or was closed.
     notice: Option<oneshot::Receiver<()>>,
     is_revoked: bool,
 }

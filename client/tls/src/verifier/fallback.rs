@@ -58,7 +58,7 @@ pub(super) fn verify<'a>(
     Err(match failures.first().map(|it| policy.judge(&it.chain)) {
         None => CertificateError::UnknownIssuer.into(),
         Some(Err(error)) => error,
-        // This is the only failure that does not come from the policy.
+        // The chain passes all checks of the policy, so the library can only have refused a critical extension.
         Some(Ok(())) => CertificateError::UnhandledCriticalExtension.into(),
     })
 }
@@ -81,7 +81,7 @@ impl Policy {
         }
     }
 
-    /// Applies the library's policies one by one, so that the error names the cause.
+    /// Checks a chain against the policies of x509-validator one by one, so that the error names the cause.
     fn judge(self, chain: &Chain<'_>) -> Result<(), Error> {
         let fails = |it: &dyn ValidationPolicy| it.chain_meets_policy_requirements(chain).is_err();
         let mut issuers = chain.iter().skip(1);

@@ -85,7 +85,7 @@ impl Other {
     }
 }
 
-/// Returns the verdicts on a chain as that of a client and of a server, in both versions of TLS.
+/// Presents a certificate chain as a client and as a server, in TLS 1.2 and 1.3. Returns the result of each handshake.
 async fn verdicts(
     own: &Arc<Credentials>,
     chain: Vec<CertificateDer<'static>>,

@@ -36,7 +36,7 @@ async fn revoked(dir: &Path, own: &Arc<Credentials>) -> String {
             assert_eq!(why, "its certificate is revoked");
             revoked.push(name);
         }
-        // A revocation does not show that a client cannot have the certificate.
+        // `trusts_client` must ignore revocations: a revoked certificate was still issued for a client.
         assert!(own.trusts_client(&other.certificate().unwrap(), own));
     }
     revoked.join(" ")
@@ -51,7 +51,7 @@ async fn a_list_revokes_every_form_of_certificate_of_its_ca() {
         (&["version-2.crl", "of-self.crl"], "ca-true self"),
         (&["expired.crl"], "v1"),
         (&["of-go.crl"], "v1"),
-        // This list of another CA has the serial number of `plain`.
+        // This list of another CA has the serial number of the test certificate `plain`, and must not revoke it.
         (&["of-other.crl"], ""),
     ] {
         let pem = lists.iter().flat_map(|name| recipe(name).bytes());

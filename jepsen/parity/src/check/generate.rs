@@ -308,7 +308,7 @@ impl Generator {
             }),
             1..8 => Step::Txn(nest(reads(self.pick(&[128, 129])))),
             8..16 => {
-                // The lists of all levels share the limit of 128 operations.
+                // The operation lists of a transaction and its nested transactions share the limit of 128 operations.
                 let mut outer = reads(self.pick(&[27, 28]));
                 outer.push(op(Request::RequestTxn(nest(reads(100)))));
                 Step::Txn(nest(outer))

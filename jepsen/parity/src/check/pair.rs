@@ -334,7 +334,7 @@ struct Session<'a> {
     latest_start: i64,
     /// Whether a watch is about to end as compacted, which frees its id.
     has_compacted_watch: bool,
-    /// The revisions that may have changed a key twice.
+    /// The revisions of transactions that may have both put and deleted the same key.
     changed_twice: Vec<i64>,
     steps_run: usize,
 }

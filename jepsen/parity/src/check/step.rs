@@ -56,7 +56,8 @@ fn only_reads(txn: &TxnRequest) -> bool {
 
 /// Returns whether one branch of a transaction puts and deletes the same key.
 ///
-/// etcd refuses most such transactions, but not those whose delete has no upper end or is nested later.
+/// etcd refuses most such transactions, but not those whose delete has no upper end or is in a later nested
+/// transaction.
 pub fn may_change_a_key_twice(txn: &TxnRequest) -> bool {
     [&txn.success, &txn.failure].into_iter().any(|branch| {
         let (mut puts, mut deletes) = (Vec::new(), Vec::new());

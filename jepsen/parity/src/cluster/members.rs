@@ -18,7 +18,8 @@ use super::{Cluster, Node, Program, Purpose, Seat};
 /// The directory of the certificates in use, and that of the CA which will replace them.
 const CERTIFICATES: [&str; 2] = ["certs", "next-certs"];
 
-/// Creates both CAs, trusts both, and returns the files of a client. So a change of the CA needs no restart of etcd.
+/// Creates the first CA and the one that will replace it, and returns the certificate files of a client. Both CAs are
+/// trusted from the start, so a change of the CA needs no restart of etcd.
 pub(super) fn create_authorities(directory: &Path) -> Result<Files> {
     let [current, next] = CERTIFICATES.map(|name| directory.join(name));
     let client = issue(&current, "client", Holder::Client)?;

@@ -38,7 +38,7 @@ pub fn with_total_size(bytes: usize) -> Vec<Pod> {
     pods
 }
 
-/// The parts of a pod. Each has its own random sequence.
+/// The parts of a pod. Each is generated from its own sequence of random numbers.
 enum Source {
     Name,
     Specification,

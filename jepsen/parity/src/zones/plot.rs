@@ -1,4 +1,5 @@
-//! Draws the latencies of one leader as a bar chart: puts on the left, gets on the right, both on one scale.
+//! Draws the latencies from each zone, for one position of the leader, as a bar chart: puts on the left, gets on the
+//! right, both on one scale.
 
 use super::{Row, ZONES};
 use crate::svg::{BAR_PITCH, BLUE, BOLD, GREY, MARGIN, ORANGE, SMALL, bar, picture, text};

@@ -148,7 +148,7 @@ fn can_leave(effect: &Effect, value: &Value) -> bool {
     match (effect, value) {
         (Effect::Put(put), _) => put == value,
         (Effect::Append(elements), Value::List(list)) => list.ends_with(elements),
-        // The balance after a transfer with an unknown outcome is not known, so any number is accepted.
+        // An account's balance after a bank transfer with an unknown outcome is not known, so any number is accepted.
         (Effect::Shift(_), Value::Number(_)) => true,
         _ => false,
     }

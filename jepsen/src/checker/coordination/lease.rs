@@ -25,7 +25,8 @@ use crate::{
 const NAME: &str = "lease";
 /// How long a lease's keys may outlive its time to live, in nanoseconds during which the leader was serving.
 pub const LATE_MAX: u64 = 3 * SECOND / 2;
-/// The maximum time that two consecutive probes may span and still prove that the leader served between them.
+/// The maximum time that two consecutive probes (transactions that read all leased keys and also write) may span and
+/// still prove that the leader served between them.
 const PROBE_GAP_MAX: u64 = SECOND / 2;
 
 /// A successful probe: a transaction that reads all leased keys and also writes.
@@ -191,7 +192,7 @@ impl<'a> Lease<'a> {
         calls.filter(|asked| matches!(asked.call, Call::Revoke { .. }))
     }
 
-    /// Returns the first probe that did not find the lease's keys after they were put.
+    /// Returns the first probe (a read of all leased keys) that did not find the lease's keys after they were put.
     fn first_absence<'p>(&self, probes: &'p [Probe<'a>]) -> Option<&'p Probe<'a>> {
         let mut calls = self.calls.iter();
         let attach = calls.find(|asked| matches!(asked.call, Call::Attach { .. }));

@@ -100,7 +100,8 @@ fn value_of(version: &Version) -> Option<i64> {
     }
 }
 
-/// Checks the calls of one watch. Returns whether the watch caught up with the read that followed the faults.
+/// Checks the calls of one watch. Returns whether the watch caught up with the revision of a linearizable read made
+/// after the faults.
 fn check_watch(changes: &Changes<'_>, calls: &[&Asked<'_>]) -> Result<bool, Anomaly> {
     let open = calls[0];
     // The first revision that the watch has not passed yet.
@@ -243,8 +244,8 @@ impl<'a> Changes<'a> {
         }
     }
 
-    /// Compares the delivered events of one revision with the change that caused them. `keys` has the versions that
-    /// this watch delivered earlier.
+    /// Compares the delivered events of one revision with the change that caused them. `keys` has the latest version of
+    /// each key that this watch has delivered.
     fn compare(
         &self,
         group: &[WatchEvent],

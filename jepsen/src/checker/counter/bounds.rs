@@ -23,8 +23,8 @@ struct Bounds {
     acknowledged: Vec<u64>,
     /// The invocation events of increments that did not definitely fail, sorted.
     invoked: Vec<u64>,
-    /// For each reply that shows a version, in order: its event, the highest version seen so far, and the event that
-    /// showed that version.
+    /// For each reply that shows a counter version, in order: its event, the highest version seen so far, and the event
+    /// that showed that version.
     highest: Vec<(u64, i64, u64)>,
 }
 

@@ -270,8 +270,8 @@ impl Search {
         moves
     }
 
-    /// Returns whether the last call overwrote a state that a required call still needs and no remaining call can
-    /// restore.
+    /// Returns whether the last linearized call overwrote a register state that no remaining call can restore, although
+    /// a call with a known outcome still needs it.
     fn doomed(&self) -> bool {
         let Some(&(_, left)) = self.trail.last() else {
             return false;

@@ -74,13 +74,14 @@ pub(super) fn fewest_gone(writes: &[Acknowledged]) -> (u64, Option<(usize, usize
     let Some(example) = exclusive_pair(writes, &order) else {
         return (0, None);
     };
-    // Number the invocations from 1 in time order. Rank 0 stands for the empty set.
+    // Rank the writes from 1 by their invocation time. Rank 0 stands for the empty set of writes.
     let invocations: BTreeSet<u64> = writes.iter().map(|write| write.invoked).collect();
     let invocations: Vec<u64> = invocations.into_iter().collect();
     let rank = |event: u64| invocations.partition_point(|&invoked| invoked <= event);
     let mut sizes = Sizes::new(invocations.len() + 1);
     for same in order.chunk_by(|&a, &b| writes[a].revision == writes[b].revision) {
-        // Writes of the same revision conflict. So each of them may only extend sets built from lower revisions.
+        // Writes of the same revision conflict. So each of them may only extend conflict-free sets of writes with lower
+        // revisions.
         let begun: Vec<(usize, i64)> = same
             .iter()
             .map(|&n| {
@@ -136,7 +137,7 @@ struct Sizes {
     added: Vec<i64>,
 }
 
-/// The size that is stored for a rank at which no set of writes exists.
+/// The placeholder size for an invocation rank at which no conflict-free set of writes exists.
 const NONE: i64 = i64::MIN / 2;
 
 impl Sizes {

@@ -40,7 +40,7 @@ struct Part {
     deletes: bool,
     /// The unique values that identify this write among all writes to the key. Empty if its values are not unique.
     marks: Vec<i64>,
-    /// The number that the key holds after this write, if known.
+    /// The numeric value that the key holds after this write, if known.
     leaves: Option<i64>,
     /// The latest operation whose reply contradicts this write: its invocation event and its index.
     contradicted: Option<(u64, usize)>,

@@ -10,7 +10,8 @@ use crate::history::{Operation, Outcome, call::Call};
 
 pub(super) fn normal<'a>(operation: Operation<'a>, call: &Call) -> Normal<'a> {
     let may_write = match call {
-        // A failed or unanswered grant accounts for no revision, because the client never uses that lease.
+        // A grant stands for the revision that the end of its lease creates. A failed or unanswered grant stands for
+        // none, because the client never attaches keys to that lease.
         Call::Grant { .. } => matches!(operation.outcome, Outcome::Ok(_)),
         Call::Change { .. }
         | Call::Attach { .. }

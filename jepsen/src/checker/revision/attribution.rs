@@ -207,7 +207,8 @@ impl<'a> Points<'a> {
                 let keys = |at: usize| record.operations[at].writes.iter().map(|write| write.key);
                 keys(*other).all(|key| keys(writer).any(|own| own == key))
             };
-            // If several transfers fit this revision, record only the writes that all of them share.
+            // If several transfers fit this revision, record a write to an unobserved account only if they all change
+            // the same accounts.
             let certain = candidates[at].iter().all(same_keys);
             for write in &record.operations[writer].writes {
                 let sighting = sightings

@@ -36,7 +36,7 @@ struct Claim {
     count: i64,
     observer: usize,
     revision: i64,
-    /// If a delete is required: the revision of the write that the delete must have removed.
+    /// If a read requires an unobserved delete: the revision of the write that this delete must have removed.
     after: i64,
 }
 
@@ -95,7 +95,7 @@ struct Walk<'w, 'o, 'a> {
     points: &'w [Point<'a>],
     hidden: &'w Hidden,
     puts: Vec<Claim>,
-    /// The required deletes, by the revision of the write that each must have removed.
+    /// The unobserved deletes that the reads require, by the revision of the write that each must have removed.
     deletes: BTreeMap<i64, Claim>,
 }
 
@@ -178,7 +178,8 @@ impl<'a> Walk<'_, '_, 'a> {
         let revision = points[at].revision;
         let (create, counter) = (sighting.version.create, sighting.version.version);
         let own = sighting.observer;
-        // Find the first uncounted write since the key was last created, and the version counter before that write.
+        // Find where to start counting writes: after the previous observed version of the key, or at its creation. Also
+        // find the version counter at that point.
         let born = points.partition_point(|point| point.revision < create);
         let (from, counted) = match before {
             Some((last, seen)) if seen.version.create == create => (last + 1, seen.version.version),
@@ -316,7 +317,8 @@ impl<'a> Walk<'_, '_, 'a> {
         }
     }
 
-    /// Reports each requirement for unobserved writes that the writes with an unknown outcome cannot satisfy.
+    /// Reports the replies that only unobserved writes could explain, if there are too few writes with an unknown
+    /// outcome to explain them.
     fn settle(&mut self) {
         let mut taken = 0;
         let mut puts = std::mem::take(&mut self.puts);

@@ -64,8 +64,8 @@ impl Machine {
         self.preload()?.set_clock(node, fault)
     }
 
-    /// Returns [`FaultError::Skipped`] if the node runs but the shim has never seen the kind of call that the fault
-    /// affects.
+    /// Returns [`FaultError::Skipped`] if the node runs but the preloaded fault library has never intercepted the kind
+    /// of call that the fault affects.
     fn reaches(
         &self,
         node: NodeId,

@@ -79,7 +79,7 @@ async fn a_node_that_panics_while_it_stops_has_ended_by_itself() {
     }
 }
 
-/// The shim cannot affect a program that was started without it or that makes system calls directly.
+/// The preloaded fault library cannot affect a program that was started without it or that makes system calls directly.
 #[tokio::test]
 async fn faults_that_do_not_reach_a_program_are_skipped() {
     let dir = tempfile::tempdir().unwrap();

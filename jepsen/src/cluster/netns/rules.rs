@@ -45,7 +45,7 @@ const NO_RULES: &str = "table bridge holdfast\n\
 /// The fault of each link. The order of the map is the order of the rules.
 pub(super) type Faults = BTreeMap<Link, LinkFault>;
 
-/// The link faults that are active in a hub namespace.
+/// The link faults that are active on the bridge that connects the nodes' network namespaces.
 #[derive(Debug)]
 pub(super) struct Rules {
     tools: Tools,

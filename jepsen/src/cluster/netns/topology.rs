@@ -93,7 +93,7 @@ impl Topology {
     }
 }
 
-/// Returns the address of a node or of the clients to which link faults apply.
+/// Returns the main address of a node or of the clients. Link faults apply only to these addresses.
 pub(super) fn address(end: End) -> Ipv4Addr {
     Ipv4Addr::new(198, 18, 0, host(end))
 }

@@ -1,4 +1,4 @@
-//! The harness's side of the control file that it shares with the shim in one node.
+//! The harness's side of the control file that it shares with the fault library preloaded into one node.
 
 use std::fs::File;
 use std::io;
@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use super::layout::{Control, HEAD_BYTES, MAGIC, SLOTS, SLOTS_AT, Slot, ring_at};
 
-/// A node's control file, with its head mapped into memory.
+/// The file through which the harness controls a node's preloaded fault library. Its start is mapped into memory.
 pub(super) struct Shared {
     path: PathBuf,
     file: File,
@@ -76,7 +76,8 @@ impl Drop for Shared {
     fn drop(&mut self) {
         // SAFETY: `create` mapped this length. All references to the mapping borrow `self`, so none is left.
         unsafe { libc::munmap(self.head.as_ptr().cast(), HEAD_BYTES) };
-        // The sparse file looks larger than any disk, which could alarm users. No later run needs it.
+        // Remove the control file. It is sparse and looks larger than any disk, which could alarm users. No later run
+        // needs it.
         let _ = std::fs::remove_file(&self.path);
     }
 }

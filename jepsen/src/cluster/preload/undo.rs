@@ -22,7 +22,7 @@ use super::shared::Shared;
 /// The unit that a disk writes atomically.
 const SECTOR_BYTES: u64 = 512;
 
-/// Undoes the records of journal `epoch` in the files below `data_dir`.
+/// Undoes the unsynced changes to the files below `data_dir`, as recorded in the journal with the number `epoch`.
 pub(super) fn take_back(
     shared: &Shared,
     epoch: u64,
@@ -200,7 +200,8 @@ impl Undo<'_> {
             self.put_back(record, old, from, to)?;
         }
         if !self.len_kept && self.len > record.old_len {
-            // A kept sector beyond the old end also keeps the file's length. Lost sectors before it read as zeros.
+            // If a sector beyond the old end survives the power cut, so does the file's length. Lost sectors before it
+            // read as zeros.
             self.len_kept = kept_end > record.old_len;
             for (from, to) in sectors(record.old_len, kept_end.max(record.old_len)) {
                 if !self.kept.contains(&(from / SECTOR_BYTES)) {

@@ -259,7 +259,7 @@ async fn a_rate_is_shared_by_the_connections_of_a_link() {
     send(&mut near_b, &bytes).await;
     tokio::join!(expect(&mut far_a, &bytes), expect(&mut far_b, &bytes));
     let taken = begun.elapsed();
-    // 100,000 bytes take half a second, minus the 20 ms of credit for late timers.
+    // 100,000 bytes take half a second, minus 20 ms that the rate limiter grants to make up for late timers.
     assert!(taken >= Duration::from_millis(480), "took {taken:?}");
     // The limit does not apply to the other direction.
     send(&mut far_a, &bytes).await;

@@ -34,19 +34,19 @@ const DRAWN_MAX: usize = 40;
 const LETTERS_MAX: usize = 56;
 /// Estimated width of one character of a bar's label, in pixels. It errs on the wide side.
 const LETTER: f64 = 6.6;
-/// The x coordinate at which the lanes begin.
+/// The x coordinate at which the rows of the client processes begin.
 const LEFT: f64 = 100.0;
 /// Horizontal distance between consecutive events, in pixels.
 const GAP: f64 = 16.0;
 /// Minimum width of a drawing, in pixels. Wider drawings scroll.
 const WIDTH_MIN: f64 = 700.0;
-/// Width of a time label below the lanes, in pixels.
+/// Width of a time label below the drawing, in pixels.
 const TIME_LABEL: f64 = 74.0;
 /// Height of an operation's bar, in pixels.
 const BAR: f64 = 26.0;
-/// Vertical distance between lanes, in pixels. Arrows are drawn in the gap.
+/// Vertical distance between the rows of two client processes, in pixels. Arrows are drawn in the gap.
 const LANE: f64 = 84.0;
-/// Margin above the first lane, in pixels. It holds fault labels and arrows within that lane.
+/// Margin above the first process's row, in pixels. It holds fault labels and the arrows within that row.
 const TOP: f64 = 62.0;
 
 struct Bar<'a> {
@@ -342,7 +342,7 @@ fn edges(edges: &[Edge], bars: &[Bar<'_>]) -> Vec<DrawnEdge> {
                 .map(move |index| (index, number))
         })
         .collect();
-    // An arrow connects the sides of two bars that face each other. Within one lane, it connects their upper sides.
+    // An arrow connects the sides of two bars that face each other. Within one row, it connects their upper sides.
     let ends: Vec<(&Edge, usize, usize)> = edges
         .iter()
         .filter_map(|edge| Some((edge, *by_index.get(&edge.from)?, *by_index.get(&edge.to)?)))

@@ -14,7 +14,7 @@ use crate::{
     history::keyspace_name,
 };
 
-/// Returns the timeline's leader lanes: one per keyspace of the run, or a single one for the default keyspace.
+/// Returns the timeline's rows of leaders: one per keyspace of the run, or a single one for the default keyspace.
 pub(super) fn led(run: &Run) -> Vec<Led> {
     if run.keyspaces.is_empty() {
         return vec![("leader, term".to_owned(), run.leaders.clone())];

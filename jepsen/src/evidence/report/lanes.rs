@@ -18,7 +18,7 @@ pub struct Mark {
     pub words: String,
 }
 
-/// A leader lane of the timeline: its label and its leader changes.
+/// A row of the timeline that shows the leaders of one keyspace: its label and its leader changes.
 pub type Led = (String, Vec<Leadership>);
 
 /// Draws leaders, faults and anomalies. Each nemesis has one row of bars, or more if its faults overlap.

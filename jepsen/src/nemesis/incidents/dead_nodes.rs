@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// The node that fails. Its zone has the spares, so its loss is not the loss of a zone.
+/// The node that fails. The spare nodes are in its zone, so its failure does not take down a whole zone.
 const VICTIM: NodeId = 1;
 /// The founding nodes in the two zones that do not fail.
 const OTHERS: [NodeId; 2] = [2, 3];
@@ -28,8 +28,8 @@ const REPLACED_WITHIN: Duration = DEAD_AFTER.saturating_add(PLACED_WITHIN);
 const MOVE_EVERY: Duration = Duration::from_secs(2);
 /// The longest time for which a healthy node may be listed as down. A busy machine causes shorter suspicions.
 const SUSPECTED_MS_MAX: u64 = 2_000;
-/// The most elections per keyspace while a node leaves. The node hands over, and the leadership then returns to its
-/// zone.
+/// The most elections per keyspace while a node leaves. The node transfers its leadership, which then returns to the
+/// keyspace's home zone.
 const HANDOVERS: u64 = 3;
 
 async fn join_spare(script: &mut Script<'_>) -> Outcome {
@@ -70,7 +70,7 @@ pub(super) async fn broken_disk(script: &mut Script<'_>) -> Outcome {
 }
 
 /// Kills a node while leaders keep moving. The leader of `system` replaces dead nodes, so a new leader must not restart
-/// the timer.
+/// the timeout after which a node is declared dead.
 pub(super) async fn moving_leaders(script: &mut Script<'_>) -> Outcome {
     join_spare(script).await?;
     let down = script.kill(Target::One, &[VICTIM]).await?;
@@ -107,8 +107,8 @@ pub(super) async fn moving_leaders(script: &mut Script<'_>) -> Outcome {
     script.end(moving).await
 }
 
-/// Kills a replacement while it copies. The dead learner must block neither the next replacement nor the removal of
-/// both dead members.
+/// Kills the replacement of a dead node while it receives its snapshot. The dead learner must block neither the next
+/// replacement nor the removal of both dead members.
 pub(super) async fn half_done_replacement(script: &mut Script<'_>) -> Outcome {
     script.load_ballast(8).await?;
     let first = script.kill(Target::One, &[VICTIM]).await?;
@@ -121,7 +121,7 @@ pub(super) async fn half_done_replacement(script: &mut Script<'_>) -> Outcome {
         learns.then_some(()).ok_or_else(|| "it is not".to_owned())
     });
     copying.await?;
-    // The copy takes eight seconds, so it is still in progress after this sleep.
+    // The snapshot transfer takes eight seconds, so it is still in progress after this sleep.
     sleep(Duration::from_secs(1)).await;
     let second = script.kill(Target::One, &[SPARE]).await?;
     script.end(slow).await?;

@@ -26,7 +26,8 @@ pub(super) async fn two_of_five_lost(script: &mut Script<'_>) -> Outcome {
     script.end(second).await?;
     script.settle().await?;
 
-    // Wipe both nodes at once. Throttle their copies, so that the monitor would see two replacements overlap.
+    // Wipe both nodes at once. Throttle their snapshot transfers, so that the monitor would see two replacements
+    // overlap.
     script.load_ballast(4).await?;
     let slow = script.throttle(&[1, 2], 1).await?;
     script.wipe(&[1, 2], &[], PLACED_WITHIN).await?;

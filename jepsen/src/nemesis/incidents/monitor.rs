@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// Time between two polls of the cluster. Placement takes at most one step every 200 ms.
+/// Time between two polls of the cluster. The cluster makes at most one change of replicas every 200 ms.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 
 /// Checks invariants during an incident. The incident's script and the polling loop share its state.

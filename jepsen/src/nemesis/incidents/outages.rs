@@ -23,7 +23,7 @@ use crate::{
     },
 };
 
-/// An outage that is long enough for placement to declare the nodes dead and to act on that.
+/// An outage that is long enough for the cluster to declare the nodes dead and to act on that.
 const LONG_OUTAGE: Duration = ZONE_DEAD_AFTER.saturating_add(Duration::from_secs(5));
 /// How long the faulty switch drops connections, and then how long it resets them. It exceeds Raft's election timeout
 /// of ten seconds.
@@ -87,8 +87,8 @@ pub(super) async fn minority_removes(script: &mut Script<'_>) -> Outcome {
     Ok(())
 }
 
-/// Kills node 2, the only node in its zone. It must stay a voter until the timeout for zones, and become one again when
-/// it returns.
+/// Kills node 2, the only node in its zone. It must stay a voter until the longer timeout for the outage of a whole
+/// zone expires, and become one again when it returns.
 pub(super) async fn zone_returns(script: &mut Script<'_>) -> Outcome {
     const LOST: NodeId = 2;
     script.join(4).await?;

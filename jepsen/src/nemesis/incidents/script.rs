@@ -28,7 +28,7 @@ use crate::{
     },
 };
 
-/// How long placement may take once it is allowed to act.
+/// How long the cluster may take to move replicas, once it is allowed to move them.
 pub(super) const PLACED_WITHIN: Duration = Duration::from_secs(60);
 /// How long the harness watches for the effect of a step's fault.
 const SHOWS_WITHIN: Duration = Duration::from_secs(1);
@@ -314,7 +314,8 @@ impl<'a> Script<'a> {
             rng.fill_bytes(&mut value);
             ballast.put(key.to_string(), value).await?;
         }
-        // The log is purged after the next flush. From then on a new replica needs the whole snapshot.
+        // Wait for the next flush of the store, after which the Raft log is purged. From then on a new replica needs
+        // the whole snapshot.
         sleep(2 * WARM_UP).await;
         self.settle().await
     }

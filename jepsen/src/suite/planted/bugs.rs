@@ -256,7 +256,8 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
     let short_log = &SHORT_LOG[..];
     let purging: &[&str] = &["--log-entries-max=20", "--flush-interval-ms=700"];
     let checkpoints: &[&str] = &["--flush-interval-ms=1000"];
-    // The retry table holds fewer clients than the load uses, so clients are evicted repeatedly.
+    // The server's table for deduplicating retries holds fewer clients than the load uses, so clients are evicted
+    // repeatedly.
     let evictions: &[&str] = &["--retry-clients-max=6"];
     let flushing: &[&str] = &["--flush-interval-ms=20"];
     // Each pace is (milliseconds between faults, milliseconds per fault, seconds of the run).
@@ -267,7 +268,7 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
     // Voters need a few seconds to move, and the replaced voters need time to elect their own leader.
     let moves = (6_000, 1_000, 60);
     let (quick, long) = ((1_000, 1_000, 40), (1_000, 1_000, 80));
-    // A long run is needed, because a leader only rarely moves home while its zone is slow.
+    // A long run is needed, because a leader only rarely moves to its home zone while that zone is slow.
     let rare = (1_000, 1_000, 120);
     let (workload, nemesis, args, pace) = match name {
         "set-power-stalled" => (Set, "power-stalled", &[][..], usual),

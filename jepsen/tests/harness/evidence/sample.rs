@@ -179,7 +179,7 @@ fn operation(rng: &mut StdRng, value: i64) -> (Op, Reply) {
         modified: value,
         version: 4,
     };
-    // With revision 0, lost writes cannot be counted from the history. So only the findings determine the loss.
+    // Replies have revision 0, so the history shows no lost writes. Only the sample's findings report them.
     let reply = |data| Reply { revision: 0, data };
     match rng.random_range(0..10) {
         0..4 => (

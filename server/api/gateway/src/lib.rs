@@ -71,7 +71,7 @@ pub struct Conversion {
 
 impl Conversion {
     /// Converts a JSON body to gRPC frames, and waits for the first request. The caller must keep the returned share of
-    /// the budget until the call is answered.
+    /// the memory budget until the call is answered.
     pub async fn frames(self, json: Body) -> Result<(Body, Option<Share>), Status> {
         let mut requests = Requests::new(json, self.method.input(), self.bounds);
         let converted = if self.method.is_client_streaming() {

@@ -234,7 +234,7 @@ struct Lines {
 }
 
 impl Lines {
-    /// Returns the next line, or the next part of a line for which there is no room.
+    /// Returns the next line of JSON, or only its next part if the whole line does not fit the memory budget.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         let mut length = None;
         if self.unfinished.is_none() {

@@ -56,7 +56,7 @@ impl Unsent {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Adds a stream.
+    /// Returns a counter for the unsent bytes of one new stream. They also count towards the shared bound.
     pub fn outflow(&self) -> Outflow {
         Outflow(Arc::new(Flow {
             all: self.clone(),
@@ -80,8 +80,8 @@ impl Outflow {
         }
     }
 
-    /// Returns whether there is room to pass on the JSON of a message of this size in one piece. Very large messages
-    /// leave half of the memory to the others.
+    /// Returns whether the memory budget allows sending the JSON of a message of this size in one piece. Very large
+    /// messages must leave half of the budget to other messages.
     pub(crate) fn fits_whole(&self, message_bytes: usize) -> bool {
         let all = &self.0.all;
         if message_bytes <= limits::JSON_WHOLE_BYTES_MAX {

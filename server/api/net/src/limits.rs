@@ -20,9 +20,10 @@ pub const WARNING_REPEATS_AFTER: Duration = Duration::from_secs(3600);
 /// Calls of one client connection that can last for ever, such as watches, keep-alives and waits for locks. At the
 /// bound: refused with `ResourceExhausted`.
 pub const LASTING_STREAMS_PER_CONNECTION_MAX: usize = 120_000;
-/// Such calls of all client connections of a node. At the bound: refused with `ResourceExhausted`.
+/// Long-lived calls, such as watches, on all client connections of a node. At the bound: refused with
+/// `ResourceExhausted`.
 pub const LASTING_STREAMS_PER_NODE_MAX: usize = 1_000_000;
-/// HTTP/2 streams of one client connection that lasting calls cannot take.
+/// HTTP/2 streams of one client connection that long-lived calls, such as watches, cannot take.
 pub const SHORT_STREAMS_MIN: u32 = 8192;
 /// HTTP/2 streams (concurrent requests) of one client connection. At the bound: the client's HTTP/2 library waits for a
 /// short call to end.

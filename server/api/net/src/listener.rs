@@ -239,7 +239,8 @@ impl ConnectionLimiter {
 
 /// One connection's slot in the limiter.
 ///
-/// - `settled` changes under the limiter's lock, together with the removal of `number` from `unverified`.
+/// - The flag `settled` marks a verified connection. It changes under the limiter's lock, together with the
+///   connection's removal from the limiter's list of unverified ones.
 struct Slot {
     limiter: Arc<ConnectionLimiter>,
     number: u64,
@@ -348,7 +349,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
         let Some(unverified) = &mut this.unverified else {
             return Pin::new(&mut this.socket).poll_read(cx, buf);
         };
-        // A dropped sender means that the connection was verified.
+        // A message on this channel evicts the connection. A closed channel means that it was verified.
         if let Poll::Ready(Ok(())) = Pin::new(&mut unverified.eviction).poll(cx) {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }

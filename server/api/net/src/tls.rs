@@ -26,12 +26,12 @@ pub struct PortTls {
     pub allows_plain: bool,
     /// The names that the peer port requires in a certificate, in addition to a trusted CA.
     pub allowed: Allowed,
-    /// On the client port: the peer port, to which it sends new nodes.
+    /// Set only for the client port: this node's peer port, to which joining nodes are redirected.
     pub peer_port: Option<Arc<PeerPort>>,
 }
 
-/// The peer port of this node. A new node may have no certificate that the client port accepts, so that port tells the
-/// URL to every node that the peer port would accept.
+/// The URL and TLS settings of this node's peer port. A joining node may have no certificate that the client port
+/// accepts, so the client port tells this URL to every node that the peer port would accept.
 #[derive(Debug)]
 pub struct PeerPort {
     pub(crate) tls: PortTls,
@@ -379,7 +379,7 @@ fn check_for_peers(holder: &Credentials, peers: &Credentials) -> Result<(), File
     })
 }
 
-/// Checks that the certificate of the client port is of a version that can have hosts.
+/// Checks that the certificate of the client port is not X.509 version 1, which cannot list host names.
 fn check_version(clients: &Credentials) -> Result<(), FileError> {
     check_own_certificate(clients, |own| {
         if own.is_old_version {

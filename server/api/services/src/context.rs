@@ -208,7 +208,7 @@ impl ServiceContext {
         Ok(group)
     }
 
-    /// Returns the keyspace of a request that has passed the gate.
+    /// Returns the keyspace of a request that has passed the access check.
     pub(super) fn named<'a>(
         &self,
         headers: &'a HeaderMap,
@@ -363,7 +363,7 @@ impl ServiceContext {
         }
     }
 
-    /// Returns the replica for a request during whose arrival the replica lost its vote. It is a learner until it stops.
+    /// Returns the local replica if it became a learner while the request arrived, too late to forward the request.
     fn demoted(&self, name: &str, extensions: &Extensions) -> Option<Arc<Group>> {
         extensions.get::<AnsweredHere>()?;
         let known = self.registry.known().filter(|_| !self.does_not_run(name))?;

@@ -98,7 +98,8 @@ pub const READS_FOR_MEMORY_MAX: usize = 64;
 /// Reads that are tried at a time beside the large reads, to find out whether they are small. At the bound: wait in a
 /// queue of their own.
 pub const READ_TRIALS_MAX: usize = 4;
-/// Records that such a trial scans. At the bound, or at [`READ_FREE_BYTES_MAX`]: it starts again as a large read.
+/// Records that a read may scan while it is tried as a small read. At the bound, or at [`READ_FREE_BYTES_MAX`]: it
+/// starts again as a large read.
 pub const READ_TRIAL_RECORDS_MAX: usize = 16 * 1024;
 /// Records that a large read scans between two checks for cancellation.
 pub const WALK_RECORDS_MAX: usize = 256;
@@ -128,11 +129,11 @@ pub const LISTING_PIN_MAX: Duration = Duration::from_secs(60);
 
 /// Requests that this node has forwarded and whose responses are not completely sent. At the bound: refused at once.
 pub const PASSED_REQUESTS_MAX: usize = 4096;
-/// Those of the forwarded requests whose response can be large. At the bound: refused at once, so that slow readers
-/// leave capacity for writes and keep-alives.
+/// Forwarded requests whose response can be large. At the bound: refused at once, so that slow readers leave capacity
+/// for writes and keep-alives.
 pub const PASSED_READS_MAX: usize = PASSED_REQUESTS_MAX / 4 * 3;
-/// Those of these reads that get a full flow control window. They cannot fill the window of their connection. At the
-/// bound: a read uses another connection, with a small window for each stream.
+/// Forwarded reads that may be large and get a full HTTP/2 flow control window. They cannot fill the window of their
+/// connection. At the bound: a read uses another connection, with a small window for each stream.
 pub const PASSED_WIDE_READS_MAX: usize =
     (PEER_CONNECTION_WINDOW_BYTES / PEER_STREAM_WINDOW_BYTES) as usize / 4 * 3;
 const _: () = assert!(
@@ -149,8 +150,8 @@ pub const REMOTE_HEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// How long a node waits for a quorum to confirm the leader before it treats the leader as lost.
 pub const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
-/// How long `system` must be unconfirmed before a node that sees no leader stops waiting for one to confirm its
-/// permissions. It is longer than a failover.
+/// How long no quorum of the `system` keyspace must have answered before a node that sees no leader stops waiting to
+/// confirm its copy of the auth policy. It is longer than a failover.
 pub const QUORUM_LOST_AFTER: Duration = Duration::from_secs(2);
 /// Maximum age of a read index that still proves to a `hasleader` request that a leader exists.
 pub const LEADER_PROOF_AGE_MAX: Duration = Duration::from_millis(160);

@@ -290,7 +290,7 @@ async fn start_serving(
             let stopped = async {
                 tokio::select! {
                     () = stopped => {}
-                    // Without a metrics port, only this port can tell operators why the node stays out.
+                    // Without a metrics port, only this port can tell operators why the node refuses to serve.
                     _ = state.until(|phase| phase == Phase::Out), if has_metrics_port => {}
                 }
             };
@@ -356,7 +356,7 @@ where
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let Self(service, context) = self.clone();
         if !context.port.is_serving() && *context.stopping.borrow() {
-            // The sender asks another replica, and this node can finish the requests that it has.
+            // Refuse, so that the forwarding node tries another replica and this node can finish its running requests.
             let refusal = status::not_served("this node is stopping").into_http();
             return Box::pin(std::future::ready(Ok(refusal)));
         }

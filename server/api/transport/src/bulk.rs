@@ -23,7 +23,7 @@ use tower::ServiceExt;
 
 use crate::limits;
 
-/// Creates a channel that connects on first use. `progress` has the peer's reports about it.
+/// Creates a channel that connects on first use. `progress` has the peer's reports of how many bytes have arrived.
 pub(super) fn channel(dialer: &Dialer, endpoint: &Endpoint, progress: Arc<Progress>) -> Channel {
     // Pings are still sent, so that a healthy idle connection is not silent.
     let endpoint = endpoint
@@ -39,7 +39,8 @@ struct Watched<S> {
     progress: Arc<Progress>,
     progress_seen: Option<Instant>,
     checks: Interval,
-    /// Checks are counted instead of time, so that a pause of this process closes nothing.
+    /// The number of checks in a row without input or progress. Checks are counted instead of time, so that a pause of
+    /// this process closes no connection.
     silent_checks: u32,
 }
 

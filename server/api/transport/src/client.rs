@@ -35,7 +35,7 @@ pub struct GrpcTransport {
     gate: Arc<Gate>,
     /// Dials peers and verifies their certificates.
     pub trust: Trust,
-    /// The calls in the other direction, which the peer port records.
+    /// When each peer last called this node. The peer port records it.
     pub(super) heard: Heard,
 }
 
@@ -132,7 +132,7 @@ impl GrpcTransport {
         let arrived = answer.as_ref().and_then(|answer| answer.arrived);
         connection.polled(arrived, zone(to) != zone(self.sender.node_id));
         if !shares_history && let Some(answer) = &mut answer {
-            // A read index is valid only within one history of the log.
+            // Discard the read indexes: this peer's log may differ, so its indexes may stand for other entries.
             for led in &mut answer.groups {
                 led.read_index = 0;
             }
@@ -350,7 +350,8 @@ impl PeerTransport for GrpcTransport {
         to: NodeId,
         mut request: peer::Forward,
     ) -> BoxFuture<Result<peer::ForwardReply, TransportError>> {
-        // A log position is valid only within one history of the log. These requests also count for a quorum.
+        // Requests that carry log positions or count for a quorum go only to a peer that has confirmed this node's
+        // data. Another peer's log may have other entries at the same positions.
         let peer = match request.request {
             Some(Request::ReadIndex(_) | Request::Vouch(_) | Request::Synced(_)) => self.member(to),
             _ => self.peer(to),

@@ -109,7 +109,8 @@ impl PeerConnection {
         })
     }
 
-    /// Records the peer's answer to the regular poll. An older version reports no arrivals.
+    /// Records the peer's periodic report of the bytes that it has received, and decides whether to compress for it. An
+    /// older version sends no such report.
     pub(super) fn polled(&self, arrived: Option<peer::Arrived>, is_in_other_zone: bool) {
         let compresses = is_in_other_zone && arrived.is_some();
         self.compresses.store(compresses, Ordering::Relaxed);

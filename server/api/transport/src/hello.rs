@@ -169,7 +169,8 @@ struct Asking<'a> {
 }
 
 impl Asking<'_> {
-    /// Opens the gate once a quorum has confirmed this node's data, and the other members have had time to object.
+    /// Lets this node vote and acknowledge once a quorum has confirmed this node's data, and the other members have had
+    /// time to object.
     async fn open(&self, is_enough: IsEnough<'_>) {
         let begun = tokio::time::Instant::now();
         let mut progress = self.progress.subscribe();
@@ -188,7 +189,7 @@ impl Asking<'_> {
         self.gate.open();
     }
 
-    /// Repeats the introduction until the member confirms this node's data or objects.
+    /// Repeats the startup handshake until the member confirms this node's data or objects.
     async fn first_answer(
         &self,
         member: NodeId,

@@ -33,9 +33,11 @@ pub const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 pub const PEER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between two checks of a connection for entries or snapshots.
 pub const BULK_CHECK_EVERY: Duration = Duration::from_millis(500);
-/// Most checks in a row at which such a connection is silent and makes no progress. At the bound it is closed.
+/// Most checks in a row at which a connection for entries or snapshots is silent and makes no progress. At the bound it
+/// is closed.
 pub const BULK_SILENT_CHECKS_MAX: u32 = 6;
-/// Time for which a ping on such a connection may wait behind data. After it the connection is closed.
+/// Time for which a ping on a connection for entries or snapshots may wait behind data. After it the connection is
+/// closed.
 pub const BULK_PING_WAIT_MAX: Duration = Duration::from_secs(3_600);
 /// Smallest entry, command or chunk that is compressed for another zone. Smaller ones seldom shrink.
 pub const COMPRESSED_BYTES_MIN: usize = 512;
@@ -64,7 +66,7 @@ pub const NARROW_WINDOW_BYTES: u32 = 128 * 1024;
 /// Timeout of the startup handshake with a peer. After it the handshake is sent again.
 pub const HELLO_WAIT_MAX: Duration = Duration::from_secs(2);
 /// After a quorum has confirmed a starting node's data, the node waits for objections from the other members until this
-/// much time has passed since its introduction began.
+/// much time has passed since its startup handshakes began.
 pub const HELLO_GRACE: Duration = Duration::from_millis(500);
 /// Timeout of the check for a duplicate process, which calls a member's recorded address. After it the address counts
 /// as unused, unless it has answered recently.

@@ -77,7 +77,8 @@ pub struct Recognition {
     pub committed: OnceLock<(Instant, ReadCommitted)>,
     /// The first index of each term, kept after the log entries are purged.
     pub term_starts: TermStarts,
-    /// Whether the node currently refuses to vote and serve because of [`Self::conflict`].
+    /// Whether the node currently refuses to vote and serve because of a conflict that an operator must resolve, such
+    /// as another cluster at the same addresses.
     pub is_held: AtomicBool,
     /// The peer URL of another process that already runs with this node's member id.
     pub duplicate_of: watch::Sender<Option<String>>,
@@ -100,7 +101,8 @@ impl Recognition {
         }
     }
 
-    /// Returns this node's sessions and committed positions, and whether they conflict with the `asking` node's.
+    /// Returns this node's record of process runs (sessions) and its committed log positions, and whether they conflict
+    /// with the `asking` node's.
     pub(crate) fn history(&self, asking: Option<&History>) -> History {
         let (sessions, logs) = (self.data.identity().sessions, self.logs());
         let committed = logs.iter().flatten().map(|it| peer::Reach {

@@ -1,4 +1,4 @@
-//! Spreads the roster between nodes, and finds out which processes run at the members' addresses.
+//! Spreads the member list (the roster) between nodes, and finds out which processes run at the members' addresses.
 //!
 //! Every second, and after each change, a node exchanges [`RosterNews`] with each peer. So a returning node learns of
 //! new members, and a removed node learns that it was removed. The sender may be unknown, but a roster or an
@@ -39,7 +39,7 @@ pub struct Gossip {
     pub sender: Sender,
     /// Verifies that other nodes are members of this cluster.
     pub recognition: Arc<Recognition>,
-    /// The founding ids of this cluster from before each recovery.
+    /// The founding ids (hashes of the initial configuration) that this cluster had before each recovery.
     pub former_founding_ids: Vec<u64>,
     /// Set once a peer says that the cluster of this node was recovered without it.
     pub is_superseded: watch::Sender<bool>,
@@ -96,7 +96,8 @@ impl Gossip {
         let mut client = RostersClient::new(self.transport.peer(peer)?.calls.clone());
         let known = recognition.contacts.answer(peer);
         let known = known.filter(|known| known.relation != Relation::Unknown);
-        // Send the history only to an unclassified process: it is large, and the classification never changes.
+        // Send this node's history of runs and log positions only until the peer's process is classified as a member or
+        // not. The history is large, and the classification never changes.
         let history = known.is_none().then(|| recognition.history(None));
         let news = self.news(version, recognition.presence(history));
         // Until the peer has accepted this process, it may mistake it for a duplicate of the process before the
@@ -222,7 +223,7 @@ impl Gossip {
         let relation = match known {
             Some(known) => known.relation,
             None if news.is_superseded => Relation::Unknown,
-            // The sessions in a partial history may be from before this start.
+            // A partial history cannot classify the sender, because its record of process runs may be outdated.
             None if history.is_some_and(|history| history.is_partial) => Relation::Unknown,
             None => self.judge(news),
         };

@@ -48,7 +48,7 @@ pub struct PeerServer {
 /// Whether the node takes part in its cluster.
 #[derive(Clone)]
 pub struct Participation {
-    /// While the gate is closed, the node gives no votes or acknowledgements.
+    /// Decides which peers may get votes and acknowledgements from this node. While it is closed, no peer does.
     pub gate: Arc<Gate>,
     /// The reason why the node neither votes nor serves, if that is the case.
     pub stays_out: Arc<RwLock<Option<String>>>,
@@ -140,7 +140,7 @@ impl PeerServer {
     }
 
     /// Runs [`Self::check_incarnation`] and refuses a duplicate process. Votes and appends need this, because a copy
-    /// that has run in another network sends them without an introduction.
+    /// that has run in another network sends them without a startup handshake.
     fn check_process<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let from = self.check_incarnation(request)?;
         let contacts = &self.gossip.recognition.contacts;
@@ -277,7 +277,7 @@ impl Peer for PeerServer {
         let replies = serve_batches(
             requests,
             move |heartbeat| {
-                // Record nothing for a group that does not run here, or for a leader that may have another history.
+                // Record nothing for a group that does not run here, or for a leader whose log may have diverged.
                 if let Some(request) = &heartbeat.request
                     && gate.lets(from)
                     && keyspaces.by_id(request.group_id).is_some()
@@ -452,7 +452,7 @@ impl Peer for PeerServer {
         let replies = serve_batches(
             requests,
             move |mut request: peer::Forward| {
-                // A node speaks only for its own log, and a copy of it for none.
+                // A node may report a sync only of its own log. A duplicate process of that node may report none.
                 if let Some(peer::forward::Request::Synced(notice)) = &mut request.request {
                     notice.voter = from;
                     notice.entry.take_if(|_| is_copy());

@@ -14,7 +14,7 @@ use tonic::{
 /// The ids of this node that are sent in the metadata of every peer call.
 #[derive(Clone, Copy, Debug)]
 pub struct Sender {
-    /// The founding id of the cluster.
+    /// The founding id of the cluster: a hash of its initial configuration.
     pub cluster_id: u64,
     /// The member id of this node.
     pub node_id: NodeId,

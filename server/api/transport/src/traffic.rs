@@ -35,7 +35,7 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Returns the report from which the peer sees that its data arrives.
+    /// Returns the bytes of appends and snapshots received from the peer. They show the peer that its data arrives.
     pub(crate) fn arrived(&self) -> peer::Arrived {
         peer::Arrived {
             append_bytes: self.append_bytes.load(Ordering::Relaxed),

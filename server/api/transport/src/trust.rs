@@ -46,7 +46,8 @@ pub struct Trust {
     pub members: Arc<Members>,
     /// The credentials of the client port, if that port asks for client certificates.
     client_port: Option<Arc<Credentials>>,
-    /// The server certificate that each member presented on the last connection, keyed by the member's first id.
+    /// The server certificate that each member presented on the last connection, keyed by the member id that the node
+    /// had before any rejoin.
     served: Arc<Mutex<BTreeMap<NodeId, Certificate>>>,
     suspects: Arc<Suspects>,
 }

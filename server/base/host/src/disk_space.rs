@@ -33,7 +33,8 @@ const BYTES_ON_DISK_PER_TABLE_BYTE: u64 = 4;
 const BYTES_ON_DISK_PER_PROPOSED_BYTE: u64 = 1 + BYTES_ON_DISK_PER_TABLE_BYTE;
 /// The reserve is at most the file system's size divided by this, so that small file systems stay usable.
 const RESERVE_FRACTION: u64 = 4;
-/// A node that is short of space accepts growth again when its slack reaches the reserve divided by this.
+/// A node that is short of space accepts writes again when its free space beyond the reserve and the unflushed data
+/// reaches the reserve divided by this.
 const HYSTERESIS_FRACTION: u64 = 4;
 
 /// The current size and free space of a file system, in bytes.
@@ -155,8 +156,8 @@ impl DiskSpace {
         self.short.subscribe()
     }
 
-    /// Returns whether the slack is less than the space that the memory tables may need. They should then be flushed
-    /// early, while they are small.
+    /// Returns whether the space left before the disk reserve is less than the memory tables may need. They should then
+    /// be flushed early, while they are small.
     pub fn is_tight(&self, table_bytes: u64) -> bool {
         let unflushed = table_bytes.saturating_mul(BYTES_ON_DISK_PER_TABLE_BYTE);
         self.slack.load(Ordering::Relaxed) < i64::try_from(unflushed).unwrap_or(i64::MAX)

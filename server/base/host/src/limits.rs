@@ -25,7 +25,7 @@ pub const SLOW_SYNCS_MIN: u64 = 4;
 /// Time without a sync after which a slow disk no longer counts as stalled.
 pub const SLOW_IDLE_MAX: Duration = Duration::from_secs(5);
 
-// ---- stops --------------------------------------------------------------------------------------
+// ---- shutdown of a node -------------------------------------------------------------------------
 
 /// How long a supervisor waits for a node to shut down, in milliseconds. At the bound: the node is killed.
 pub const NODE_STOP_MS_MAX: u64 = 12_000;

@@ -208,7 +208,8 @@ impl Archiver {
         }
     }
 
-    /// Verifies the archive, prunes it and writes new bases. If these steps fail, changes are still archived.
+    /// Verifies the archive, prunes it and writes new full backups (bases). If these steps fail, changes are still
+    /// archived.
     async fn maintain(&self, writer: &Writer, mut base_is_own: bool) -> Result<Infallible, Stop> {
         // The pause between repairs grows while new bases fail verification, so that faulty storage does not fill up.
         let mut repair_pause = Duration::ZERO;

@@ -20,7 +20,7 @@ pub(super) struct Progress {
     state: Mutex<State>,
 }
 
-/// The backup progress of a keyspace. The revisions in `marks` ascend, and all are above `archived`.
+/// The backup progress of a keyspace. Its timestamped revisions ascend, and all are above the last archived revision.
 #[derive(Default)]
 struct State {
     /// Timestamps of unarchived revisions. The lag uses the `Instant`, so a wall clock change cannot hide it.
@@ -72,7 +72,8 @@ impl Progress {
             .push_back((Mark { revision, time_ms }, Instant::now()));
     }
 
-    /// Returns the revision timestamps for the next upload of changes. The last is its end, at most `through_max`.
+    /// Returns the revision timestamps for the next upload of changes. The last one marks the upload's last revision,
+    /// which is at most `through_max`.
     pub fn next_marks(&self, through_max: i64) -> Vec<Mark> {
         let mut marks = Vec::new();
         for (mark, _) in &self.state.lock().marks {

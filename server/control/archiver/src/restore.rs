@@ -197,7 +197,8 @@ impl Backups {
             let staged = staged.ok_or_else(|| overtaken(name))?;
             let replaced = self.replaced(present, begin.replace, deadline).await?;
             let clock = Clock::now();
-            // Expiring leases raise the revision of the staged group. That must not make it serve early.
+            // The restored keyspace serves once it reaches its new revision. Choose that revision high enough that
+            // expiring leases, which raise the revision too, do not reach it early.
             let floor = clock
                 .above_live(staged.restored_revision)
                 .max(replaced.floor);
@@ -371,7 +372,7 @@ fn place(
     placement_spec::check(&settings).map_err(invalid)?;
     let voters = match placement_spec::place(name, &settings, cluster, &others) {
         Ok(placed) => return Ok(placed),
-        // As for `default`, every node of a small cluster votes.
+        // With fewer than three nodes, every node is a voter, as for the keyspace `default`.
         Err(_) if cluster.nodes.len() < 3 && settings.zones.is_empty() => {
             cluster.nodes.keys().copied().collect()
         }

@@ -88,7 +88,8 @@ impl Target {
         self.settings.encrypt_to.is_empty() && !self.settings.allows_plain_text
     }
 
-    /// Opens the archive. If no quorum has confirmed the settings, waits and fails; a confirmation replaces `self`.
+    /// Opens the archive. If no quorum has confirmed the settings, waits and then fails. Confirmed settings arrive as a
+    /// new `Target`.
     pub async fn open(&self) -> Result<Opened, BackupError> {
         if !self.settings.is_decided {
             sleep(limits::BACKUP_LAG_MAX).await;
@@ -149,7 +150,7 @@ pub(super) struct Targets {
 struct State {
     target: Option<Arc<Target>>,
     warnings: Vec<String>,
-    /// Why this node cannot open the target.
+    /// Why this node cannot open the backup location.
     unreachable: Option<String>,
 }
 

@@ -34,7 +34,8 @@ pub(super) enum Start {
     WithBase(Option<Object>),
 }
 
-/// Loads the end of the backup history into `writer`. `held` is the pin of the previous writer on this node.
+/// Loads the end of the backup history into `writer`. `held` is the revision that the previous writer on this node has
+/// protected from garbage collection.
 pub(super) async fn resume(writer: &mut Writer, held: Option<Pinned>) -> Result<Start, Stop> {
     let (base, listed) = writer.list().await?;
     // The linearizable read follows the listing, so this node has applied everything that an earlier leader archived.

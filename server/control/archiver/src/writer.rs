@@ -50,8 +50,8 @@ impl<E: Into<BackupError>> From<E> for Stop {
 
 /// The archived objects that a restore of the latest revision needs.
 ///
-/// - `changes` lead from `base` to `end`, unless the base is ahead of them.
-/// - `pinned` is at `end`. Only the continuous mode keeps it.
+/// - The changes lead from the full backup (base) to the last archived revision, unless the base is ahead of them.
+/// - Only the continuous mode pins the last archived revision against garbage collection.
 #[derive(Default)]
 pub(super) struct Written {
     pub base: Option<Object>,
@@ -198,7 +198,7 @@ impl Writer {
     }
 
     /// Uploads the changes after the last archived revision, and returns the new last revision. `marks` is called when
-    /// the upload may start; its last mark gives that revision.
+    /// the upload may start. It returns revisions with timestamps, and the upload ends at the last of them.
     pub async fn write_changes(&self, marks: impl FnOnce() -> Vec<Mark>) -> Result<i64, Stop> {
         self.claim().await?;
         let _turn = unless_stalled(self.backups.turns.acquire()).await?;

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 const MIB: usize = 1 << 20;
 
-/// Bytes of one frame. It holds one chunk and the largest value that a node accepts. Beyond: the backup is refused.
+/// Bytes of one frame, the unit in which a backup file is read. It fits one chunk and the largest value that a node
+/// accepts. Beyond: the backup is refused.
 pub const FRAME_BYTES_MAX: usize = 32 * MIB;
 /// Bytes of keys and values in one chunk of a backup. At the bound: the next chunk begins.
 pub const CHUNK_BYTES: usize = MIB / 4;
@@ -22,8 +23,8 @@ pub const VERIFY_BYTES_PER_SECOND_MAX: u64 = 16 * MIB as u64;
 pub const NOTE_BYTES_MAX: u64 = 1024;
 /// Unreadable objects that a restore may skip. Beyond: the restore fails.
 pub const OBJECTS_PASSED_OVER_MAX: usize = 16;
-/// How long a history may appear to stay active after its successor began, to allow for clock skew. Beyond: a restore
-/// fails as ambiguous.
+/// How long a history (one sequence of backups of a keyspace) may appear to stay active after the next one began, to
+/// allow for clock skew. Beyond: a restore fails as ambiguous.
 pub const HISTORY_OVERLAP_MS_MAX: u64 = 10_000;
 /// Retries of a request to S3. At the bound: the request fails.
 pub const STORE_RETRIES_MAX: usize = 3;

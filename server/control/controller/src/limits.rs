@@ -14,11 +14,11 @@ pub const MEMBER_STOPS_WITHIN: Duration = Duration::from_secs(3);
 /// Longest pause of automatic actions. Beyond: the request is refused, because a forgotten pause leads to an outage.
 pub const PAUSE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// Interval between two passes of the placement controller.
+/// Interval between two passes of the placement controller. Each pass observes the cluster and starts the needed moves.
 pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between two passes while steps are running.
+/// Interval between two passes of the placement controller while it is moving leaders or replicas.
 pub const PLACEMENT_BUSY_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest wait for a node to report which groups it leads. At the bound: the pass runs without its report.
+/// Longest wait for a node to report which groups it leads. At the bound: placement decides without its report.
 pub const PLACED_WITHIN: Duration = Duration::from_millis(500);
 /// Longest time for leadership transfers, in milliseconds, on request or at shutdown. At the bound: a node that is
 /// shutting down stops without them.

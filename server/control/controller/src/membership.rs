@@ -239,7 +239,7 @@ impl Membership {
             let mut draft = self.draft(deadline).await?;
             let member = draft.roster.member(id).ok_or(RuleError::NotFound(id))?;
             if !changes::can_be_promoted(member) {
-                // Unless the member was refused from the start, a concurrent request has ended the promotion.
+                // If an earlier iteration could promote the member, a concurrent request has ended the promotion.
                 let has_votes = !is_first && member.state() == MemberState::Active;
                 return has_votes
                     .then_some(())

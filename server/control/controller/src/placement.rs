@@ -348,7 +348,7 @@ impl Controller {
         }
     }
 
-    /// Frees the names of dropped keyspaces whose groups have lost their quorum, unless the drop has done so.
+    /// Frees the names of dropped keyspaces whose groups have lost their quorum, if the drop request did not free them.
     async fn free_names(self: Arc<Self>, registry: Arc<Contents>) {
         let roster = self.registry.members.now();
         for (name, deletion) in &registry.ending {

@@ -247,7 +247,7 @@ impl Checker {
             reason: format!("it differs from the replicas on the nodes {majority:?}; {text}"),
             start: difference.range.start,
         };
-        // A lost quarantine request is sent again in the next pass.
+        // A lost quarantine request is sent again in the next full check of the group.
         let peers = others.iter().filter(|node| **node != integrity.node);
         let results = join_all(peers.map(|node| self.peers.quarantine(*node, order.clone()))).await;
         for error in results.into_iter().filter_map(Result::err) {

@@ -73,7 +73,7 @@ pub trait IntegrityPeers: Send + Sync {
     fn clock(&self, node: NodeId) -> BoxFuture<Result<i64, TransportError>>;
 }
 
-/// Why a replica did not answer a digest request. The leader asks again in a later pass.
+/// Why a replica did not answer a digest request. The leader asks again in a later check of the group.
 #[derive(Debug, thiserror::Error)]
 pub enum Unanswered {
     /// The group is stopped, starting or quarantined.
@@ -95,10 +95,10 @@ pub struct Integrity {
     pub quarantined: Quarantine,
     pace: Pace,
     metrics: Metrics,
-    /// The next key to check in each group. Followers track it too, so that a new leader continues the pass.
+    /// The next key to check in each group. Followers track it too, so that a new leader continues from there.
     positions: Mutex<BTreeMap<GroupId, Bytes>>,
-    /// The nodes whose replicas differed, for each group that this node leads. An entry stays until a pass finds all
-    /// replicas equal.
+    /// The nodes whose replicas differed, for each group that this node leads. An entry stays until a full check finds
+    /// all replicas equal.
     mismatches: Mutex<BTreeMap<GroupId, BTreeSet<NodeId>>>,
     /// The seconds by which the clock of each peer is ahead.
     clock_offsets: Mutex<BTreeMap<NodeId, f64>>,
@@ -145,7 +145,7 @@ impl Integrity {
             index: request.index,
             published: own.current,
             revisions: Revisions {
-                // Records after the published revision may be incomplete.
+                // Records after the revision that readers can see may be incomplete.
                 current: request.revision.min(own.current),
                 compact: request.compact_revision,
             },

@@ -79,7 +79,7 @@ impl Comparison<'_> {
         Ok(outcome)
     }
 
-    /// Hashes as much of the range as the budget allows, and asks the peers to hash the same range.
+    /// Hashes as much of the range as the size limit allows, and asks the peers to hash the same range.
     async fn ask(
         &mut self,
         mut request: DigestRequest,

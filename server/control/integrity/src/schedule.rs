@@ -12,7 +12,7 @@ use crate::limits;
 #[derive(Debug)]
 pub(crate) struct Schedule {
     pub(crate) pass: Option<Pass>,
-    /// When the last pass ended, and the applied index at which it began.
+    /// When the last full check of the group ended, and the applied index at which it began.
     last: Option<(Instant, u64)>,
     pause: Duration,
 }
@@ -59,7 +59,7 @@ impl Schedule {
         }
     }
 
-    /// Ends the pass. Returns whether it proved that all replicas are equal.
+    /// Ends the full check of the group. Returns whether it proved that all replicas are equal.
     pub(crate) fn end_pass(&mut self, now: Instant) -> bool {
         let Some(pass) = self.pass.take() else {
             return false;

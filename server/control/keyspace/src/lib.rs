@@ -138,7 +138,8 @@ impl Keyspaces {
         }
     }
 
-    /// Gives a staged group its final name, if it runs. No other group on this node may have that name.
+    /// Renames a group that a restore has loaded under a temporary name, if it runs. No other group on this node may
+    /// have the new name.
     pub fn rename(&self, to: &Assignment) {
         let mut running = self.running.write();
         let Some(group) = running.by_id.get(&to.id).cloned() else {

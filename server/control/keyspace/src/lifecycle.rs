@@ -12,7 +12,8 @@ pub struct Assignment {
     pub keyspace: String,
     /// The group's initial voters. This node need not be among them.
     pub voters: Vec<NodeId>,
-    /// A copy of the registry's `restored_revision`, because the local registry can be behind after a restart.
+    /// The revision that a restored keyspace must reach before it serves, or 0. It is copied from the registry, because
+    /// the local registry can be behind after a restart.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restored_revision: i64,
 }
@@ -59,7 +60,7 @@ pub trait Lifecycle: Send + Sync {
     /// same name and voters is left unchanged, even if it is stopped.
     fn create(&self, groups: Vec<Assignment>) -> BoxFuture<Result<(), LifecycleError>>;
 
-    /// Gives the staged group of a restore its final name and revision. The group keeps running.
+    /// Gives a group that a restore has loaded under a temporary name its final name and revision. It keeps running.
     fn rename(&self, group: Assignment) -> BoxFuture<Result<(), LifecycleError>>;
 
     /// Drops groups and deletes all their data on this node. Their ids are refused from then on.

@@ -37,7 +37,7 @@ pub const AUTO_COMPACTIONS_RUNNING_MAX: usize = 16;
 /// Longest wait of the reconciler for starting groups. Groups that are requested meanwhile start together. At the
 /// bound: the starts continue in the background.
 pub const GROUP_STARTS_AWAITED_MAX: Duration = Duration::from_secs(1);
-/// Longest wait for a membership change. At the bound: the change continues, and the next pass sees its result.
+/// Longest wait for a membership change. At the bound: the change continues, and placement sees its result later.
 pub const MEMBERS_CHANGE_MAX: Duration = Duration::from_secs(10);
 
 // ---- members and events -------------------------------------------------------------------------

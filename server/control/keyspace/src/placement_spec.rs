@@ -172,7 +172,7 @@ fn load(contents: &Contents, cluster: &Cluster) -> BTreeMap<NodeId, Load> {
     load
 }
 
-/// Refuses a limit to some zones while a member may still ignore it.
+/// Refuses the setting `zones` until its cluster feature is enabled, because a member of an older version ignores it.
 fn check_feature(settings: &KeyspaceSettings, contents: &Contents) -> Result<(), ChangeError> {
     let is_enabled = |(roster, _): &(Roster, i64)| roster.has_feature(KEYSPACE_ZONES);
     if settings.zones.is_empty() || contents.roster.as_ref().is_some_and(is_enabled) {
@@ -201,7 +201,7 @@ pub fn place(
             settings.survive = goal(spec.survive).into();
             (Vec::from_iter(choice.nodes()), choice.home)
         }
-        // The goal stays open, so that the keyspace gets the best one that the cluster allows after it has grown.
+        // The survival goal stays unset, so that the keyspace gets the best possible one after the cluster has grown.
         Err(unmet) => {
             let voters = voters_of_small_cluster(&unmet, &settings, cluster, contents)?;
             let home = cluster.nodes[&voters[0]].zone.clone();
@@ -222,8 +222,8 @@ pub fn place(
     })
 }
 
-/// Returns the voters for a keyspace that is `unmet` only because the cluster has one or two nodes, and that asks for
-/// no more. The result is not empty. Refuses any other keyspace.
+/// Returns the voters for a keyspace whose placement fails only because the cluster has one or two nodes, and whose
+/// settings ask for no more nodes. The result is not empty. Refuses any other keyspace.
 fn voters_of_small_cluster(
     unmet: &Unmet,
     settings: &KeyspaceSettings,

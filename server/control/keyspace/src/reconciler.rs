@@ -113,7 +113,7 @@ impl ErrorLog {
         if self.error != text {
             *self = Self::new(text);
         }
-        // Still being a member is normal at first: the controller removes a node only after it stops the group.
+        // A leaving node stays a member at first: the controller removes it only after it has stopped the group.
         let is_new = self.since.elapsed() < limits::MEMBERS_CHANGE_MAX;
         let is_expected = matches!(error, ReconcileError::Unconfirmed(_)) && is_new;
         if is_expected

@@ -44,7 +44,8 @@ pub(crate) fn assignment(keyspace: &Keyspace) -> Assignment {
     }
 }
 
-/// Returns the new assignments of staged groups that have their final name. A lagging registry undoes no rename.
+/// Returns new assignments for the local groups that a restore loaded under a temporary name, and that the registry has
+/// since renamed. A lagging registry undoes no rename.
 pub(crate) fn renamed(contents: &Contents, assigned: &[Assignment]) -> Vec<Assignment> {
     let staged = assigned.iter().filter(|it| it.restored_revision == NEVER);
     let records = staged.filter_map(|group| {
@@ -67,7 +68,7 @@ pub async fn skip_to(group: &Group, revision: i64, deadline: Instant) -> Result<
     group.propose(command, deadline).await.map(drop)
 }
 
-/// Lets local restored groups serve, once they have their final name and the old group has lost its quorum.
+/// Lets local restored groups serve, once each has its final name and the group that it replaces has lost its quorum.
 pub(crate) async fn complete(contents: &Contents, running: &Keyspaces) -> Result<(), GroupError> {
     let deadline = Instant::now() + limits::RESTORE_START_WAIT_MAX;
     for (name, keyspace) in &contents.keyspaces {
@@ -75,7 +76,8 @@ pub(crate) async fn complete(contents: &Contents, running: &Keyspaces) -> Result
         if revision == 0 || keyspace.is_staged || contents.ending.contains_key(name) {
             continue;
         }
-        // Only a staged load ends between these revisions. An unstaged restore jumps from 1 to the restored revision.
+        // Only a restore that was loaded under a temporary name ends between revision 1 and the restored revision. Any
+        // other restore jumps there directly.
         if let Some(group) = running.by_id(keyspace.group_id)
             && group.raft().shared().awaits_restore()
             && (2..revision).contains(&group.read().0.revisions.current)

@@ -8,7 +8,7 @@
 //!   another cluster and from an older backup.
 //! - The clock stays below 10^14 until 2055. JSON libraries of Lua write only 14 digits.
 //!
-//! Older versions jumped to the time in microseconds since 1970. That stays the clock of a keyspace that is above 10^14.
+//! Older versions jumped to the time in microseconds since 1970. That stays the clock of a keyspace above 10^14.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -19,7 +19,8 @@ const PER_SECOND: i64 = 100_000;
 const EPOCH_US: i64 = 1_704_067_200_000_000;
 /// The first revision with 15 digits.
 const LIMIT: i64 = 100_000_000_000_000;
-/// A jump that cannot use the revision clock tries to leave this many revisions for writes below [`LIMIT`].
+/// A restore or recovery that cannot derive its new revision from the time tries to leave this many revisions for
+/// writes below [`LIMIT`].
 const HEADROOM_BELOW_LIMIT: i64 = 1_000_000_000_000;
 
 /// The revision clock at one moment: a time-based upper bound for the revision of any keyspace.

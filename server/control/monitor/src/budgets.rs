@@ -26,7 +26,7 @@ use crate::{
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 24 * 60 * MINUTE_MS;
 
-/// A group and its latency threshold in milliseconds. A new threshold starts a new latency budget.
+/// The key of an error budget: a group and its latency threshold in ms. A new threshold starts a new latency budget.
 type Account = (GroupId, u64);
 type Tallies = BTreeMap<Account, Tally>;
 
@@ -52,7 +52,7 @@ impl Ledger {
                 add(tallies.entry(account).or_default(), &counts.tally);
             }
         }
-        // Keep only the last hour. `post` does that too, but it may not run for a long time without a quorum.
+        // Keep only the last hour. Writing the counts trims them too, but may stall for long without a quorum.
         if minutes.len() > 60 {
             minutes.pop_first();
         }

@@ -1,4 +1,4 @@
-//! The scoreboard of drills: the latest result of each scenario for each keyspace.
+//! Stores the latest result of each drill (a planned failure of the running cluster), by scenario and keyspace.
 
 use std::{collections::BTreeMap, time::Instant};
 

@@ -19,11 +19,11 @@ type Latencies<'a> = BTreeMap<&'a str, Option<Duration>>;
 #[derive(Clone, Debug)]
 pub(crate) struct AutoHome {
     pub(crate) home: String,
-    /// Writes have confirmed or chosen the home, so it is no longer a guess.
+    /// Whether the home zone is based on the origin of client writes, and so is no longer an initial guess.
     pub(crate) is_settled: bool,
     pub(crate) window_ends: Duration,
     is_short_window: bool,
-    /// The short windows so far that had enough writes.
+    /// How many of the short time windows, which correct the first guess of the home, have had enough writes.
     short_windows: u32,
     /// The write counters of each zone at the start of the current window.
     counted: BTreeMap<String, u64>,
@@ -90,7 +90,7 @@ impl AutoHome {
         let (policy, (length, writes_min)) = (&cluster.policy, self.window(&cluster.policy));
         self.saw = saw(&in_window, total, length, writes_min);
 
-        // An outage moves the writers for longer than short windows last.
+        // Ignore a short window while a node is down, because an outage moves clients to other zones for longer.
         let is_typical =
             !self.is_short_window || cluster.candidates().all(|(id, _)| cluster.is_up(*id));
         let earlier = self.candidate.take();
@@ -130,7 +130,8 @@ impl AutoHome {
         let (zone, then) = latencies.iter().find(|(zone, _)| *zone == busiest)?;
         let dominates =
             u128::from(*count) * 100 > u128::from(total) * u128::from(policy.auto_share_percent);
-        // With half of the least gain as the limit, the rule above never undoes this move.
+        // The busiest zone may be slower than the fastest by only half of the gain that justifies a move. So a later
+        // move to the fastest zone never undoes this one.
         let is_slower = then
             .zip(fastest)
             .is_some_and(|(then, (best, _))| then - best > policy.auto_gain_min / 2);

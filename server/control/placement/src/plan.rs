@@ -316,7 +316,7 @@ impl Planner<'_> {
         })
     }
 
-    /// Returns whether a node may relieve another one: it is no arbiter, and has been healthy for long enough.
+    /// Returns whether a node may take load from another: it is no arbiter, and has been healthy for long enough.
     fn is_steady(&self, node: NodeId) -> bool {
         let Cluster { now, policy, .. } = self.cluster();
         let record = self.nodes.get(&node);

@@ -54,14 +54,16 @@ pub struct Policy {
     pub auto_share_percent: u64,
     /// A time window with fewer writes counts for no zone, so an idle keyspace keeps its home. Default: 1,000.
     pub auto_writes_min: u64,
-    /// The length of a time window while the first home of a keyspace is chosen between far zones. Default: 10 s.
+    /// The length of a time window for counting writes, while a keyspace's automatic home is still a guess and zones
+    /// are far apart. Default: 10 s.
     pub first_home_window: Duration,
-    /// Replaces `auto_writes_min` in those short windows. Default: 30.
+    /// A time window of the length `first_home_window` with fewer writes counts for no zone. Default: 30.
     pub first_home_writes_min: u64,
-    /// A zone is a faster home if it saves the writers this time, and a twentieth of their latency. Default: 2 ms,
-    /// which is above the noise of the measurements.
+    /// The least drop in mean write latency for which an automatic home moves. The drop must also be at least 5 %.
+    /// Default: 2 ms, which is above the noise of the measurements.
     pub auto_gain_min: Duration,
-    /// Zones with this round trip are far apart. It is also the least gain for which a voter moves. Default: 10 ms.
+    /// Zones with at least this round trip count as far apart. A voter moves to a nearer zone only if that shortens its
+    /// round trip to the home by more than this. Default: 10 ms.
     pub far_round_trip: Duration,
     /// The expected stall of writes after a leader fails. Used only for predictions. Default: 1 s.
     pub failover_expected: Duration,

@@ -62,7 +62,7 @@ impl Process {
             // A separate process group, so that Ctrl-C reaches only the supervisor, which stops the nodes one by one.
             .process_group(0)
             .kill_on_drop(true);
-        // The node's identity and addresses come from the plan. Environment variables must not override them.
+        // The node's identity and addresses come from its flags. Environment variables must not override them.
         command.env_remove("HOLDFAST_CONFIG");
         for setting in SETTINGS
             .iter()

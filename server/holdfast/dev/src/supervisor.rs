@@ -86,7 +86,7 @@ impl Status {
     }
 }
 
-/// Runs `performed`, and then tells the supervisor to stop the cluster. Fails if the cluster is stopped first.
+/// Awaits a future, and then tells the supervisor to stop the cluster. Fails if the cluster is stopped first.
 pub async fn until_over<T>(
     performed: impl Future<Output = anyhow::Result<T>>,
     mut status: watch::Receiver<Status>,
@@ -116,13 +116,13 @@ pub struct NodeStatus {
 
 #[derive(Debug)]
 enum Event {
-    /// A node's process has exited. `starts` identifies the process by its start number.
+    /// A node's process has exited. `starts` says which start of the node created the process.
     Ended {
         node: u64,
         starts: u32,
         status: ExitStatus,
     },
-    /// A watcher has observed the process with the start number `starts`.
+    /// A node's process has reported its groups or stopped answering. `starts` says which start of the node it was.
     Seen {
         starts: u32,
         observation: Observation,

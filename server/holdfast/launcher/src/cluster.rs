@@ -322,7 +322,7 @@ fn zone(id: u64) -> String {
     format!("zone-{}", char::from(b'a' + id as u8 - 1))
 }
 
-/// Returns free ports, drawn with the test's generator.
+/// Returns free ports, drawn with the test's seeded random generator.
 pub fn free_ports(rng: &mut StdRng, wanted: usize) -> Vec<u16> {
     let port = |_| draw_ports(1, |ports| rng.random_range(ports));
     (0..wanted).map(port).collect()

@@ -3,7 +3,7 @@
 use parking_lot::RwLock;
 use rand::{SeedableRng, rngs::StdRng};
 
-/// The variable that repeats the random choices of a failed test.
+/// The environment variable that sets the seed, to repeat the random choices of a failed test.
 const SEED: &str = "HOLDFAST_TEST_SEED";
 
 /// Keeps timing-sensitive tests apart from all other tests of a program. They take the write lock, and the others take

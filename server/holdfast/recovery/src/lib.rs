@@ -40,8 +40,8 @@ pub use self::{
 };
 use self::{replay::Replay, survivor::Survivor};
 
-/// The revisions that a recovered keyspace skips if the revision clock gives no upper bound for its lost revisions.
-/// This covers hours of lost writes at 100,000 writes per second.
+/// The revisions that a recovered keyspace skips if the wall clock gives no upper bound for its lost revisions. This
+/// covers hours of lost writes at 100,000 writes per second.
 const SKIPPED_REVISIONS: i64 = 1_000_000_000;
 /// The Raft terms that a recovered group skips. Clients discard an answer whose term is lower than one that they have
 /// seen.

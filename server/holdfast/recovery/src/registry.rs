@@ -140,7 +140,7 @@ impl<'a> Records<'a> {
             if let Some(replaced) = contents.keyspaces.get(&keyspace.name) {
                 self.add(Op::Txn(self.read(founders)?.abandon_keyspace(replaced)))?;
             }
-            // The founders matter only when a group is first created, and this group exists already.
+            // The initial voters (`founders`) matter only when a group is first created, and this group exists already.
             let keyspace = Keyspace {
                 founders: keyspace.voters.clone(),
                 ..keyspace.clone()

@@ -30,7 +30,7 @@ pub(super) struct Summary {
     pub(super) last: String,
 }
 
-/// The open windows, by a key that equal lines share.
+/// Counts repeated log lines in time windows, to suppress them. Equal lines share a key, and each key has a window.
 ///
 /// - At most [`limits::LOG_REPEATS_TRACKED_MAX`] keys are tracked. All other lines share one window with its own limit.
 /// - A window that has ended and has no suppressed lines may be removed at any time.
@@ -83,7 +83,7 @@ impl Window {
         false
     }
 
-    /// Starts the next window. Returns the summary of the suppressed lines, if there are any.
+    /// Starts the next time window for counting repeats. Returns the summary of the suppressed lines, if there are any.
     fn close(&mut self, now: Instant) -> Option<Summary> {
         let within = now.saturating_duration_since(self.since);
         let times = std::mem::take(&mut self.suppressed);
@@ -126,7 +126,7 @@ impl Repeats {
         window.pass(level, text)
     }
 
-    /// Returns the summaries of the windows that have ended.
+    /// Returns a summary of the suppressed log lines of each time window that has ended.
     pub(super) fn due(&self, now: Instant) -> Vec<Summary> {
         let mut windows = self.windows.lock();
         let summaries = windows.close(now, |window| window.is_over(now));
@@ -134,7 +134,7 @@ impl Repeats {
         summaries
     }
 
-    /// Returns the summaries of all windows, including the open ones.
+    /// Returns a summary of the suppressed log lines of each time window, even if it has not ended.
     pub(super) fn all(&self, now: Instant) -> Vec<Summary> {
         self.windows.lock().close(now, |_| true)
     }

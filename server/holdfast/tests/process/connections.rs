@@ -15,7 +15,7 @@ use crate::{
 
 /// The hard limit of open files for each node.
 const FILES: u64 = 256;
-/// Idle connections to each port in each round.
+/// The number of idle connections that the test opens to each port in each of its rounds.
 const OUTSIDERS: usize = 260;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// The HTTP/2 preface, a SETTINGS frame, and the acknowledgement of the server's SETTINGS.

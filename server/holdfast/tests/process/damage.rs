@@ -29,8 +29,8 @@ fn overwrite_with_garbage(path: &Path, rng: &mut StdRng) {
     fs::write(path, garbage).unwrap();
 }
 
-/// Runs two loads with a checkpoint between them. The files that the second load writes beside the database then cannot
-/// replace a damaged database.
+/// Writes two batches of keys, and waits for a flush of the state between them. The files that the second batch leaves
+/// beside the database then lack the first, so they cannot replace a damaged database.
 async fn two_checkpoints(cluster: &mut Cluster, writes: u64) -> History {
     let mut history = cluster.write(64, writes / 2).await;
     cluster.until_caught_up(&[1, 2, 3]).await;
@@ -169,7 +169,7 @@ mod slow {
             tables.retain(|(bytes, _)| bytes.len() >= 16 << 10);
             assert!(!tables.is_empty(), "there is a table");
             for (bytes, path) in &mut tables {
-                // Spare the marks at the start of the table and the data at its end: opening the database reads those.
+                // Spare the start and the end of the table file, because opening the database reads those.
                 let records = bytes.len() / 4..bytes.len() / 2;
                 rng.fill_bytes(&mut bytes[records]);
                 fs::write(path, bytes).unwrap();

@@ -96,7 +96,7 @@ fn a_node_stops_when_its_files_are_deleted_or_replaced() {
     run(async |rng| {
         for (name, harm) in cases {
             println!("{name}");
-            // With a long flush interval, no flush notices the loss first.
+            // With a long flush interval, no flush is the first to notice the harmed files.
             let mut cluster = single_node(rng, |config| config.storage.flush_interval_ms = 60_000);
             cluster.start_and_wait(1).await;
             cluster.client(1).await.put("key", "value").await.unwrap();

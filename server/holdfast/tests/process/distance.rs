@@ -61,7 +61,8 @@ async fn sent_bytes(cluster: &Cluster, from: u64, to: u64) -> usize {
     value.unwrap().parse().unwrap()
 }
 
-/// The limits are the times that the leader's answers need, so a slow machine cannot make this pass.
+/// A put and a get through a follower must be faster than an answer from the distant leader could be. So a slow machine
+/// cannot make this test pass by mistake.
 #[test]
 fn a_follower_answers_before_the_leader_could() {
     run(async |rng| {
@@ -119,7 +120,7 @@ fn commands_and_entries_cross_zones_compressed() {
 mod slow {
     use super::*;
 
-    /// The entry is under way for longer than the timeouts of a ping and of an acknowledgement.
+    /// A large log entry is sent once, although its transfer outlasts the ping and acknowledgement timeouts.
     #[test]
     fn an_entry_crosses_a_thin_link_once() {
         run(async |rng| {

@@ -61,7 +61,7 @@ fn run_page(page: &str, terminal: &mut Terminal) {
         println!("{page}: {sample:?}");
         match sample {
             Sample::Config(text) => check_config(&text, terminal),
-            // `programs` runs these.
+            // The tests in `docs/programs.rs` run the sample programs.
             Sample::Program { .. } => {}
             Sample::Command { line, output } => {
                 let printed = run_command(line, terminal);
@@ -94,7 +94,7 @@ fn run_command(mut line: String, terminal: &mut Terminal) -> String {
         if line.starts_with("holdfastctl") {
             terminal.ensure_cluster();
         }
-        // These report a state that a cluster needs a moment to reach.
+        // These commands are retried, because they report a state that a cluster needs a moment to reach.
         let polls = ["--check", "upgrade check", "placement explain", "cmp "];
         if polls.iter().any(|word| line.contains(word)) {
             return terminal.repeat_until_success(&line);

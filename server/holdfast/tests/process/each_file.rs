@@ -61,7 +61,7 @@ async fn read_all(node: &Node, keyspace: &str) -> Result<RangeResponse, String> 
         .map_err(|status| status.to_string())
 }
 
-/// Leaves killed nodes that have some keys only in the store, and others only in two log segments.
+/// Writes keys and kills the nodes. Some keys are then only in the state store, and others only in two log segments.
 async fn fill(cluster: &mut Cluster) -> Vec<RangeResponse> {
     // A single node has only `default`.
     let keyspaces = &KEYSPACES[..cluster.nodes.len().min(KEYSPACES.len())];

@@ -12,7 +12,8 @@ use crate::{
 
 const WRITERS: usize = 16;
 const SOME: u64 = 200;
-/// No timer starts an election this early: the leader's lease is longer, and an election timeout follows the lease.
+/// The time limit for a failover. No Raft timer starts an election this early: the leader's lease is longer, and an
+/// election timeout follows the lease.
 const TIMERS: Duration = Duration::from_secs(5);
 
 #[test]

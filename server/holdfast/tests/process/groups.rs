@@ -29,7 +29,7 @@ use crate::{
     protocol::requests::{put_request, with_timeout},
 };
 
-/// Wraps a message in a request whose deadline is long enough to change all groups.
+/// Wraps a message in a request whose deadline is long enough to create or drop many Raft groups at once.
 fn in_time<T>(message: T) -> tonic::Request<T> {
     with_timeout(message, Duration::from_secs(30))
 }

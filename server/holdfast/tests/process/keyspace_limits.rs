@@ -208,7 +208,7 @@ fn a_node_limits_the_request_rate_of_a_keyspace_and_says_when_to_retry() {
                 Err(refused) => Ok(refused),
             }
         });
-        // The wait probes every 20 ms, which is 50 requests per second.
+        // The wait for a refusal sends a request every 20 ms, which is 50 requests per second.
         let refused = refused.await;
         assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
         assert_eq!(refused.message(), "etcdserver: too many requests");

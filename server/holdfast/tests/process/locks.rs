@@ -191,7 +191,7 @@ fn a_call_that_gives_up_spares_a_waiter_and_a_holder_with_its_lease() {
         let _ = locks
             .lock(with_timeout(request, Duration::from_millis(1)))
             .await;
-        // No event marks a deletion that does not happen.
+        // Sleep past the time at which the abandoned calls could delete a lock key. There is no event to wait for.
         tokio::time::sleep(LOCK_SHARED_KEPT_FOR * 3 / 2).await;
         until_contenders(node, &["job/1", "job/2", "job/3"]).await;
         locks.unlock(UnlockRequest { key }).await.unwrap();

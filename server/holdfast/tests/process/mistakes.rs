@@ -3,7 +3,7 @@
 //! The first tests play one known mistake each. The last one plays random sequences. [`site`] checks the same rules in
 //! all of them:
 //!
-//! - No clone or stranger interrupts a working quorum.
+//! - No copy of a node, and no node of another cluster, interrupts a working quorum.
 //! - No second cluster serves beside a quorum that can reach it.
 //! - With all right directories back, every node serves every acknowledged write of the real cluster.
 

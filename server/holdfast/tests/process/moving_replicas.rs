@@ -118,7 +118,7 @@ fn a_change_that_would_lose_the_quorum_waits_and_is_on_record() {
             cluster.node_mut(id).kill9();
         }
         orders.put("key", "2").await.unwrap();
-        // Two of the three voters that these settings require are down.
+        // Two of the three voters that the new home zone and replica count require are down.
         let near_b = settings("zone-b", SurvivalGoal::Node, 3);
         let altered = client.alter_keyspace(ORDERS, near_b, &["home", "replicas"]);
         altered.await.unwrap();

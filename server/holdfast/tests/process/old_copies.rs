@@ -39,7 +39,7 @@ fn put_back(real: &Path, aside: &Path) {
     fs::rename(aside, real).unwrap();
 }
 
-/// Returns the record of `peer` in the `peers.json` of `node`.
+/// Returns what `node` has recorded about `peer` in its `peers.json`.
 fn record_of(cluster: &Cluster, node: u64, peer: u64) -> serde_json::Value {
     cluster.node(node).read_json("peers.json")[peer.to_string()].take()
 }

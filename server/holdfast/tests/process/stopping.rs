@@ -65,8 +65,8 @@ mod slow {
                 revision = put.header.unwrap().revision;
                 history.acknowledge(&key, &key, revision);
             }
-            // A physical compaction returns after this node has scrubbed its store. The scrub writes after the last log
-            // entry.
+            // A physical compaction returns after this node has deleted the old versions. That writes to the store
+            // after the last log entry.
             let compaction = CompactionRequest {
                 revision,
                 physical: true,
@@ -79,7 +79,7 @@ mod slow {
             cluster.start_all_and_wait().await;
             cluster.verify(&history).await;
 
-            // A kill after a scrub loses no data.
+            // A kill after a physical compaction loses no data.
             let killed = followers[0];
             cluster.node_mut(killed).kill9();
             cluster.start_and_wait(killed).await;

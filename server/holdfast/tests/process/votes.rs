@@ -118,7 +118,7 @@ fn a_promotion_or_removal_that_has_not_moved_the_votes_fails_and_can_be_repeated
         let (first, second) = (cluster.node(1), cluster.node(id));
         assert_eq!(listed(first).await, [(1, false), (id, true)]);
 
-        // During a pause no replica moves, as if the keyspaces were large.
+        // While the autopilot is paused, no replica moves, as if the keyspaces were large.
         client.pause_autopilot(PATIENCE).await.unwrap();
         let promote = || brief(MemberPromoteRequest { id });
         let early = fails(etcd.member_promote(promote())).await;

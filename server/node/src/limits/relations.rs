@@ -35,7 +35,8 @@ const _: () = {
     // A request of the largest size can be forwarded.
     assert!(request <= PASSED_BYTES_MAX as u64);
 
-    // Merging begins before a batch has to wait for it. Between the two thresholds, merges get faster.
+    // The LSM tree starts merging its sorted runs before their number delays a write batch. Between the two thresholds,
+    // merges get faster.
     assert!((LSM_TABLES_MERGED_AT as usize) + 1 < LSM_RUNS_MAX);
     // The list of tables stores the number of runs in one byte.
     assert!(LSM_RUNS_MAX < LSM_DELAYED_RUNS_MAX && LSM_DELAYED_RUNS_MAX < LSM_RUNS_CEILING);
@@ -43,7 +44,7 @@ const _: () = {
     // A request does not time out while its batch is delayed and flushed.
     assert!(2 * LSM_BATCH_DELAY_MAX.as_millis() < REQUEST_TIMEOUT_DEFAULT.as_millis());
 
-    // The unaccounted memory of all running reads stays below the memory bound for reads.
+    // A small part of each response is exempt from the memory budget for reads. Together, these parts stay below it.
     assert!(READS_WORKING_MAX * READ_FREE_BYTES_MAX < READ_MEMORY_BYTES_MAX);
     assert!(READ_STEP_BYTES <= READ_MEMORY_BYTES_MAX);
     assert!(RESPONSE_SLICE_BYTES <= READ_FREE_BYTES_MAX);
@@ -94,7 +95,7 @@ const _: () = {
     assert!(LOG_LINE_BYTES_MAX <= LOG_QUEUE_OUTPUT_BYTES_MAX);
     assert!(LOG_SUMMARY_BYTES_MAX < LOG_LINE_BYTES_MAX);
 
-    // A held connection is released or closed well before its handshake times out.
+    // A connection that waits for the node to start serving is served or closed well before its handshake times out.
     assert!(2 * HELD_MAX.as_secs() <= HANDSHAKE_TIME_MAX.as_secs());
 
     // A stopping node has time to hand over, to drain and to close its files. Its supervisor waits longer than the
@@ -105,6 +106,6 @@ const _: () = {
     );
     assert!(STOP_MS_MAX < NODE_STOP_MS_MAX);
 
-    // The grace period for a peer's objection ends before the wait for its answer times out.
+    // A starting node waits briefly for peers to object to its data. That ends before the wait for answers times out.
     assert!(HELLO_GRACE.as_millis() < HELLO_WAIT_MAX.as_millis());
 };

@@ -152,7 +152,8 @@ impl Inner {
         join_all(urls.iter().map(|url| gossip.look_for_member_at(url))).await;
     }
 
-    /// Asks for the configured role until the cluster grants it. A refusal ends when the members change.
+    /// Asks for the configured role until the cluster grants it. Retries after a refusal too, because the members may
+    /// change.
     async fn record_own_role(&self) {
         let (context, mut logged) = (&self.context, String::new());
         let (me, Some(role)) = (context.config.node.id, configured_role(&context.config)) else {

@@ -83,7 +83,7 @@ impl Inner {
         self.finish_leaving(&left, &log, &surroundings.database)
             .await?;
         let mut starting = {
-            // Begin the starts under the lock, so that any later change sees these groups as starting.
+            // Begin the starts under the lock for changes of groups, so that a later stop or drop sees them.
             let mut owned = self.owned.lock().await;
             *owned = Some(super::lifecycle::Owned {
                 assigned,

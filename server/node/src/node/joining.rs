@@ -28,8 +28,8 @@ impl Inner {
         }
     }
 
-    /// Opens the storage, introduces the node to its peers, and runs the groups, which vote only once the gate is open.
-    /// A new founder meets the other founders before it creates any data.
+    /// Opens the storage, introduces the node to its peers, and runs the groups, which vote only after peers have
+    /// accepted the node's data. A new founder meets the other founders before it creates any data.
     async fn try_join(self: Arc<Self>) -> Result<(), RunError> {
         let is_founder = self.context.registry.members.cluster_id() == 0;
         if is_founder {
@@ -160,8 +160,8 @@ impl Inner {
             let answers = introduction.before_anything().await?;
             answers.map_err(|lost| self.objection(&lost))
         };
-        // The wait begins once all founders are reachable. A founder that a running cluster claims meanwhile does not
-        // answer the second time.
+        // Meet all founders, give an existing cluster time to contact them, and meet again. A founder that such a
+        // cluster claims as its member does not answer the second time.
         let meet_twice = async {
             meet().await?;
             tokio::time::sleep(limits::FOUNDERS_WAIT).await;
@@ -249,8 +249,8 @@ impl Inner {
         })
     }
 
-    /// Summarizes the current data of the running node. Uses the startup value from `found` for a group that cannot be
-    /// read.
+    /// Summarizes the current data of the running node. For a group that cannot be read, uses `found`, the summary from
+    /// the node's start.
     fn summary_now(&self, log: &Log, found: &DataSummary) -> DataSummary {
         // Read the dropped groups last, so that a group that is dropped meanwhile is not missing from both lists.
         let then = |id| found.reaches.iter().find(|(group, _)| *group == id);

@@ -37,7 +37,8 @@ impl Inner {
         }
     }
 
-    /// Opens the log and the state of each group, and begins a new session. Refuses a log that belongs to another node.
+    /// Opens the log and the state of each group, and durably records this start of the node. Refuses a log that
+    /// belongs to another node.
     pub(super) fn open(self: &Arc<Self>) -> Result<Opened, RunError> {
         let config = &self.context.config;
         let data = &self.context.data;

@@ -16,7 +16,7 @@ pub(super) struct Starts(Mutex<BTreeMap<GroupId, Arc<watch::Sender<Wanted>>>>);
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Wanted {
     Yes,
-    /// The group will be stopped as soon as it runs.
+    /// The starting group is no longer wanted. It will be stopped as soon as it runs.
     No,
 }
 

@@ -223,7 +223,7 @@ impl Inner {
             group.raft().leave_log();
         }
         steps.send_replace(Step::State);
-        // The closed store stays in `states`, because peers are still told the group's log position.
+        // The node keeps its handle of the closed store, because peers are still told the group's log position.
         let store = {
             let states = self.states.lock();
             let open = states.get(&id);

@@ -316,12 +316,13 @@ impl Group {
         }
     }
 
-    /// Sets the members that pass each leadership on. This affects only who leads, so nodes need not agree on it.
+    /// Sets the arbiters: voters that transfer the leadership away whenever they win it. This affects only who leads,
+    /// so nodes need not agree on it.
     pub fn set_arbiters(&self, arbiters: Vec<NodeId>) {
         *self.arbiters.write() = arbiters;
     }
 
-    /// Returns whether a member passes each leadership on.
+    /// Returns whether a member is an arbiter: a voter that transfers the leadership away whenever it wins it.
     pub fn is_arbiter(&self, node: NodeId) -> bool {
         self.arbiters.read().contains(&node)
     }

@@ -41,7 +41,7 @@ pub const KEYSPACE_COUNTED_EVERY: Duration = Duration::from_secs(1);
 /// From this round trip to a voter on, followers commit by themselves and read from the nearest quorum. Below it, the
 /// further messages would cost more time than they save.
 pub const DISTANT_ROUND_TRIP_MIN: Duration = Duration::from_millis(1);
-/// Longest wait of a notice of a sync for its connection. At the bound: it is dropped.
+/// Longest wait for a connection to tell a voter how far this node has synced its log. At the bound: it is dropped.
 pub const NOTICE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Longest wait of a read for the nearest quorum, plus two round trips. At the bound: it asks the leader.
 pub const QUORUM_READ_WAIT_MAX: Duration = Duration::from_millis(50);

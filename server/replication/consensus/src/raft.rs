@@ -171,7 +171,8 @@ pub struct RaftGroup {
     incoming_dir: PathBuf,
     /// The last installed snapshot. Locked while a snapshot is received, so that only one arrives at a time.
     receiving: Arc<tokio::sync::Mutex<Option<snapshot_receiver::Received>>>,
-    /// The applied index at the start of the group or of the last incoming snapshot. `None` without a spool file.
+    /// The applied index when the group started or last began to receive a snapshot. Once the group is past it, the
+    /// file of a partly received snapshot is obsolete. `None` after that cleanup.
     spooled_at: Arc<Mutex<Option<u64>>>,
     /// The snapshot that is being installed.
     installing: Arc<snapshot_receiver::Installing>,

@@ -396,7 +396,7 @@ fn note_trouble(world: &mut World) {
 
 #[test]
 fn the_bounds_of_the_detector_fit_together() {
-    // The scheduling delay that restarts the silence timers must be shorter than the tolerated silence.
+    // A detector that was itself delayed restarts its timeouts. That delay must be below a peer's tolerated silence.
     assert!(limits::OWN_DELAY_MIN < limits::SILENCE_SLACK);
     assert!(limits::LATENESS_COUNTED_MAX < limits::LATENESS_STOPPED_MIN);
     assert_eq!(Time::from_micros(5) + ms(1), Time::from_micros(1005));

@@ -21,12 +21,13 @@ pub(super) const IDENTITY: &str = "identity.json";
 pub(super) const PEERS: &str = "peers.json";
 /// The format of the data directory. Older formats are read, and the first start raises the number.
 ///
-/// - 2 added the id of the log and sessions.
-/// - 3 stores long keys as single records, and the store may hold a part of an unfinished deletion.
+/// - 2 added the id of the log, and the record of the node's starts (sessions).
+/// - 3 stores each key of 32 KiB or more as its own record, and the store may hold a part of an unfinished deletion.
 /// - 4 compresses the tables of the store.
-/// - 5 adds the roster.
+/// - 5 adds the roster, the record of the cluster's members.
 pub const FORMAT: u32 = 5;
-/// A directory keeps this format until its cluster enables a feature, so the previous program can still open it.
+/// The format of a directory that stores no record of the members (roster). A directory keeps this format until its
+/// cluster enables a feature, so the previous release can still open it.
 const FORMAT_WITHOUT_ROSTER: u32 = 4;
 
 /// Why a data directory cannot be used. The text says what to do.
@@ -192,8 +193,8 @@ pub struct Identity {
     /// The node's recent starts. Only starts that opened a log count.
     #[serde(default)]
     pub sessions: Sessions,
-    /// The last known sessions of the other members when this node got its id. Each is used until this node meets that
-    /// member.
+    /// The last known session (process start) of each other member when this node got its id. Each is used until this
+    /// node meets that member.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub inherited_sessions: BTreeMap<NodeId, Session>,
     /// The configured member ids when the node began to participate. Empty in directories of older versions.
@@ -228,7 +229,7 @@ impl Identity {
         }
     }
 
-    /// Creates the identity of a node that a cluster has admitted. Returns `None` if the roster lacks the node.
+    /// Creates the identity of a node that a cluster has admitted. Returns `None` if it is not a listed member.
     pub fn admitted(
         cluster_name: &str,
         founding_id: u64,
@@ -253,7 +254,7 @@ impl Identity {
         }
     }
 
-    /// Returns the format version of the data directory, which depends on whether it stores a roster.
+    /// Returns the format version of the data directory, which depends on whether it stores the cluster's members.
     pub fn format(&self) -> u32 {
         if self.roster.is_some() {
             FORMAT

@@ -238,7 +238,7 @@ impl DataDir {
     /// Stores the roster (the record of the cluster's members) for the next start. Blocks on I/O.
     pub fn set_roster(&self, roster: &Roster) -> Result<(), IdentityError> {
         let _changing = self.changing.lock();
-        // Do not recreate a deleted `identity.json`, because that would hide the loss from `lost_file`.
+        // Do not recreate a deleted `identity.json`, because the check for deleted files would then miss it.
         if !Self::has_identity(&self.path) {
             return Ok(());
         }
@@ -310,14 +310,14 @@ impl DataDir {
             took_part: false,
             log_id: None,
             begins_anew: true,
-            // Keep the sessions, because peers may have recorded one of them.
+            // Keep the list of the node's starts (sessions), because peers may have recorded one of them.
             ..self.identity()
         })?;
         self.remove_abandoned_founding()
     }
 
-    /// Removes the log and the state of an abandoned founding, whose first entries name other members. After a crash,
-    /// the next `open` finishes the removal.
+    /// Removes the log and the state of an abandoned attempt to found a cluster, whose first log entries name other
+    /// members. After a crash, the next `open` finishes the removal.
     fn remove_abandoned_founding(&self) -> Result<(), IdentityError> {
         for left in FOUNDING_FILES {
             let left = self.path.join(left);

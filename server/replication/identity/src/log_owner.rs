@@ -18,7 +18,7 @@ use super::{
 
 pub(super) const OWNER: &str = "owner.json";
 
-/// The contents of `owner.json`: the node that writes this log, and the session in which it last did.
+/// The contents of `owner.json`: the node that writes this log, and the process start in which it last did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LogOwner {
     node_id: NodeId,
@@ -54,8 +54,8 @@ impl LogOwner {
         (self.node_id, self.incarnation) == (identity.node_id, identity.incarnation)
     }
 
-    /// Returns whether the log was last used in the identity's latest session, or in the start that directly followed
-    /// it.
+    /// Returns whether the log was last used in the latest process start that the identity records, or in the start
+    /// that directly followed it.
     fn is_of_the_last_session(&self, identity: &Identity) -> bool {
         let last = identity.sessions.current();
         Some(self.session) == last || self.predecessor == last

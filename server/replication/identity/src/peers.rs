@@ -30,7 +30,7 @@ pub(super) struct Record {
     /// The last session (process start) in which the peer introduced itself.
     #[serde(default)]
     asked: Option<Session>,
-    /// The log positions that the peer had acknowledged before the session `asked`.
+    /// The log positions that the peer had acknowledged before the process start in which it last introduced itself.
     #[serde(default)]
     promised_before: Vec<Promised>,
     /// The log positions that the peer had acknowledged when the record was last written.
@@ -184,7 +184,7 @@ impl DataSummary {
 }
 
 impl DataDir {
-    /// Records the incarnation that a peer reports, if none is recorded yet. Returns the recorded incarnation.
+    /// Records the data directory id (incarnation) that a peer reports, if none is recorded. Returns the recorded id.
     ///
     /// A new incarnation replaces the record only while this node has not participated. Until then, no cluster exists
     /// in which the peer could have voted.
@@ -210,8 +210,8 @@ impl DataDir {
         })
     }
 
-    /// Returns a member's incarnation from the roster. It exposes a wiped peer even if this node has never met that
-    /// peer.
+    /// Returns the data directory id (incarnation) that the cluster has registered for a member. It exposes a wiped
+    /// peer even if this node has never met that peer.
     fn registered_incarnation(&self, peer: NodeId) -> Option<u64> {
         let identity = self.identity.lock();
         let member = identity.roster.as_ref()?.member(peer)?;
@@ -269,7 +269,7 @@ impl DataDir {
         })
     }
 
-    /// Returns the recorded incarnation of a peer.
+    /// Returns the recorded id of a peer's data directory (its incarnation).
     pub fn known_peer(&self, peer: NodeId) -> Option<u64> {
         self.peers
             .lock()
@@ -277,13 +277,13 @@ impl DataDir {
             .map(|record| record.incarnation)
     }
 
-    /// Returns the incarnation that a peer must have, from this node's record or else from the roster.
+    /// Returns the id that a peer's data directory must have, from this node's record or else from the member list.
     pub fn expected_incarnation(&self, peer: NodeId) -> Option<u64> {
         self.known_peer(peer)
             .or_else(|| self.registered_incarnation(peer))
     }
 
-    /// Returns the last known session of each member, including this node.
+    /// Returns the last known session (process start) of each member, including this node.
     pub fn last_sessions(&self) -> BTreeMap<NodeId, Session> {
         let identity = self.identity();
         let mut sessions = identity.inherited_sessions;

@@ -63,7 +63,7 @@ impl Sessions {
         })
     }
 
-    /// Returns a copy of the chain with one more session.
+    /// Returns a copy of this list of the node's starts, with one more start.
     #[must_use]
     pub fn next(&self, nonce: u64) -> Self {
         let mut nonces = self.nonces.clone();
@@ -77,8 +77,8 @@ impl Sessions {
         }
     }
 
-    /// Returns whether this chain may contain the session `met`. A session that is older than all stored nonces is
-    /// accepted.
+    /// Returns whether the node's history of starts may contain `met`, a start that a peer has recorded. A start that
+    /// is older than all stored ones is accepted.
     pub fn follows(&self, met: Session) -> bool {
         let Some(ago) = self.number.checked_sub(met.number) else {
             return false;

@@ -41,7 +41,7 @@ pub fn replace_identity(dir: &Path, mut next: Identity) -> Result<(), IdentityEr
     next.write(dir)
 }
 
-/// Moves the files of the former identity to `set-aside/`, and clears the mark in the new identity.
+/// Moves the files of the former identity to `set-aside/`, and clears the new identity's flag for this move.
 pub(super) fn finish(dir: &Path, identity: &mut Identity) -> Result<(), IdentityError> {
     move_files(dir).map_err(|source| failed(dir, source))?;
     // Removing `set-aside/` succeeds only if it is empty, which means that the node had no former files.

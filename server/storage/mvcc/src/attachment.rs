@@ -109,8 +109,9 @@ pub fn lease_keys<R: Reader>(
     Ok(keys)
 }
 
-/// Up to this many ranges, [`lease_is_within`] scans each gap between them. With more, it skips the gaps that it has
-/// found empty, but each scan may then pass the deletion markers of keys within a range.
+/// A threshold for the check that all keys of a lease lie within given key ranges ([`lease_is_within`]). Up to this
+/// many ranges, it scans each gap between them. With more, it skips the gaps that it has found empty, but each scan may
+/// then pass the deletion markers of keys within a range.
 const RANGES_FEW: usize = 8;
 
 /// Returns whether all keys of a lease at `revisions.current` are within `ranges`. The ranges are sorted, and neither
@@ -124,7 +125,7 @@ pub fn lease_is_within<R: Reader>(
     lease: i64,
     ranges: &[(Bytes, Option<Bytes>)],
 ) -> Result<bool, StateError<R::Error>> {
-    // The gap that is checked next starts at `from`, and ends at the first range of `ahead`.
+    // Check the gaps between the ranges in order. `from` starts the next gap, and `ahead` holds the ranges after it.
     let (mut from, mut ahead) = (Some(&[][..]), ranges);
     while let Some(gap_start) = from {
         let gap_end = ahead.first().map(|(start, _)| &start[..]);

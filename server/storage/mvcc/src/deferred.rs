@@ -19,7 +19,8 @@ use crate::{
     record,
 };
 
-/// Records of a command that must be written before its [`crate::Applied::writes`].
+/// The range deletions and lease revocations of a command, whose records are produced in steps to bound memory. They
+/// must be written before the command's [`crate::Applied::writes`].
 #[derive(Debug, Default)]
 pub struct Deferred(pub(crate) VecDeque<Deletion>);
 

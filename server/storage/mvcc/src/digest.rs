@@ -34,8 +34,8 @@ pub struct Point {
     pub index: u64,
     /// The current and the compact revision at that log index.
     pub revisions: Revisions,
-    /// The latest revision of the replica that is hashed. Attachments are checked at this revision, because a snapshot
-    /// omits those that are no longer in use.
+    /// The latest revision of the replica that is hashed. Entries of the lease-to-key index are checked at this
+    /// revision, because a snapshot omits those that are no longer in use.
     pub published: i64,
 }
 
@@ -137,7 +137,7 @@ pub fn dump<R: Reader>(
 }
 
 /// Skips the part of the revision index after `revision`. The index of a busy keyspace can grow faster than it is
-/// hashed, and a pass over the state must end.
+/// hashed, and hashing the whole state must end.
 pub fn skip_history_after(position: Bytes, revision: i64) -> Bytes {
     let is_later = position.first() == Some(&key::INDEX) && position >= index_entry_after(revision);
     if is_later {

@@ -39,7 +39,8 @@ pub const TXN_LEVELS_MAX: usize = 32;
 
 /// The state of one command while it runs.
 ///
-/// - `changes` counts the versions in `deferred` and `writes`. A version's position among them is its sub-revision.
+/// - `changes` counts the key versions produced so far, including those of deletions that are written later in steps. A
+///   version's position among them is its sub-revision.
 /// - In a transaction, `pending` holds the latest state of each written key, for later operations to read. A single
 ///   operation does not need it.
 pub(crate) struct Execution<'a, R> {

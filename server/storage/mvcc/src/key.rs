@@ -88,7 +88,7 @@ pub(crate) fn version(mut prefix: BytesMut, revision: Revision) -> Bytes {
     prefix.freeze()
 }
 
-/// Writes the record key of a version into `buffer`, and splits it off.
+/// Returns the record key of a version, built in the memory of `buffer` to save an allocation.
 pub(crate) fn version_in(buffer: &mut BytesMut, user_key: &[u8], revision: Revision) -> Bytes {
     buffer.put_u8(VERSIONS);
     escape_into(buffer, user_key);
@@ -191,7 +191,7 @@ fn read_revision(bytes: &[u8]) -> Revision {
     }
 }
 
-/// Writes the key of a revision index entry into `buffer`, and splits it off.
+/// Returns the key of a revision index entry, built in the memory of `buffer` to save an allocation.
 pub(crate) fn index_in(buffer: &mut BytesMut, revision: Revision) -> Bytes {
     buffer.put_u8(INDEX);
     buffer.put_i64(revision.main);
@@ -199,7 +199,7 @@ pub(crate) fn index_in(buffer: &mut BytesMut, revision: Revision) -> Bytes {
     buffer.split().freeze()
 }
 
-/// Returns the total length of the version key and the index key for one write. Zero bytes in the user key need more.
+/// Returns the total length of the version key and the index key for one write. It omits the escaping of zero bytes.
 pub(crate) fn write_bytes(user_key: &[u8]) -> usize {
     1 + user_key.len() + 2 + REVISION_BYTES + 1 + REVISION_BYTES
 }

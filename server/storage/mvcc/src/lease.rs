@@ -32,8 +32,8 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// The `granted_at` of a restored lease that cannot be renewed. The failed keep-alive tells its holder that the
-    /// keyspace was restored.
+    /// The special grant index (`granted_at`) that marks a restored lease as not renewable. The failed keep-alive tells
+    /// its holder that the keyspace was restored.
     pub const NOT_RENEWABLE: u64 = u64::MAX;
 
     pub(crate) fn write(self, id: i64) -> Write {

@@ -158,8 +158,8 @@ pub(crate) fn walk<R: Reader>(
             }
         }
         if pending.is_some_and(|pending| pending.get(prefix).is_some()) {
-            // The transaction has deleted or rewritten the key. A new version comes from `overlay` in the next
-            // iteration.
+            // The transaction has deleted or rewritten the key. If it wrote a new version, the next iteration reports
+            // that one.
             return Ok(ControlFlow::Continue(()));
         }
         each(Live::Stored {

@@ -9,9 +9,10 @@ use bytes::Bytes;
 
 use crate::{key::Span, record::Version};
 
-/// Changes that are not in the store yet. Keys are identified by their version prefix.
+/// The changes of a running transaction, which are not in the store yet. A key is identified by its record key without
+/// the revision.
 ///
-/// - An entry of `keys` is newer than a deleted span that covers it.
+/// - A change of a single key is newer than a deleted span that covers it.
 /// - Deleted spans do not overlap.
 #[derive(Debug, Default)]
 pub(crate) struct Pending {

@@ -139,7 +139,7 @@ pub(crate) fn decode(
     }))
 }
 
-/// Encodes an entry of the revision index into `buffer`, and splits it off.
+/// Encodes an entry of the revision index, in the memory of `buffer` to save an allocation.
 pub(crate) fn index_entry_in(
     buffer: &mut BytesMut,
     revision: Revision,

@@ -117,7 +117,7 @@ pub(crate) struct RetryTable {
 
 /// The retry table's state for one client.
 ///
-/// - The request `seq_highest` is always in its slot, because only a higher seq can replace it.
+/// - The answer with the highest sequence number is always stored, because only a higher number can replace it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Client {
     last_index: u64,

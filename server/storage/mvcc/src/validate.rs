@@ -214,7 +214,7 @@ fn written(ops: &[RequestOp]) -> Result<Written, Invalid> {
 
 /// A set of keys made of half-open intervals.
 ///
-/// - Intervals do not overlap: start → end.
+/// - The map holds the end of each interval under its start. Intervals do not overlap.
 #[derive(Default)]
 struct Intervals(BTreeMap<Bytes, Bytes>);
 

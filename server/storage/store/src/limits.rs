@@ -73,7 +73,8 @@ pub const LSM_OPEN_TABLES_MAX: usize = 48;
 /// Smallest value that a read shares with its block in lsm-tree's cache. A smaller value is copied, so that it does
 /// not keep the whole block in memory.
 pub const LSM_SHARED_VALUE_BYTES_MIN: usize = 4 * KIB as usize;
-/// Records that are counted to estimate a range's share of a table. At the bound: the rest is divided equally.
+/// Records that are counted to estimate a group's share of an LSM table that holds several groups. At the bound: the
+/// groups with more records get equal shares.
 pub const SIZE_COUNTED_RECORDS_MAX: usize = 500;
 /// Approximate number of keys that are sampled to estimate which keys use the space of a range.
 pub const SIZE_SAMPLES: u64 = 8192;
@@ -84,16 +85,17 @@ pub const SAMPLE_KEY_BYTES_MAX: usize = 512;
 
 /// The most sorted runs in level 0 of an LSM tree. Every read checks each run. At the bound: a batch is delayed.
 pub const LSM_RUNS_MAX: usize = 12;
-/// Delay of a batch for each unmerged run from [`LSM_RUNS_MAX`] on.
+/// Delay of a write batch for each sorted run in level 0 of an LSM tree, from [`LSM_RUNS_MAX`] runs on.
 pub const LSM_BATCH_DELAY_STEP: Duration = Duration::from_millis(250);
-/// Longest delay of a batch. Writes wait for it, so it is well below their timeout.
+/// Longest delay of a write batch while LSM merges are behind. Writes wait for it, so it is well below their timeout.
 pub const LSM_BATCH_DELAY_MAX: Duration = Duration::from_secs(3);
-/// Unmerged runs that may accumulate although batches are delayed. At the bound: a batch waits until a merge ends.
+/// The most sorted runs in level 0 while write batches are only delayed. At the bound: a batch waits until a merge
+/// ends.
 pub const LSM_DELAYED_RUNS_MAX: usize = 36;
-/// Unmerged runs while no merge fits on the disk. At the bound: a batch fails as on a full disk.
+/// The most sorted runs in level 0 while no merge fits on the disk. At the bound: a batch fails as on a full disk.
 pub const LSM_RUNS_CEILING: usize = 128;
-/// Number of unmerged runs that triggers a merge into the next level. A lower value costs more merging, and a higher
-/// value slows reads.
+/// Number of sorted runs in level 0 that triggers a merge into the next level. A lower value costs more merging, and a
+/// higher value slows reads.
 pub const LSM_TABLES_MERGED_AT: u8 = 8;
 /// Size of a level of an LSM tree, as a multiple of the level above it.
 pub const LSM_LEVEL_RATIO: u64 = 10;
@@ -114,8 +116,8 @@ pub const LSM_MERGE_RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// Records that a merge processes between two pauses. They take a few milliseconds.
 pub const LSM_MERGE_RECORDS_BETWEEN_PAUSES: usize = 4096;
-/// Longest pause of a merge, as a multiple of the time that it has worked. It applies while batches arrive and no other
-/// runs wait. Pauses get shorter as runs accumulate, and stop before a batch would be delayed.
+/// Longest pause of a merge, as a multiple of the time that it has worked. It applies while write batches arrive and
+/// level 0 has no backlog. Pauses get shorter as runs accumulate in level 0, and stop before a batch would be delayed.
 pub const LSM_MERGE_PAUSE_FACTOR_MAX: f64 = 4.0;
 /// A merge pauses only within this time after the last batch. Later there are no writes that it could delay.
 pub const LSM_MERGE_PAUSE_WINDOW: Duration = Duration::from_secs(10);
@@ -129,9 +131,9 @@ pub const LSM_MERGING_NICENESS: i32 = 5;
 pub const LSM_RECORDS_PER_TOMBSTONE_MAX: u64 = 5;
 /// Number of tombstones that justifies a cleanup merge, even if they are a small share of the records that it reads.
 pub const LSM_CLEANUP_TOMBSTONES_MIN: u64 = 4096;
-/// Bytes that cleanup merges write in a burst. At the bound: they wait.
+/// Bytes that merges which only remove tombstones may write in a burst. At the bound: they wait.
 pub const LSM_CLEANUP_BURST_BYTES: u64 = GIB;
-/// Bytes that cleanup merges write each second on average.
+/// Bytes that merges which only remove tombstones may write each second on average.
 pub const LSM_CLEANUP_BYTES_PER_SECOND: u64 = MIB;
 /// Below this much free space, a single tombstone justifies a cleanup merge. The threshold is at most half of the disk.
 pub const LSM_LOW_SPACE_BYTES: u64 = GIB;

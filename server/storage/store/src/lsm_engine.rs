@@ -170,8 +170,8 @@ impl LsmEngine {
         Ok(found.map(to_bytes))
     }
 
-    /// Scans the raw records of `[start, end)`, without decoding long keys. A run is skipped if `may_hold` is false for
-    /// all its tables in the range.
+    /// Scans the records of `[start, end)` as stored: keys of 32 KiB or more stay in their encoded form. A sorted run
+    /// is skipped if the caller's filter `may_hold` rejects all its tables in the range.
     fn scan_short(
         &self,
         levels: &Levels,
@@ -210,7 +210,7 @@ impl Engine for LsmEngine {
     }
 
     fn scan_stem<'a>(&'a self, stem: &[u8], start: &[u8], end: &[u8]) -> Scan<'a> {
-        // A long key is stored in an encoded form, which the Bloom filters of key prefixes (stems) do not cover.
+        // A key of 32 KiB or more is stored encoded, so the Bloom filters of key prefixes (stems) do not cover it.
         if stem.len() + holdfast_mvcc::REVISION_BYTES >= long_keys::HEAD_BYTES {
             return self.scan(start, end);
         }

@@ -85,7 +85,7 @@ impl OpenEngine for Sled {
 /// One open sled database.
 ///
 /// - At most one applied batch is not durable in sled. The redo file holds that batch.
-/// - `done` in the database is the number of the last batch whose records were all inserted.
+/// - The database stores a counter `done`: the number of the last batch whose records were all inserted.
 pub(crate) struct SledEngine {
     dir: PathBuf,
     db: sled::Db,

@@ -254,7 +254,7 @@ impl StateStore {
         self.group.mark_applied(index, record)
     }
 
-    /// Returns the record of the last [`Self::mark_applied`], or `None` if nothing was ever applied.
+    /// Returns the caller's metadata from the last [`Self::mark_applied`], or `None` if nothing was ever applied.
     pub fn applied_record(&self) -> Option<Bytes> {
         let writer = self.group.writer.lock();
         writer.mark.as_ref().map(|mark| mark.record.clone())

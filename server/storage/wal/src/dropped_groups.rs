@@ -1,6 +1,7 @@
 //! The ids of dropped groups, which the log keeps for its whole life.
 //!
-//! An id must never be reused. Peers that hold acknowledgements of the old group could confuse the new group with it.
+//! An id must never be reused. Peers may still hold acknowledgements from the dropped group, and would apply them to a
+//! new group with the same id.
 //!
 //! Ids are assigned in ascending order, so dropped ids are mostly adjacent and a few ranges hold them all. The number
 //! of ranges is at most one more than the number of ids between them that are not dropped.

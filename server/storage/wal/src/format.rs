@@ -97,7 +97,7 @@ pub(super) fn segment_header(
 /// Encodes the records of one batch in a reusable buffer.
 ///
 /// - The first `BATCH_HEADER_BYTES` of the buffer are the header, filled in by [`BatchBuffer::seal`].
-/// - `place` and `offset` do not change while the batch holds records: checksums depend on them.
+/// - The batch's segment and offset do not change while the batch holds records: checksums depend on them.
 #[derive(Debug)]
 pub(super) struct BatchBuffer {
     bytes: Vec<u8>,

@@ -154,8 +154,8 @@ impl GroupLog {
         .await
     }
 
-    /// Waits until all accepted changes are on disk. A caller that opens the group again treats what it finds as
-    /// durable.
+    /// Waits until all accepted changes are on disk. This is needed before the group is opened again, because its next
+    /// user treats all that it finds as durable.
     pub async fn settle(&self) -> io::Result<()> {
         let (tx, settled) = oneshot::channel();
         // Ignore a send error: the caller may have stopped waiting.

@@ -386,7 +386,7 @@ impl GroupView {
         self.live(index).is_some_and(|at| self.slots[at] == slot)
     }
 
-    /// Evicts from the cache the entries of the append `ticket` and of earlier appends. They must all be written.
+    /// Evicts from the cache the entries of all append calls up to the one numbered `ticket`. They must all be written.
     /// Returns the bytes freed.
     pub fn evict(&mut self, ticket: u64) -> u64 {
         let mut freed = 0;

@@ -13,7 +13,8 @@ const MIB: u64 = 1024 * KIB;
 pub const LOG_SEGMENT_BYTES_DEFAULT: u64 = 16 * MIB;
 /// Files of purged segments that are kept for reuse. Further files are deleted.
 pub const LOG_FREE_SEGMENTS_MAX: usize = 4;
-/// Bytes of entries that one command relocates, unless one entry is larger. At the bound: a new command starts.
+/// Bytes of entries that one command copies to the end of the log to free an old segment, unless one entry is larger.
+/// At the bound: a new command starts.
 pub const LOG_MOVE_BYTES_MAX: u64 = MIB;
 
 // ---- writing ------------------------------------------------------------------------------------

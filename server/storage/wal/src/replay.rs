@@ -17,7 +17,7 @@ use super::written_state::{ReferenceCounts, WrittenState};
 #[derive(Default)]
 pub(super) struct Replay {
     pub views: BTreeMap<u64, GroupView>,
-    /// Groups that were dropped. None of them has a view.
+    /// Groups that were dropped. Recovery keeps no state for them.
     pub dropped: DroppedGroups,
     /// The segment whose records were replayed last.
     segment: Option<u64>,
@@ -169,7 +169,7 @@ pub(super) fn unexpected(expected: &str, record: &Record) -> Invalid {
     }
 }
 
-/// Builds the writer's state of a group from the replayed view. Fails if an entry is in no segment.
+/// Builds the writer's state of a group from the state that recovery has replayed. Fails if an entry is in no segment.
 pub(super) fn retrack(
     missing: &Path,
     id: u64,

@@ -46,7 +46,8 @@ struct Run {
 
 /// The state of one group after the last record that the writer has encoded.
 ///
-/// - `runs` cover the live entries without a gap; each holds at least one, and counts as one reference to its segment.
+/// - A run is a series of consecutive entries in one segment. `runs` cover the live entries without a gap. Each holds
+///   at least one, and counts as one reference to its segment.
 /// - `last` is the last live entry; it is `None` exactly when there are no runs.
 #[derive(Debug, Default)]
 pub(super) struct WrittenState {

@@ -20,9 +20,10 @@ pub async fn give_to_new(client: &Client, user: &str, keyspace: &str) -> Result<
     Err(error)
 }
 
-/// Warns if the user has a default keyspace that its requests would not reach.
+/// Warns if the user has a default keyspace that cannot work: the keyspace does not exist, authentication is off, or
+/// none of the user's roles has a permission in it.
 pub async fn warn_if_unusable(client: &Client, user: &str) {
-    // The change has been made, so a failure to check it is no failure of the command.
+    // The command has already changed the user, so it succeeds even if this check fails.
     let _ = check(client, user).await;
 }
 

@@ -60,7 +60,8 @@ impl Mirror<'_> {
             .filter(|_| page.more)
             .map(|kv| successor(&kv.key));
 
-        // `change` also renews the copied leases, so the destination's keys cannot expire after they were compared.
+        // Building the writes also renews the copied leases, so the destination's keys cannot expire after they were
+        // compared.
         let mut wanted = BTreeMap::new();
         for kv in page.kvs {
             if let Some(Change {

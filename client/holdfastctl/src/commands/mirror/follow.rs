@@ -120,7 +120,8 @@ impl Mirror<'_> {
         Ok(())
     }
 
-    /// Stores the position if it has advanced without a write. Otherwise the source could compact the stored revision.
+    /// Saves the source revision that the mirror has reached in the destination, even if no mirrored key has changed.
+    /// Otherwise the source could compact the saved revision, and the mirror could not resume from it.
     async fn store_position(&mut self) -> Result<(), Failure> {
         if self.destination.stored_revision() == Some(self.revision) {
             return Ok(());

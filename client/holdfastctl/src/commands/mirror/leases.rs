@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::ValueEnum;
 use holdfast_client::{Client, ErrorKind, LeaseKeeper, Result};
 
-/// The time to live, in seconds, for the copy of a lease that has ended. Later events delete or rewrite its keys.
+/// The time to live, in seconds, of a lease that the mirror creates in the destination although it has already ended in
+/// the source. Later events delete or rewrite its keys.
 const ENDED_LEASE_TTL: i64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -21,8 +21,8 @@ pub(super) enum RaiseMode {
 }
 
 impl Mirror<'_> {
-    /// Raises the destination's revision, unless a watch from `latest_revision + 1` already gets the compaction error
-    /// there.
+    /// Raises the destination's revision above the source's. Does nothing if a watch that resumes after the source's
+    /// latest revision already gets the compaction error in the destination.
     pub(super) async fn raise_revision(&mut self) -> Result<(), Failure> {
         let (mode, resumed_at) = (self.args.raise_revision, self.latest_revision + 1);
         // A source at revision 1 was never written, so no client has a revision to resume from.

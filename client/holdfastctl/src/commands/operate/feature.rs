@@ -162,7 +162,8 @@ async fn enable(client: &Client, features: &Features, name: &str) -> Result<(), 
         )));
     }
     match client.enable_feature(name).await {
-        // The request reached an older node that does not support it, so build the explanation here.
+        // The request reached an older node that does not support it, so the client must explain which nodes lack the
+        // feature.
         Err(error) if is_unsupported(&error) => {
             let obstacles = features.obstacles(name).join(", ");
             let why = format!("the feature {name} cannot be enabled yet: {obstacles}");

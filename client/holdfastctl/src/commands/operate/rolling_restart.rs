@@ -235,7 +235,7 @@ impl Restart<'_> {
             Some(_) => "the cluster is worse than before; no further node was touched",
         };
         let title = "checking the cluster".to_owned();
-        // The settle time may start only at the end of the grace period, so the timeout includes both.
+        // A problem may last for `--grace` before the healthy time of `--settle` starts, so the timeout includes both.
         let waiter = Waiter::new(title, self.args.grace + 2 * settle);
         let mut waiter = waiter.on_timeout(Code::AtRisk, advice);
         let mut healthy_since = None;
@@ -336,8 +336,8 @@ impl Restart<'_> {
                 }
             };
             let node = current(&cluster, &step.node).unwrap_or(&step.node);
-            // The old process has an uptime of at least `before` plus the elapsed time. A new process has less than the
-            // elapsed time. The threshold lies between the two.
+            // The old process has an uptime of at least its uptime before the restart command, plus the time since
+            // then. A new process has less than the time since then. The threshold lies between the two.
             let threshold = begun.elapsed() + before / 2;
             let pending = match self.uptime(node).await {
                 Err(reason) => reason.into(),

@@ -56,8 +56,8 @@ impl From<String> for Pending {
 pub struct Replicas {
     /// The verb for the progress line, such as "moved".
     pub action: &'static str,
-    /// The number of replicas that are known to be done. The meter also counts replicas that have disappeared from
-    /// `left`.
+    /// The number of replicas that are known to be done. The progress bar also counts replicas that an earlier poll
+    /// listed as unfinished, and this one does not.
     pub done: usize,
     /// The unfinished replicas by keyspace, each with its lag in log entries, if known.
     pub left: BTreeMap<String, Option<u64>>,
@@ -67,7 +67,7 @@ pub struct Replicas {
 #[derive(Default)]
 struct Meter {
     total: usize,
-    /// The largest lag that was seen in each keyspace. A copy's progress is measured against it.
+    /// The largest lag that was seen in each keyspace. A replica's progress is its current lag relative to this.
     peak_lags: BTreeMap<String, u64>,
     /// The time of the first sample, and the fraction that was done then.
     first: Option<(Instant, f64)>,

@@ -322,7 +322,8 @@ async fn import(client: &Client, accounts: &BackupAccounts) -> Result<(), Failur
         if !keyspace.is_empty()
             && client.user_default_keyspace(name).await?.as_ref() != Some(keyspace)
         {
-            // A user without roles is new, or is left from an interrupted import. So none of its clients is moved.
+            // A user without roles is new, or is left from an interrupted import. So setting its default keyspace moves
+            // no working client to another keyspace.
             if client.user_get(name).await?.is_empty() {
                 client
                     .user_set_default_keyspace(name, Some(keyspace))

@@ -34,8 +34,9 @@ pub struct Search<'a> {
     /// The backups from which the destination's keyspaces were restored. Empty unless the command may continue an
     /// earlier restore that has not imported all users.
     pub origins: &'a [String],
-    /// Whether the destination has authentication on and its own users. If so, its own catalog stays a candidate beside
-    /// those of `origins`, and the user must choose with `--history`.
+    /// Whether the destination has authentication on and its own users. If so, its own catalog (users and keyspace
+    /// settings) stays a candidate beside those of the clusters that it was restored from, and the user must choose
+    /// with `--history`.
     pub is_living: bool,
     /// The point in time to restore, in milliseconds since 1970.
     pub time_ms: u64,
@@ -121,8 +122,8 @@ impl Search<'_> {
         if let Some(cluster) = self.history.map(cluster_of).or(other) {
             all.retain(|it| it == cluster);
         } else if all.iter().any(|it| is_origin(it)) {
-            // An earlier restore loaded the keys, so they now have backups of this cluster too. It may have skipped the
-            // users.
+            // An earlier restore loaded the keys, so this cluster now has its own backups of them. That restore may
+            // have skipped the users, so prefer the catalog of the cluster that the keys came from.
             all.retain(|it| is_origin(it) || self.is_living && !is_other(it));
         } else if !self.restored.is_empty() {
             all.retain(|it| !is_other(it));
@@ -141,7 +142,8 @@ fn is_unused(catalog: &Catalog) -> bool {
     catalog.accounts == Default::default() && keyspaces.all(|(name, it)| is_initial(name, it))
 }
 
-/// Restores the keyspaces with the settings of the catalog, and then its users. `checked` has one entry for each plan.
+/// Restores the keyspaces with the settings that the backup's catalog records, and then the users in that catalog.
+/// `checked` has the summary of the verified backup for each entry of `plans`.
 pub async fn restore(
     client: &Client,
     found: Option<Found>,

@@ -69,7 +69,7 @@ impl Bench {
 
 #[test]
 fn records_are_undone_from_the_last_over_the_end_of_the_ring() {
-    // abcdef → aBCdef → aBXYZfghi → aBX
+    // Two writes and a truncation changed the file: abcdef → aBCdef → aBXYZfghi → aBX
     let mut bench = Bench::new(b"aBX", 2 * RING_BYTES - 60);
     bench.record(KIND_WRITE, 1, b"bc", 6, 2);
     bench.record(KIND_WRITE, 2, b"Cdef", 6, 7);

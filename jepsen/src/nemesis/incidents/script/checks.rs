@@ -150,7 +150,7 @@ fn longest_silence(
     keyspaces: &[KeyspaceId],
     nodes: &[NodeId],
 ) -> (Duration, String) {
-    // Node 0 stands for the writes through all nodes.
+    // The entry with node id 0 holds a keyspace's successful writes through any node.
     let mut answers: BTreeMap<(KeyspaceId, NodeId), BTreeSet<Duration>> = keyspaces
         .iter()
         .map(|id| ((*id, 0), BTreeSet::new()))

@@ -19,9 +19,9 @@ const BASE64_STEP_BYTES: usize = 3 * 1024;
 
 /// The state of the conversion of one message.
 pub(super) struct Fields {
-    /// The messages that are open, the outermost first.
+    /// The nested messages whose conversion has begun but not ended, the outermost first.
     levels: Vec<Level>,
-    /// The rest of the field of bytes that is open.
+    /// The number of bytes that remain to be encoded in the current `bytes` field.
     binary_left: usize,
 }
 

@@ -46,7 +46,8 @@ pub(super) async fn open(
     }
 }
 
-/// A connection for the port's server, or `None` if it needs no more. An error is a message for the log.
+/// The result of routing a new connection: the connection if it is for the port's server, or `None` if it was handed
+/// elsewhere or has ended. An error is a message for the log.
 type Sorted = Result<Option<Revocable<Stream>>, String>;
 
 struct Opening<'a> {
@@ -87,10 +88,11 @@ impl Opening<'_> {
         let session = stream.get_ref().1;
         let mut certificate = Certificate::of_peer(session);
         if session.alpn_protocol() == Some(PEER_URL_PROTOCOL) {
-            // This handshake has used the CAs of the peer port, so the connection must not reach the server.
+            // A new node asks for the peer URL. Only the peer port's CAs verified it, so it must not reach the client
+            // API.
             let peer_port = peer_port.ok_or("it asks for the peer URL")?;
             peer_port.tls.check_peer(&certificate.ok_or(DAMAGED)?)?;
-            // If the answer is lost, the node asks again.
+            // Ignore write errors: if the peer URL does not arrive, the joining node asks again.
             let _ = stream.write_all(peer_port.url.as_bytes()).await;
             let _ = stream.shutdown().await;
             return Ok(None);

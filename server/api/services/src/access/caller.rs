@@ -78,7 +78,7 @@ pub(crate) struct Caller {
     /// callers.
     pub unverified: Option<Refusal>,
     pub excuses: Arc<Excuses>,
-    /// The keyspace that the gate chose, if the request named none.
+    /// The default keyspace that the access check chose, if the request named none.
     pub implied_keyspace: Option<Cow<'static, str>>,
 }
 

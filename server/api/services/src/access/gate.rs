@@ -257,7 +257,8 @@ impl Access {
         claim.of_user
     }
 
-    /// Checks the permission for a method. Returns the claim according to the policy that has decided.
+    /// Checks the permission for a method. Returns the caller and its keyspace, according to the version of the auth
+    /// policy that allowed the call.
     async fn admit<'a>(
         &self,
         port: Port<'_>,

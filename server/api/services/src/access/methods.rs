@@ -24,7 +24,7 @@ pub(super) enum Who {
     /// A user with the role `root`. The node's copy of the auth policy may be stale only while no quorum confirms it,
     /// so that the data can be saved then.
     Rescuer,
-    /// Like `Observer`, but a caller without a user passes too. The service tells it only where the nodes are.
+    /// Any caller, and no quorum is needed. An unauthenticated caller learns only the addresses of the nodes.
     Seeker,
 }
 

@@ -55,7 +55,7 @@ impl LeaseCheck {
     async fn decide(&self, policy: Arc<Policy>, reads: &LargeReads) -> Result<Decision, Status> {
         let are_few = |leases: &Vec<i64>| leases.len() <= limits::SMALL_READ_KEYS_MAX;
         let at_once = self.leases.as_ref().is_some_and(are_few).then(|| {
-            // An error is ignored here. It says that the read is not small, or the next attempt reports it.
+            // Try a small read first. After any error, the check is repeated as a large read, which reports errors.
             self.read(&policy, &Reading::small_or_none()).ok()
         });
         if let Some(decision) = at_once.flatten() {
@@ -113,7 +113,7 @@ impl Access {
         if ask(&self.policies.known()).is_ok() {
             return Ok(());
         }
-        // A newer policy may also choose another keyspace, and must then allow nothing in this one.
+        // A newer auth policy may give the user another default keyspace. It must then refuse this request.
         let ask = |policy: &Policy| ask(policy).and_then(|()| caller.check_keyspace(policy));
         caller.excuses.during(self.policies.decide(ask)).await
     }

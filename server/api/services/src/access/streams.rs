@@ -59,7 +59,8 @@ impl Streams {
         }
     }
 
-    /// Counts a request if a limit applies to it. `of_node` has the permits for the lasting streams of all connections.
+    /// Counts a request if a limit applies to it. `of_node` has the node's permits for long-lived streams, such as
+    /// watches.
     pub fn admit<B>(
         &self,
         request: &Request<B>,
@@ -77,7 +78,7 @@ impl Streams {
             })
         };
         let (of_connection, of_node) = if !self.valve.was_opened() && needs_users() {
-            // These streams do not count for the node, so that they cannot lock users out.
+            // Unauthenticated streams do not count against the node's limit, so that they cannot lock users out.
             let (holder, max) = (
                 "a connection without a user",
                 limits::UNVERIFIED_STREAMS_MAX,
@@ -101,7 +102,7 @@ impl Streams {
 }
 
 impl Place {
-    /// Keeps the place until the response has ended.
+    /// Wraps a response body, so that its stream counts as open until the response has ended.
     pub fn until_end_of<B>(self: Arc<Self>, body: B) -> Body
     where
         B: http_body::Body<Data = Bytes, Error = Status> + Send + Unpin + 'static,
@@ -110,7 +111,7 @@ impl Place {
     }
 }
 
-/// A response body, or a part of one, that keeps the place of its stream.
+/// A response body, or a part of one, that keeps its stream counted against the limit on open streams.
 struct Placed<T>(T, Arc<Place>);
 
 impl AsRef<[u8]> for Placed<Bytes> {

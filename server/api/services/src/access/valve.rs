@@ -85,8 +85,8 @@ pub(crate) struct Throttled<S> {
     allowance: usize,
     /// Bytes that were read from the socket but not yet passed to the HTTP library.
     held: Bytes,
-    /// Waits in the shared queue on behalf of `held`. It is a separate task, so that a connection that stops reading
-    /// cannot block the queue.
+    /// Waits in the queue of unauthenticated connections until the buffered bytes may be passed on. It is a separate
+    /// task, so that a connection that stops reading cannot block the queue.
     turn: Option<JoinHandle<()>>,
 }
 

@@ -9,8 +9,8 @@
 //! Requests for a keyspace without a local replica are forwarded. Such a keyspace counts as served while it has a
 //! leader that a quorum follows.
 //!
-//! One failing keyspace does not make the node unhealthy for the clients of other keyspaces. A node that stays out of
-//! its cluster serves nothing.
+//! One failing keyspace does not make the node unhealthy for the clients of other keyspaces. A node that has withdrawn
+//! from its cluster, for example after a data loss, serves nothing.
 //!
 //! A health check sends no message to peers. It uses the results of [`holdfast_transport::leader_poll`] for all groups.
 //! The task that updates the health also logs leader changes.

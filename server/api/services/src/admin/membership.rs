@@ -52,7 +52,8 @@ impl MembershipService {
         enabled.map_err(refused)
     }
 
-    /// Checks that every node supports a feature. Returns the roster with each node's incarnation filled in.
+    /// Checks that every node supports a feature. Returns the member list, with the id of each node's data directory
+    /// (its incarnation) filled in.
     async fn poll_nodes(&self, feature: &str) -> Result<Roster, Status> {
         let context = &self.0;
         let mut roster = (*context.registry.members.now()).clone();

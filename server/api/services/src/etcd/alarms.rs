@@ -26,7 +26,7 @@ use tonic::Status;
 
 use crate::{context::ServiceContext, limits, status};
 
-/// The pause between two questions to a leader that does not enforce a change yet.
+/// The pause between two checks whether the leader already enforces a raised or disarmed alarm.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 pub(super) fn alarm(member_id: NodeId, kind: AlarmType) -> AlarmMember {

@@ -14,7 +14,8 @@ pub const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a waiter for a lock lets another call with the same lease own their key, before it writes the key again.
 pub const LOCK_RECLAIM_AFTER: Duration = Duration::from_millis(300);
-/// How long after taking over the key of a lock a call may delete it. A call that still waits reclaims it before.
+/// How long a lock call waits before it deletes a key that it took over from another call with the same lease. If that
+/// other call still waits for the lock, it takes the key back within this time.
 pub const LOCK_SHARED_KEPT_FOR: Duration = Duration::from_secs(1);
 /// Time between two attempts to remove a waiter that gave up.
 pub const LOCK_LEAVE_PAUSE: Duration = Duration::from_millis(200);

@@ -123,7 +123,7 @@ impl AuthorityRewriter {
         }
     }
 
-    /// Passes on, rewrites or keeps buffering the frame in `held`. The frame's header must be complete.
+    /// Passes on, rewrites or keeps buffering the current HTTP/2 frame. The frame's header must be complete.
     fn judge(&mut self, out: &mut BytesMut) {
         let payload = payload_length(&self.held);
         if self.held[3] != HEADERS {

@@ -49,7 +49,7 @@ pub(crate) struct NotServing;
 pub(crate) struct ClientPort<S> {
     grpc: Arc<Grpc<S>>,
     http: HttpApi,
-    /// One permit for each lasting stream that clients may still open.
+    /// One permit for each long-lived stream, such as a watch, that clients may still open.
     streams: Arc<Semaphore>,
 }
 
@@ -112,7 +112,7 @@ where
 fn hold_time<B>(request: &Request<B>) -> Option<Duration> {
     let (path, headers) = (request.uri().path(), request.headers());
     let is_write = forward::is_forwarded(path) && Kind::of(path, &Bytes::new()) == Kind::Write;
-    // The other half of the client's time is for the write, or for a refusal that gives the reason.
+    // Wait at most half of the client's timeout. The rest is for the write, or for a refusal that gives the reason.
     let half = deadline::timeout(headers).map_or(Duration::MAX, |timeout| timeout / 2);
     (is_write && !headers.contains_key(CLIENT_ID)).then(|| half.min(limits::HELD_MAX))
 }

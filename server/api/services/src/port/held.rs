@@ -26,7 +26,7 @@ use crate::limits;
 pub(super) struct Held<S> {
     socket: S,
     unread: Bytes,
-    /// Whether the node served when the connection was released.
+    /// Whether the node was serving clients when this connection stopped waiting for it.
     pub(super) found_serving: bool,
 }
 

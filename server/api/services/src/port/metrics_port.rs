@@ -40,7 +40,7 @@ pub struct MetricsPort {
 /// The node that the ports report on.
 struct Subject {
     running: OnceLock<(Arc<ServiceContext>, Exporter)>,
-    /// What the node waits for, until `running` is set.
+    /// What the starting node waits for. Probes report it until the node runs.
     waits_for: Mutex<String>,
 }
 
@@ -118,7 +118,7 @@ impl Subject {
         };
         let mut response = http_api::observe(node, &head).await;
         if head.version < Version::HTTP_2 {
-            // Idle connections must not use up the few places of the port.
+            // Close after the response, so that idle connections do not use up the port's low connection limit.
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(CONNECTION, close);
         }

@@ -26,7 +26,7 @@ pub enum Phase {
     /// Clients must use other nodes, because this one is being removed or is in conflict with another cluster. Both
     /// can end.
     Suspended,
-    /// The node stays out of its cluster until it restarts.
+    /// The node has withdrawn from its cluster, and neither votes nor serves until it restarts.
     Out,
     /// The port accepts no connection, and finishes the running requests.
     Closed,

@@ -1,4 +1,4 @@
-//! Answers a peer's introduction with this node's record of that peer's data.
+//! Answers a peer's startup handshake with this node's record of that peer's data.
 //!
 //! A clone of an idle node has the same data as its original, so records cannot expose it. Therefore this node first
 //! checks which process runs at the member's recorded address.

@@ -44,7 +44,7 @@ pub struct Contacts(Mutex<Tables>);
 struct Tables {
     /// The last answer from each member's address, keyed by the member that was dialed.
     answers: BTreeMap<NodeId, (Instant, Answer)>,
-    /// For each member, the id of the last process whose introduction was accepted.
+    /// For each member, the id of the last process whose startup handshake was accepted.
     introduced: BTreeMap<NodeId, u64>,
     /// Possible new peer URLs of members, not verified yet.
     moves: BTreeMap<NodeId, String>,
@@ -78,7 +78,8 @@ impl Contacts {
         };
     }
 
-    /// Updates the stored presence if this process is the verified one at the member's address. Returns whether it is.
+    /// Updates a member's stored self-description if it comes from the verified process at the member's address.
+    /// Returns whether it does.
     pub(crate) fn refresh(&self, node: NodeId, presence: &Presence) -> bool {
         let mut tables = self.current();
         let known = tables.answers.get_mut(&node).map(|(_, answer)| answer);

@@ -58,14 +58,14 @@ struct Listed {
     first: Object,
     /// The history's last object up to the requested state. `None` if the history never had that state.
     last: Option<Object>,
-    /// The history had the requested state, but its base was pruned or is missing. `last` then gives the history's
-    /// start time.
+    /// The history had the requested state, but its full backup (base) was pruned or is missing. The field `last` then
+    /// gives the history's start time.
     has_lost_state: bool,
 }
 
 impl Listed {
-    /// Returns when the history began. It takes the earlier of `first` and `last`, so that a base from a fast clock
-    /// cannot make an old history look new.
+    /// Returns when the history began. It takes the earlier time of its oldest object and of its last object up to the
+    /// requested state, so that a full backup stamped by a fast clock cannot make an old history look new.
     fn began_ms(&self) -> u64 {
         let last_ms = self.last.as_ref().map_or(u64::MAX, |it| it.time_ms);
         self.first.time_ms.min(last_ms)

@@ -315,7 +315,7 @@ impl Merge {
         }
     }
 
-    /// Returns the changed keys after `merged_through` and up to `last`, except deleted ones.
+    /// Returns the changed keys that are not merged yet, up to the key `last`, except deleted ones.
     fn changed_keys(&self, last: Option<&Bytes>) -> Vec<KeyValue> {
         let changed = self.point.changed.range(self.merged_through.clone()..);
         changed

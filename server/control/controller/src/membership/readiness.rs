@@ -83,7 +83,8 @@ impl Membership {
     }
 }
 
-/// Returns the nodes that run groups and call each peer regularly. Versions that report no outages may not call.
+/// Returns the nodes that run groups and so send regular requests to each peer. Omits nodes of older versions, whose
+/// reports have no outage list, because they may send none.
 fn calling_peers(reports: &NodeReports) -> impl Iterator<Item = NodeId> {
     let calling = reports
         .iter()

@@ -26,7 +26,7 @@ pub(super) struct Found {
     keyspace: Keyspace,
     /// Describes the writes that led to the choice, for the placement history.
     saw: String,
-    /// Writes have confirmed or chosen the zone.
+    /// Whether the zone is based on the origin of client writes, and so is no longer an initial guess.
     is_settled: bool,
 }
 
@@ -72,7 +72,7 @@ fn follow_writes<'a>(
     })
 }
 
-/// Writes home zones to the registry, one batch at a time. The next pass finds a skipped home again.
+/// Writes home zones to the registry, one batch at a time. A skipped zone is retried in the controller's next run.
 #[derive(Default)]
 pub(super) struct Writer(Arc<Mutex<()>>);
 

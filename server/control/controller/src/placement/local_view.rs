@@ -17,17 +17,17 @@ pub struct LocalView {
     node: NodeId,
     keyspaces: Arc<Keyspaces>,
     reporter: holdfast_detector::Reporter,
-    /// The controller's last pass; `None` while the controller does not run on this node.
+    /// The input of the latest placement decisions. `None` while the controller does not run on this node.
     latest: Mutex<Option<Latest>>,
 }
 
-/// The observations of the controller's last pass, and the planner's state.
+/// The input of the latest placement decisions: the observed cluster and the planner's state.
 struct Latest {
     observed: Arc<Observed>,
     memory: Arc<Mutex<Memory>>,
 }
 
-/// A guard that the controller holds while it runs on this node. Dropping it clears the last pass.
+/// A guard that the controller holds while it runs on this node. Dropping it clears the stored decision input.
 pub(super) struct Deciding<'a>(&'a LocalView);
 
 impl Drop for Deciding<'_> {
@@ -37,7 +37,7 @@ impl Drop for Deciding<'_> {
 }
 
 impl Deciding<'_> {
-    /// Stores a pass of the controller, for later explanations.
+    /// Stores the input of the latest placement decisions, so that they can be explained to operators.
     pub(super) fn publish_pass(&self, observed: &Arc<Observed>, memory: &Arc<Mutex<Memory>>) {
         *self.0.latest.lock() = Some(Latest {
             observed: observed.clone(),
@@ -66,7 +66,7 @@ impl LocalView {
         &self.keyspaces
     }
 
-    /// Returns the guard through which the controller publishes its passes.
+    /// Returns the guard through which the controller stores the input of its decisions, for explanations.
     pub(super) fn decides(&self) -> Deciding<'_> {
         Deciding(self)
     }

@@ -104,7 +104,7 @@ impl Drop for BusyGuard {
     }
 }
 
-/// The keyspaces that were busy just before an observation.
+/// The keyspaces that had a running placement step just before the controller observed the cluster.
 pub(super) struct BusySnapshot {
     busy: Busy,
     then: BTreeSet<KeyspaceId>,
@@ -125,7 +125,8 @@ impl Busy {
 }
 
 impl BusySnapshot {
-    /// Marks a keyspace as busy, if it was idle before the observation and is idle now.
+    /// Marks a keyspace as having a running placement step. Returns `None` if it has one now, or had one before the
+    /// controller observed the cluster.
     pub(super) fn enter(&self, keyspace: KeyspaceId) -> Option<BusyGuard> {
         let now = self.busy.0.lock().contains_key(&keyspace);
         (!now && !self.then.contains(&keyspace)).then(|| self.busy.enter(keyspace))
@@ -287,7 +288,8 @@ impl Controller {
         let Action::ChangeVoters(voters) = &step.action else {
             return self.ask_leader(leader, request).await;
         };
-        // A drop of the keyspace does not wait for readers. So a former reader must be a learner before it votes.
+        // A drop of the keyspace does not wait for readers (replicas that never vote). So the registry must list a
+        // former reader as a learner before it votes.
         let registry = self.registry.known().ok_or("the registry cannot be read")?;
         let readers = registry.keyspaces.get(name).map(|it| sorted(&it.readers));
         if readers.is_some_and(|readers| !readers.is_disjoint(voters)) {

@@ -42,7 +42,7 @@ impl SystemGroup {
     pub(crate) fn prepare(&self, observed: &mut Observed) {
         let candidates = self.candidates.lock();
         if let Some(seen) = observed.keyspaces.get_mut(&SYSTEM_GROUP) {
-            // To the planner, every member already is the learner that a reader should be.
+            // Reader nodes already run `system` as learners. Keep them visible, or the planner would add them again.
             let readers = wanted_readers(&observed.cluster, seen);
             seen.learners.retain(|node| candidates.contains(node));
             seen.learners.extend(readers);
@@ -50,7 +50,8 @@ impl SystemGroup {
         settle_home(observed);
     }
 
-    /// Records a performed step. A learner step needs nothing more, because every member already runs `system`.
+    /// Tracks which learners of `system` the planner wants to promote. Adding or removing a learner needs no Raft
+    /// change, because every member already runs `system`.
     pub(crate) fn note(&self, action: &Action) {
         let mut candidates = self.candidates.lock();
         match action {

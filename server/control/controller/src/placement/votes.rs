@@ -1,4 +1,4 @@
-//! Decides when a new member has all the votes that it should have, and records that in the roster.
+//! Decides when a new member votes in every group in which it should, and records that in the roster (member list).
 //!
 //! ```text
 //!   joins, or is promoted ─▶ awaits_votes ─▶ placement moves replicas ─▶ the controller clears awaits_votes
@@ -17,7 +17,7 @@ use holdfast_proto::v1::{Keyspace, Member, MemberState, Roster};
 use super::{Controller, system};
 use crate::limits;
 
-/// Gives each keyspace the home zone that the controller uses, so that `wanted_voters` agrees with it.
+/// Gives each keyspace the home zone that the controller uses, so that both compute the same target voters.
 pub(crate) fn settle_homes(observed: &mut Observed) {
     system::settle_home(observed);
     for seen in observed.keyspaces.values_mut() {
@@ -58,7 +58,7 @@ pub(crate) fn missing<'a>(
     })
 }
 
-/// Returns the members that no longer await their votes.
+/// Returns the new members that now vote in every group in which they should.
 pub(super) fn complete(
     roster: &Roster,
     registry: &Contents,

@@ -37,7 +37,8 @@ impl Registry {
         self.changed(change, deadline).await
     }
 
-    /// Drops `present`, and records the group of `staged` as `switched`. Returns false if `contents` is outdated.
+    /// Drops the keyspace `present`, and gives its name to the restored group that was loaded as `staged`. `switched`
+    /// is the new record. Returns false if the registry has changed since `contents` was read.
     pub async fn switch(
         &self,
         contents: &Contents,
@@ -118,7 +119,8 @@ impl Registry {
         Ok(self.backup_record(SECRET)?.0)
     }
 
-    /// Returns the id of a keyspace's backup history (by default `first`), and the revision of its local record.
+    /// Returns the id of a keyspace's current history (sequence of backups), or `first` if none is recorded. Also
+    /// returns the revision of the record in the local replica.
     pub fn backup_history(
         &self,
         keyspace: &str,
@@ -131,7 +133,8 @@ impl Registry {
         Ok((if is_successor { &id } else { first }.to_owned(), revision))
     }
 
-    /// Starts a new backup history for a keyspace, and returns its id. `None` if `present` is no longer current.
+    /// Starts a new history (sequence of backups) for a keyspace, and returns its id. Returns `None` if the history
+    /// `present` is no longer the current one.
     pub async fn succeed_backup_history(
         &self,
         keyspace: &str,

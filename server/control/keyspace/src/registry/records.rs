@@ -77,8 +77,8 @@ pub struct Contents {
     pub roster: Option<(Roster, i64)>,
     /// The alarms that were raised by hand, and the revision at which they were written, by group.
     pub alarms: BTreeMap<GroupId, (Vec<AlarmMember>, i64)>,
-    /// The groups whose automatic home was recorded more than once. The first record is a guess, and writes cause each
-    /// later one.
+    /// The groups whose automatic home zone was recorded more than once. The first record is a guess. Later ones are
+    /// based on the origin of client writes.
     pub settled_homes: BTreeSet<GroupId>,
     /// When automatic actions resume, in milliseconds since 1970.
     pub(crate) paused_until_ms: u64,
@@ -96,7 +96,8 @@ impl Contents {
         self.next_group.0
     }
 
-    /// Returns whether the record of a keyspace's automatic home must be written to say this.
+    /// Returns whether a keyspace's recorded automatic home zone is out of date: it is not `home`, or it is still
+    /// marked as a guess although client writes have confirmed it (`is_settled`).
     pub fn lacks_home(&self, name: &str, home: &str, is_settled: bool) -> bool {
         self.keyspaces.get(name).is_some_and(|it| {
             it.found_home != home || (is_settled && !self.settled_homes.contains(&it.group_id))

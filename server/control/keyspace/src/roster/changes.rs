@@ -8,8 +8,8 @@
 //!
 //! - An id is assigned only once. A node that has lost data gets a new id, under which it has acknowledged nothing.
 //! - A node may set its data aside only for the cluster that owns the data, and only at its member's address.
-//! - A new id awaits its votes, and so does a promoted learner. The controller ends that wait.
-//! - A change of a role leaves three members that may vote, or one that may lead.
+//! - A new id or a promoted learner is marked as waiting to vote. The controller clears the mark once it votes.
+//! - A change of a role leaves a member that may lead. A voter becomes a reader only if three others may vote.
 //! - Members that are not departing have different names and different peer URLs.
 
 use holdfast_config::{name_problem, url_problem};
@@ -114,7 +114,7 @@ pub fn default_name(first_id: NodeId) -> String {
     format!("node-{first_id}")
 }
 
-/// Assigns a member id to a joining or rejoining node. `founding_id` is the founding id of the roster's cluster.
+/// Assigns a member id to a joining or rejoining node. `founding_id` identifies this cluster between nodes.
 pub fn admit(
     roster: &mut Roster,
     request: &JoinRequest,
@@ -308,7 +308,8 @@ pub fn set_state(roster: &mut Roster, id: NodeId, state: MemberState) -> Result<
     Ok(())
 }
 
-/// Returns whether a promotion applies to `member`: it is a learner, or no promotion has reported that it votes.
+/// Returns whether `member` can be promoted: it is a learner, it still waits to become a voter, or its promotion has
+/// not been reported as complete.
 pub fn can_be_promoted(member: &Member) -> bool {
     match member.state() {
         _ if member.is_reader() => false,

@@ -44,7 +44,7 @@ impl ChoiceInput<'_> {
         };
         let margin = needed / 2 + index.cluster.policy.far_round_trip;
         order.retain(|(zone, role)| {
-            // A present voter gets twice the margin, so that varying measurements move nothing.
+            // A zone that has a voter may be twice as far beyond the needed distance, so that jitter moves no voter.
             let votes = nodes(*zone).any(|node| self.voters.contains(&node.id));
             let limit = needed + if votes { 2 * margin } else { margin };
             *role != Role::Other || distance(*zone).is_none_or(|it| it <= limit)

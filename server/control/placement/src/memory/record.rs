@@ -51,7 +51,7 @@ pub(crate) struct Record {
     pub(crate) target: BTreeSet<NodeId>,
     /// The learners that the keyspace should have for good.
     pub(crate) readers: BTreeSet<NodeId>,
-    /// The target voters as counted in `NodeRecord::seats`, each with whether it is in the home zone.
+    /// The target voters as last added to the replica counts of the nodes, each with whether it is in the home zone.
     seats: Vec<(NodeId, bool)>,
     pub(crate) swap: Option<Swap>,
     /// The time at which the current change of voters started.
@@ -162,7 +162,7 @@ impl Record {
         let Cluster { now, policy, .. } = index.cluster;
         if self.asleep.take().is_some() {
             // The planner skipped this keyspace, so it does not know whether the voters stayed caught up. None of them
-            // could take over.
+            // could take over the leadership.
             self.fit_since.clear();
         }
         self.conclude_issued(observation, *now, policy);

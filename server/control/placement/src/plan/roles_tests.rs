@@ -6,7 +6,7 @@ use crate::{
     what_if,
 };
 
-/// Returns two data centres, the arbiter 5 and the reader 6.
+/// Returns a cluster with two zones of two full nodes, plus node 5 as an arbiter and node 6 as a reader.
 fn world() -> World {
     let mut world = World::new("a: 1 2, b: 3 4, c: 5, d: 6");
     world.observed.cluster.arbiters.insert(5);

@@ -31,9 +31,9 @@ fn a_write_costs_the_way_to_the_leader_and_back_through_a_quorum() {
     let world = far_apart();
     let outlook = lost(&world, &[], &[]);
     assert_eq!(outlook.leader_then, Some(1));
-    // Node 2 answers after 1 ms, node 3 after 20 ms: three of five.
+    // Node 2 answers after 1 ms, node 3 after 20 ms. With the leader, they are a quorum of the five voters.
     assert_eq!(write(outlook.latencies["a"].now), Some(millis(1 + 20)));
-    // The third copy is one hop within a zone away.
+    // For a client in zone b, the acknowledgement that completes the quorum needs one more hop within that zone.
     let hop = millis(1) / 2;
     assert_eq!(
         write(outlook.latencies["b"].now),

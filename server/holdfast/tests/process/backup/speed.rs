@@ -62,7 +62,8 @@ fn writes_keep_their_latency_during_a_backup_and_its_restore_is_quick() {
         firsts.for_each_concurrent(8, fill).await;
 
         let quiet_time = Duration::from_millis((count as u64 / 100).clamp(200, 10_000));
-        // The store merges the new keys during the first round. That would make the backup look better than it is.
+        // Discard the first measurement, during which the storage engine still merges the new keys. A slow baseline
+        // would make the backup look better than it is.
         p99_during(client, tokio::time::sleep(quiet_time)).await;
         let (quiet, quiet_puts, ()) = p99_during(client, tokio::time::sleep(quiet_time)).await;
         let begun = Instant::now();

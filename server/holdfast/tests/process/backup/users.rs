@@ -184,7 +184,7 @@ fn a_second_run_completes_an_import_of_users_and_verify_reads_them() {
         let history = ctl(&old, &verify).await["history"].take();
 
         let new = start(rng, 1, to).await;
-        // `--history` names one keyspace's history. It also selects the source cluster for the other keyspaces.
+        // `--history` names one keyspace's sequence of backups. It also selects the source cluster for the others.
         let first = format!(
             "restore --all --no-users --history {}",
             history.as_str().unwrap()
@@ -203,7 +203,8 @@ fn a_second_run_completes_an_import_of_users_and_verify_reads_them() {
         let (cluster, _) = history.as_str().unwrap().split_once('-').unwrap();
         let catalogs = archive.path().join("system").join(cluster).join("catalogs");
         let mut refusals = 0;
-        // Try twice, because the leader repairs a damaged catalog every 30 s and may do so before the check reads it.
+        // Try twice, because the leader repairs a damaged catalog (the backup of users and settings) every 30 s and may
+        // do so before the check reads it.
         for _ in 0..2 {
             for entry in fs::read_dir(&catalogs).unwrap() {
                 fs::write(entry.unwrap().path(), "damaged").unwrap();

@@ -52,7 +52,7 @@ pub fn samples(page: &str) -> Vec<Sample> {
                 language: language.to_owned(),
                 text: body.to_owned(),
             }),
-            // Drawings, and code that needs a JVM with Jepsen's libraries.
+            // These blocks are not tested: drawings, and code that needs a JVM with Jepsen's libraries.
             "text" | "clojure" => {}
             _ => panic!("{page}: no check for a block of `{language}`"),
         }

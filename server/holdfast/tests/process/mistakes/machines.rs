@@ -80,7 +80,7 @@ pub fn name(machine: usize) -> String {
     format!("machine-{machine}")
 }
 
-/// The incarnation and the member list (roster) from a data directory's `identity.json`.
+/// The directory's random id (incarnation) and the member list (roster) from a data directory's `identity.json`.
 pub struct Label {
     pub incarnation: u64,
     pub roster: Roster,

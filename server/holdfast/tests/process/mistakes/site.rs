@@ -333,7 +333,7 @@ impl Site {
         matches!(state, State::Serves(keys) if !keys.is_superset(&self.acknowledged))
     }
 
-    /// Updates each machine's real directory after machines have rejoined. Returns the newest member list.
+    /// Updates which directory holds each machine's membership after rejoins. Returns the newest member list.
     fn find_right_directories(&mut self) -> Roster {
         loop {
             let labels = self.disks.iter().map(|disks| Label::read(&disks.right));
@@ -467,7 +467,7 @@ impl Site {
         self.process(machine).0.log()
     }
 
-    /// Writes a new key through each machine with its right directory. Returns whether one was acknowledged.
+    /// Writes a new key through each machine that runs on its real data directory. Returns whether any put succeeded.
     async fn write(&mut self) -> bool {
         self.counter += 1;
         let key = format!("key-{}", self.counter);

@@ -146,7 +146,8 @@ async fn measure(rng: &mut StdRng, fault: &str) -> (Incident, u64) {
 mod slow {
     use super::*;
 
-    /// A busy machine can stall only the client, so just most trials must match. `HOLDFAST_TEST_ROUNDS` adds trials.
+    /// An incident's recovery time (RTO) must match the outage that a client measures. A busy machine may stall the
+    /// client alone, so a majority of the trials is enough. `HOLDFAST_TEST_ROUNDS` adds trials.
     #[test]
     #[ignore = "slow"]
     fn the_rto_is_what_a_client_outside_has_measured() {

@@ -18,7 +18,8 @@ const WRITERS: usize = 64;
 const ROUNDS: usize = 5;
 /// The time for which one page stays open. It spans several refreshes.
 const TURN: Duration = Duration::from_secs(6);
-/// The cost of one console is below the noise of a shared machine. So several are opened, and their cost is divided.
+/// The number of consoles that are open at once. The CPU cost of one is below the noise of a shared machine, so the
+/// total is divided by this number.
 const BROWSERS: usize = 8;
 /// Each page, its address in the console, and a text that it shows. The first page sends no requests.
 const PAGES: [(&str, &str, &str); 3] = [

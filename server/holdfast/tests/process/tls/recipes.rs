@@ -44,7 +44,7 @@ fn every_form_serves_a_cluster_and_a_revocation_ends_open_connections() {
         })
         .await;
 
-        // The revoked node leads, and does not know of the list. So only the others can end its connections.
+        // The revoked node leads, and does not have the revocation list. So only the others can end its connections.
         cluster.node_mut(2).stop().await;
         cluster.node_mut(2).config.tls.peer_crl_file.clear();
         cluster.start_and_wait(2).await;

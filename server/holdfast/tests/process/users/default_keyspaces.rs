@@ -88,7 +88,7 @@ fn a_change_ends_the_streams_that_relied_on_the_setting() {
         root.put("a/1", "v").await.unwrap();
         assert_eq!(named.message().await.unwrap().unwrap().events.len(), 1);
 
-        // The setting grants nothing, and cannot be lost with authentication.
+        // A default keyspace grants no permission. While a user has one, authentication cannot be disabled.
         assert_denied(ann.get("a/1").await);
         assert_error(root.auth_disable().await, "set-default-keyspace");
         set(&root, None).await.unwrap();

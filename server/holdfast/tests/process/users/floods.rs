@@ -17,7 +17,8 @@ use crate::harness::{Node, run_alone};
 const GROWTH_MIB_MAX: u64 = 128;
 /// The largest JSON request, and the largest message of most gRPC services.
 const LARGEST_BYTES: usize = 4 << 20;
-/// This size is below the limit for unauthenticated requests, so the node waits for the rest of the body.
+/// The size of a request body that is never completed. It is below the limit for unauthenticated requests, so the node
+/// waits for the rest of the body.
 const STALLED_BYTES: usize = 8_000;
 
 /// An RPC method, as its route in the JSON gateway and its gRPC path.

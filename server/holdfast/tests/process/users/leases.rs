@@ -28,7 +28,8 @@ mod slow {
     use super::*;
     use crate::protocol::requests::range_request;
 
-    /// Full windows for all readers would be more than the window of a connection between two nodes.
+    /// Together, the HTTP/2 flow-control windows of the stalled reads would exceed that of a connection between two
+    /// nodes.
     #[test]
     #[ignore = "slow"]
     fn stalled_readers_on_a_node_without_a_replica_block_no_lease_lock_or_small_read() {

@@ -22,7 +22,7 @@ const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 /// Keeps a call open.
 type Open = (SendStream<Bytes>, RecvStream);
 
-/// Like every client library, it waits if the server allows no further stream.
+/// An HTTP/2 connection to a node. Like every client library, it waits if the server allows no further stream.
 struct Connection(SendRequest<Bytes>, &'static [(&'static str, &'static str)]);
 
 fn watch() -> Bytes {

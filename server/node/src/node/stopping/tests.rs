@@ -286,7 +286,7 @@ async fn a_group_that_is_starting_runs_before_it_is_stopped_or_dropped() {
     let surroundings = inner.change().await.unwrap().surroundings.clone();
     for drops in [false, true] {
         inner.stop_assigned(vec![STOPPED]).await.unwrap();
-        // Hold all permits, so that the start blocks after it has opened the state.
+        // Hold all permits for starting groups, so that the start blocks after it has opened the state.
         let all = u32::try_from(limits::GROUPS_STARTING_MAX).unwrap();
         let held = surroundings.starting.acquire_many(all).await.unwrap();
         let starting = inner.clone();
@@ -305,7 +305,7 @@ async fn a_group_that_is_starting_runs_before_it_is_stopped_or_dropped() {
                 changing.stop_assigned(vec![STOPPED]).await
             }
         });
-        // The change holds the lock and waits for the start.
+        // The stop or drop holds the lock for changes of groups, and waits for the start.
         until("the start is given up", || inner.owned.try_lock().is_err()).await;
         drop(held);
         started.await.unwrap().unwrap();

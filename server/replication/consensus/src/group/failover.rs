@@ -82,7 +82,8 @@ pub struct Failover {
 struct Watched {
     group: Weak<Group>,
     suspicion: LeaderSuspicion,
-    /// The election states that peers have sent in their own polls since this node's last poll.
+    /// The election states that peers have sent in their own polls about a suspected leader, since this node's last
+    /// such poll.
     peer_states: BTreeMap<NodeId, ElectionState>,
     /// The term in which the leader reported that it no longer leads, and the time of that report.
     resigned: Option<(u64, Instant)>,
@@ -90,7 +91,7 @@ struct Watched {
     unheard_since: Option<Instant>,
     /// When this node last tried to transfer its leadership because of a stall.
     handed_over_at: Option<Instant>,
-    /// The last transfer that this node has started as an arbiter.
+    /// The last leadership transfer that this node has started because it is an arbiter, which must not stay leader.
     passing_on: Option<tokio::task::JoinHandle<()>>,
 }
 
@@ -102,9 +103,9 @@ struct Peer {
     restarted_at: Option<Instant>,
     /// The recent round-trip time to the peer, as measured by the failure detector.
     round_trip: RoundTripTimes,
-    /// How long the last answer to a poll took.
+    /// How long the peer took to answer the last poll about a suspected leader.
     answered_after: Duration,
-    /// The number of consecutive polls that the peer did not answer in time.
+    /// The number of consecutive polls about a suspected leader that the peer did not answer in time.
     missed: u32,
     suspected: bool,
 }

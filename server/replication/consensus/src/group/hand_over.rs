@@ -21,7 +21,7 @@ pub enum HandOverError {
     /// The target is not a voter of the group.
     #[error("node {0} is not a voter of the group")]
     NotAVoter(NodeId),
-    /// The target would pass the leadership on at once.
+    /// The target is an arbiter, which votes but would pass the leadership on at once.
     #[error("node {0} is an arbiter, so it does not lead")]
     Arbiter(NodeId),
     /// No other voter has caught up with the leader's log.

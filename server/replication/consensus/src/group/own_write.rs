@@ -20,9 +20,10 @@ type FreeSlots = Arc<Mutex<Vec<(Bytes, u64)>>>;
 /// The retry ids that this node has registered in a group.
 #[derive(Default)]
 pub(super) struct RetryIds {
-    /// The slots that no write uses. There are never many more than writes were in flight at once.
+    /// The retry ids that no write uses, one for each idle slot in the retry table. There are never many more than
+    /// writes were in flight at once.
     free: FreeSlots,
-    /// Lets one registration serve all writes that wait for a slot. Taken before `free`.
+    /// Lets one registration serve all writes that wait for a retry id. Lock it before the list of free ids.
     registering: tokio::sync::Mutex<()>,
 }
 
@@ -95,7 +96,7 @@ impl Group {
             return Ok(slot);
         }
         if self.version() < REGISTRATION {
-            // This replica may only be lagging.
+            // The state's version seems too old for registration, but this replica may only be lagging.
             self.linearizable(deadline).await?;
             let raised = self.raised_to(REGISTRATION, deadline).await;
             raised.map_err(GroupError::Unsupported)?;

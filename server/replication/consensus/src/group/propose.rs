@@ -81,7 +81,8 @@ impl Group {
     ) -> Result<Proposed, GroupError> {
         let mut wait = self.raft.shared().awaited.wait();
         command.ticket = Some(wait.ticket);
-        // The meaning of a refusal by the retry table depends on earlier attempts, so it is left to the other branch.
+        // The meaning of a refusal by the retry table depends on earlier attempts, so ignore it here and wait for the
+        // leader's answer.
         let local = async {
             (&mut wait.answer)
                 .await

@@ -43,7 +43,7 @@ impl Group {
         let mut counted = BTreeSet::from([self.node_id]);
         while !voters.is_quorum(|voter| counted.contains(&voter)) {
             let (voter, report) = reports.next().await?;
-            // An older version reports no membership.
+            // A voter of an older version reports no membership, so its answer does not count.
             if let Some(report) = report.filter(|it| it.membership == own.membership) {
                 latest = latest.max(report.log_end.map(|end| (end.term, end.index)));
                 counted.insert(voter);

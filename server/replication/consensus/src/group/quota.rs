@@ -145,7 +145,8 @@ impl Usage {
         judged
     }
 
-    /// Records the result of a count. `None` means that it failed, and the next write starts another count.
+    /// Records the result of a scan of the keyspace's size. `None` means that it failed, and the next write starts
+    /// another.
     fn counted(&mut self, count: Option<Count>) {
         let from = self.counting_from.take().unwrap_or(0);
         if let Some(count) = count {

@@ -33,9 +33,10 @@ pub(super) enum NoIndex {
 pub(super) struct Confirmation {
     /// The latest time at which a quorum is known to have followed the leader.
     given: Option<Instant>,
-    /// When the last read began that the nearest quorum has confirmed. The leader was not in doubt then.
+    /// The start of the last read that a quorum of voters confirmed without the leader. The leader was not suspected
+    /// then.
     quorum_read: Option<Instant>,
-    /// Until then, reads skip the nearest quorum.
+    /// Until this time, reads ask the leader for a read index, and not the nearest quorum of voters.
     quorum_reads_resume: Option<Instant>,
     /// Since when all read-index requests have been without success.
     unconfirmed_since: Option<Instant>,
@@ -231,7 +232,7 @@ impl Group {
             return false;
         }
         let Some(index) = self.read_from_nearest_quorum().await else {
-            // The cause tends to last, for example voters of an older version.
+            // Ask only the leader for a while. The cause of the failure tends to last, such as older-version voters.
             let resume = Instant::now() + limits::QUORUM_READ_RETRY_AFTER;
             self.confirmation.lock().quorum_reads_resume = Some(resume);
             return false;

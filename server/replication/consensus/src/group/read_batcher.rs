@@ -91,7 +91,8 @@ impl<T: Clone + Send + 'static> ReadBatcher<T> {
         let number = {
             let mut waiting = self.queue.waiting.lock();
             if waiting.callers.len() >= self.waiting_max {
-                // A placeholder from `begin_another` must not displace a real caller. It is always the first entry.
+                // The placeholder that requests a background round must not displace a real caller. It is always the
+                // first entry.
                 let unwaited = waiting.callers.first_entry();
                 match unwaited.filter(|first| first.get().is_closed()) {
                     Some(first) => drop(first.remove()),

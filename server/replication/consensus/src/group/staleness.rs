@@ -85,7 +85,7 @@ impl Group {
 
     /// Updates the staleness bound from this node's own commit index, if it is the leader.
     pub fn learn_own_read_index(&self) {
-        // Read the clock before the age. The computed time is then slightly too early, which is safe.
+        // Read the clock before the age of the read index. The state then seems slightly staler, which is safe.
         let now = Instant::now();
         if let Some(read) = self.raft.past_read_index()
             && let Some(at) = now.checked_sub(read.age)

@@ -22,7 +22,8 @@ pub(super) fn spawn(group: &Arc<Group>) {
 }
 
 impl Group {
-    /// Sends a notice once. If it is lost, the receiver learns of the commit from the leader.
+    /// Tells a voter once how far this node has synced. If that is lost, the receiver learns of the commit from the
+    /// leader.
     fn send_notice(&self, to: NodeId, notice: peer::Synced) {
         if self
             .suspicions

@@ -22,17 +22,20 @@ pub const WATCH_SELECTED_EVENTS_MAX: usize = 64 * 1024;
 /// Most bytes of the watched events of one revision, which must be in memory together. The watches that match a larger
 /// revision end as if it was compacted.
 pub const WATCH_REVISION_BYTES_MAX: usize = 256 * MIB;
-/// Bytes of keys in a segment of the history. At the bound: the segment ends.
+/// Bytes of keys in a segment, which is a cached run of past changes sorted by key. At the bound: the segment ends.
 pub const WATCH_SEGMENT_KEY_BYTES_MAX: usize = 256 * KIB;
-/// Segments that a watch may find in memory and still go on to read the next one from the store. It keeps watches that
-/// catch up together within a part of the cache. At the bound: the watch waits for its next turn.
+/// Cached history segments that a watch may search in one turn and still read the next one from the store. This keeps
+/// watches that catch up together so close that they share cached segments. At the bound: the watch waits for its next
+/// turn.
 pub const WATCH_SEGMENTS_AHEAD_MAX: usize = 32;
 /// Time for which what was read from the history stays in memory for further watches.
 pub const WATCH_CACHE_AGE_MAX: Duration = Duration::from_secs(60);
-/// The largest batch of events that counts as ordinary. Only a large revision makes a batch larger.
+/// The largest batch of events that counts against the ordinary memory pool, not the pool for large revisions. Only a
+/// large revision makes a batch larger.
 pub const WATCH_ORDINARY_BYTES_MAX: usize = 2 * MIB;
 /// Bytes of all ordinary batches and segments of a node. At the bound: the cache is dropped, stalled streams are ended,
-/// and a stream that is behind or relayed gets [`WATCH_FREE_BYTES_MAX`] at a time, or waits for a larger revision.
+/// and a stream that is behind or relayed gets [`WATCH_FREE_BYTES_MAX`] at a time, or waits if its next revision is
+/// larger than that.
 pub const WATCH_ORDINARY_MEMORY_BYTES_MAX: usize = 128 * MIB;
 /// Bytes of all large batches of a node. The batch that reaches the bound may exceed it. At the bound: stalled streams
 /// are ended, and a stream that is behind or relayed waits before its next large revision.

@@ -42,7 +42,8 @@ struct Facts {
 }
 
 impl Facts {
-    /// Returns `None` during an election or a change of the members.
+    /// Extracts the vote, the commit position and the membership. Returns `None` during an election or a change of the
+    /// members.
     fn of(state: &RaftState<TypeConfig>) -> Option<Self> {
         Some(Self {
             vote: Some(*state.vote_ref()).filter(|vote| vote.committed)?,
@@ -52,7 +53,7 @@ impl Facts {
     }
 }
 
-/// Returns the last entry that the positions prove to be committed under the leader of `vote`.
+/// Returns the last entry that the voters' synced log positions prove to be committed under the leader of `vote`.
 fn proven(me: NodeId, vote: &Vote, voters: &Voters, positions: &Positions) -> Option<LogId> {
     let (term, leader) = (vote.leader_id.term, vote.leader_id.voted_for);
     let synced = |node| Some(positions.get(&node).filter(|it| it.term == term)?.entry);
@@ -70,13 +71,13 @@ fn proven(me: NodeId, vote: &Vote, voters: &Voters, positions: &Positions) -> Op
     entry.filter(|entry| entry.leader_id.term == term)
 }
 
-/// Returns the followers that can commit sooner with a notice from `me`.
+/// Returns the followers that can commit sooner if `me` tells them how far it has synced its log.
 fn recipients(me: NodeId, leader: NodeId, membership: &Membership) -> Vec<NodeId> {
     planted!(LearnerCommits => return membership.nodes().map(|(id, _)| *id).filter(|id| *id != me).collect());
     let voters = voters_of(membership);
     let zones: BTreeMap<_, _> = membership.nodes().map(|(id, it)| (*id, &it.zone)).collect();
     let helps = |to: NodeId| {
-        // The notices from these two zones reach `to` at about the same time as the entry.
+        // Sync notices from the leader's zone and the recipient's own zone arrive at about the same time as the entry.
         let is_on_the_way = |node| [zones.get(&leader), zones.get(&to)].contains(&zones.get(&node));
         voters.contains(&me)
             && !voters.is_quorum(|node| node == leader || node == to)
@@ -122,7 +123,8 @@ impl RaftGroup {
 
     /// Sends the notices of this node's last sync through `send`. On a follower, also commits what a quorum has synced.
     pub(crate) async fn act_on_syncs(&self, send: impl Fn(NodeId, peer::Synced)) {
-        // Take the positions first. The membership is then at least as new as every entry that this node has synced.
+        // Copy the synced log positions first. The membership is then at least as new as every entry that this node has
+        // synced.
         let (me, positions) = (self.node_id, self.synced.positions.lock().clone());
         let Ok(Some(facts)) = self.raft.with_raft_state(Facts::of).await else {
             return;

@@ -218,8 +218,8 @@ impl RaftGroup {
     /// `None` if this node is not the leader, or no quorum has answered yet.
     ///
     /// That quorum had voted for no later leader at that time, so no later leader had acknowledged a write. The commit
-    /// index covers the writes of earlier leaders once an entry of this term is committed. Followers may have
-    /// acknowledged more, but only entries that this leader has announced.
+    /// index covers the writes of earlier leaders once an entry of this term is committed. Followers may have answered
+    /// clients for later entries, but only for those that this leader has reported to them as synced.
     pub fn past_read_index(&self) -> Option<PastReadIndex> {
         // Release the metrics before taking any other lock, because openraft blocks while they are borrowed.
         let (committed, term, voters) = {

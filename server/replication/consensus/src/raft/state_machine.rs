@@ -63,7 +63,7 @@ pub struct GroupStateMachine {
     membership: StoredMembership,
     /// The encoded membership. It is cached, because it is written with every applied position.
     membership_bytes: Bytes,
-    /// The cursor of the running garbage collection, and its target revision. A later pin is never below that target.
+    /// The cursor of the running garbage collection, and its target revision. Later reads never pin an older revision.
     gc: Option<(mvcc::GcCursor, i64)>,
     collected_to: i64,
     version_cache: GroupVersionCache,

@@ -10,17 +10,18 @@ use tokio::sync::watch;
 
 use super::type_config::{LogId, NodeId};
 
-/// A node has accepted the log of the leader of `term` up to `entry`, before any later vote, and has synced it.
+/// How far a node has synced its log. The node has accepted the log of the leader of `term` up to `entry`, before any
+/// later vote, and has synced it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position {
     pub term: u64,
     pub entry: LogId,
 }
 
-/// The latest known position of each node, including this one.
+/// The latest known synced log position of each node, including this one.
 pub(super) type Positions = BTreeMap<NodeId, Position>;
 
-/// The synced positions of one group.
+/// How far each node of one group has synced its log, as far as this node knows.
 #[derive(Default)]
 pub(super) struct Synced {
     pub me: NodeId,
@@ -29,9 +30,9 @@ pub(super) struct Synced {
     pub changed: watch::Sender<()>,
     /// Some voter is far enough away that notices of syncs save more time than they cost.
     pub is_distant: AtomicBool,
-    /// The last position of which this node has sent a notice.
+    /// The last synced log position that this node has reported to other voters.
     pub sent: Mutex<Option<Position>>,
-    /// The last entry of which this node has sent a notice as the leader. Followers may have committed it.
+    /// The last entry that this node, as the leader, has reported as synced. Followers may have committed it.
     pub announced: Mutex<Option<LogId>>,
 }
 

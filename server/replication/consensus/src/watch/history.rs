@@ -26,13 +26,13 @@ use super::{
 };
 use crate::limits::watch as limits;
 
-/// The parts of a group's history that are in memory. Each entry is found by its end.
+/// The parts of a group's history that are in memory. Each part is indexed by the revision at which it ends.
 #[derive(Default)]
 pub(super) struct Loaded {
     segments: BTreeMap<Revision, Weak<Segment>>,
-    /// The value has the first revision that the batch covers.
+    /// Batches of events by key range, kind of events and last revision. Each is stored with its first revision.
     batches: BTreeMap<(KeyRange, Interest, i64), (i64, Weak<Batch>)>,
-    /// The number of entries when the dead ones were last removed.
+    /// The number of indexed segments and batches just after the freed ones were last removed.
     live: usize,
 }
 
@@ -62,7 +62,7 @@ impl Loaded {
         }
     }
 
-    /// Removes the dead entries whenever the number of entries has doubled.
+    /// Removes the index entries of freed segments and batches whenever the number of entries has doubled.
     fn prune(&mut self) {
         if self.segments.len() + self.batches.len() > 2 * self.live {
             self.segments.retain(|_, it| it.strong_count() > 0);
@@ -108,14 +108,14 @@ impl Page {
 pub(super) struct Step<'a, R> {
     loaded: &'a mut Loaded,
     memory: &'a Memory,
-    /// Must keep the versions from the compact revision on.
+    /// The view of the store. It must keep the versions from the compact revision on.
     reader: &'a R,
     pub revisions: Revisions,
-    /// Changes that were read from the store, plus segments that were searched, plus pages.
+    /// The work done so far: changes read from the store, plus history segments searched, plus reads for a watch.
     work: usize,
     bytes: usize,
     bytes_max: usize,
-    /// The step leaves the reading of later revisions to other streams.
+    /// The last revision that this step may read. It leaves later ones to other streams.
     last: i64,
 }
 
@@ -251,7 +251,8 @@ impl<'a, R: Reader> Step<'a, R> {
         let through = unread - i64::from(!too_large);
         let batch = builder.finish(None, through, too_large);
         let batch = Arc::new(batch.charged_to(self.memory));
-        // An entry keeps the keys of the range, which have no charge. So they must not be larger than the batch.
+        // A cache entry holds the range's keys, which the memory budget does not count. So cache the batch only if it
+        // is at least as large as they are.
         if too_large || wanted.range.key.len() + wanted.range.end.len() <= batch.size() {
             self.memory.cache(batch.clone(), batch.size());
             let entry = (from, Arc::downgrade(&batch));

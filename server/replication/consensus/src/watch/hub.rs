@@ -30,7 +30,8 @@ use crate::{
 #[derive(Default)]
 pub struct HubSlot {
     hub: Mutex<Weak<Hub>>,
-    /// Outlives the hub, so that watchers share it also if one ends before the next begins.
+    /// The index of cached past events. It outlives the hub, so watchers share it even if one ends before the next
+    /// begins.
     history: Arc<Mutex<Loaded>>,
 }
 
@@ -69,7 +70,7 @@ struct State {
     index: RangeIndex<(FeedId, Interest)>,
     feeds: HashMap<FeedId, Position>,
     feeds_ever: u64,
-    /// The node's memory for watchers. The first feed brings it.
+    /// The node's memory budget for watch events. Set when the first watch stream joins.
     memory: Option<Memory>,
     /// The feeds to wake when the next batch is in the ring.
     waiting: HashSet<FeedId>,

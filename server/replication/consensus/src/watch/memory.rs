@@ -66,7 +66,7 @@ impl Usage {
 }
 
 impl Cache {
-    /// Drops the oldest items while `must_go` holds. It gets the time of the oldest item and the size of the cache.
+    /// Drops the oldest items while `must_go` returns true for the oldest item's insertion time and the cache's size.
     fn trim(&mut self, must_go: impl Fn(Instant, usize) -> bool) {
         while let Some((added, bytes, _)) = self.items.front()
             && must_go(*added, self.bytes)

@@ -62,10 +62,10 @@ impl Point {
 
 /// The values of one range.
 struct Values<V> {
-    /// Sorted, each with the number of times that it was inserted. A removed value stays for a while with the number 0.
-    /// Otherwise the end of many streams that watch one key would move the list once for each.
+    /// The sorted values, each with its number of insertions. A removed value stays for a while with the number 0.
+    /// Otherwise, when many streams that watch one key end, each would shift the whole list.
     counts: Vec<(V, u32)>,
-    /// The values whose number is not 0. Never 0 itself.
+    /// The number of values that are not removed. Always at least 1.
     live: usize,
 }
 

@@ -25,7 +25,8 @@ pub(super) struct Segment {
     _charge: Option<Charge>,
 }
 
-/// One change, in 16 bytes. Its key begins where that of the previous change ends.
+/// One change of a key, in 16 bytes: its revision, and where its key ends in the segment's buffer of keys. The key
+/// begins where the previous one ends.
 struct Indexed {
     main: i64,
     sub: u32,

@@ -91,7 +91,7 @@ impl KeyCounts {
             .cloned()
     }
 
-    /// Caches a range that was just counted. It replaces narrower ranges, such as those of a listing's later pages.
+    /// Caches a range that was just counted. It replaces narrower ranges, such as later pages of a paginated read.
     pub(crate) fn insert_walked(&self, new: Counted) {
         self.lock()
             .retain(|old| !new.contains(old.start(), old.end()));

@@ -340,7 +340,7 @@ fn run(steps: &[Step], limits: Limits) {
     }
     assert_eq!(plain.hash(0), busy.hash(0));
     assert_eq!(plain.snapshot(), busy.snapshot());
-    // After full garbage collection, the store holds only the snapshot's records, and the attachments of its versions.
+    // After full garbage collection, the store holds only the snapshot's records, and their lease index entries.
     busy.cursor = None;
     loop {
         busy.collect_garbage(50);
@@ -359,7 +359,7 @@ fn run(steps: &[Step], limits: Limits) {
     assert_eq!(plain.hash(0), busy.hash(0));
 }
 
-/// Returns the lease id and the revision of a version record, encoded as in its lease attachment.
+/// Returns the lease id and the revision of a version record, encoded as in the index of a lease's keys.
 fn attachment_of((key, value): (&Bytes, &Bytes)) -> Option<Vec<u8>> {
     let write = Write {
         key: key.clone(),

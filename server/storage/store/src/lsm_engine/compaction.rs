@@ -115,7 +115,7 @@ impl Compactor {
         }
     }
 
-    /// Delays a batch while too many runs are unmerged.
+    /// Delays a write batch while level 0 has too many sorted runs, so that merging can catch up.
     pub(super) fn delay_batch(&self) -> Result<(), EngineError> {
         let shared = &*self.shared;
         if shared.tree.unmerged_runs() >= limits::LSM_RUNS_MAX {
@@ -125,7 +125,8 @@ impl Compactor {
         loop {
             shared.check(&state)?;
             let is_idle = !state.wanted && !state.working;
-            // The merge thread is idle if no merge fits on the disk. `Output::add_as_run` then limits the level 0 runs.
+            // The merge thread is idle if no merge fits on the disk. Batches then pass until level 0 is at its hard
+            // limit.
             if is_idle {
                 return Ok(());
             }
@@ -276,7 +277,7 @@ impl Schedule {
         if is_cleanup {
             job = plan::by_tombstone_count(&levels, space);
         }
-        // Holding `levels` would keep the files that each step of the merge should delete.
+        // Release this list of tables: it would keep the files on disk that each step of the merge should delete.
         drop(levels);
         let Some(job) = job else {
             return Ok(tree.stem_filters.build_one(&tree.levels()));

@@ -28,7 +28,7 @@ pub(super) type Record = lsm_tree::Result<InternalValue>;
 
 /// All tables of a tree.
 ///
-/// - The first of [`Levels::runs`] that holds a key holds its newest record.
+/// - The tables form sorted runs, listed newest first. The first run that holds a key holds its newest record.
 /// - No later run holds that key with a higher sequence number. It may hold a copy of the same record.
 #[derive(Clone, Default)]
 pub(super) struct Levels {

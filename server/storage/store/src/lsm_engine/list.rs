@@ -40,7 +40,7 @@ pub(super) struct Entry {
     pub(super) sequence: u64,
 }
 
-/// Levels, their runs from newest to oldest, and the tables of each run.
+/// The list of all tables of an LSM tree: by level, then by sorted run from newest to oldest.
 pub(super) type List = Vec<Vec<Vec<Entry>>>;
 
 pub(super) fn path(dir: &Path, number: u64) -> PathBuf {

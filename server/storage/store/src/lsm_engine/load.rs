@@ -26,7 +26,7 @@ pub(super) struct TreeLoad<'a> {
 }
 
 impl<'a> TreeLoad<'a> {
-    /// Starts a load. Waits first if too many runs are unmerged.
+    /// Starts a streaming load into the LSM tree. Waits first if level 0 has too many sorted runs.
     pub(super) fn begin(engine: &'a LsmEngine) -> Result<Self, EngineError> {
         engine.compactor.delay_batch()?;
         Ok(TreeLoad {

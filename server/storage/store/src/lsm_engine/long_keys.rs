@@ -41,12 +41,12 @@ const FAMILY_BYTES: usize = HEAD_BYTES + 32;
 
 type Found = Result<Option<Bytes>, EngineError>;
 
-/// Returns the first [`HEAD_BYTES`] of a long key, or `None` for a short key.
+/// Returns the first [`HEAD_BYTES`] (32 KiB) of a key, or `None` if the key is shorter.
 fn head_of(key: &[u8]) -> Option<&[u8]> {
     key.get(..HEAD_BYTES)
 }
 
-/// Encodes a long key and its value as a record of the tree.
+/// Encodes a key of 32 KiB or more and its value as a record that fits the LSM tree's limit on key length.
 fn encode(key: &[u8], value: Option<&[u8]>) -> Change {
     let (head, rest) = key.split_at(HEAD_BYTES);
     let (middle, tail) = rest.split_at(rest.len().saturating_sub(TAIL_BYTES));
@@ -57,7 +57,7 @@ fn encode(key: &[u8], value: Option<&[u8]>) -> Change {
     )
 }
 
-/// Decodes a record of the tree into the long key and its value.
+/// Decodes the LSM record of a key of 32 KiB or more into the original key and its value.
 fn decode(tree_key: &[u8], mut value: Bytes, dir: &Path) -> Result<(Bytes, Bytes), EngineError> {
     let tail = tree_key.get(FAMILY_BYTES..).ok_or_else(|| damaged(dir))?;
     let middle = take_part(&mut value, dir)?;
@@ -67,7 +67,8 @@ fn decode(tree_key: &[u8], mut value: Bytes, dir: &Path) -> Result<(Bytes, Bytes
     ))
 }
 
-/// Decodes a bucket, the older format of long keys, into a map from key suffix to value.
+/// Decodes a bucket into a map from key suffix to value. In an older format, a bucket is the one record that holds all
+/// keys with the same first 32 KiB.
 fn decode_bucket(mut bucket: Bytes, dir: &Path) -> Result<BTreeMap<Bytes, Bytes>, EngineError> {
     let mut values = BTreeMap::new();
     while !bucket.is_empty() {
@@ -106,10 +107,10 @@ pub(super) fn get(key: &[u8], dir: &Path, read: impl Fn(&[u8]) -> Found) -> Foun
     read(&tree_key)?.map(value).transpose()
 }
 
-/// Turns sorted changes into sorted records of the tree.
+/// Turns sorted changes into sorted records of the LSM tree. It encodes keys of 32 KiB or more to fit the tree's limit.
 #[derive(Default)]
 pub(super) struct LongKeyEncoder {
-    /// The first [`HEAD_BYTES`] of the last change's key, if that key was long.
+    /// The first [`HEAD_BYTES`] of the last change's key, or `None` if that key was shorter.
     head: Option<Bytes>,
     /// The pending records whose keys start with `head`. They must be sorted again, because their tree keys contain a
     /// hash.

@@ -24,7 +24,8 @@ use super::{
 };
 use crate::{engine::EngineError, limits};
 
-/// Runs a job and returns the bytes of the records that it wrote. The caller holds `tree.removing`.
+/// Runs a planned merge and returns the bytes of the records that it wrote. The caller holds the lock for removing
+/// tables (`tree.removing`).
 pub(super) fn run(tree: &Tree, pace: &Pace, job: Job) -> Result<u64, EngineError> {
     match job {
         Job::Merge { upper, level } => Merge::new(tree, pace, level).merge(&upper),
@@ -143,7 +144,7 @@ impl<'a> Merge<'a> {
         Ok(self.written_bytes)
     }
 
-    /// Writes the records of a lower table together with the upper records in its key range.
+    /// Writes the records of a table of the target level, merged with the incoming records in its key range.
     fn rewrite(
         &mut self,
         table: Table,

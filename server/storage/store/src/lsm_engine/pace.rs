@@ -22,9 +22,9 @@ use crate::limits::{
 pub(super) struct Pace {
     /// Set when the tree is closed: ends a merge at its next pause.
     stopped: AtomicBool,
-    /// The number of unmerged runs after the last batch.
+    /// The number of sorted runs in level 0 after the last write batch.
     runs: AtomicUsize,
-    /// The time of the last batch, in milliseconds since `begun`.
+    /// The time of the last batch, in milliseconds since this value was created.
     last_batch_ms: AtomicU64,
     begun: Instant,
 }
@@ -48,7 +48,7 @@ impl Pace {
         self.stopped.load(Ordering::Relaxed)
     }
 
-    /// Records the time of a batch and the number of unmerged runs after it.
+    /// Records the time of a write batch and the number of sorted runs in level 0 after it.
     pub(super) fn batch(&self, runs: usize) {
         let now = self.begun.elapsed().as_millis() as u64;
         self.runs.store(runs, Ordering::Relaxed);
@@ -75,7 +75,7 @@ fn pause_duration(worked: Duration, runs: usize, quiet: Duration) -> Duration {
     worked.mul_f64(LSM_MERGE_PAUSE_FACTOR_MAX * left)
 }
 
-/// Returns the delay of a batch while `runs` runs are unmerged. `None` means: wait until a merge reduces the runs.
+/// Returns the delay of a write batch while level 0 has `runs` sorted runs. `None` means: wait for a merge.
 pub(super) fn batch_delay(runs: usize) -> Option<Duration> {
     let steps = (runs + 1).saturating_sub(LSM_RUNS_MAX) as u32;
     (runs < LSM_DELAYED_RUNS_MAX).then(|| LSM_BATCH_DELAY_MAX.min(steps * LSM_BATCH_DELAY_STEP))

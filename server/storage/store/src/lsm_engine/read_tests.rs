@@ -35,7 +35,8 @@ fn reads_of_this_thread() -> u64 {
     reads.unwrap().parse().unwrap()
 }
 
-/// On two cores, the shards of this test's cache are as large as those of the default cache on 32 cores.
+/// The block cache has a shard per core. On two cores, this test's shards are as large as those of the default cache on
+/// 32 cores.
 #[test]
 fn a_point_read_of_a_store_ten_times_the_cache_reads_at_most_two_blocks() {
     let mut rng = StdRng::seed_from_u64(1);

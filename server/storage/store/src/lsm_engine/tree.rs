@@ -35,7 +35,7 @@ pub(super) struct Tree {
     pub(super) removing: Mutex<()>,
     /// The next sequence number. Held while a run is added, so runs are in the order of their numbers.
     pub(super) sequence: Mutex<u64>,
-    /// The numbers of the list files on disk, ascending. Held during a commit.
+    /// The numbers of the files on disk that list the tree's tables, ascending. Locked while the list is replaced.
     lists: Mutex<Vec<u64>>,
     /// The current tables. The lock is never held during I/O, so a stalled write does not stall readers.
     levels: RwLock<Arc<Levels>>,

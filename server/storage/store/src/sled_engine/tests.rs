@@ -20,8 +20,8 @@ fn contents(engine: &SledEngine) -> Vec<(Bytes, Bytes)> {
     engine.scan(&[], &[0xff; 8]).map(Result::unwrap).collect()
 }
 
-/// Simulates a crash after `inserted` records of a batch. It leaves the redo file, the `begun` counter and those
-/// records.
+/// Simulates a crash after `inserted` records of a batch. It leaves the redo file, sled's counter of begun batches, and
+/// those records.
 fn cut_short(engine: &SledEngine, batch: &Batch, inserted: usize) {
     let mut writer = engine.writer.lock();
     let number = writer.done + 1;

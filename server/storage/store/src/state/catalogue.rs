@@ -1,4 +1,5 @@
-//! The catalogue records which generation of each group is in use, and which generations are garbage.
+//! The catalogue records which generation of each group is in use, and which generations are garbage. A generation is
+//! one copy of a group's state, in its own key range. Installing a snapshot creates a new one.
 //!
 //! It is stored in the database itself, so it changes in the same batch as the data.
 //!
@@ -67,23 +68,23 @@ pub(super) fn current(group: u64, generation: u32) -> Record {
     (key(CURRENT, group, &[]), Some(value))
 }
 
-/// Returns the deletion of the record that names the current generation of a group.
+/// Returns the deletion of the record that names the current generation (copy of the state) of a group.
 pub(super) fn no_current(group: u64) -> Record {
     (key(CURRENT, group, &[]), None)
 }
 
-/// Returns the record that marks a generation as garbage.
+/// Returns the record that marks a generation (one copy of a group's state) as garbage.
 pub(super) fn garbage(group: u64, generation: u32) -> Record {
     let key = key(GARBAGE, group, &generation.to_be_bytes());
     (key, Some(Bytes::new()))
 }
 
-/// Returns the deletion of the record that marks a generation as garbage.
+/// Returns the deletion of the record that marks a generation (one copy of a group's state) as garbage.
 pub(super) fn no_garbage(group: u64, generation: u32) -> Record {
     (key(GARBAGE, group, &generation.to_be_bytes()), None)
 }
 
-/// The in-memory copy of the catalogue: the current generation of each group, and the generations that are garbage.
+/// An in-memory record of which copy (generation) of each group's state is current, and which copies are garbage.
 #[derive(Debug, Default)]
 pub(super) struct Catalogue {
     current: BTreeMap<u64, u32>,
@@ -125,7 +126,7 @@ impl Catalogue {
         Some(())
     }
 
-    /// Returns each group with its current generation.
+    /// Returns each group with the number of the current copy (generation) of its state.
     pub(super) fn groups(&self) -> impl Iterator<Item = (u64, u32)> {
         self.current.iter().map(|(&group, &number)| (group, number))
     }
@@ -138,7 +139,7 @@ impl Catalogue {
         self.current.get(&group).copied()
     }
 
-    /// Returns a generation number above the group's current generation and all its uncollected garbage.
+    /// Returns a number for a new copy (generation) of a group's state, above its current and uncollected copies.
     pub(super) fn unused(&self, group: u64) -> u32 {
         let garbage = self
             .garbage
@@ -150,7 +151,7 @@ impl Catalogue {
         newest.map_or(FIRST, |newest| newest + 1)
     }
 
-    /// Returns the current generation of a group. An unknown group is assigned one.
+    /// Returns the number of the current copy (generation) of a group's state. An unknown group is assigned one.
     pub(super) fn generation_or_first(&mut self, group: u64) -> u32 {
         if let Some(number) = self.generation(group) {
             return number;
@@ -173,7 +174,7 @@ impl Catalogue {
         self.unwritten.remove(&group);
     }
 
-    /// Updates the in-memory catalogue after the group's new generation was recorded on disk.
+    /// Records in memory which copy (generation) of a group's state is current, after that was recorded on disk.
     pub(super) fn set_current(&mut self, group: u64, generation: u32) {
         self.current.insert(group, generation);
         self.unwritten.remove(&group);

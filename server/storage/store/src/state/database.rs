@@ -196,7 +196,7 @@ impl Database {
         let shared = &self.inner.shared;
         store.shared().close();
         // Wait for a snapshot that is being loaded. Its loader sees the closed store and does not commit. If the commit
-        // has already begun, the new generation becomes current, and is the one that is deleted below.
+        // has already begun, the snapshot's state becomes current, and is the one that is deleted below.
         drop(store.shared().replacing.lock());
         let base = store.shared().base();
         let (group, number) = (base.group(), base.number());
@@ -268,7 +268,8 @@ fn spawn(
     std::thread::Builder::new().name(name.into()).spawn(run)
 }
 
-/// Reads the catalogue, and checks that the applied position of every group can be decoded.
+/// Reads the list of groups and their stored states, and checks that the applied position of every group can be
+/// decoded.
 pub(super) fn read(dir: &Path, engine: &dyn Engine) -> Result<Catalogue, StateError> {
     let damaged = |reason| {
         StateError::Engine(EngineError::Corrupt {

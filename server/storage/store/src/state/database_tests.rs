@@ -274,7 +274,7 @@ async fn a_partly_loaded_state_is_removed_after_a_crash() {
     let store = database.group(1).unwrap();
     write(&store, 1, "old");
     store.flush().await.unwrap();
-    // At the crash, the garbage marker and two records of the new generation survive. The third record is lost.
+    // At the crash, the partly loaded state keeps its garbage marker and two records. The third record is lost.
     disk.plan(Fault::CrashAt {
         operations: 4,
         keep: 2,
@@ -379,7 +379,7 @@ async fn a_panic_of_the_flusher_ends_the_database_and_is_no_damage() {
 /// After any failed operation, the engine's contents are unknown, so the whole database must stop.
 #[tokio::test]
 async fn a_failed_load_ends_the_database() {
-    // The first two operations write and sync the garbage marker of the new generation.
+    // The first two operations write and sync the record that marks the new state as garbage until it is complete.
     for operation in 0..4 {
         let disk = FaultDisk::default();
         let (_dir, database) = new_database(disk.clone());

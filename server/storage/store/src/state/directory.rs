@@ -78,8 +78,8 @@ impl Found {
 }
 
 impl Directory {
-    /// Opens the current database, or creates one. A database of another engine or of the older layout is converted
-    /// first. An unusable database is moved aside and replaced by an empty one.
+    /// Opens the current database, or creates one. A database of another engine or of the older layout (one database
+    /// per group) is converted first. An unusable database is moved aside and replaced by an empty one.
     pub(super) fn open(dir: &Path, opener: &dyn OpenEngine) -> Result<Found, StateError> {
         fs::create_dir_all(dir).map_err(at(dir))?;
         let existing = Self::clean(dir)?;
@@ -158,7 +158,7 @@ impl Directory {
         opener: &dyn OpenEngine,
     ) -> Result<(Box<dyn Engine>, MovedAside), StateError> {
         // Until `CURRENT` is replaced, it names a database that no longer exists. So after a crash here, the next start
-        // repeats this step and still reports the loss.
+        // repeats this step and still reports that the state was lost.
         let path = self.move_aside()?;
         tracing::error!(path = %path.display(), %reason, "database unusable: moved aside, starting empty");
         let new = self.begin(opener)?;

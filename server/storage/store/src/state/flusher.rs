@@ -1,7 +1,7 @@
-//! The thread that flushes frozen tables to the engine. All tables that are ready go into one batch.
+//! The thread that flushes frozen (read-only) memory tables to the engine. All tables that are ready form one batch.
 //!
 //! It also freezes the tables of idle groups, so that they become durable after the flush interval. When one table is
-//! due, all tables of at least half that age are frozen too. So groups that are written rarely share their batches.
+//! due, all tables of at least half that age are frozen too. So groups with few writes are flushed together.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -117,8 +117,8 @@ fn due(queue: &mut Queue, now: Instant, interval: Duration) -> Due {
     queue.filling.drain(..count).collect()
 }
 
-/// Writes the tables to the engine in one batch and syncs it. Tables of a replaced or dropped generation are skipped.
-/// Returns, for each table, whether it was written.
+/// Writes the tables to the engine in one batch and syncs it. A table is skipped if a snapshot has replaced its group's
+/// state, or if the group was dropped. Returns, for each table, whether it was written.
 fn flush(
     shared: &Shared,
     tables: &[(Arc<group::Shared>, Frozen)],
@@ -165,7 +165,7 @@ fn flush(
     Ok(is_current)
 }
 
-/// Returns the applied position and the records of a frozen table, with the generation's prefix added to each key.
+/// Returns the applied position and the records of a frozen table, with the group's key prefix added to each key.
 fn changes(frozen: &Frozen, records: &table::Frozen<'_>) -> impl Iterator<Item = Change> {
     let prefix = frozen.base.prefix();
     // Many keys share one buffer, which is reused after the engine has dropped them.

@@ -1,10 +1,10 @@
-//! The queue of generations that wait for garbage collection.
+//! The queue of unused generations (copies of a group's state) that wait for garbage collection.
 //!
 //! A generation enters the queue when it has no more readers. The thread in [`gc`](super::gc) removes its records.
 
 use parking_lot::{Condvar, Mutex};
 
-/// The queue of generations that the garbage collection thread must remove.
+/// The queue of unused generations (copies of a group's state) that the garbage collection thread must remove.
 #[derive(Default)]
 pub(super) struct Garbage {
     state: Mutex<State>,

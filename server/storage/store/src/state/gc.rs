@@ -1,5 +1,5 @@
-//! The garbage collection thread. It removes unused generations: replaced ones, those of dropped groups, and those
-//! that a crash left partly loaded.
+//! The garbage collection thread. It removes unused generations (copies of a group's state): replaced ones, those of
+//! dropped groups, and those that a crash left partly loaded.
 //!
 //! It works in bounded batches, because the database serves requests meanwhile. Garbage that remains when the node
 //! stops is removed after the next start.

@@ -24,7 +24,7 @@ use crate::{
     retry,
 };
 
-/// Number of the first generation of a group.
+/// Number of a group's first generation (copy of its state). Each installed snapshot gets a higher number.
 pub(super) const FIRST: u32 = 1;
 
 /// A key that sorts after every key of the database.
@@ -32,7 +32,7 @@ pub(super) const END_OF_ALL: &[u8] = &[0xff; 9];
 
 const PREFIX_BYTES: usize = 12;
 
-/// The key prefix of one generation: the group id and the generation number.
+/// The key prefix of one generation (copy of a group's state): the group id and the generation number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Prefix([u8; PREFIX_BYTES]);
 
@@ -166,8 +166,8 @@ impl Generation {
         }))
     }
 
-    /// Schedules this generation for garbage collection after its last reader is gone. The catalogue on disk must
-    /// already mark it as garbage.
+    /// Schedules this copy of a group's state for garbage collection after its last reader is gone. The catalogue on
+    /// disk must already mark it as garbage.
     pub(super) fn retire(&self) {
         self.retired.store(true, Ordering::Relaxed);
     }

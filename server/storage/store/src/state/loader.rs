@@ -50,7 +50,7 @@ impl Drop for Replacing<'_> {
     }
 }
 
-/// Writes the records of a snapshot into a new generation of a group's state.
+/// Writes the records of a snapshot into a new copy (generation) of a group's state, beside the current one.
 ///
 /// - Ascending records are streamed to the engine as one run, if the engine supports that. A smaller key starts
 ///   another run, up to `LOAD_RUNS_MAX` runs. After that, or if the engine takes only batches, records are collected
@@ -199,7 +199,7 @@ pub struct Replacement<'a> {
     shared: &'a Shared,
     /// The replacement lock. `commit` moves it to the result.
     one_at_a_time: Option<Replacing<'a>>,
-    /// The loaded state, which will replace the layers that readers use.
+    /// The loaded state, which will replace the memory tables and stored records that readers use.
     layers: Option<Arc<Layers>>,
     mark: Mark,
 }
@@ -294,7 +294,8 @@ impl Drop for Staged {
 pub struct Committed<'a> {
     shared: &'a Shared,
     next: Option<(Arc<Layers>, Mark)>,
-    /// The replaced layers. They are freed when this value is dropped, so that `show` stays fast.
+    /// The memory tables and stored records of the replaced state. They are released only when this value is dropped,
+    /// so that making the new state visible stays fast.
     previous: Option<Arc<Layers>>,
     _one_at_a_time: Option<Replacing<'a>>,
 }
@@ -333,7 +334,7 @@ impl StateStore {
         let database = &shared.database;
         let group = shared.id();
         let number = database.catalogue.lock().unused(group);
-        // Mark the new generation as garbage until it is committed, so that a crash leaves no untracked data.
+        // Mark the new copy of the state as garbage until it is committed, so that a crash leaves no untracked data.
         database.change(vec![catalogue::garbage(group, number)], |catalogue| {
             catalogue.add_garbage(group, number);
         })?;

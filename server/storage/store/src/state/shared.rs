@@ -73,7 +73,7 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    /// Opens a generation of a group.
+    /// Opens a generation: the key range that holds one copy of a group's state.
     pub(super) fn generation(&self, group: u64, number: u32) -> Generation {
         let (engine, garbage) = (self.engine.clone(), self.garbage.clone());
         Generation::new(engine, garbage, self.value_cache.clone(), group, number)

@@ -226,7 +226,7 @@ impl Table {
     }
 }
 
-/// The records of a frozen table.
+/// A read lock on all records of a memory table that is no longer written (frozen).
 pub(super) struct Frozen<'a>(RwLockReadGuard<'a, Map>);
 
 impl Frozen<'_> {

@@ -125,13 +125,13 @@ pub(super) async fn wait_until_durable(store: &StateStore, index: u64) {
     waited.unwrap().unwrap();
 }
 
-/// Waits until garbage collection has removed all records of one generation of a group.
+/// Waits until garbage collection has removed all records of one copy (generation) of a group's state.
 pub(super) fn wait_until_removed(store: &StateStore, group: u64, number: u32) {
     let what = format!("generation {number} of group {group} is removed");
     wait_until(&what, || records_of(store, group, number) == 0);
 }
 
-/// Counts the engine's records of one generation of a group, including the record of the applied position.
+/// Counts the engine's records of one copy (generation) of a group's state, including its applied position.
 pub(super) fn records_of(store: &StateStore, group: u64, number: u32) -> usize {
     let (start, end) = generation::Prefix::new(group, number).range();
     let engine = &store.database.shared.engine;

@@ -44,7 +44,7 @@ fn bytes(version: &Version) -> usize {
         .map_or(0, |(key, record)| key.len() + record.len())
 }
 
-/// A cache key: the id of the generation that owns the entry, and the stored key without its revision.
+/// A cache key: an id for the copy of a group's state that owns the entry, and the stored key without its revision.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Key(u64, Box<[u8]>);
 
@@ -84,7 +84,8 @@ impl ValueCache {
     }
 }
 
-/// One generation's access to the shared value cache. After it is dropped, its entries are evicted over time.
+/// The handle through which one copy of a group's state uses the node's value cache. After it is dropped, its entries
+/// are evicted over time.
 pub(super) struct LatestValues {
     cache: Arc<ValueCache>,
     owner: u64,

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::engine::{EngineError, Scan};
 
-/// The memory tables and the engine's generation that hold a group's state at one moment.
+/// The memory tables and the engine's key range that hold a group's state at one moment.
 ///
 /// - A record that was present when this value was created stays readable through it. Tables never lose a key, and a
 ///   new `Layers` omits a table only after the engine has its records.
@@ -33,12 +33,12 @@ pub(super) struct Layers {
 
 /// A view of the store. It is cheap to take and to clone.
 ///
-/// A view keeps the layers that it was made of, but it is not a snapshot. It shows later writes until the active table
-/// is frozen, and may miss some. Versioned records that it showed once stay visible. A writer that must read its own
-/// writes takes a new view.
+/// A view keeps the memory tables and stored records that it started with, but it is not a snapshot. It shows later
+/// writes until the active table is frozen, and may miss some. Versioned records that it showed once stay visible. A
+/// writer that must read its own writes takes a new view.
 ///
-/// Do not keep a view for long. It holds up to two tables in memory and, after a replacement, the
-/// records of the old generation.
+/// Do not keep a view for long. It holds up to two tables in memory and, after a snapshot is installed, the records of
+/// the replaced state.
 ///
 /// Views of a closed store fail, because a store that is opened later does not know them and may remove their
 /// records. The check follows the read, so any read that could have missed a record fails.

@@ -63,7 +63,8 @@ pub struct FaultFiles {
     inner: Arc<dyn Files>,
     /// The state of the simulated disk. The lock is held during every file operation.
     core: Arc<Mutex<Core>>,
-    /// The number of the simulated process run, between two crashes, in which this handle is valid. `None`: in all.
+    /// The number of the simulated process run in which this handle is valid. A crash ends a run. `None` means that the
+    /// handle survives crashes.
     generation: Option<u64>,
 }
 

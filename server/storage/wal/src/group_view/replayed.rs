@@ -49,8 +49,8 @@ impl GroupView {
         Ok(())
     }
 
-    /// Replays a checkpoint that follows a missing segment. Entries of missing segments get a placeholder in segment 0.
-    /// Later records must remove or relocate them.
+    /// Replays a checkpoint that follows a missing segment. Entries of missing segments get a placeholder location
+    /// (segment 0, which does not exist). Later records must remove or relocate them.
     pub fn replay_checkpoint(&mut self, state: Checkpoint) {
         match (state.runs.first(), state.last) {
             (Some(&(_, first)), Some(last)) => {

@@ -135,8 +135,8 @@ pub fn label(name: &str, node: u64) -> String {
 }
 
 /// Returns the keyspaces in which no healthy node can replace `old` as a voter. With `is_strict`, a node only counts if
-/// replication to it works, if it may lead where `old` may, and if the voters stay spread over the same number of zones.
-/// A reader then needs another reader in its zone.
+/// replication to it works, if it may lead where `old` may, and if the voters stay spread over the same number of
+/// zones. If `old` is a reader (a node with only non-voting replicas), it then needs another reader in its zone.
 pub fn without_spare(list: &ListMembersResponse, old: Listed<'_>, is_strict: bool) -> Vec<String> {
     let spares = of(list).filter(|listed| listed.id() != old.id() && listed.can_receive());
     if is_strict && old.member.is_reader() {

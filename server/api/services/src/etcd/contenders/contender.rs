@@ -70,9 +70,10 @@ enum Purpose {
 /// What a call has to do next.
 enum Step {
     Return(Option<ResponseHeader>),
-    /// Write the key, which another call owns. Holds the contender before it, if there is one.
+    /// Rewrite the lock key, which another call with the same lease wrote last. The value is the preceding key in the
+    /// queue, if there is one.
     TakeOver(Option<KeyValue>),
-    /// Another call has deleted the key before this one could take it over.
+    /// Create the lock key again, because another call with the same lease deleted it before this one could rewrite it.
     Join,
 }
 
@@ -234,7 +235,8 @@ impl Contender {
             let me = me.ok_or_else(|| Status::unknown("mutex: session is expired"))?;
             if me.mod_revision != written_at {
                 if before.is_some() {
-                    // Two calls that both wait take turns. The pause bounds their writes.
+                    // Two waiting calls with the same lease rewrite their shared key in turn. The pause limits the
+                    // rate.
                     sleep(limits::LOCK_RECLAIM_AFTER).await;
                 }
                 return Ok(Step::TakeOver(before.cloned()));

@@ -57,7 +57,7 @@ pub(crate) enum WalkError {
     /// Other responses did not release enough memory in time.
     #[error("responses in flight use all the memory for reads")]
     NoMemory,
-    /// The read has left the bounds of its trial.
+    /// The read was tried as a small one, but needs too many records or too much memory.
     #[error("the read is not small")]
     NotSmall,
 }
@@ -85,7 +85,7 @@ pub struct LargeReads {
     memory: Arc<Memory>,
 }
 
-/// A queue of reads.
+/// A limit on concurrent reads, with a bounded queue for the reads that wait.
 struct Lane {
     /// One permit for each read that may run at a time.
     working: Arc<Semaphore>,
@@ -196,13 +196,14 @@ impl Drop for Caller {
 
 /// The state of one running read: its permit, cancellation flag and memory reservation.
 ///
-/// - `held.bytes` is the memory reserved for the response beyond [`limits::READ_FREE_BYTES_MAX`].
+/// - The reservation covers only the part of the response beyond [`limits::READ_FREE_BYTES_MAX`].
 pub(crate) struct Reading {
     /// The concurrency permit. It is held while the thread runs, even after a cancellation. A read that waits for
     /// memory releases it and continues without one; the memory limit bounds the number of such reads.
     place: Cell<Option<OwnedSemaphorePermit>>,
     given_up: Option<Arc<AtomicBool>>,
-    /// The records that a trial may still scan. 0 once the trial has failed, and `None` if the read is no trial.
+    /// For a read that is tried as a small one: the records that it may still scan, or 0 once it has proved too large.
+    /// `None` for other reads.
     trial_records: Cell<Option<usize>>,
     /// Records scanned since the last check for cancellation.
     walked: Cell<usize>,
@@ -263,7 +264,7 @@ impl Reading {
         self.spend(walked)
     }
 
-    /// Counts records against the bound of a trial.
+    /// Counts scanned records against the limit of a read that is tried as a small one. Fails at the limit.
     fn spend(&self, records: usize) -> Result<(), WalkError> {
         let left = self
             .trial_records
@@ -289,7 +290,7 @@ impl Reading {
         self.kept.set(kept);
         let reserved = self.held.bytes.get() + limits::READ_FREE_BYTES_MAX;
         if kept > reserved {
-            // A trial ends here, because it must not wait for memory.
+            // A read that is tried as a small one fails here, because it must not wait for memory.
             self.spend(usize::MAX)?;
             // Reserve in large steps, so that the lock is rarely taken.
             let more = (kept - reserved).max(limits::READ_STEP_BYTES);

@@ -18,7 +18,7 @@ use tonic::Status;
 use super::outbox::{Outbox, Sender};
 use crate::limits::watch as limits;
 
-/// The outbox and the task of each open stream, by the address of the outbox.
+/// The queue of unsent responses and the task of each open watch stream, keyed by the queue's memory address.
 type Streams = Arc<Mutex<HashMap<usize, (Arc<Outbox>, AbortHandle)>>>;
 
 /// The limits that all watch streams of a node share.
@@ -94,7 +94,7 @@ async fn end_stalled(streams: &Streams, patience: Duration) {
     let mut stalled: Vec<_> = streams.lock().values().cloned().collect();
     stalled.iter().for_each(|(outbox, _)| outbox.mark());
     tokio::time::sleep(patience).await;
-    // Find all of them first. Otherwise the first one would free just enough memory to hide the others.
+    // Find all stalled streams before ending any. Ending one could free just enough memory to hide the others.
     stalled.retain(|(outbox, _)| outbox.is_in_the_way());
     if !stalled.is_empty() {
         tracing::warn!(
@@ -122,7 +122,7 @@ impl Drop for OpenStream {
         let removed = self.streams.lock().remove(&key);
         if let Some((outbox, task)) = removed {
             task.abort();
-            // A search for stalled streams may still hold the outbox, which must not keep its events.
+            // Free the queued events now, because the search for stalled streams may still refer to their queue.
             outbox.abort(Status::cancelled("the client has gone"));
         }
     }

@@ -5,8 +5,8 @@
 //!   budget ─── ends the stream if it has stalled and its memory is needed
 //! ```
 //!
-//! An outbox holds at most two deliveries of the session. Their events are shared with other streams, and are copied only
-//! one slice at a time.
+//! This queue, the outbox, holds at most two batches of responses from the stream's task (the session). Their events
+//! are shared with other streams, and are copied only one slice at a time.
 
 use std::{
     collections::VecDeque,
@@ -27,7 +27,7 @@ use tonic::Status;
 
 /// Field number of `WatchResponse.events`.
 const EVENTS_FIELD: u32 = 11;
-/// Spare capacity of a slice, for the head of a response that begins at its end.
+/// Spare bytes in an output buffer, for the fields that precede the events of a response that starts near its end.
 const HEAD_BYTES: usize = 128;
 
 /// One watch response that waits to be sent. Its already encoded events are kept apart from its other fields.
@@ -68,12 +68,12 @@ impl Outgoing {
     }
 }
 
-/// Passes responses from a stream's session to its body.
+/// A queue that passes responses from the task of a watch stream to its HTTP body.
 #[derive(Default)]
 pub(super) struct Outbox {
     /// No other lock is taken while this one is held.
     queue: Mutex<Queue>,
-    /// Notified when `next` has become empty.
+    /// Notified when the HTTP body has taken the waiting batch of responses, so that another can be queued.
     taken: Notify,
 }
 
@@ -83,7 +83,7 @@ struct Queue {
     queued: VecDeque<Outgoing>,
     /// The unsent events of the response that is being sent.
     events: Selection,
-    /// The bytes of the first of these events that were sent.
+    /// The number of bytes already sent of the event that is being sent.
     offset: usize,
     /// The final status. It is sent after the responses.
     end: Option<Status>,
@@ -92,13 +92,14 @@ struct Queue {
     body: Option<Waker>,
 }
 
-/// The session's end of an [`Outbox`]. If it is dropped without a final status, the stream fails.
+/// The handle through which the task of a watch stream queues its responses. If it is dropped without a final status,
+/// the stream fails.
 pub(super) struct Sender(pub Arc<Outbox>);
 
 impl Sender {
     /// Waits until [`Self::send`] may be called. Safe to cancel.
     pub async fn room(&self) {
-        // Nothing else makes a session yield that always has work.
+        // Yield to other tasks here, because a watch stream that always has events would otherwise never yield.
         tokio::task::coop::consume_budget().await;
         while !self.0.queue.lock().next.is_empty() {
             self.0.taken.notified().await;
@@ -187,7 +188,7 @@ impl Outbox {
 }
 
 impl Queue {
-    /// Returns whether the delivery that the body has taken is completely encoded.
+    /// Returns whether the batch of responses that the HTTP body has taken is completely encoded.
     fn is_sent(&self) -> bool {
         self.queued.is_empty() && self.events.is_empty()
     }

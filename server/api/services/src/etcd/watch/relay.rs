@@ -4,7 +4,7 @@
 //! another node can take over. It disables fragments, so that it never stops in the middle of a revision. It requires a
 //! leader, so that a partitioned node closes the stream.
 //!
-//! A relay that would hold memory beyond the node's budget closes. The session opens another one when there is room.
+//! A relay that would hold memory beyond the node's budget closes. The stream opens another one when memory is free.
 
 mod inbound;
 
@@ -83,7 +83,7 @@ impl Relay {
                 .header(KEYSPACE, keyspace)
                 .header(HAS_LEADER, "true");
             let mut request = request.body(Body::new(StreamBody::new(frames))).ok()?;
-            // Call as a node, because the local session checks the client's permission for each watch.
+            // Call as a node, because this node already checks the client's permission for each watch.
             let policies = &context.access.policies;
             policies.sign(&Identity::Node, request.headers_mut());
             let call = context.forwarder.peers.relay_watch(node, request).boxed();
@@ -122,7 +122,7 @@ impl Relay {
         Ok(header.revision)
     }
 
-    /// Sets aside memory for the first large response.
+    /// Gives the relay memory that was reserved for its first large response.
     pub fn reserve(&mut self, reserved: Option<Charge>) {
         self.responses.reserved = reserved;
     }
@@ -181,7 +181,7 @@ impl Relay {
     /// Requests progress, to advance the resume revision of idle watches. Otherwise a compaction would cancel them when
     /// the stream next moves to another node.
     pub fn refresh_positions(&mut self) {
-        // The response for which memory was set aside would have come by now.
+        // Release the memory that was reserved for a large first response, which would have arrived by now.
         self.responses.reserved = None;
         if self.askers.is_empty() {
             self.ask_progress(Asker::Relay);

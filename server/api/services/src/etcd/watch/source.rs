@@ -64,7 +64,8 @@ fn healthy_replica(context: &ServiceContext, id: GroupId) -> Option<Arc<Group>> 
 pub(super) enum Interrupted {
     /// The source of events was lost. The watches can continue on another replica or relay.
     Lost,
-    /// A relay gives up its memory. The watches continue when the client reads and this many bytes have room.
+    /// The stream from another node was closed to free memory. The watches continue when the client reads and this many
+    /// bytes are free.
     Suspended(usize),
     /// The watch stream ends with this status.
     Fatal(Status),
@@ -113,7 +114,7 @@ impl Target {
             {
                 let successor = contents.keyspaces.get(&self.keyspace);
                 if successor.is_some_and(|keyspace| keyspace.restored_revision > 0) {
-                    // The client resumes its watches, and learns that their history is compacted.
+                    // After this retryable error, the client resumes its watches and gets the compaction error.
                     return Err(status::not_served(
                         "the keyspace was restored from a backup",
                     ));
@@ -208,14 +209,15 @@ impl Source {
         }
     }
 
-    /// Gives a new relay the memory that the previous one has waited for.
+    /// Gives a new relay (a stream from another node) the memory whose lack closed the previous one.
     pub fn reserve(&mut self, reserved: Option<Charge>) {
         if let Source::Relay(relay) = self {
             relay.reserve(reserved);
         }
     }
 
-    /// Waits until a source that is not read must close to free its memory. A replica holds none for the stream.
+    /// Waits until a relay from another node, which is not being read, must close to free its memory. Never completes
+    /// for a local replica, which holds no memory for the stream.
     pub async fn until_in_the_way(&mut self) {
         match self {
             Source::Local { .. } => std::future::pending().await,

@@ -11,7 +11,7 @@ use tokio::{
 use super::*;
 use crate::location::Bucket;
 
-/// A size just above the limit of the quick client.
+/// An object size just too large for the S3 client with the short timeout.
 const LARGE_BYTES: usize = limits::REQUEST_BYTES_MAX as usize + 1;
 
 /// A mock S3 server. It records the heads of its requests in lower case.
@@ -130,7 +130,7 @@ fn the_timeouts_fit_a_link_of_2_megabits() {
     let reads = limits::READS_RUNNING_MAX as u64;
     assert!(time(reads * limits::REQUEST_BYTES_MAX) < limits::REQUEST_TIME_MAX);
     assert!(time(reads * limits::READ_BYTES_MAX) < limits::TRANSFER_TIME_MAX);
-    // An upload ends with three parts of 10 MiB in flight. Half of the link is left for the changes.
+    // An upload ends with three parts of 10 MiB in flight. Half of the link is left for the continuous backup.
     assert!(time(2 * (30 << 20)) < limits::TRANSFER_TIME_MAX);
 }
 

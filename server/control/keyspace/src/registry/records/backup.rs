@@ -22,7 +22,8 @@ pub(in crate::registry) fn put_in_place(contents: &Contents, keyspace: &Keyspace
     change
 }
 
-/// Returns the transaction that drops `present` and records the group of `staged` as `switched`.
+/// Returns the transaction that drops the keyspace `present`, and gives its name to the restored group that was loaded
+/// as `staged`. `switched` is the new record.
 pub(in crate::registry) fn switch(
     contents: &Contents,
     present: &Keyspace,

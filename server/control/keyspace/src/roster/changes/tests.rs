@@ -34,7 +34,7 @@ fn join(
     admit(roster, &request, FOUNDING_ID)
 }
 
-/// Returns a roster of members 1 to 3. Each one's host number and incarnation equal its id.
+/// Returns a roster of members 1 to 3. Each one's host number and data directory id (incarnation) equal its id.
 fn three() -> Roster {
     let mut roster = Roster {
         next_id: 1,

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 
 use crate::raft::{ElectionState, GroupId, NodeId, Voters};
 
-/// The conclusion from polling the voters of a group.
+/// The conclusion from asking the voters of a group about its suspected leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
     /// The given node reports that it is the leader and has a quorum.
@@ -33,7 +33,8 @@ pub(super) enum Decision {
     },
 }
 
-/// The answers to a poll of one group, including this voter's own state.
+/// The election states that the voters of one group have reported when asked about its leader, including this voter's
+/// own state.
 pub(super) struct Answers<'a> {
     pub(super) group: GroupId,
     pub(super) me: NodeId,

@@ -106,8 +106,8 @@ impl Failover {
             let Ok(_place) = failover.hand_overs.acquire().await else {
                 return;
             };
-            // Check again, because hundreds of groups can queue for a permit. Meanwhile the stall may have ended, or
-            // the target may have stalled too.
+            // Check again, because hundreds of groups can queue for a leadership transfer. Meanwhile the stall may have
+            // ended, or the target may have stalled too.
             let now = Instant::now();
             let suspicions = failover.suspicions_with_recent_stalls(now);
             let Some((part, target)) = failover.needed_transfer(&group, &suspicions, now) else {

@@ -33,7 +33,7 @@ pub(super) struct Asked {
     pub(super) cause: Cause,
 }
 
-/// The voters' answers to one poll, for all groups.
+/// The voters' answers to one round of questions about suspected leaders, for all groups.
 #[derive(Default)]
 struct PollAnswers {
     elections: BTreeMap<GroupId, BTreeMap<NodeId, ElectionState>>,
@@ -283,7 +283,7 @@ impl Failover {
             tracing::debug!(group, %error, "the campaign did not start");
             return;
         }
-        // The caller keeps its permit until the election is decided, so that not all groups campaign at once.
+        // The caller holds a campaign permit until the election is decided. That limits concurrent campaigns.
         let decided = leadership.wait_for(|now| now.leader.is_some() && now.term > term);
         // A timeout needs no handling: the next failover check sees that there is no leader.
         let timeout = settles_within(self.pace(&asked.voters).round_trip);

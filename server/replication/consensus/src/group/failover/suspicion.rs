@@ -143,7 +143,7 @@ struct Episode {
     ballot: Ballot,
     /// A poll or a campaign is in progress, so no new poll may start.
     asking: bool,
-    /// The number of polls in this episode.
+    /// How often the voters were asked about the leader since the suspicion began or this node's vote changed.
     asked: u32,
     ask_at: Instant,
     /// When a poll first showed that this node can win an election.

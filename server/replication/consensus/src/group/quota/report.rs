@@ -16,7 +16,7 @@ const BYTES_PER_INTERVAL: u64 = 16 << 20;
 #[derive(Default)]
 pub(super) struct Refusal {
     bytes: usize,
-    /// When a report last confirmed the refusal, and the limit at that time.
+    /// When a status check last found that the refused write still does not fit, and the quota at that time.
     confirmed: Option<(Instant, u64)>,
 }
 

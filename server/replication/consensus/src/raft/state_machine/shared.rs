@@ -114,8 +114,8 @@ impl SharedState {
 
     /// Like [`Self::read`], for a long read. Garbage collection keeps the visible versions until the pin is dropped.
     pub fn read_pinned(self: &Arc<Self>) -> (Published, View, Pin) {
-        // Pin before reading. A garbage collection that missed the pin has a target that was published earlier. So that
-        // target is not above the compact revision that is read next.
+        // Pin before reading. A garbage collection that missed the pin collects up to a compact revision that was
+        // published earlier. So it does not go beyond the compact revision that is read next.
         let pin = self.pin(self.read().0.revisions.compact);
         let (published, view) = self.read();
         (published, view, pin)

@@ -329,7 +329,7 @@ async fn while_an_install_is_held_readers_see_the_state_before_it_whole() {
     let (_behind_dir, mut behind) = machine(engine);
     apply(&mut behind, [put("old")]).await;
 
-    // This state is compacted beyond the revision of `behind`, so it lacks the version that `behind` has.
+    // The snapshot's state is compacted beyond the receiver's revision, so it lacks the receiver's version of the key.
     let (_ahead_dir, mut ahead) = machine(MemoryDisk::default());
     apply(&mut ahead, [put("old"), put("new"), compact(3)]).await;
     let snapshot = ahead.snapshot().unwrap();

@@ -77,8 +77,8 @@ impl GroupVersionCache {
     }
 
     fn get(&self, prefix: &[u8]) -> Option<Newest> {
-        // Read the flag before the look-up. Otherwise the scan could add the key and finish in between, and the key
-        // would count as never written.
+        // Check whether the key scan is complete before the look-up. Otherwise the scan could add the key and finish in
+        // between, and the key would count as never written.
         let is_complete = self.is_complete();
         match self.versions.get(self.owner, prefix) {
             Known::Newest(newest) => Some(newest),

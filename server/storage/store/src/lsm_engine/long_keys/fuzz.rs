@@ -1,4 +1,4 @@
-//! Fuzzes the decoder of long keys with intact and damaged records.
+//! Fuzzes the decoder of keys of 32 KiB or more, with intact and damaged records.
 
 use holdfast_testing::fuzz;
 

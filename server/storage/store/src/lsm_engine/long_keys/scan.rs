@@ -1,4 +1,4 @@
-//! Scans that return short and long keys in one order.
+//! Scans that return ordinary keys and long keys (32 KiB or more, stored in an encoded form) together in key order.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -49,10 +49,10 @@ fn after_family(family: &[u8]) -> Vec<u8> {
 
 struct Merge<'a, Open> {
     open: Open,
-    /// The remaining records of the tree, after the long keys in `families`.
+    /// The scan of the rest of the LSM tree. It continues after the keys that the scans in `families` cover.
     tree: Scan<'a>,
-    /// One open scan for each family (long keys that differ only in their tail). Maps the family's next key to its
-    /// value and the rest of the scan.
+    /// One open scan for each family (keys of 32 KiB or more that differ only near their end). Maps the family's next
+    /// key to its value and the rest of the scan.
     families: BTreeMap<Bytes, (Bytes, Scan<'a>)>,
     start: Vec<u8>,
     end: Vec<u8>,
@@ -85,7 +85,9 @@ impl<'a, Open: Fn(&[u8], &[u8]) -> Scan<'a>> Merge<'a, Open> {
         })))
     }
 
-    /// Opens a scan for each family of long keys with the same head. The arguments are the first record with that head.
+    /// Opens the scans for all keys that share their first 32 KiB with the given record, which is the first of them.
+    /// Each family (keys that differ only near their end) needs its own scan, because families are stored in hash
+    /// order.
     fn open_families(&mut self, tree_key: Bytes, value: Bytes) -> Result<(), EngineError> {
         let (head_end, dir) = (after_head(&tree_key[..HEAD_BYTES]), self.dir);
         let mut first_of_family = Some((tree_key, value));
@@ -110,7 +112,8 @@ impl<'a, Open: Fn(&[u8], &[u8]) -> Scan<'a>> Merge<'a, Open> {
         Ok(())
     }
 
-    /// Adds a scan to `families` under its next key in `[start, end)`. A scan without such a key is dropped.
+    /// Adds a scan to the set of scans being merged, under its next key in `[start, end)`. A scan without such a key is
+    /// dropped.
     fn enqueue(&mut self, mut family: Scan<'a>) -> Result<(), EngineError> {
         while let Some((key, value)) = family.next().transpose()? {
             if key >= self.start {

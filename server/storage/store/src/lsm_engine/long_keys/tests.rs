@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::engine::Scan;
 
-/// Encodes long keys in the older format, which keeps all keys with the same head in one record.
+/// Encodes keys in the older format, which keeps all keys with the same first 32 KiB in one record.
 pub(super) fn bucket<T: AsRef<[u8]>>(values: impl IntoIterator<Item = (T, T)>) -> Bytes {
     let mut bucket = Vec::new();
     for part in values.into_iter().flat_map(<[T; 2]>::from) {
@@ -70,7 +70,8 @@ impl Tree {
     }
 }
 
-/// Generates keys with lengths near the boundaries of the long-key encoding. They differ in head, middle or tail.
+/// Generates keys with lengths near the thresholds at which the encoding of keys of 32 KiB or more changes. They differ
+/// at the start, in the middle or at the end.
 fn key() -> impl Strategy<Value = Bytes> {
     let borders = vec![HEAD_BYTES, HEAD_BYTES + TAIL_BYTES, 2 * HEAD_BYTES];
     let byte = || prop::sample::select(vec![0, 7, 0xff]);

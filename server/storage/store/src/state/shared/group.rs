@@ -23,9 +23,9 @@ use crate::{
 
 /// The mutable state of one group, shared by its writer and the flusher.
 ///
-/// - Writes since the last mark (applied position) are only in `active`. Then `clean` is false, and the table is not
-///   frozen.
-/// - `frozen` is set exactly while the layers have a frozen table.
+/// - Writes since the last mark (applied position) are only in the active memory table. Then `clean` is false, and the
+///   table is not frozen (made read-only for a flush).
+/// - `frozen` is set exactly while readers see a frozen table.
 /// - `flushed <= mark.sequence`. They are equal when the last mark is durable in the engine.
 /// - `active_since` is set exactly while the flusher's queue lists the active table, or has just asked to freeze it.
 pub(in crate::state) struct Writer {
@@ -58,7 +58,7 @@ impl Writer {
     }
 }
 
-/// A read-only memory table that waits for its flush, with its applied position and its generation.
+/// A read-only memory table that waits for its flush, with its applied position and its destination in the engine.
 #[derive(Clone)]
 pub(in crate::state) struct Frozen {
     pub(in crate::state) table: Arc<Table>,
@@ -262,7 +262,7 @@ impl Shared {
     /// Records that `frozen` is durable in the engine: drops the table and publishes the durable index.
     pub(in crate::state) fn flushed(self: &Arc<Self>, frozen: &Frozen) {
         let mut writer = self.writer.lock();
-        // Ignore the table if a snapshot has replaced its generation meanwhile.
+        // Ignore the table if a snapshot has replaced the group's state meanwhile.
         let current = writer
             .frozen
             .as_ref()
@@ -284,7 +284,7 @@ impl Shared {
         self.freeze_if_due(&mut writer);
     }
 
-    /// Switches the group to the layers of a new generation. Returns the old layers.
+    /// Switches the group to a state loaded from a snapshot. Returns the old state's memory tables and stored records.
     pub(in crate::state) fn replace(&self, layers: Arc<Layers>, mark: Mark) -> Arc<Layers> {
         let mut writer = self.writer.lock();
         let sequence = writer.mark.as_ref().map_or(0, |mark| mark.sequence) + 1;
@@ -292,7 +292,7 @@ impl Shared {
         self.discard_active(&mut writer);
         writer.active = layers.active.clone();
         writer.clean = true;
-        // The flusher may still hold the frozen table. It will skip it, because its generation is no longer current.
+        // The flusher may still hold the frozen table. It will skip it, because it belongs to the replaced state.
         writer.frozen = None;
         writer.flushed = sequence;
         writer.mark = Some(Mark { sequence, ..mark });

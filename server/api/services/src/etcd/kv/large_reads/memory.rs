@@ -22,7 +22,7 @@ pub(super) struct Memory {
 
 /// The current use of the memory budget for reads.
 ///
-/// - `bytes` is the sum over all [`super::Held`]. It exceeds the limit only while one of them has `beyond` set.
+/// - `bytes` is the sum of all reservations. It exceeds the limit only while one read has the sole right to exceed it.
 #[derive(Default)]
 pub(super) struct Used {
     pub(super) bytes: usize,

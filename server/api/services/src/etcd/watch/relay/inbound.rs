@@ -23,13 +23,13 @@ pub(in crate::etcd::watch) enum Broken {
 pub(super) struct Inbound {
     body: Body,
     pub memory: Memory,
-    /// Memory for the first large response, for which an earlier relay had none.
+    /// Memory reserved for the first large response. The previous relayed stream closed because it lacked this memory.
     pub reserved: Option<Charge>,
-    /// Bytes that have arrived and are not in `partial` yet.
+    /// Bytes that have arrived and are not processed yet.
     arrived: Bytes,
-    /// The beginning of the next prefix, or of the response that `response` describes.
+    /// The bytes received so far of the next gRPC length prefix, or of the response that follows it.
     partial: Vec<u8>,
-    /// The length of the response whose prefix was read, and its memory.
+    /// The length and the memory reservation of the response that is being received.
     response: Option<(usize, Charge)>,
 }
 
