@@ -14,7 +14,7 @@ use holdfast_proto::{
     v1::{
         AddMemberRequest, DrainMemberRequest, EnableFeatureRequest, ListEventsRequest,
         ListEventsResponse, ListFeaturesRequest, ListFeaturesResponse, ListMembersRequest,
-        ListMembersResponse, Member, PauseAutopilotRequest, RemoveMemberRequest,
+        ListMembersResponse, Member, MemberRole, PauseAutopilotRequest, RemoveMemberRequest,
     },
 };
 use tokio::task::JoinSet;
@@ -34,7 +34,18 @@ impl Client {
 
     /// Reserves a member id for the node that will join with this peer URL. `name` may be empty.
     pub async fn add_node(&self, name: &str, peer_url: &str) -> Result<Member> {
+        self.add_node_as(name, peer_url, MemberRole::Full).await
+    }
+
+    /// Like [`Self::add_node`], for a node with this role.
+    pub async fn add_node_as(
+        &self,
+        name: &str,
+        peer_url: &str,
+        role: MemberRole,
+    ) -> Result<Member> {
         let request = AddMemberRequest {
+            role: role.into(),
             name: name.to_owned(),
             peer_url: peer_url.to_owned(),
         };

@@ -48,7 +48,7 @@ pub struct Options {
     /// Number of sequences
     #[arg(long, default_value_t = 20_000)]
     sequences: u64,
-    /// Requests in a sequence
+    /// Number of requests in each random test sequence
     #[arg(long, default_value_t = 100)]
     requests: usize,
     /// Start no further sequence after this time

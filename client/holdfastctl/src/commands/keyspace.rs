@@ -158,7 +158,11 @@ impl Settings {
             fields.push("failover");
         }
         if let Some(zones) = self.zones {
-            settings.zones = zones.into_iter().filter(|zone| !zone.is_empty()).collect();
+            for zone in zones.iter().map(|zone| zone.trim().to_owned()) {
+                if !zone.is_empty() && !settings.zones.contains(&zone) {
+                    settings.zones.push(zone);
+                }
+            }
             fields.push("zones");
         }
         if let Some(survive) = self.survive {

@@ -29,7 +29,7 @@ pub struct Use<'a> {
 }
 
 impl<'a> Use<'a> {
-    /// Creates an access without a lease.
+    /// Describes a read or write of a key range that involves no lease.
     pub fn new(mode: Mode, key: &'a [u8], end: &'a [u8]) -> Self {
         Self {
             mode,

@@ -370,12 +370,17 @@ fn place(
         _ => present_settings.clone(),
     };
     placement_spec::check(&settings).map_err(invalid)?;
+    let may_vote = Vec::from_iter(
+        cluster
+            .nodes
+            .keys()
+            .copied()
+            .filter(|id| cluster.may_vote(*id)),
+    );
     let voters = match placement_spec::place(name, &settings, cluster, &others) {
         Ok(placed) => return Ok(placed),
-        // With fewer than three nodes, every node is a voter, as for the keyspace `default`.
-        Err(_) if cluster.nodes.len() < 3 && settings.zones.is_empty() => {
-            cluster.nodes.keys().copied().collect()
-        }
+        // With fewer than three nodes that may vote, each is a voter, as for the keyspace `default`.
+        Err(_) if may_vote.len() < 3 && settings.zones.is_empty() => may_vote,
         // Some nodes may be down, but the replaced keyspace has just answered, so its voters have a quorum.
         Err(_) if settings == present_settings && !present.voters.is_empty() => present.voters,
         Err(unmet) => {
@@ -397,6 +402,24 @@ fn place(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_reader_of_a_small_cluster_gets_no_vote() {
+        let mut cluster = Cluster::default();
+        for id in [1, 2] {
+            let (zone, health) = (format!("zone-{id}"), holdfast_placement::Health::Healthy);
+            cluster
+                .nodes
+                .insert(id, holdfast_placement::Node { zone, health });
+        }
+        cluster.readers.insert(2);
+        let saved = KeyspaceSettings {
+            replicas: 3,
+            ..Default::default()
+        };
+        let placed = place("orders", Some(saved), &cluster, &Contents::default());
+        assert_eq!(placed.ok().map(|it| it.voters), Some(vec![1]));
+    }
 
     #[test]
     fn a_keyspace_continues_above_the_backup_the_clock_and_what_it_replaces() {

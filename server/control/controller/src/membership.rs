@@ -180,7 +180,7 @@ impl Membership {
         &self,
         name: &str,
         peer_url: &str,
-        state: MemberState,
+        (state, role): (MemberState, MemberRole),
         must_vote: bool,
         deadline: Instant,
     ) -> Result<Member, MembershipError> {
@@ -188,6 +188,7 @@ impl Membership {
             let mut draft = self.draft(deadline).await?;
             let id = changes::reserve(&mut draft.roster, name, peer_url, state)?;
             changes::update(&mut draft.roster, id, |member| member.must_vote = must_vote)?;
+            changes::set_role(&mut draft.roster, id, role)?;
             let text = format!("an operator reserved member id {id} for {peer_url}");
             if let Some(roster) = self.commit(draft, id, &text, deadline).await? {
                 return Ok(roster.member(id).cloned().ok_or(RuleError::NotFound(id))?);
@@ -309,7 +310,7 @@ impl Membership {
         }
     }
 
-    /// Changes the role of a member. A voter becomes a reader only if other nodes can take its votes.
+    /// Changes the role of a member, unless a keyspace needs it in its present role.
     pub async fn set_role(
         &self,
         id: NodeId,
@@ -322,8 +323,8 @@ impl Membership {
             if draft.roster == draft.read.0 {
                 return Ok(());
             }
-            if role == MemberRole::Reader {
-                Overview::take(self).await?.check_can_go(id, false)?;
+            if role != MemberRole::Full {
+                Overview::take(self).await?.check_role(id, role)?;
             }
             let text = format!("member {id} now has the role {}", role.name());
             if self.commit(draft, id, &text, deadline).await?.is_some() {

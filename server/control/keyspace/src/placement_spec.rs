@@ -244,7 +244,7 @@ fn voters_of_small_cluster(
     if !settings.zones.is_empty() && !names_wrong_zone {
         let zones = settings.zones.join(", ");
         return Err(ChangeError::Refused(format!(
-            "within the zones {zones}: {unmet}"
+            "within the zones {zones}, and without readers: {unmet}; or allow more zones"
         )));
     }
     if !is_small || names_wrong_zone || nodes.is_empty() {

@@ -155,6 +155,18 @@ fn fails(output: &Output, code: i32, text: &str) {
 }
 
 #[test]
+fn a_cluster_with_an_arbiter_and_a_reader_gets_ready_and_serves_through_the_reader() {
+    let _alone = MACHINE.write();
+    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(40));
+    let dev = Dev::start(dir.path(), port, &["--arbiter", "--reader"]);
+    put(port + 30);
+    dev.signal(libc::SIGTERM);
+    let (status, lines) = dev.finish();
+    assert!(status.success(), "{lines:?}");
+    assert!(lines.iter().any(|it| it.contains("zone-d (reader)")));
+}
+
+#[test]
 fn arguments_that_make_no_sense_are_refused() {
     let _shared = MACHINE.read();
     let dir = tempfile::tempdir().unwrap();
@@ -167,6 +179,8 @@ fn arguments_that_make_no_sense_are_refused() {
         (&["--zones", "6"], "6 is not in 1..=5"),
         (&["--nodes-per-zone", "0"], "0 is not in 1..=5"),
         (&["--demo", "--zones", "2"], "give --zones 3 or more"),
+        (&["--arbiter", "--zones", "2"], "give --zones 3 or more"),
+        (&["--reader", "--zones", "5"], "give fewer --zones"),
         (&["--rtt", "zone-a=60ms"], "must be ZONE:ZONE=TIME"),
         (
             &["--rtt", "zone-a:zone-d=60ms"],

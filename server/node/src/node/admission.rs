@@ -183,9 +183,8 @@ impl<'a> Applicant<'a> {
     async fn send(&self, former: Option<FormerMember>, only_as_new: bool) -> Answer {
         let cluster_of_data = former.as_ref().map_or(0, |former| former.cluster_id);
         let (node, cluster_name) = (&self.config.node, &self.config.cluster.name);
-        let role = configured_role(self.config);
         let member = Member {
-            role: role.unwrap_or_default().into(),
+            role: configured_role(self.config).unwrap_or_default().into(),
             name: node.name.clone(),
             zone: node.zone.clone(),
             peer_url: node.advertise_peer_url.clone(),
@@ -198,7 +197,6 @@ impl<'a> Applicant<'a> {
             member: Some(member),
             former,
             only_as_new,
-            has_role: role.is_some(),
         };
         let contacts = self.contacts.iter();
         let mut asked: FuturesUnordered<_> = contacts

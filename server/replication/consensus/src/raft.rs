@@ -251,7 +251,8 @@ impl RaftGroup {
                 election_timeout_max: millis(tuning.election_timeout_max),
                 quorum_loss_probe_interval: Some(millis(tuning.quorum_loss_probe_interval)),
                 enable_pre_vote: Some(true),
-                // A restarted leader holds an election: its state may be behind what it acknowledged.
+                // A restarted leader holds an election: its state may be behind what it acknowledged, and it has
+                // forgotten the notices by which followers may have committed.
                 enable_leader_restore: Some(false),
                 max_payload_entries: tuning.max_payload_entries,
                 // Checkpoints and purges are decided by the size of the log, in `group/`.

@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, ops::Deref};
 pub type NodeId = u64;
 
 /// The voters of a group. As a slice, it lists each voter once.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Voters {
     all: Vec<NodeId>,
     /// The old and the new set during a change; empty otherwise.

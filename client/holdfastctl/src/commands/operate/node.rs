@@ -4,7 +4,10 @@ mod change;
 pub(super) mod member_list;
 
 use clap::{Args, Subcommand};
-use holdfast_client::{Client, proto::v1::ListMembersResponse};
+use holdfast_client::{
+    Client,
+    proto::v1::{ListMembersResponse, MemberRole},
+};
 use serde_json::{Value, json};
 
 use self::member_list::Listed;
@@ -69,9 +72,9 @@ pub struct AddArgs {
     /// The zone of the node, for the printed command
     #[arg(long, value_name = "ZONE")]
     node_zone: Option<String>,
-    /// The role of the node, for the printed command [default: full]
-    #[arg(long, value_parser = ["full", "arbiter", "reader"])]
-    role: Option<String>,
+    /// The role of the node: full, arbiter or reader
+    #[arg(long, value_parser = role, default_value = "full")]
+    role: MemberRole,
     /// The URL for clients, for the printed command [default: the peer URL with its port minus 1]
     #[arg(long, value_parser = url, value_name = "URL")]
     client_url: Option<String>,
@@ -85,6 +88,12 @@ pub struct Target {
     node: String,
     #[command(flatten)]
     wait: WaitArgs,
+}
+
+fn role(text: &str) -> Result<MemberRole, &'static str> {
+    let roles = [MemberRole::Full, MemberRole::Arbiter, MemberRole::Reader];
+    let found = roles.into_iter().find(|role| role.name() == text);
+    found.ok_or("write full, arbiter or reader")
 }
 
 fn url(text: &str) -> Result<String, String> {

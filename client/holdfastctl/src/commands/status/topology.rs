@@ -68,7 +68,9 @@ fn state(node: &PlacedNode, keyspaces: &[PlacedKeyspace]) -> String {
 }
 
 fn node_cells(node: &PlacedNode, row: Option<&Row>, keyspaces: &[PlacedKeyspace]) -> [String; 8] {
-    let replicas = keyspaces.iter().filter(|k| k.voters.contains(&node.id));
+    let replicas = keyspaces
+        .iter()
+        .filter(|k| k.voters.contains(&node.id) || k.readers.contains(&node.id));
     let led = keyspaces.iter().filter(|k| k.leader == node.id);
     let led: Vec<String> = led.map(|k| k.name.clone()).collect();
     let lags = keyspaces.iter().flat_map(|keyspace| {

@@ -107,7 +107,9 @@ export function keyspace(page) {
     const nodes = activity.nodes;
     const rows = nodes.map(({ member }) => {
       const isLeader = placed.leader === member.id;
-      const role = isLeader ? "leader" : ["voter", "reader", "learner"].find((it) => placed[`${it}s`]?.includes(member.id));
+      const role = isLeader
+        ? "leader"
+        : ["voter", "reader", "learner"].find((it) => placed[`${it}s`]?.includes(member.id));
       return {
         member,
         role,

@@ -116,12 +116,13 @@ impl Membership for MembershipService {
 
     async fn add_member(&self, request: Request<AddMemberRequest>) -> Reply<AddMemberResponse> {
         let deadline = context::deadline(request.metadata());
-        let AddMemberRequest { name, peer_url } = request.get_ref();
+        let AddMemberRequest { name, peer_url, .. } = request.get_ref();
+        let role = request.get_ref().role();
         Caller::of(request.extensions()).is_about(peer_url);
         let member = match self
             .0
             .membership
-            .add(name, peer_url, MemberState::Active, false, deadline)
+            .add(name, peer_url, (MemberState::Active, role), false, deadline)
             .await
         {
             // A retried request finds the member that its first attempt added. That member may have started by now.
@@ -129,6 +130,7 @@ impl Membership for MembershipService {
                 let member = self.0.registry.members.now().member(id).cloned();
                 let is_same = |member: &holdfast_proto::v1::Member| {
                     member.peer_url == peer_url.trim_end_matches('/')
+                        && (member.has_started() || member.role() == role)
                         && (name.is_empty() || member.name == *name)
                 };
                 member.filter(is_same).ok_or(error)

@@ -5,7 +5,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 use futures_util::Stream;
 use holdfast_consensus::{
     group::Group,
-    raft::{GroupId, NodeId},
+    raft::{GroupId, NodeId, Voters},
 };
 use holdfast_detector::{Evidence, Report, State};
 use holdfast_host::Part;
@@ -82,12 +82,12 @@ fn groups(context: &ServiceContext) -> GroupsResponse {
 }
 
 /// A group's id, leader, term and reason for stopping. `WatchGroups` sends a response when any of them changes.
-type Shape = (GroupId, Option<NodeId>, u64, Option<String>);
+type Shape = (GroupId, Option<NodeId>, u64, Option<String>, Voters);
 
 /// Returns the state whose changes `WatchGroups` reports. It is polled often, so it reads nothing else.
 fn shape(context: &ServiceContext) -> (Vec<Shape>, Option<String>) {
     let groups = context.keyspaces.all().into_iter().map(|group| {
-        let leader = group.proven_leader();
+        let (leader, voters) = (group.proven_leader(), group.raft().voters());
         let leadership = group.leadership();
         let leadership = leadership.borrow();
         (
@@ -95,6 +95,7 @@ fn shape(context: &ServiceContext) -> (Vec<Shape>, Option<String>) {
             leader,
             leadership.term,
             leadership.stopped.clone(),
+            voters,
         )
     });
     (groups.collect(), context.stays_out.read().clone())

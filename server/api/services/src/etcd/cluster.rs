@@ -137,7 +137,13 @@ impl Cluster for ClusterService {
         let added = self
             .context
             .membership
-            .add("", url, state, !asked.is_learner, deadline)
+            .add(
+                "",
+                url,
+                (state, MemberRole::Full),
+                !asked.is_learner,
+                deadline,
+            )
             .await;
         Ok(Response::new(MemberAddResponse {
             member: Some(as_in_etcd(&added.map_err(refused)?)),

@@ -13,6 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use futures_util::FutureExt;
 use holdfast_access::UsesKeys;
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_mvcc as mvcc;
@@ -77,28 +78,33 @@ impl KvService {
             .await
     }
 
-    async fn propose(
-        &self,
-        group: &Group,
+    /// This is no `async fn`, because the future of every write would then hold a second copy of the operation.
+    fn propose<'a>(
+        &'a self,
+        group: &'a Group,
         retry_id: context::RetryId,
         op: Op,
         deadline: Instant,
-    ) -> Result<(Outcome, u64), Status> {
+    ) -> impl Future<Output = Result<(Outcome, u64), Status>> + 'a {
         let has_retry_id = retry_id != context::RetryId::default();
-        let proposed = group
+        group
             .propose(retry_id.command(op), deadline)
-            .await
-            .inspect_err(|_| self.context.metrics.proposals_failed.inc())
-            .map_err(|e| status::write_failed(&e, has_retry_id))?;
-        match proposed.answer {
-            Answer {
-                result: Some(Outcome::Error(error)),
-            } => Err(status::answered(&error)),
-            Answer {
-                result: Some(outcome),
-            } => Ok((outcome, proposed.term)),
-            Answer { result: None } => Err(Status::internal("holdfast: the command has no answer")),
-        }
+            .map(move |proposed| {
+                let proposed = proposed
+                    .inspect_err(|_| self.context.metrics.proposals_failed.inc())
+                    .map_err(|e| status::write_failed(&e, has_retry_id))?;
+                match proposed.answer {
+                    Answer {
+                        result: Some(Outcome::Error(error)),
+                    } => Err(status::answered(&error)),
+                    Answer {
+                        result: Some(outcome),
+                    } => Ok((outcome, proposed.term)),
+                    Answer { result: None } => {
+                        Err(Status::internal("holdfast: the command has no answer"))
+                    }
+                }
+            })
     }
 
     /// Waits until garbage collection has removed the compacted revisions. Only the client's deadline limits the wait:

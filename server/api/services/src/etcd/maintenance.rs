@@ -255,6 +255,10 @@ impl Maintenance for MaintenanceService {
     async fn hash_kv(&self, request: Request<HashKvRequest>) -> Reply<HashKvResponse> {
         let group = self.context.group(&request).await?;
         let at = request.get_ref().revision;
+        if at > group.read().0.revisions.current {
+            // Another node may have answered the write of that revision before this one has applied it.
+            self.context.leader(&group).await;
+        }
         let hashed = {
             let group = group.clone();
             // Hashing reads all keys, so it runs on a blocking thread.

@@ -54,6 +54,11 @@ pub enum MembershipError {
         "no node can take the place of this one in keyspace {0:?}; add a node first, or use --force"
     )]
     NoSpare(String),
+    /// The named keyspace has the member's zone as its home or as a failover zone, and only this member can lead there.
+    #[error(
+        "keyspace {0:?} names the zone of this node in --home or --failover; alter the keyspace first"
+    )]
+    NeededToLead(String),
     /// The member to promote is not a learner.
     #[error("member {0} is not a learner")]
     NoLearner(NodeId),

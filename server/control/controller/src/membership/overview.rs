@@ -3,7 +3,7 @@
 use holdfast_consensus::raft::NodeId;
 use holdfast_placement::{Health, Observation, Observed, wanted_readers, wanted_voters};
 use holdfast_proto::v1::{
-    Keyspace, ListMembersResponse, Member, MemberReplica, MemberStatus, Roster,
+    Keyspace, ListMembersResponse, Member, MemberReplica, MemberRole, MemberStatus, Roster,
 };
 
 use super::{Membership, MembershipError};
@@ -131,8 +131,10 @@ impl Overview {
         let stays = |id: &NodeId| *id != node && cluster.may_vote(*id);
         for (keyspace, seen) in self.all().filter(|(_, seen)| seen.voters.contains(&node)) {
             let staying: Vec<NodeId> = seen.voters.iter().copied().filter(stays).collect();
-            let is_spare =
-                |id: &&NodeId| stays(id) && self.is_up(**id) && !seen.voters.contains(id);
+            let is_spare = |id: &&NodeId| {
+                let is_allowed = seen.spec.allows(&cluster.nodes[*id].zone);
+                is_allowed && stays(id) && self.is_up(**id) && !seen.voters.contains(id)
+            };
             let going = seen.voters.len() - staying.len();
             let spares = cluster.nodes.keys().filter(is_spare).count().min(going);
             let working = staying.iter().filter(|id| self.is_up(**id)).count() + spares;
@@ -149,6 +151,24 @@ impl Overview {
             }
         }
         Ok(())
+    }
+
+    /// Fails if a keyspace needs `node` to lead or to vote, and could not have that once `node` is an arbiter or a reader.
+    pub(super) fn check_role(&self, node: NodeId, role: MemberRole) -> Result<(), MembershipError> {
+        let mut after = self.observed.cluster.clone();
+        let zone = after.nodes.remove(&node).map(|it| it.zone);
+        let names_zone = |keyspace: &&Keyspace| {
+            let settings = keyspace.settings.iter();
+            let mut named = settings.flat_map(|it| it.failover.iter().chain([&it.home]));
+            named.any(|it| Some(it) == zone.as_ref() && !after.can_lead(it))
+        };
+        if let Some(keyspace) = self.keyspaces.iter().find(names_zone) {
+            return Err(MembershipError::NeededToLead(keyspace.name.clone()));
+        }
+        match role {
+            MemberRole::Reader => self.check_can_go(node, false),
+            MemberRole::Full | MemberRole::Arbiter => Ok(()),
+        }
     }
 
     pub(super) fn is_settled(&self, roster: &Roster) -> bool {
@@ -202,4 +222,48 @@ impl Overview {
 
 fn millis(time: std::time::Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_keyspace::placement_spec;
+    use holdfast_placement::Node;
+    use holdfast_proto::v1::KeyspaceSettings;
+
+    use super::*;
+
+    /// Checks a new role of node 3. The nodes 1 to 3 vote in a keyspace, and node 4 is a spare. Each has its own zone.
+    fn check(settings: KeyspaceSettings, role: MemberRole) -> Result<(), MembershipError> {
+        let mut observed = Observed::default();
+        for (id, zone) in (1..).zip(["a", "b", "c", "d"]) {
+            let (zone, health) = (zone.to_owned(), Health::Healthy);
+            observed.cluster.nodes.insert(id, Node { zone, health });
+        }
+        let spec = placement_spec::of("", &settings, &observed.cluster);
+        let mut seen = Observation::new(spec, 1..=3);
+        seen.leader = Some(1);
+        observed.keyspaces.insert(0, seen);
+        let keyspaces = vec![Keyspace {
+            settings: Some(settings),
+            ..Keyspace::default()
+        }];
+        Overview {
+            keyspaces,
+            observed,
+        }
+        .check_role(3, role)
+    }
+
+    #[test]
+    fn a_role_is_refused_while_a_keyspace_needs_the_node() {
+        let mut settings = KeyspaceSettings::default();
+        assert!(check(settings.clone(), MemberRole::Reader).is_ok());
+        settings.zones = ["a", "b", "c"].map(str::to_owned).into();
+        let refused = check(settings.clone(), MemberRole::Reader);
+        assert!(matches!(refused, Err(MembershipError::NoSpare(_))));
+        assert!(check(settings.clone(), MemberRole::Arbiter).is_ok());
+        settings.failover = vec!["c".to_owned()];
+        let refused = check(settings, MemberRole::Arbiter);
+        assert!(matches!(refused, Err(MembershipError::NeededToLead(_))));
+    }
 }

@@ -33,7 +33,7 @@ impl Starts {
         }
     }
 
-    /// Records that a group may be stopped, so that it is started again if it is wanted later.
+    /// Records that a group might not be running any more. It is then restarted if this node needs it again.
     pub fn mark_idle(&mut self, group: GroupId) {
         self.idle.insert(group);
     }

@@ -152,7 +152,10 @@ pub fn admit(
     let predecessor = predecessor.cloned();
     check_unique(roster, predecessor.as_ref().map_or(0, |old| old.id), &node)?;
     let role = match &predecessor {
-        Some(old) if !request.has_role => old.role(),
+        // A running member changes its role afterwards, with the checks of its keyspaces.
+        Some(old) if old.has_started() || node.role() == MemberRole::Full => old.role(),
+        // The features are unknown during the founding. The admission is checked again before it is written.
+        _ if roster.cluster_id == 0 => node.role(),
         old => {
             check_role(roster, old.as_ref(), node.role())?;
             node.role()
@@ -182,17 +185,13 @@ pub fn admit(
     *member_mut(roster, id)? = Member {
         id,
         name,
-        role: role.into(),
-        // A reader is never promoted, so it must not wait for that.
-        state: match predecessor.state() {
-            MemberState::Learner if role == MemberRole::Reader => MemberState::Active.into(),
-            state => state.into(),
-        },
+        state: predecessor.state,
         first_id: predecessor.first_id,
         awaits_votes: true,
         must_vote: predecessor.must_vote,
         ..node
     };
+    give_role(member_mut(roster, id)?, role);
     roster.has_changed = true;
     Ok(admission)
 }
@@ -224,9 +223,18 @@ pub fn set_role(roster: &mut Roster, id: NodeId, role: MemberRole) -> Result<(),
     let member = roster.member(id).ok_or(RuleError::NotFound(id))?;
     check_role(roster, Some(member), role)?;
     // Placement ignores `system` and `default` until the members have changed.
-    roster.has_changed |= member.is_reader() != (role == MemberRole::Reader);
-    member_mut(roster, id)?.set_role(role);
+    roster.has_changed |=
+        member.has_started() && member.is_reader() != (role == MemberRole::Reader);
+    give_role(member_mut(roster, id)?, role);
     Ok(())
+}
+
+fn give_role(member: &mut Member, role: MemberRole) {
+    member.set_role(role);
+    // A reader is never promoted, so it must not wait for that.
+    if member.is_reader() && member.state() == MemberState::Learner {
+        member.set_state(MemberState::Active);
+    }
 }
 
 /// Returns the error for a rejoining node whose peer URL belongs to no member.

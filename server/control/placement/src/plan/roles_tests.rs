@@ -1,3 +1,5 @@
+//! Tests the placement of arbiters and readers.
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{

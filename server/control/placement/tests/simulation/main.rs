@@ -5,6 +5,7 @@
 //! - The planner eventually stops emitting steps.
 //! - A leadership moves no more often than its keyspace is disturbed.
 //! - No step risks a quorum, or targets a node that is unhealthy or lags.
+//! - An automatic home is the fastest zone for the writers, or nearly so.
 //! - When all nodes are healthy again, every leader is in its home zone, and the nodes of each zone are balanced.
 //!
 //! A failure names its seed; `HOLDFAST_PLACEMENT_SEED=7 cargo test -p holdfast-placement --test simulation` runs
@@ -26,7 +27,7 @@ use std::{
 use cluster::{Becomes, Event, Sim, millis};
 use holdfast_placement::{
     Cluster, Health, Home, KeyspaceId, Load, Node, NodeId, Observation, Observed, PlacementSpec,
-    Policy, Survive, choose_voters, risks,
+    Policy, Survive, choose_voters, risks, wanted_voters, what_if,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
@@ -220,13 +221,13 @@ fn check_end(sim: &Sim) {
             .unwrap_or_else(|| panic!("no leader: {}", context()));
         let home = sim.home(*id, observation);
         assert_eq!(sim.zone(leader), home, "not at home: {}", context());
-        if let Some(writer) = sim.writers.get(id) {
-            assert_eq!(
-                home,
-                writer,
-                "home is not where writes come from: {}",
-                context()
-            );
+        if sim.writers.contains_key(id) {
+            let now = mean_write_latency(sim, *id, home);
+            for zone in sim.observed.cluster.zones() {
+                let gain = now.saturating_sub(mean_write_latency(sim, *id, zone));
+                let gain_min = sim.observed.cluster.policy.auto_gain_min.max(now / 20);
+                assert!(gain < gain_min, "{zone} is {gain:?} faster: {}", context());
+            }
         }
         assert!(
             observation.learners.is_empty(),
@@ -254,6 +255,27 @@ fn check_end(sim: &Sim) {
     let risks = risks(&sim.observed);
     assert!(risks.is_empty(), "seed {seed}: {risks:?}");
     check_balance(sim);
+}
+
+/// Predicts the mean latency of a keyspace's writes, if an operator named `home` as its home.
+fn mean_write_latency(sim: &Sim, id: KeyspaceId, home: &str) -> Duration {
+    let mut seen = sim.observed.keyspaces[&id].clone();
+    seen.spec.home = Home::Zone(home.to_owned());
+    let mut observed = Observed {
+        cluster: sim.observed.cluster.clone(),
+        keyspaces: [(id, seen.clone())].into(),
+    };
+    seen.voters = wanted_voters(&observed, id).unwrap();
+    seen.leader = seen.voters.iter().copied().find(|it| sim.zone(*it) == home);
+    seen.lag = seen.voters.iter().map(|node| (*node, 0)).collect();
+    observed.keyspaces.insert(id, seen.clone());
+    let outlook = &what_if(&observed, &[].into(), &[].into()).keyspaces[&id];
+    let total: u64 = seen.writes_by_zone.values().sum();
+    let parts = seen.writes_by_zone.iter().map(|(zone, count)| {
+        let write = outlook.latencies[zone].now.unwrap().write;
+        write.mul_f64(*count as f64 / total as f64)
+    });
+    parts.sum()
 }
 
 fn check_balance(sim: &Sim) {

@@ -17,8 +17,8 @@ use crate::harness::Process;
 
 /// The ports of the manual and their distance from the base port: three nodes, then etcd.
 const PORTS: [(u16, u16); 4] = [(2379, 0), (2389, 10), (2399, 20), (12379, 30)];
-/// The number of ports from the base port through the peer port of a fourth node.
-const PORT_SPAN: u16 = 32;
+/// The number of ports from the base port through the last of [`PORTS`].
+const PORT_SPAN: u16 = 31;
 /// Another process can take a free port before a node binds it.
 const START_ATTEMPTS: usize = 3;
 

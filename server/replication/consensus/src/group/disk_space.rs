@@ -113,7 +113,7 @@ impl Group {
         let matched = status.matched.iter();
         let target = matched
             .filter(|(node, _)| status.voters.contains(node) && !short.contains(node))
-            .filter(|(node, _)| **node != self.node_id)
+            .filter(|(node, _)| **node != self.node_id && !self.is_arbiter(**node))
             .max_by_key(|(_, matched)| **matched);
         let Some((&target, _)) = target else {
             return;

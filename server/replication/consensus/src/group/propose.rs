@@ -5,6 +5,7 @@
 use std::time::Instant;
 
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, Either};
 use holdfast_mvcc as mvcc;
 use holdfast_planted::planted;
 use holdfast_proto::{
@@ -49,11 +50,24 @@ impl Group {
     ///
     /// A command that was not appended is retried with every new leader. After an unknown outcome, it is retried only
     /// if it carries a retry id. The retry table then ensures that it takes effect at most once.
-    pub async fn propose(
+    pub fn propose(
         &self,
         mut command: Command,
         deadline: Instant,
-    ) -> Result<Proposed, GroupError> {
+    ) -> impl Future<Output = Result<Proposed, GroupError>> + Send + '_ {
+        // Every request in flight has this future. As an `async fn`, it would hold the command twice.
+        let rare: BoxFuture<'_, _> = match self.require_version(&mut command) {
+            Err(error) => Box::pin(std::future::ready(Err(error))),
+            Ok(()) if self.raft.is_distant() => {
+                Box::pin(self.propose_with_ticket(command, deadline))
+            }
+            Ok(()) => return Either::Left(self.propose_to_leader(command, deadline)),
+        };
+        Either::Right(rare)
+    }
+
+    /// Marks a command with the version of the state machine that it needs. Fails if the keyspace is at a lower one.
+    fn require_version(&self, command: &mut Command) -> Result<(), GroupError> {
         let needs = command.op.as_ref().map_or(1, mvcc::needed);
         if needs > 1 {
             command.min_version = needs;
@@ -65,12 +79,7 @@ impl Group {
                 )));
             }
         }
-        if self.raft.is_distant() {
-            // Boxed, so that the future of every proposal does not double in size.
-            Box::pin(self.propose_with_ticket(command, deadline)).await
-        } else {
-            self.propose_to_leader(command, deadline).await
-        }
+        Ok(())
     }
 
     /// Proposes a command, and returns the answer of the local replica or of the leader, whichever comes first.

@@ -122,7 +122,7 @@ pub async fn add(
     screen: &mut Screen,
 ) -> Result<Outcome, Failure> {
     let name = args.name.as_deref().unwrap_or_default();
-    let member = client.add_node(name, &args.peer_url).await?;
+    let member = client.add_node_as(name, &args.peer_url, args.role).await?;
     let label = member_list::label(&member.name, member.id);
     let mut start_command = None;
     if !member.has_started() {
@@ -130,7 +130,7 @@ pub async fn add(
             join: join_urls(list, member.id),
             name: Some(&member.name),
             zone: args.node_zone.as_deref(),
-            role: args.role.as_deref(),
+            role: Some(args.role.name()),
             peer_url: Some(&args.peer_url),
             client_url: args.client_url.as_deref(),
         };

@@ -103,6 +103,6 @@ fn json_has_every_field() {
     };
     assert_eq!(
         json(&response).to_string(),
-        r#"{"answered_by":1,"decided_by":3,"distances":[],"keyspaces":[{"group_id":0,"home":"","lags":[{"entries":40,"node_id":2}],"leader":1,"learners":[],"name":"orders","owner":"shop@a.b","risks":["zone"],"voters":[1,2,3]}],"nodes":[{"down_ms":12000,"health":"down","id":2,"zone":"b"}]}"#
+        r#"{"answered_by":1,"decided_by":3,"distances":[],"keyspaces":[{"group_id":0,"home":"","lags":[{"entries":40,"node_id":2}],"leader":1,"learners":[],"name":"orders","owner":"shop@a.b","readers":[],"risks":["zone"],"voters":[1,2,3]}],"nodes":[{"down_ms":12000,"health":"down","id":2,"role":"full","zone":"b"}]}"#
     );
 }

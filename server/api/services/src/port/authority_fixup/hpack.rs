@@ -39,7 +39,7 @@ pub(super) fn authority(block: &[u8]) -> Option<Literal> {
     while let Some(&first) = rest.first() {
         // The first bits of a field give its representation (RFC 7541, 6).
         let name = match first {
-            // An indexed field.
+            // HPACK: a header that is given only by its index in a table.
             0x80.. => {
                 integer(&mut rest, 7)?;
                 continue;

@@ -270,3 +270,28 @@ fn a_role_needs_the_feature_and_leaves_enough_voters_and_a_leader() {
     join(&mut roster, node(4, 4), None).unwrap();
     set_role(&mut roster, 3, MemberRole::Reader).unwrap();
 }
+
+#[test]
+fn a_node_gets_the_role_of_its_reservation_or_of_the_member_that_it_replaces() {
+    let reader = |host, incarnation| Member {
+        role: MemberRole::Reader.into(),
+        ..node(host, incarnation)
+    };
+    let mut roster = three();
+    assert!(
+        join(&mut roster.clone(), reader(4, 4), None).is_ok(),
+        "still founding"
+    );
+    roster.cluster_id = 9;
+    assert!(matches!(
+        join(&mut roster, reader(4, 4), None),
+        Err(RuleError::Role(..))
+    ));
+    roster.features.push(features::ROLES.to_owned());
+    let id = reserve(&mut roster, "", "http://host-4:2380", MemberState::Learner).unwrap();
+    set_role(&mut roster, id, MemberRole::Reader).unwrap();
+    join(&mut roster, node(4, 4), None).unwrap();
+    join(&mut roster, reader(3, 33), None).unwrap();
+    assert!(roster.with_role(MemberRole::Reader).eq([id]));
+    assert_eq!(roster.member(id).unwrap().state(), MemberState::Active);
+}
