@@ -82,7 +82,7 @@ impl Recipients {
         Ok(all)
     }
 
-    /// Adds a temporary encryption key and returns its secret, so that this process can decrypt and verify its own backup.
+    /// Adds a temporary encryption key and returns its secret, so that this process can verify its own backup.
     pub fn add_own_key(&mut self) -> Identities {
         let own: Identity = if !self.post_quantum.is_empty() {
             let own = pq::Identity::generate();

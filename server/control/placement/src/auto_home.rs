@@ -138,7 +138,8 @@ impl AutoHome {
         (dominates && !is_slower && *zone != self.home).then_some(*zone)
     }
 
-    /// Records that `zone` would have been the better home in this many time windows in a row. Enough of them move the home.
+    /// Records that `zone` would have been the better home in this many time windows in a row. Enough of them move
+    /// the home.
     fn count_for(&mut self, zone: &str, windows: u32, policy: &Policy) {
         let needed = policy.auto_windows;
         if windows < needed {

@@ -200,7 +200,7 @@ impl Group {
                 // Renew before the quorum confirms the leader, so that the lease cannot expire during that wait.
                 leases.deadlines.lock().renew(&query.ids, Instant::now());
             }
-            self.confirm_term(leases.term).await?;
+            self.confirm_term(&leases).await?;
             let times = if query.renew {
                 self.renew(&leases, &query.ids).await?
             } else {
@@ -229,13 +229,18 @@ impl Group {
         loaded.expect("the sender lives in the group")
     }
 
-    /// Confirms with a quorum that this node still leads in `term`, and waits until it has applied all committed
-    /// entries.
-    async fn confirm_term(&self, term: u64) -> Result<(), ReadIndexError> {
+    /// Confirms with a quorum that this node still leads in the term of `leases`, and waits until that table has all
+    /// committed changes.
+    async fn confirm_term(&self, leases: &LeaseTerm) -> Result<(), ReadIndexError> {
         let index = self.leader_index().await?;
         let mut published = self.raft.shared().watch();
-        match published.until(|now| now.index >= Some(index)).await {
-            Ok(applied) if applied.term == term => Ok(()),
+        let applied = published.until(|now| now.index >= Some(index)).await;
+        // A table gets no changes once the leadership has ended. It may then lack a revocation of its own term that a
+        // follower has already answered.
+        let current = self.leases.term.borrow().clone();
+        let is_current = current.is_some_and(|it| std::ptr::eq(&*it, leases));
+        match applied {
+            Ok(applied) if applied.term == leases.term && is_current => Ok(()),
             _ => Err(ReadIndexError::NotLeader(None)),
         }
     }
@@ -276,5 +281,22 @@ impl Group {
         };
         let attempt = self.offer_here(command.encode_to_vec().into(), may_share);
         matches!(attempt.await, Attempt::Done(_))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{group::tests::alone, raft::scripted};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_table_that_gets_no_more_changes_is_not_confirmed() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = scripted::open_log(&dir.path().join("log"));
+        let group = alone(1, &log, dir.path()).await;
+        let leases = group.lease_term().await;
+        assert!(group.confirm_term(&leases).await.is_ok());
+        group.leases.term.send_replace(None);
+        assert!(group.confirm_term(&leases).await.is_err());
     }
 }

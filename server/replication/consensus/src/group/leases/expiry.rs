@@ -47,8 +47,9 @@ pub(in crate::group) async fn run(group: Weak<Group>) {
         let Some(group) = group.upgrade() else {
             return;
         };
-        group.raft.shared().leases.set(None);
+        // Withdraw the table first, so that a table that is in use has missed no change.
         group.leases.term.send_replace(None);
+        group.raft.shared().leases.set(None);
         group.leases.is_full.store(false, Ordering::Relaxed);
         if !is_open {
             return;
@@ -137,7 +138,7 @@ impl Group {
     /// Advances the clock of the leases, and proposes due checkpoints and revocations. Returns false if no quorum
     /// confirmed this leader.
     async fn tick_leases(&self, leases: &LeaseTerm) -> bool {
-        if self.confirm_term(leases.term).await.is_err() {
+        if self.confirm_term(leases).await.is_err() {
             return false;
         }
         let order = leases.checkpoint_order.write().await;
