@@ -286,7 +286,6 @@ impl Group {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use crate::{group::tests::alone, raft::scripted};
 
     #[tokio::test(flavor = "multi_thread")]
