@@ -57,6 +57,8 @@ const CALM_SHARE: f64 = 0.15;
 const CALM: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(5));
 /// Timeout of one request before or after the load, including retries.
 const FINAL_TIMEOUT: Duration = Duration::from_secs(20);
+/// A final reader gives up after this many unanswered reads in a row. The run cannot pass after the first of them.
+const FINAL_FAILURES_MAX: usize = 2;
 /// Time limit for all final reads. A longer load raises the limit to its own duration, because reading everything once
 /// is faster than writing it.
 const FINAL_READS_WITHIN: Duration = Duration::from_secs(300);
@@ -100,6 +102,8 @@ pub struct Options {
     pub log_bytes_max: Option<u64>,
     /// If true, the run passes only if some node received a snapshot.
     pub needs_snapshot: bool,
+    /// Whether the cluster's incidents are read at the end.
+    pub checks_incidents: bool,
     /// The directory for `history.jsonl`.
     pub dir: PathBuf,
     /// The prefix of every key that this run writes.
@@ -118,6 +122,8 @@ pub struct Observed {
     pub keyspaces: Vec<Keyspace>,
     /// The leader changes during the run.
     pub leaders: Leaders,
+    /// The longest time without writes in the cluster's incidents, if the scenario checks them.
+    pub incident_outage_ms: Option<u64>,
 }
 
 /// A failure of the harness that prevented a run.
@@ -372,6 +378,10 @@ pub async fn run(
         error,
     })?;
     let healing = shared.active.healing().clone();
+    let mut incident_outage_ms = None;
+    if options.checks_incidents && ended == Ended::TimeIsUp {
+        incident_outage_ms = observer.longest_recorded_outage_ms().await;
+    }
     Ok(Observed {
         history,
         aftermath: Aftermath {
@@ -384,5 +394,6 @@ pub async fn run(
         },
         keyspaces: held.keyspaces,
         leaders,
+        incident_outage_ms,
     })
 }

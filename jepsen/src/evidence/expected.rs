@@ -12,7 +12,9 @@
 //! - [`may_depose`](crate::nemesis::radius::may_depose) defines which leaders a fault may depose. The fault does not
 //!   excuse the loss of any other leader.
 //! - `unaffected` checks that the loss of a zone does not affect the keyspaces of other zones.
+//! - `incidents` compares the cluster's own record of an outage with the clients' measurement.
 
+mod incidents;
 mod unaffected;
 
 pub use super::run::Expected;
@@ -97,6 +99,18 @@ impl Expected {
                 !fault.first_write_ns.is_some_and(within)
             });
             anomalies.extend(late.map(|fault| replaced_late(fault, bound_ms)));
+        }
+        if self.true_incidents {
+            let Some(recorded_ms) = run.incident_outage_ms else {
+                return Some(Finding::unknown(
+                    NAME,
+                    0,
+                    "the cluster reported no finished incident",
+                ));
+            };
+            let (summary, mismatch) = incidents::judge(&load, recorded_ms);
+            summaries.push(summary);
+            anomalies.extend(mismatch);
         }
         if let Some(bound_ms) = self.unhurt_within_ms {
             match unaffected::judge(run, &load, faults, bound_ms) {

@@ -37,8 +37,9 @@ pub fn render(history: &History, results: &Results) -> String {
     let run = &results.run;
     let axis = plots::TimeAxis::until(history.duration(), run.began_unix_ms);
     let title = format!(
-        "{}: {} under {}",
+        "{}: {}, {} under {}",
         verdict_word(results.verdict),
+        store(run),
         run.workload,
         nemeses(&run.nemeses)
     );
@@ -156,6 +157,14 @@ fn nemeses(names: &[String]) -> String {
     }
 }
 
+/// Returns the name of the store that a run tested.
+fn store(run: &super::Run) -> &str {
+    match run.cluster.target.as_str() {
+        "holdfast" => "Holdfast",
+        other => other,
+    }
+}
+
 fn banner(history: &History, results: &Results) -> Markup {
     let run = &results.run;
     let availability = &results.availability;
@@ -163,7 +172,7 @@ fn banner(history: &History, results: &Results) -> Markup {
     let faults = &results.faults.total;
     html! {
         div class={ "banner " (verdict_word(results.verdict)) } {
-            h1 { (badge(results.verdict)) (run.workload) " under " (nemeses(&run.nemeses)) }
+            h1 { (badge(results.verdict)) (store(run)) ", " (run.workload) " under " (nemeses(&run.nemeses)) }
             p class="story" { (story::tell(history, results)) }
             @if !results.reasons.is_empty() {
                 details open[results.verdict == Verdict::Unknown] {

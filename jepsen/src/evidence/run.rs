@@ -45,6 +45,9 @@ pub struct Run {
     /// The leader changes of every Raft group. Empty if the server does not report groups.
     #[serde(default)]
     pub groups: Vec<GroupLeadership>,
+    /// The longest time without writes in the cluster's incidents. `None` if they were not read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incident_outage_ms: Option<u64>,
     /// The scenario's extra conditions for a pass.
     #[serde(default)]
     pub expected: Expected,
@@ -70,6 +73,9 @@ pub struct Expected {
     /// longer than before the first fault. Requires keyspaces with home zones.
     #[serde(default)]
     pub unhurt_within_ms: Option<u64>,
+    /// If true, the longest time without writes in the cluster's incidents must match what the clients measured.
+    #[serde(default)]
+    pub true_incidents: bool,
 }
 
 /// The prefixes of the command-line pass conditions that take a duration, as in `replaced-within=3s`.
@@ -81,6 +87,7 @@ impl fmt::Display for Expected {
         let mut words = Vec::new();
         words.extend(self.steady.then(|| "steady".to_owned()));
         words.extend(self.answered.then(|| "answered".to_owned()));
+        words.extend(self.true_incidents.then(|| "true-incidents".to_owned()));
         let bounds = [
             (REPLACED_WITHIN, self.replaced_within_ms),
             (UNAFFECTED_WITHIN, self.unhurt_within_ms),
@@ -106,6 +113,7 @@ impl FromStr for Expected {
                 "nothing" => {}
                 "steady" => expected.steady = true,
                 "answered" => expected.answered = true,
+                "true-incidents" => expected.true_incidents = true,
                 _ => {
                     let (name, time) = word.split_once('=').unwrap_or((word, ""));
                     let time = humantime::parse_duration(time).ok();
@@ -116,7 +124,7 @@ impl FromStr for Expected {
                         (UNAFFECTED_WITHIN, Some(_)) => expected.unhurt_within_ms = ms,
                         _ => {
                             return Err(format!(
-                                "`{word}` must be nothing, steady, answered, {REPLACED_WITHIN}TIME or \
+                                "`{word}` must be nothing, steady, answered, true-incidents, {REPLACED_WITHIN}TIME or \
                                  {UNAFFECTED_WITHIN}TIME, such as {REPLACED_WITHIN}2s"
                             ));
                         }

@@ -3,6 +3,7 @@
 //! If the cluster allows it, these queries bypass the faults of client links. So the harness sees the real state
 //! despite its own faults.
 
+mod incidents;
 mod member_ids;
 
 use std::{

@@ -16,7 +16,8 @@ use tokio::{sync::Mutex, task::JoinSet, time::Instant};
 
 pub(super) use self::last_writes::note;
 use super::{
-    FINAL_READERS, FINAL_READS_WITHIN, FINAL_TIMEOUT, Options, RECOVERY_PATIENCE, RunError,
+    FINAL_FAILURES_MAX, FINAL_READERS, FINAL_READS_WITHIN, FINAL_TIMEOUT, Options,
+    RECOVERY_PATIENCE, RunError,
     keyspaces::Holders,
     worker::{Asks, Processes, Worker, client},
 };
@@ -289,13 +290,16 @@ impl Clients<'_> {
     }
 }
 
-/// Executes final reads in sequence until the deadline. Returns the number of reads that were not started.
+/// Executes final reads in sequence until the deadline, or until the node has stopped answering. Returns the number of
+/// reads that were not started.
 async fn read_all(mut worker: Worker, reads: &[Op], deadline: Instant) -> usize {
+    let mut failures = 0;
     for (done, read) in reads.iter().enumerate() {
-        if Instant::now() >= deadline {
+        if Instant::now() >= deadline || failures == FINAL_FAILURES_MAX {
             return reads.len() - done;
         }
-        worker.ask(read, true).await;
+        let is_answered = worker.ask(read, true).await.kind == Kind::Ok;
+        failures = if is_answered { 0 } else { failures + 1 };
     }
     0
 }
@@ -381,26 +385,46 @@ mod tests {
         assert_eq!(states.collect::<Vec<_>>(), [(5, 1), (5, 2), (6, 1)]);
     }
 
-    #[tokio::test]
-    async fn no_final_read_begins_after_the_deadline() {
-        let dir = tempfile::tempdir().unwrap();
-        let recorder = Recorder::create(&dir.path().join("history.jsonl")).unwrap();
-        let recorder = Arc::new(recorder);
+    /// Returns a worker whose every request fails.
+    fn unanswered_worker(dir: &std::path::Path) -> Worker {
+        let recorder = Recorder::create(&dir.join("history.jsonl")).unwrap();
         // No server listens on this port.
         let client = holdfast_client::Client::builder().endpoints(["127.0.0.1:1"]);
-        let worker = Worker {
+        Worker {
             process: 1,
             node: 1,
             keyspace: 0,
             store: Store {
-                client: client.discover(false).connect_lazy().unwrap(),
+                client: client
+                    .discover(false)
+                    .max_attempts(1)
+                    .connect_lazy()
+                    .unwrap(),
                 prefix: String::new(),
                 repeater: None,
                 value_bytes: 0,
             },
-            recorder: recorder.clone(),
+            recorder: Arc::new(recorder),
             processes: Arc::new(Processes::after(1)),
-        };
+        }
+    }
+
+    #[tokio::test]
+    async fn a_final_reader_gives_up_on_a_node_that_does_not_answer() {
+        let dir = tempfile::tempdir().unwrap();
+        let reads = vec![Op::ReadCounter { key: 1 }; 10];
+        let deadline = Instant::now() + FINAL_READS_WITHIN;
+        assert_eq!(
+            read_all(unanswered_worker(dir.path()), &reads, deadline).await,
+            8
+        );
+    }
+
+    #[tokio::test]
+    async fn no_final_read_begins_after_the_deadline() {
+        let dir = tempfile::tempdir().unwrap();
+        let worker = unanswered_worker(dir.path());
+        let recorder = worker.recorder.clone();
         let reads = [Op::ReadCounter { key: 1 }, Op::ReadCounter { key: 2 }];
         assert_eq!(read_all(worker, &reads, Instant::now()).await, 2);
         assert!(recorder.with_events(<[_]>::is_empty));

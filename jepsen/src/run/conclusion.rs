@@ -225,6 +225,7 @@ fn described_by(history: &History) -> Run {
         keyspaces: Vec::new(),
         leaders: Vec::new(),
         groups: Vec::new(),
+        incident_outage_ms: None,
         expected: Expected::default(),
     }
 }

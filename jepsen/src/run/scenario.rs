@@ -154,6 +154,9 @@ pub struct Scenario {
     ///
     /// `answered`: no request fails.
     ///
+    /// `true-incidents`: the longest time without writes in the cluster's incidents is within 20% or 100 ms of what
+    /// the clients measured.
+    ///
     /// `replaced-within=TIME`: a new write succeeds within TIME after a fault takes nodes down.
     ///
     /// `unhurt-within=TIME`: while a zone is down, requests to keyspaces with another home zone succeed and

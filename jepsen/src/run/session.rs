@@ -148,6 +148,7 @@ async fn observe(
         stop_when_invalid: scenario.stop_when_invalid,
         log_bytes_max: scenario.log_mib_max.map(|mib| mib << 20),
         needs_snapshot: scenario.needs_snapshot,
+        checks_incidents: scenario.expected.true_incidents,
         dir: dir.to_owned(),
         // The start time makes the keys differ from those of other runs on this cluster, even with the same seed.
         prefix: format!("jepsen/{:x}", unix_millis(started)),
@@ -180,6 +181,7 @@ async fn observe(
         keyspaces: options.keyspaces.clone(),
         leaders: Vec::new(),
         groups: Vec::new(),
+        incident_outage_ms: None,
         expected: scenario.expected,
         backup: scenario.backup,
     };
@@ -218,6 +220,7 @@ async fn observe(
     described.keyspaces.clone_from(&observed.keyspaces);
     described.leaders.clone_from(&observed.leaders.all);
     described.groups.clone_from(&observed.leaders.of_groups);
+    described.incident_outage_ms = observed.incident_outage_ms;
     let (limit, dir) = (scenario.check_limit, dir.to_owned());
     spawn_blocking(move || {
         let Observed {

@@ -79,6 +79,7 @@ const NOTHING: Expected = Expected {
     answered: false,
     replaced_within_ms: None,
     unhurt_within_ms: None,
+    true_incidents: false,
 };
 
 /// The limit for a failover, as clients observe it. On a busy machine the failure detector tolerates 1.4 s of silence.

@@ -14,6 +14,7 @@ const STEADY: Expected = Expected {
     answered: false,
     replaced_within_ms: None,
     unhurt_within_ms: None,
+    true_incidents: false,
 };
 
 fn led(group: &str, seconds: f64, leader: impl Into<Option<NodeId>>, term: u64) -> GroupLeadership {
@@ -93,6 +94,7 @@ fn run(expected: Expected, groups: Vec<GroupLeadership>) -> Run {
         keyspaces: Vec::new(),
         leaders: Vec::new(),
         groups,
+        incident_outage_ms: None,
         expected,
     }
 }

@@ -28,6 +28,7 @@ fn run(nemeses: &[&str]) -> Run {
         keyspaces: Vec::new(),
         leaders: Vec::new(),
         groups: Vec::new(),
+        incident_outage_ms: None,
         expected: Expected::default(),
     }
 }

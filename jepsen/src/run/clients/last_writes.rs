@@ -125,6 +125,7 @@ mod tests {
             stop_when_invalid: false,
             log_bytes_max: None,
             needs_snapshot: false,
+            checks_incidents: false,
             dir: Default::default(),
             prefix: "run".to_owned(),
             stage: Stage::default(),

@@ -380,6 +380,7 @@ pub fn findings(history: &History) -> Vec<Finding> {
 /// Returns the description of the sample run.
 pub fn run(seed: u64) -> Run {
     Run {
+        incident_outage_ms: None,
         workload: "register".to_owned(),
         nemeses: [
             "kill-leader",
