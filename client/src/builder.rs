@@ -85,6 +85,7 @@ impl Transport {
             keepalive_interval: Duration::from_millis(500),
             keepalive_timeout: Duration::from_secs(1),
             authority: None,
+            user_agent: None,
             dialer: Dialer::Plain,
             login: None,
         }
@@ -175,6 +176,12 @@ impl ClientBuilder {
     /// proxies that route by host. A host such as `orders.localhost` also selects a keyspace without gRPC metadata.
     pub fn authority(mut self, host: impl Into<String>) -> Self {
         self.transport.authority = Some(host.into());
+        self
+    }
+
+    /// Names the program in each request. The console and incidents show the name with the program's connections.
+    pub fn user_agent(mut self, name: impl Into<String>) -> Self {
+        self.transport.user_agent = Some(name.into());
         self
     }
 

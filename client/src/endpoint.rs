@@ -71,6 +71,8 @@ pub(crate) struct Transport {
     pub(crate) keepalive_timeout: Duration,
     /// The HTTP/2 `:authority` header of requests. `None` uses the endpoint's address.
     pub(crate) authority: Option<String>,
+    /// The program's name, which goes in front of the library's user agent.
+    pub(crate) user_agent: Option<String>,
     pub(crate) dialer: Dialer,
     pub(crate) login: Option<Arc<Login>>,
 }
@@ -257,6 +259,11 @@ fn configure(
         .tcp_nodelay(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+    let endpoint = match &transport.user_agent {
+        None => endpoint,
+        Some(agent) => (endpoint.user_agent(agent))
+            .map_err(|_| invalid(url, "the user agent has a control character"))?,
+    };
     let endpoint = match &transport.authority {
         None => endpoint,
         Some(host) => {

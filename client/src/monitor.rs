@@ -1,9 +1,9 @@
 //! Reads the load, error budgets, incidents and drill results of a cluster. etcd does not support these calls.
 
 use holdfast_proto::v1::{
-    ActivityRequest, ActivityResponse, AddNoteRequest, BudgetsRequest, BudgetsResponse, Drill,
-    GetIncidentRequest, Incident, ListDrillsRequest, ListIncidentsRequest, ListIncidentsResponse,
-    RecordDrillRequest,
+    ActivityRequest, ActivityResponse, AddNoteRequest, AnnounceDrillRequest, BudgetsRequest,
+    BudgetsResponse, Drill, GetIncidentRequest, Incident, ListDrillsRequest, ListIncidentsRequest,
+    ListIncidentsResponse, RecordDrillRequest,
 };
 
 use crate::{client::Client, error::Result};
@@ -38,6 +38,11 @@ impl Client {
     pub async fn add_incident_note(&self, id: &str, text: &str) -> Result<String> {
         let (id, text) = (id.to_owned(), text.to_owned());
         Ok(self.run(AddNoteRequest { id, text }).await?.id)
+    }
+
+    /// Tells the cluster that a drill breaks nodes, so that the incident is marked as a drill.
+    pub async fn announce_drill(&self, announcement: AnnounceDrillRequest) -> Result<()> {
+        self.run(announcement).await.map(drop)
     }
 
     /// Stores the results of a drill, so that [`drills`](Self::drills) returns them.

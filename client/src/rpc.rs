@@ -26,7 +26,7 @@ use holdfast_proto::{
         OverviewRequest, OverviewResponse, PeersRequest, PeersResponse, PlacementHistoryRequest,
         PlacementHistoryResponse, RegisterRequest, RegisterResponse, TransferLeaderRequest,
         TransferLeaderResponse, WarningsRequest, WarningsResponse, WhatIfRequest, WhatIfResponse,
-        admin_client::AdminClient, backups_client::BackupsClient,
+        admin_client::AdminClient, backups_client::BackupsClient, drills_client::DrillsClient,
         keyspaces_client::KeyspacesClient, membership_client::MembershipClient,
         monitor_client::MonitorClient, placement_client::PlacementClient,
         sessions_client::SessionsClient, tokens_client::TokensClient, users_client::UsersClient,
@@ -179,6 +179,7 @@ rpc!(v1::ListIncidentsRequest => v1::ListIncidentsResponse, MonitorClient.list_i
 rpc!(v1::GetIncidentRequest => v1::GetIncidentResponse, MonitorClient.get_incident, |_| Class::Read);
 rpc!(v1::AddNoteRequest => v1::AddNoteResponse, MonitorClient.add_note, |_| Class::Once);
 rpc!(v1::RecordDrillRequest => v1::RecordDrillResponse, MonitorClient.record_drill, |_| Class::Idempotent);
+rpc!(v1::AnnounceDrillRequest => v1::AnnounceDrillResponse, DrillsClient.announce, |_| Class::Idempotent);
 rpc!(v1::ListDrillsRequest => v1::ListDrillsResponse, MonitorClient.list_drills, |_| Class::Read);
 rpc!(StatusRequest => StatusResponse, MaintenanceClient.status, |_| Class::Read);
 rpc!(HashKvRequest => HashKvResponse, MaintenanceClient.hash_kv, |_| Class::Read);

@@ -27,7 +27,7 @@ use crate::{checker::Verdict, journal::Journal, run::scenario::spell_time, suite
 /// The command line of a drill.
 #[derive(clap::Args)]
 pub(crate) struct DrillArgs {
-    /// The plan, in TOML. docs/drills.md describes it
+    /// The plan, in TOML. docs/incidents.md describes it
     plan: PathBuf,
     /// Check the plan and the cluster and print the steps, but write nothing and inject no fault
     #[arg(long)]

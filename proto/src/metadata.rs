@@ -20,6 +20,8 @@ pub const RETRY: &str = "holdfast-retry";
 pub const HAS_LEADER: &str = "hasleader";
 /// The token that `Authenticate` has returned. etcd uses the same metadata key.
 pub const TOKEN: &str = "token";
+/// The start of the `user-agent` of a drill's probes. Error budgets and incidents do not count their requests.
+pub const DRILL_AGENT: &str = "holdfast-drill";
 /// The client's deadline (gRPC over HTTP/2, "Timeout").
 pub const TIMEOUT: &str = "grpc-timeout";
 /// The trace that a request belongs to (W3C Trace Context).

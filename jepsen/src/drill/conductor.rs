@@ -9,7 +9,7 @@ use std::{
 use futures_util::future::join_all;
 use holdfast_client::{
     Client,
-    proto::v1::{OverviewResponse, PeerState},
+    proto::v1::{AnnounceDrillRequest, OverviewResponse, PeerState},
 };
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 
@@ -29,6 +29,8 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The drill aborts if a node that it has not touched is down for this long.
 const OTHER_FAILURE_MIN: Duration = Duration::from_secs(1);
+/// How long after its announcement a fault may begin. It is short, so that a later real fault is not taken for a drill.
+const ANNOUNCEMENT_LASTS: Duration = Duration::from_secs(15);
 
 pub(super) struct Conductor<'a> {
     plan: &'a Plan,
@@ -44,6 +46,8 @@ pub(super) struct Conductor<'a> {
     /// For each broken node, whether another node has seen it fail.
     was_noticed: BTreeMap<NodeId, bool>,
     left_broken: Vec<String>,
+    /// Identifies this run in its announcements to the cluster.
+    run_id: u64,
 }
 
 /// Waits until the node reports a leader for every keyspace, and gets an answer from the leader of `system`.
@@ -74,6 +78,7 @@ impl<'a> Conductor<'a> {
             repairs: JoinSet::new(),
             was_noticed: BTreeMap::new(),
             left_broken: Vec::new(),
+            run_id: rand::random(),
         }
     }
 
@@ -153,7 +158,24 @@ impl<'a> Conductor<'a> {
         }
     }
 
+    /// Tells the cluster that the coming fault of these nodes is intended, so that its incident is marked as a drill.
+    async fn announce(&self, nodes: &BTreeSet<NodeId>) {
+        let announcement = AnnounceDrillRequest {
+            run_id: self.run_id,
+            scenario: self.plan.name.get_ref().clone(),
+            nodes: nodes.iter().map(|it| self.fleet.nodes[it].member).collect(),
+            lasts_ms: ANNOUNCEMENT_LASTS.as_millis() as u64,
+        };
+        let client = &self.fleet.working(&self.broken()).client;
+        if let Err(error) = client.announce_drill(announcement).await {
+            terminal::note(format_args!(
+                "warning: the incident will not be marked as a drill: {error}"
+            ));
+        }
+    }
+
     async fn inject(&mut self, fault: &Fault, nodes: &BTreeSet<NodeId>) -> Result<(), String> {
+        self.announce(nodes).await;
         self.log_step(format_args!("{} {}", fault.action, names(nodes)));
         let (mut commands, made) = (Vec::new(), watch::Sender::new(false));
         for &node in nodes {

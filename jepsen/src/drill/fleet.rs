@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail, ensure};
-use holdfast_client::Client;
+use holdfast_client::{Client, proto::metadata::DRILL_AGENT};
 use serde::Deserialize;
 
 use super::plan::{Action, Plan};
@@ -90,6 +90,7 @@ fn dev_nodes(dir: &Path) -> anyhow::Result<Vec<NodeEntry>> {
 fn client<'a>(entries: impl IntoIterator<Item = &'a NodeEntry>) -> holdfast_client::Result<Client> {
     let builder = crate::tls::client().endpoints(entries.into_iter().map(address));
     builder
+        .user_agent(DRILL_AGENT)
         .discover(false)
         .timeout(ANSWER_WITHIN)
         .connect_lazy()

@@ -235,6 +235,8 @@ impl Node {
             suspicions: detector.suspicions(),
             integrity: integrity.clone(),
             backups: backups.clone(),
+            peers: transport.clone(),
+            data_dir: data.path().to_owned(),
         };
         let context = Arc::new(ServiceContext {
             integrity,

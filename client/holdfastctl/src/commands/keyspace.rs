@@ -335,6 +335,8 @@ fn describe(
         return screen.json(&Value::from(vec![json]));
     }
     show_placed(std::slice::from_ref(keyspace), placed, screen)?;
+    let settings = keyspace.settings.clone().unwrap_or_default();
+    screen.line(objectives::describe(&settings))?;
     screen.line(held(replica))
 }
 

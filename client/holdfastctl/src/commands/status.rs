@@ -83,10 +83,11 @@ pub async fn status(
             None
         }
     };
-    let (rows, notes, backups) = tokio::join!(
+    let (rows, notes, backups, data_bytes) = tokio::join!(
         ask_all(client, given, &nodes, placement.as_ref()),
         Notes::ask(client, &nodes),
-        Backups::ask(client, placement.is_some())
+        Backups::ask(client, placement.is_some()),
+        data_bytes(client, placement.is_some())
     );
     let mut rows = rows?;
     if args.hash {
@@ -109,7 +110,7 @@ pub async fn status(
             peers::show(&seen.collect::<Vec<_>>(), screen)?;
         }
         (Some(placement), _) if !args.raft && !args.hash => {
-            topology::show(placement, &rows, screen)?;
+            topology::show(placement, &rows, &data_bytes, screen)?;
             [backups.lines(), notes.lines()]
                 .concat()
                 .iter()
@@ -121,6 +122,18 @@ pub async fn status(
         }
     }
     Ok(code(&rows, placement.as_ref(), &backups, args.check))
+}
+
+/// Fetches the space that all replicas of each node take, by node id. Nodes that do not report it are left out.
+async fn data_bytes(client: &Client, is_holdfast: bool) -> BTreeMap<u64, u64> {
+    if !is_holdfast {
+        return BTreeMap::new();
+    }
+    let nodes = client.activity().await.unwrap_or_default().nodes;
+    let reported = nodes.into_iter().filter(|it| it.data_bytes > 0);
+    reported
+        .filter_map(|it| Some((it.member?.id, it.data_bytes)))
+        .collect()
 }
 
 /// Returns the exit code of `status`.

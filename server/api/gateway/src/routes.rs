@@ -116,6 +116,13 @@ const ROUTES: &[(&str, &[(&str, &str)])] = &[
             ("holdfast/note", "AddNote"),
         ],
     ),
+    (
+        "holdfast.v1.Reports",
+        &[
+            ("holdfast/report/history", "History"),
+            ("holdfast/keys", "ListKeys"),
+        ],
+    ),
 ];
 
 /// Returns whether a route is a report, which changes nothing and shows no keys.

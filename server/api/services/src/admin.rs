@@ -7,4 +7,5 @@ pub(crate) mod membership;
 pub(crate) mod monitor;
 pub(crate) mod overview;
 pub(crate) mod placement;
+pub(crate) mod reports;
 pub(crate) mod sessions;

@@ -66,6 +66,7 @@ const RESTORE: &str = "/holdfast.v1.Backups/Restore";
 const RAISE_REVISION: &str = "/holdfast.v1.Backups/RaiseRevision";
 const LOAD: &str = "/holdfast.v1.Backups/Load";
 const SIZES: &str = "/holdfast.v1.Monitor/Sizes";
+const LIST_KEYS: &str = "/holdfast.v1.Reports/ListKeys";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const REGISTER: &str = "/holdfast.v1.Sessions/Register";
 const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
@@ -83,7 +84,7 @@ pub(super) fn is_forwarded(path: &str) -> bool {
             path,
             REGISTER | HASH | HASH_KV | SNAPSHOT | BEGIN_RESTORE | LOAD | SIZES
         )
-        || matches!(path, RESTORE | RAISE_REVISION)
+        || matches!(path, RESTORE | RAISE_REVISION | LIST_KEYS)
         || (path.starts_with("/etcdserverpb.Lease/") && path != KEEP_ALIVE)
 }
 
@@ -121,7 +122,7 @@ impl Kind {
                 let txn = txn.filter(mvcc::is_read_only);
                 txn.map_or(Kind::Write, |txn| read(ReadShape::of_txn(&txn)))
             }
-            HASH | HASH_KV | SNAPSHOT | LOAD | RAISE_REVISION | SIZES => Kind::Read,
+            HASH | HASH_KV | SNAPSHOT | LOAD | RAISE_REVISION | SIZES | LIST_KEYS => Kind::Read,
             // A registration is safe to repeat, because an unused client id is eventually evicted.
             REGISTER => Kind::Read,
             LEASE_TIME_TO_LIVE | LEASE_LEASES | KEEP_ALIVE => Kind::Read,

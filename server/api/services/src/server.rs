@@ -22,8 +22,9 @@ use holdfast_proto::{
     gathering::Gathering,
     metadata::TRACEPARENT,
     v1::{
-        admin_server, backups_server, keyspaces_server, membership_server, monitor_server,
-        placement_server, sessions_server, tokens_server, users_server,
+        admin_server, backups_server, drills_server, keyspaces_server, membership_server,
+        monitor_server, placement_server, reports_server, sessions_server, tokens_server,
+        users_server,
     },
     v3electionpb::election_server,
     v3lockpb::lock_server,
@@ -56,6 +57,7 @@ use crate::{
         monitor::{self, MonitorService},
         overview::AdminService,
         placement::PlacementService,
+        reports::ReportsService,
         sessions::SessionsService,
     },
     etcd::{
@@ -96,6 +98,8 @@ const CLIENT_SERVICES: Served = &[
     membership_server::SERVICE_NAME,
     monitor_server::SERVICE_NAME,
     placement_server::SERVICE_NAME,
+    reports_server::SERVICE_NAME,
+    drills_server::SERVICE_NAME,
     sessions_server::SERVICE_NAME,
     tokens_server::SERVICE_NAME,
     users_server::SERVICE_NAME,
@@ -184,6 +188,14 @@ fn client_routes(kv: Arc<KvService>, context: &Arc<ServiceContext>) -> Routes {
         ))
         .add_service(routes::monitor(
             Arc::new(MonitorService(shared())),
+            configured_max,
+        ))
+        .add_service(routes::drills(
+            Arc::new(MonitorService(shared())),
+            default_max,
+        ))
+        .add_service(routes::reports(
+            Arc::new(ReportsService(shared())),
             configured_max,
         ))
         .add_service(routes::placement(
@@ -318,6 +330,7 @@ pub fn serve_forwarded(port: PeerPort, context: &Arc<ServiceContext>) -> PeerPor
     let backups = routes::backups(Arc::new(BackupsService(shared())), configured_max);
     let monitor = routes::monitor(Arc::new(MonitorService(shared())), configured_max);
     let sessions = routes::sessions(Arc::new(SessionsService::new(shared())), default_max);
+    let reports = routes::reports(Arc::new(ReportsService(shared())), configured_max);
     let own = shared();
     port.with_forwarded(ForPeers(kv, shared()))
         .with_forwarded(ForPeers(with_own_body(watch), shared()))
@@ -327,9 +340,10 @@ pub fn serve_forwarded(port: PeerPort, context: &Arc<ServiceContext>) -> PeerPor
         .with_forwarded(ForPeers(maintenance, shared()))
         .with_forwarded(ForPeers(backups, shared()))
         .with_forwarded(ForPeers(monitor, shared()))
+        .with_forwarded(ForPeers(reports, shared()))
         .with_forwarded(ForPeers(sessions, shared()))
         .with_integrity(context.integrity.clone())
-        .with_activity(move |of_clients| Box::pin(monitor::own_activity(own.clone(), of_clients)))
+        .with_activity(move |query| Box::pin(monitor::own_activity(own.clone(), query)))
 }
 
 /// Wraps a service for the peer port. It checks access for forwarded requests, and sends large responses in slices.

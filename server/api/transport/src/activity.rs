@@ -1,8 +1,8 @@
 //! The peer call that reports the request load of a node: client and server side.
 
 use futures_util::future::BoxFuture;
-use holdfast_consensus::raft::{NodeId, TransportError};
-use holdfast_monitor::limits::ACTIVITY_WAIT_MAX;
+use holdfast_consensus::raft::NodeId;
+use holdfast_monitor::{Peers, limits::ACTIVITY_WAIT_MAX};
 use holdfast_proto::{
     peer::{
         ActivityQuery,
@@ -15,20 +15,13 @@ use tonic::{Request, Response, Status};
 
 use super::{GrpcTransport, PeerPort, client::within};
 
-impl GrpcTransport {
-    /// Asks a peer for its request load: per client connection if `of_clients` is set, otherwise per keyspace.
-    pub async fn activity_of(
-        &self,
-        node: NodeId,
-        of_clients: bool,
-    ) -> Result<NodeActivity, TransportError> {
-        let mut client = ActivitiesClient::new(self.member(node)?.calls.clone());
-        within(
-            node,
-            ACTIVITY_WAIT_MAX,
-            client.report(ActivityQuery { of_clients }),
-        )
-        .await
+impl Peers for GrpcTransport {
+    fn activity(&self, node: NodeId, query: ActivityQuery) -> BoxFuture<'_, Option<NodeActivity>> {
+        Box::pin(async move {
+            let mut client = ActivitiesClient::new(self.member(node).ok()?.calls.clone());
+            let answer = within(node, ACTIVITY_WAIT_MAX, client.report(query));
+            answer.await.ok()
+        })
     }
 }
 
@@ -36,7 +29,7 @@ impl PeerPort {
     /// Adds the service that reports the load of this node.
     pub fn with_activity<F>(self, report: F) -> Self
     where
-        F: Fn(bool) -> BoxFuture<'static, NodeActivity> + Send + Sync + 'static,
+        F: Fn(ActivityQuery) -> BoxFuture<'static, NodeActivity> + Send + Sync + 'static,
     {
         self.with_forwarded(ActivitiesServer::new(Service(report)))
     }
@@ -47,12 +40,12 @@ struct Service<F>(F);
 #[tonic::async_trait]
 impl<F> Activities for Service<F>
 where
-    F: Fn(bool) -> BoxFuture<'static, NodeActivity> + Send + Sync + 'static,
+    F: Fn(ActivityQuery) -> BoxFuture<'static, NodeActivity> + Send + Sync + 'static,
 {
     async fn report(
         &self,
         query: Request<ActivityQuery>,
     ) -> Result<Response<NodeActivity>, Status> {
-        Ok(Response::new(self.0(query.get_ref().of_clients).await))
+        Ok(Response::new(self.0(query.into_inner()).await))
     }
 }

@@ -2,20 +2,22 @@
 
 use std::{
     collections::{BTreeMap, HashMap, VecDeque},
-    sync::Arc,
     time::Instant,
 };
 
 use holdfast_archiver::Archived;
-use holdfast_consensus::{group::Group, raft::GroupId};
+use holdfast_consensus::raft::GroupId;
 use holdfast_keyspace::{Keyspaces, SYSTEM_GROUP};
-use holdfast_proto::v1::{
-    ActivityResponse, BackupState, KeyspaceActivity, KeyspaceState, Load, NodeActivity,
+use holdfast_proto::{
+    peer::ActivityQuery,
+    v1::{ActivityResponse, BackupState, KeyspaceActivity, KeyspaceState, Load, NodeActivity},
 };
 use parking_lot::Mutex;
 
 use crate::{
-    Monitor, limits,
+    Monitor,
+    disk::Usage,
+    limits,
     traffic::{Counts, Sample},
 };
 
@@ -23,8 +25,6 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct Recent {
     ticks: Mutex<VecDeque<Tick>>,
-    /// The cached sizes of the groups. The lock is held during a refresh, so that concurrent requests share one read.
-    sizes: tokio::sync::Mutex<Option<(Instant, HashMap<GroupId, u64>)>>,
 }
 
 struct Tick {
@@ -70,43 +70,25 @@ impl Recent {
             sync_us: ((last.syncs.1 - first.syncs.1) * 1e6) as u64 / syncs,
         }
     }
-
-    async fn sizes(&self, groups: &[Arc<Group>]) -> HashMap<GroupId, u64> {
-        let mut cached = self.sizes.lock().await;
-        let fresh = cached.take_if(|(at, _)| at.elapsed() < limits::SIZE_AGE_MAX);
-        let (at, mut sizes) = fresh.unwrap_or_else(|| (Instant::now(), HashMap::new()));
-        let missing = groups.iter().filter(|it| !sizes.contains_key(&it.id()));
-        let missing: Vec<_> = missing.cloned().collect();
-        let read = tokio::task::spawn_blocking(move || {
-            let size =
-                |it: &Arc<Group>| Some((it.id(), it.raft().shared().store().size_bytes().ok()?));
-            missing.iter().filter_map(size).collect::<Vec<_>>()
-        });
-        sizes.extend(read.await.unwrap_or_default());
-        *cached = Some((at, sizes.clone()));
-        sizes
-    }
-}
-
-fn load(counts: &Counts, seconds: f64) -> Option<Load> {
-    let requests = counts.requests();
-    (requests > 0).then(|| Load {
-        reads_per_second: requests.saturating_sub(counts.writes) as f64 / seconds,
-        writes_per_second: counts.writes as f64 / seconds,
-        failures_per_second: counts.tally.failed as f64 / seconds,
-        mean_us: counts.total_us / requests,
-        longest_us: counts.longest_us,
-    })
 }
 
 fn add_load(sum: &mut Load, load: &Load) {
-    let rate = |it: &Load| it.reads_per_second + it.writes_per_second;
-    let busy_us = sum.mean_us as f64 * rate(sum) + load.mean_us as f64 * rate(load);
-    sum.reads_per_second += load.reads_per_second;
-    sum.writes_per_second += load.writes_per_second;
-    sum.failures_per_second += load.failures_per_second;
-    sum.mean_us = (busy_us / rate(sum)) as u64;
-    sum.longest_us = sum.longest_us.max(load.longest_us);
+    let mean = |rate: fn(&Load) -> f64, mean_us: fn(&Load) -> u64| {
+        let busy_us = mean_us(sum) as f64 * rate(sum) + mean_us(load) as f64 * rate(load);
+        (busy_us / (rate(sum) + rate(load))) as u64
+    };
+    *sum = Load {
+        reads_per_second: sum.reads_per_second + load.reads_per_second,
+        writes_per_second: sum.writes_per_second + load.writes_per_second,
+        failures_per_second: sum.failures_per_second + load.failures_per_second,
+        mean_us: mean(
+            |it| it.reads_per_second + it.writes_per_second,
+            |it| it.mean_us,
+        ),
+        longest_us: sum.longest_us.max(load.longest_us),
+        read_mean_us: mean(|it| it.reads_per_second, |it| it.read_mean_us),
+        write_mean_us: mean(|it| it.writes_per_second, |it| it.write_mean_us),
+    };
 }
 
 fn backup_state(archived: &Archived) -> BackupState {
@@ -125,35 +107,46 @@ fn backup_state(archived: &Archived) -> BackupState {
 }
 
 impl Monitor {
-    /// Returns the load of this node, broken down by connection if `of_clients` is set, and otherwise by keyspace.
-    pub async fn own_activity(&self, of_clients: bool) -> NodeActivity {
+    /// Returns the load of this node with the details that the query asks for. By default, those are its keyspaces.
+    pub async fn own_activity(&self, query: &ActivityQuery) -> NodeActivity {
+        if let Some(request) = &query.history {
+            return NodeActivity {
+                has_answered: true,
+                points: self.own_history(request),
+                ..Default::default()
+            };
+        }
         let window = self.recent.window();
         let mut all = Counts::default();
         window.counts.values().for_each(|counts| all.add(counts));
         let mut activity = NodeActivity {
             has_answered: true,
-            load: load(&all, window.seconds),
+            load: all.load(window.seconds),
             sync_us: window.sync_us,
             connection_count: self.clients.count() as u64,
             writes_backups: self.sources.backups.failures().is_some(),
             ..Default::default()
         };
-        if of_clients {
+        if query.of_clients {
             activity.connections = self.clients.busiest(&self.traffic.meters());
+        } else if query.of_client_groups {
+            activity.client_groups = self.clients.groups(&self.traffic.meters());
         } else {
-            activity.keyspaces = self.own_keyspaces(&window).await;
+            let usage = self.disk_usage().await;
+            (activity.data_bytes, activity.free_bytes) = (usage.data_bytes(), usage.free_bytes);
+            activity.keyspaces = self.own_keyspaces(&window, &usage);
         }
         activity
     }
 
-    async fn own_keyspaces(&self, window: &Window) -> Vec<KeyspaceActivity> {
-        let mut states = self.led_keyspaces().await;
+    fn own_keyspaces(&self, window: &Window, usage: &Usage) -> Vec<KeyspaceActivity> {
+        let mut states = self.led_keyspaces(usage);
         let watch_streams = self.clients.watch_streams_by_group();
         let meters = self.traffic.meters();
         let all = meters.iter().map(|meter| KeyspaceActivity {
             name: meter.keyspace.clone(),
             settings: None,
-            load: (window.counts.get(&meter.group)).and_then(|it| load(it, window.seconds)),
+            load: (window.counts.get(&meter.group)).and_then(|it| it.load(window.seconds)),
             watch_streams: watch_streams.get(&meter.group).copied().unwrap_or(0),
             state: states.remove(&meter.group),
         });
@@ -162,16 +155,15 @@ impl Monitor {
         all.filter(is_active).collect()
     }
 
-    async fn led_keyspaces(&self) -> HashMap<GroupId, KeyspaceState> {
+    fn led_keyspaces(&self, usage: &Usage) -> HashMap<GroupId, KeyspaceState> {
         let mut led = self.sources.keyspaces.served();
         led.retain(|group| group.proven_leader() == Some(self.sources.node));
-        let sizes = self.recent.sizes(&led).await;
         let archived = self.sources.backups.archived();
         let archived: HashMap<_, _> = archived.iter().map(|it| (&*it.keyspace, it)).collect();
         let states = led.iter().map(|group| {
             let state = KeyspaceState {
                 revision: group.read().0.revisions.current,
-                bytes: sizes.get(&group.id()).copied().unwrap_or(0),
+                bytes: usage.bytes_of(group.id()),
                 leases: group.lease_count().unwrap_or(0) as u64,
                 backup: archived.get(group.keyspace()).copied().map(backup_state),
             };

@@ -205,22 +205,26 @@ fn budgets(keyspace: &Keyspace, sums: &Sums) -> Vec<Budget> {
         return Vec::new();
     };
     let budget = |objective: &str, target_ppm: u32, counts: [(u64, u64); 3]| {
-        let [period, hour, five_minutes] = counts.map(|(requests, bad)| {
-            let allowed = requests.max(1) as f64 * f64::from(MILLION.saturating_sub(target_ppm));
-            bad as f64 * f64::from(MILLION) / allowed
-        });
+        let allowed = |requests: u64| {
+            let bad_ppm = f64::from(MILLION.saturating_sub(target_ppm));
+            requests.max(1) as f64 * bad_ppm / f64::from(MILLION)
+        };
+        let [(requests, bad_requests), hour, five_minutes] = counts;
+        let burn_rate = |(requests, bad): (u64, u64)| bad as f64 / allowed(requests);
+        let size = allowed(requests).max(limits::BUDGET_BAD_REQUESTS_MIN.into());
         Budget {
             keyspace: keyspace.name.clone(),
             owner: settings.owner.clone(),
             objective: objective.to_owned(),
             target_ppm,
             within_ms: 0,
-            requests: counts[0].0,
-            bad_requests: counts[0].1,
-            remaining: 1.0 - period,
-            burn_rate_1h: hour,
-            burn_rate_5m: five_minutes,
-            is_spent: period >= 1.0,
+            requests,
+            bad_requests,
+            allowed_bad_requests: size as u64,
+            remaining: 1.0 - bad_requests as f64 / size,
+            burn_rate_1h: burn_rate(hour),
+            burn_rate_5m: burn_rate(five_minutes),
+            is_spent: bad_requests as f64 >= size,
         }
     };
     let (group, mut budgets) = (keyspace.group_id, Vec::new());
@@ -290,15 +294,25 @@ mod tests {
 
     #[test]
     fn a_budget_counts_all_nodes_and_a_burn_rate_only_recent_records() {
-        let lost_node = record(1, 30, 50, tally(995, 0, 5));
-        let availability = &budgets_of(&[lost_node, record(2, 0, 50, tally(1000, 0, 0))])[0];
+        let lost_node = record(1, 30, 50, tally(99_500, 0, 500));
+        let availability = &budgets_of(&[lost_node, record(2, 0, 50, tally(100_000, 0, 0))])[0];
         assert_eq!(
             (availability.requests, availability.bad_requests),
-            (2000, 5)
+            (200_000, 500)
         );
         assert_eq!(availability.remaining, 0.75);
         assert_eq!(availability.burn_rate_1h, 0.25);
         assert_eq!(availability.burn_rate_5m, 0.0);
+    }
+
+    #[test]
+    fn a_few_failures_do_not_spend_the_budget_of_a_new_keyspace() {
+        let budget =
+            |good, failed| budgets_of(&[record(1, 0, 50, tally(good, 0, failed))]).remove(0);
+        let new = budget(1_000, 25);
+        assert_eq!((new.remaining, new.is_spent), (0.75, false));
+        assert_eq!(new.allowed_bad_requests, 100);
+        assert!(budget(1_000, 100).is_spent);
     }
 
     #[test]
@@ -314,7 +328,7 @@ mod tests {
         let budgets = budgets_of(&records);
         assert_eq!((budgets[0].requests, budgets[1].requests), (100, 0));
         assert_eq!((budgets[1].remaining, budgets[1].is_spent), (1.0, false));
-        records.push(record(2, 0, 50, tally(90, 10, 0)));
+        records.push(record(2, 0, 50, tally(900, 100, 0)));
         assert!(budgets_of(&records)[1].is_spent);
     }
 

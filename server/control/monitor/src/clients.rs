@@ -2,7 +2,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     net::SocketAddr,
     ops::Deref,
     sync::{
@@ -103,6 +103,31 @@ impl Clients {
         all.sort_by_cached_key(|connection| Reverse(connection.requests.load(Relaxed)));
         let listed = all.iter().take(limits::CONNECTIONS_LISTED_MAX);
         listed.map(|it| it.describe(&names)).collect()
+    }
+
+    /// Groups the busiest connections by host, program, user and keyspace. The largest group comes first.
+    pub(crate) fn groups(&self, meters: &[Arc<Meter>]) -> Vec<v1::ClientGroup> {
+        let mut counts = BTreeMap::<_, u64>::new();
+        for it in self.busiest(meters) {
+            let (host, _port) = it.address.rsplit_once(':').unwrap_or_default();
+            let group = (host.to_owned(), it.agent, it.user, it.keyspace);
+            *counts.entry(group).or_default() += 1;
+        }
+        let groups = counts
+            .into_iter()
+            .map(
+                |((host, agent, user, keyspace), connections)| v1::ClientGroup {
+                    host,
+                    agent,
+                    user,
+                    keyspace,
+                    connections,
+                },
+            );
+        let mut groups: Vec<_> = groups.collect();
+        groups.sort_by_key(|it| Reverse(it.connections));
+        groups.truncate(limits::CLIENT_GROUPS_MAX);
+        groups
     }
 }
 

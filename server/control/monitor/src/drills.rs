@@ -1,23 +1,35 @@
 //! Stores the latest result of each drill (a planned failure of the running cluster), by scenario and keyspace.
+//! Also stores when drills ran, so that their incidents can be told from real ones.
 
 use std::{collections::BTreeMap, time::Instant};
 
-use holdfast_keyspace::ChangeError;
-use holdfast_proto::v1::Drill;
+use holdfast_keyspace::{ChangeError, events::wall_clock_ms};
+use holdfast_proto::v1::{AnnounceDrillRequest, Drill};
 
-use crate::{Monitor, MonitorError, limits, records::DRILLS};
+use crate::{
+    Monitor, MonitorError, limits,
+    records::{DRILL_RUNS, DRILLS},
+};
 
 const VERDICTS: [&str; 3] = ["passed", "failed", "aborted"];
 
-fn check(drill: &Drill) -> Result<(), String> {
-    let (characters, keyspaces) = (limits::DRILL_CHARACTERS_MAX, limits::RECORD_KEYSPACES_MAX);
-    let is_line =
-        |text: &str| text.chars().count() <= characters && !text.contains(char::is_control);
-    if drill.scenario.is_empty() || !is_line(&drill.scenario) {
+fn is_line(text: &str) -> bool {
+    text.chars().count() <= limits::DRILL_CHARACTERS_MAX && !text.contains(char::is_control)
+}
+
+fn check_scenario(scenario: &str) -> Result<(), String> {
+    if scenario.is_empty() || !is_line(scenario) {
+        let characters = limits::DRILL_CHARACTERS_MAX;
         return Err(format!(
             "scenario: must be one line of 1 to {characters} characters"
         ));
     }
+    Ok(())
+}
+
+fn check(drill: &Drill) -> Result<(), String> {
+    let (characters, keyspaces) = (limits::DRILL_CHARACTERS_MAX, limits::RECORD_KEYSPACES_MAX);
+    check_scenario(&drill.scenario)?;
     if drill.results.len() > keyspaces {
         return Err(format!("results: must be at most {keyspaces}"));
     }
@@ -35,6 +47,33 @@ fn check(drill: &Drill) -> Result<(), String> {
 }
 
 impl Monitor {
+    /// Records that a drill is about to break nodes, or that it has ended.
+    pub async fn announce_drill(
+        &self,
+        request: AnnounceDrillRequest,
+        deadline: Instant,
+    ) -> Result<(), MonitorError> {
+        check_scenario(&request.scenario).map_err(MonitorError::Invalid)?;
+        if request.lasts_ms > limits::DRILL_LASTS_MS_MAX {
+            return Err(MonitorError::Invalid(
+                "lasts_ms: must be at most a day".to_owned(),
+            ));
+        }
+        let (registry, name) = (&self.sources.registry, format!("{:016x}", request.run_id));
+        let mut run = DRILL_RUNS.get(registry, &name, deadline).await?;
+        let now_ms = wall_clock_ms();
+        if run.began_at_ms == 0 {
+            run.began_at_ms = now_ms;
+        }
+        (run.scenario, run.until_ms) = (request.scenario, now_ms + request.lasts_ms);
+        for member in registry.members.now().nodes() {
+            if request.nodes.contains(&member.id) && !run.nodes.contains(&member.id) {
+                run.nodes.push(member.id);
+            }
+        }
+        Ok((DRILL_RUNS.put(registry, &name, &run, deadline)).await?)
+    }
+
     /// Replaces the results of a scenario for the keyspaces of this drill. Removes the results of dropped keyspaces.
     pub async fn record_drill(&self, drill: Drill, deadline: Instant) -> Result<(), MonitorError> {
         check(&drill).map_err(MonitorError::Invalid)?;

@@ -3,14 +3,17 @@
 //! ```text
 //!   each node   detector ─▶ observer ─▶ Observation ─▶ system keyspace
 //!                              └─ probes the keyspaces that a fault has hit
+//!               its own downtimes ─────────▲   └─▶ last_run, a file for the next start
 //!   a reader    observations of all nodes ─▶ grouping ─▶ story ─▶ Incident
 //! ```
 //!
 //! An incident is never stored. It is computed from the observations of all nodes, so a node that returns late still
 //! contributes.
 
+mod downtimes;
 mod episode;
 mod grouping;
+mod last_run;
 mod observer;
 mod story;
 #[cfg(test)]
@@ -19,20 +22,25 @@ mod tests;
 use std::{
     cmp::Reverse,
     collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
     time::{Instant, UNIX_EPOCH},
 };
 
-use holdfast_keyspace::{ChangeError, events::wall_clock_ms, placement_spec::beginning};
+use holdfast_keyspace::{
+    ChangeError,
+    events::{Kind, wall_clock_ms},
+    placement_spec::beginning,
+};
 use holdfast_proto::{
-    registry::{NoteRecord, Observation},
-    v1::{Incident, ListIncidentsResponse, Note, RecurringCause},
+    registry::{DrillRun, NoteRecord, Observation},
+    v1::{Incident, ListIncidentsResponse, Note, Point, RecurringCause},
 };
 use parking_lot::Mutex;
 
 use self::{episode::Episode, grouping::Merged};
 use crate::{
     Monitor, MonitorError, limits,
-    records::{NOTES, OBSERVATIONS},
+    records::{DRILL_RUNS, NOTES, OBSERVATIONS},
     traffic::Sample,
 };
 
@@ -43,6 +51,8 @@ pub(crate) struct Incidents {
     open: Mutex<Option<Episode>>,
     /// The observations that wait to be written, by start time.
     unwritten: Mutex<BTreeMap<u64, Observation>>,
+    /// The observations have changed since they were last saved to the data directory.
+    is_unsaved: AtomicBool,
 }
 
 impl Incidents {
@@ -52,12 +62,29 @@ impl Incidents {
         }
     }
 
+    /// Adds a point to the chart of the observation in progress.
+    pub fn chart(&self, point: Point) {
+        if let Some(episode) = &mut *self.open.lock() {
+            episode.chart(point);
+        }
+    }
+
+    /// Queues the observation in progress, if it has changed.
+    fn queue_open(&self) {
+        if let Some(episode) = &mut *self.open.lock()
+            && let Some(changed) = episode.take_if_changed()
+        {
+            self.queue(changed);
+        }
+    }
+
     fn queue(&self, observation: Observation) {
         let mut unwritten = self.unwritten.lock();
         unwritten.insert(observation.began_at_ms, observation);
         if unwritten.len() > limits::OBSERVATIONS_QUEUED_MAX {
             unwritten.pop_first();
         }
+        self.is_unsaved.store(true, Relaxed);
     }
 }
 
@@ -67,12 +94,7 @@ impl Monitor {
         loop {
             tokio::time::sleep(limits::OBSERVATION_INTERVAL).await;
             has_closed_old = has_closed_old || self.close_old_observations().await.is_ok();
-            if let Some(episode) = &mut *self.incidents.open.lock()
-                && let Some(changed) = episode.take_if_changed()
-            {
-                self.incidents.queue(changed);
-            }
-            if let Err(error) = self.write_queued().await {
+            if has_closed_old && let Err(error) = self.write_queued().await {
                 tracing::debug!(%error, "observations are not written yet");
             }
         }
@@ -83,11 +105,27 @@ impl Monitor {
         for (began_at_ms, observation) in queued {
             let name = format!("{began_at_ms:016}-{}", observation.node_id);
             let deadline = Instant::now() + limits::WRITE_WAIT_MAX;
-            (OBSERVATIONS.put(&self.sources.registry, &name, &observation, deadline)).await?;
+            let record = self.with_recovery(observation.clone())?;
+            (OBSERVATIONS.put(&self.sources.registry, &name, &record, deadline)).await?;
             let mut unwritten = self.incidents.unwritten.lock();
             unwritten.retain(|_, newest| *newest != observation);
+            self.incidents.is_unsaved.store(true, Relaxed);
         }
         Ok(())
+    }
+
+    /// Adds the events that `holdfast recover` wrote while this node was down.
+    fn with_recovery(&self, mut observation: Observation) -> Result<Observation, ChangeError> {
+        let first = observation.downtimes.first();
+        if let Some(down) = first.and_then(|it| it.fault.as_ref()) {
+            // The command may have run on a machine with another clock.
+            let skew_ms = limits::INCIDENT_GAP_MS_MAX / 2;
+            let period = down.began_at_ms.saturating_sub(skew_ms)..down.ended_at_ms + skew_ms;
+            let mut events = self.sources.registry.known_events()?;
+            events.retain(|it| it.kind == Kind::Recovery.name() && period.contains(&it.at_ms));
+            observation.recovery = events;
+        }
+        Ok(observation)
     }
 
     /// Ends the observations that an earlier process of this node has left open.
@@ -119,23 +157,27 @@ impl Monitor {
         let own = self.own_observations();
         let mut all = OBSERVATIONS.list(&self.sources.registry, "")?;
         all.retain(|it| it.node_id != self.sources.node || !own.contains_key(&it.began_at_ms));
-        all.extend(own.into_values());
+        for observation in own.into_values() {
+            all.push(self.with_recovery(observation)?);
+        }
         let roster = self.sources.registry.members.now();
         Ok(grouping::group(all, &roster, wall_clock_ms()))
     }
 
-    fn describe(&self, merged: &Merged) -> Incident {
+    fn describe(&self, merged: &Merged, drills: &[DrillRun]) -> Incident {
         let registry = &self.sources.registry;
         let contents = registry.known().unwrap_or_default();
-        story::describe(merged, &registry.members.now(), &contents)
+        story::describe(merged, &registry.members.now(), &contents, drills)
     }
 
     /// Returns all incidents, newest first. May block on the disk.
     pub fn list_incidents(&self) -> Result<ListIncidentsResponse, MonitorError> {
         let merged = self.merged()?;
+        let drills = DRILL_RUNS.list(&self.sources.registry, "")?;
         let incidents = merged.iter().rev().map(|it| Incident {
             keyspaces: Vec::new(),
-            ..self.describe(it)
+            failed_nodes: Vec::new(),
+            ..self.describe(it, &drills)
         });
         let incidents: Vec<_> = incidents.collect();
         Ok(ListIncidentsResponse {
@@ -155,13 +197,15 @@ impl Monitor {
             .ok_or_else(|| MonitorError::UnknownIncident(beginning(id)))
     }
 
-    /// Returns one incident with its timeline and notes. May block on the disk.
+    /// Returns one incident with its timeline, chart and notes. May block on the disk.
     pub fn incident(&self, id: &str) -> Result<Incident, MonitorError> {
         let merged = self.find(id)?;
         let events = self.sources.membership.events(merged.began_at_ms)?;
         let notes = NOTES.list(&self.sources.registry, "")?.into_iter();
         let notes = notes.filter(|it| merged.covers(it.incident_at_ms));
-        let mut incident = self.describe(&merged);
+        let drills = DRILL_RUNS.list(&self.sources.registry, "")?;
+        let mut incident = self.describe(&merged, &drills);
+        incident.chart = story::chart(&merged, &self.sources.registry.members.now());
         story::add_timeline(&mut incident, &merged, events);
         incident.notes = notes.filter_map(|it| it.note).collect();
         Ok(incident)
@@ -199,7 +243,7 @@ impl Monitor {
 
 fn recurring(incidents: &[Incident]) -> Vec<RecurringCause> {
     let mut causes = BTreeMap::<&String, (u32, u64)>::new();
-    for incident in incidents {
+    for incident in incidents.iter().filter(|it| it.drill.is_empty()) {
         for cause in &incident.causes {
             let (count, latest) = causes.entry(cause).or_default();
             (*count, *latest) = (*count + 1, incident.began_at_ms.max(*latest));

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   requests ─▶ traffic ─ samples ─┬─▶ activity    the last seconds, in memory
+//!                                  ├─▶ history     the last hour, in memory
 //!                                  ├─▶ budgets     counts per day ───┐
 //!   detector ─────────── faults ───┴─▶ incidents   observations ─────┼─▶ records in `system`
 //!   holdfast-jepsen ─────────────────▶ drills      the scoreboard ───┘
@@ -15,16 +16,19 @@
 mod activity;
 mod budgets;
 pub mod clients;
+mod disk;
 mod drills;
 mod error;
+mod history;
 mod incidents;
 pub mod limits;
 mod metrics;
+mod peers;
 mod records;
 pub mod traces;
 pub mod traffic;
 
-use std::sync::Arc;
+use std::{path::PathBuf, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use holdfast_archiver::Backups;
@@ -33,13 +37,13 @@ use holdfast_controller::membership::Membership;
 use holdfast_detector::{Reporter, Suspicions};
 use holdfast_integrity::Integrity;
 use holdfast_keyspace::{Keyspaces, Registry};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
-pub use self::error::MonitorError;
 use self::{
-    activity::Recent, budgets::Ledger, clients::Clients, incidents::Incidents, traces::Traces,
-    traffic::Traffic,
+    activity::Recent, budgets::Ledger, clients::Clients, disk::Disk, history::History,
+    incidents::Incidents, peers::PeerClients, traces::Traces, traffic::Traffic,
 };
+pub use self::{error::MonitorError, peers::Peers};
 
 /// The parts of a node that the monitor reads.
 pub struct Sources {
@@ -59,6 +63,10 @@ pub struct Sources {
     pub integrity: Arc<Integrity>,
     /// The source of the backup state of each keyspace.
     pub backups: Arc<Backups>,
+    /// Asks other nodes for their clients.
+    pub peers: Arc<dyn Peers>,
+    /// The data directory of this node.
+    pub data_dir: PathBuf,
 }
 
 /// Collects the request counts, connections, traces and fault observations of one node.
@@ -71,8 +79,12 @@ pub struct Monitor {
     pub traces: Traces,
     sources: Sources,
     recent: Recent,
+    disk: Disk,
+    history: History,
+    peer_clients: PeerClients,
     ledger: Ledger,
     incidents: Incidents,
+    groups_started: Notify,
 }
 
 impl Monitor {
@@ -84,9 +96,18 @@ impl Monitor {
             traces,
             sources,
             recent: Recent::default(),
+            disk: Disk::default(),
+            history: History::default(),
+            peer_clients: PeerClients::default(),
             ledger: Ledger::default(),
             incidents: Incidents::default(),
+            groups_started: Notify::new(),
         }
+    }
+
+    /// Reports that the node has started its groups, which ends its downtime.
+    pub fn note_groups_started(&self) {
+        self.groups_started.notify_one();
     }
 
     /// Samples request counts, observes faults and writes both to `system`, until the future is dropped.
@@ -98,13 +119,27 @@ impl Monitor {
                     let samples = self.traffic.sample();
                     self.ledger.add(&samples);
                     self.incidents.add(&samples);
+                    if let Some(point) = self.record_history(&samples) {
+                        self.incidents.chart(point);
+                    }
                     self.recent.add(samples, &self.sources.keyspaces);
                 }
             };
+            let record_incidents = async {
+                let started = self.groups_started.notified();
+                let _ = tokio::time::timeout(limits::GROUPS_START_WAIT_MAX, started).await;
+                let restart = self.load_last_run().await;
+                tokio::join!(
+                    self.observe_faults(restart),
+                    self.save_last_run(),
+                    self.write_observations()
+                );
+            };
             tokio::join!(
                 sample,
-                self.observe_faults(),
-                self.write_observations(),
+                self.measure_disk(),
+                self.poll_peer_clients(),
+                record_incidents,
                 self.write_tallies()
             );
         })

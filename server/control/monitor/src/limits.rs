@@ -31,10 +31,32 @@ pub const CONNECTIONS_LISTED_MAX: usize = 500;
 /// Characters kept of a client's user agent. At the bound: the text is truncated.
 pub const AGENT_CHARACTERS_MAX: usize = 100;
 
+/// The interval at which a node asks its peers for their clients, so that an incident can name those of a failed node.
+pub const PEER_CLIENTS_INTERVAL: Duration = Duration::from_secs(2);
+/// Groups of clients that a node reports to its peers. At the bound: those with the fewest connections are omitted.
+pub const CLIENT_GROUPS_MAX: usize = 20;
+
+// ---- history ------------------------------------------------------------------------------------
+
+/// The step in milliseconds and the number of points of the two rings: five minutes in detail, and one hour.
+pub const HISTORY_RINGS: [(u64, usize); 2] = [(1_000, 300), (10_000, 360)];
+/// Keyspaces in one step of the history. At the bound: those with the fewest requests are omitted.
+pub const HISTORY_KEYSPACES_MAX: usize = 1_000;
+/// The points of an incident's chart before its first fault.
+pub const CHART_POINTS_BEFORE: usize = 30;
+/// The points of an incident's chart. At the bound: the rest of the incident is not charted.
+pub const CHART_POINTS_MAX: usize = 150;
+/// Entries in one answer with keys and folders: by default, and at most. At the bound: the client continues with
+/// another call.
+pub const LISTED_KEYS: (u32, u32) = (100, 1_000);
+
 // ---- budgets ------------------------------------------------------------------------------------
 
 /// Days that an error budget covers, including today.
 pub const BUDGET_DAYS: u32 = 30;
+/// The bad requests that a budget allows however few requests there were. One failover can fail every request in
+/// flight, which says little about a keyspace that is new or quiet.
+pub const BUDGET_BAD_REQUESTS_MIN: u32 = 100;
 /// The interval at which a node writes its request counts, if they have changed. A crash loses the counts of one
 /// interval.
 pub const TALLY_INTERVAL: Duration = Duration::from_secs(5);
@@ -65,6 +87,15 @@ pub const OBSERVATIONS_MAX: usize = 1_000;
 pub const OBSERVATIONS_QUEUED_MAX: usize = 20;
 /// Faults in one observation. At the bound: the oldest finished fault is removed, but never the first fault.
 pub const FAULTS_MAX: usize = 100;
+/// Longest wait for the node's groups to start. At the bound: faults are observed without the missing groups.
+pub const GROUPS_START_WAIT_MAX: Duration = Duration::from_secs(60);
+/// Shortest pause of a node's own process that it records as a downtime.
+pub const PAUSE_MIN: Duration = Duration::from_secs(2);
+/// Downtimes in one observation. At the bound: further pauses are not recorded.
+pub const DOWNTIMES_MAX: usize = 5;
+/// The shortest overlap of downtimes that counts as a lost quorum. A node knows the time of its crash only to within
+/// [`SAMPLE_INTERVAL`], so the downtimes of a quick rolling restart can seem to overlap.
+pub const DOWNTIME_OVERLAP_MS_MIN: u64 = 250;
 /// Keyspaces in one observation or drill. At the bound: an observation ignores further ones, and a drill is refused.
 pub const RECORD_KEYSPACES_MAX: usize = 2_000;
 /// Shortest and longest pause between two probe reads of an unavailable keyspace.
@@ -82,6 +113,10 @@ pub const WRITE_WAIT_MAX: Duration = Duration::from_secs(5);
 
 /// Scenarios with stored drill results. At the bound: the scenario with the oldest drill is removed.
 pub const SCENARIOS_MAX: usize = 50;
+/// Stored runs of drills. At the bound: the oldest are removed, and their incidents are no longer marked.
+pub const DRILL_RUNS_MAX: usize = 500;
+/// Longest time for which one call marks faults as a drill. A longer time is refused.
+pub const DRILL_LASTS_MS_MAX: u64 = 24 * 3_600_000;
 /// Characters in the name of a drill scenario, and in the summary of a result. Longer texts are refused.
 pub const DRILL_CHARACTERS_MAX: usize = 300;
 /// How long a stopping node waits to export its last trace spans. At the bound: the spans are lost.

@@ -5,6 +5,7 @@
 //!   monitor/notes/TIME-NODE          NoteRecord      TIME in nanoseconds since 1970, 20 digits
 //!   monitor/requests/DAY-NODE        DayOfRequests   DAY in days since 1970, 6 digits
 //!   monitor/drills/SCENARIO          Drill
+//!   monitor/drill-runs/ID            DrillRun
 //! ```
 //!
 //! Older versions of Holdfast ignore these keys.
@@ -19,7 +20,7 @@ use holdfast_proto::{
         DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
     },
     mvccpb::KeyValue,
-    registry::{DayOfRequests, NoteRecord, Observation},
+    registry::{DayOfRequests, DrillRun, NoteRecord, Observation},
     v1::Drill,
 };
 use prost::Message;
@@ -31,6 +32,7 @@ pub(crate) const OBSERVATIONS: Table<Observation> =
 pub(crate) const NOTES: Table<NoteRecord> = Table::new("notes", limits::NOTES_MAX);
 pub(crate) const REQUESTS: Table<DayOfRequests> = Table::new("requests", limits::TALLY_RECORDS_MAX);
 pub(crate) const DRILLS: Table<Drill> = Table::new("drills", limits::SCENARIOS_MAX);
+pub(crate) const DRILL_RUNS: Table<DrillRun> = Table::new("drill-runs", limits::DRILL_RUNS_MAX);
 
 /// The monitoring records of one type, stored under one key prefix.
 pub(crate) struct Table<T> {

@@ -13,7 +13,10 @@ use std::{
 
 use holdfast_consensus::raft::GroupId;
 use holdfast_keyspace::{Contents, Registry};
-use holdfast_proto::{registry::Tally, v1::Keyspace};
+use holdfast_proto::{
+    registry::Tally,
+    v1::{Keyspace, Load},
+};
 use parking_lot::{Mutex, RwLock};
 
 use crate::limits;
@@ -27,7 +30,7 @@ pub enum Outcome {
     Failed,
     /// The client stopped waiting for the answer.
     Abandoned,
-    /// The request was invalid, not permitted, or beyond a limit. It counts for no objective.
+    /// The request was invalid, not permitted, beyond a limit, or the probe of a drill. It counts for no objective.
     Refused,
 }
 
@@ -37,7 +40,9 @@ pub(crate) struct Counts {
     pub tally: Tally,
     pub refused: u64,
     pub writes: u64,
-    pub total_us: u64,
+    /// The summed durations of the reads, and of the writes.
+    pub read_us: u64,
+    pub write_us: u64,
     pub longest_us: u64,
 }
 
@@ -50,8 +55,24 @@ impl Counts {
         add(&mut self.tally, &other.tally);
         self.refused += other.refused;
         self.writes += other.writes;
-        self.total_us += other.total_us;
+        self.read_us += other.read_us;
+        self.write_us += other.write_us;
         self.longest_us = self.longest_us.max(other.longest_us);
+    }
+
+    /// Returns the rates and the mean times for a period of `seconds`, or `None` if there was no request.
+    pub fn load(&self, seconds: f64) -> Option<Load> {
+        let requests = self.requests();
+        let reads = requests.saturating_sub(self.writes);
+        (requests > 0).then(|| Load {
+            reads_per_second: reads as f64 / seconds,
+            writes_per_second: self.writes as f64 / seconds,
+            failures_per_second: self.tally.failed as f64 / seconds,
+            mean_us: (self.read_us + self.write_us) / requests,
+            longest_us: self.longest_us,
+            read_mean_us: self.read_us / reads.max(1),
+            write_mean_us: self.write_us / self.writes.max(1),
+        })
     }
 }
 
@@ -80,7 +101,8 @@ pub struct Meter {
     failed: AtomicU64,
     refused: AtomicU64,
     writes: AtomicU64,
-    total_us: AtomicU64,
+    read_us: AtomicU64,
+    write_us: AtomicU64,
     longest_us: AtomicU64,
     /// The request counts of all samples so far.
     pub(crate) total: Mutex<Counts>,
@@ -113,11 +135,13 @@ impl Meter {
             Outcome::Refused => &self.refused,
         };
         counter.fetch_add(1, Relaxed);
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         if is_write {
             self.writes.fetch_add(1, Relaxed);
+            self.write_us.fetch_add(took_us, Relaxed);
+        } else {
+            self.read_us.fetch_add(took_us, Relaxed);
         }
-        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        self.total_us.fetch_add(took_us, Relaxed);
         self.longest_us.fetch_max(took_us, Relaxed);
     }
 
@@ -131,7 +155,8 @@ impl Meter {
             },
             refused: take(&self.refused),
             writes: take(&self.writes),
-            total_us: take(&self.total_us),
+            read_us: take(&self.read_us),
+            write_us: take(&self.write_us),
             longest_us: take(&self.longest_us),
         };
         self.total.lock().add(&counts);

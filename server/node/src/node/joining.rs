@@ -86,6 +86,7 @@ impl Inner {
         tasks.spawn(backups.run(self.context.config.node.id));
         tasks.spawn(Arc::new(self.controller()).run());
         self.run_groups(opened).await?;
+        self.context.monitor.note_groups_started();
         std::future::pending().await
     }
 

@@ -1,8 +1,33 @@
-//! Parsers for the values of `--availability` and `--latency`.
+//! Parses the values of `--availability` and `--latency`, and prints the objectives of a keyspace.
 
-use holdfast_client::proto::v1::LatencyObjective;
+use holdfast_client::proto::v1::{KeyspaceSettings, LatencyObjective};
 
-use crate::args::duration;
+use crate::{args::duration, output};
+
+/// Returns a line with the objectives of a keyspace.
+pub fn describe(settings: &KeyspaceSettings) -> String {
+    let percent = |ppm: u32| f64::from(ppm) / 1e4;
+    let (rto_ms, availability_ppm) = (settings.rto_ms, settings.availability_ppm);
+    let objectives = [
+        (rto_ms > 0).then(|| format!("RTO {}", output::time(rto_ms))),
+        settings
+            .rpo_ms
+            .map(|ms| format!("RPO {}", output::time(ms))),
+        (availability_ppm > 0).then(|| format!("{}% available", percent(availability_ppm))),
+        settings.latency.map(|it| {
+            format!(
+                "{}% within {}",
+                percent(it.target_ppm),
+                output::time(it.within_ms)
+            )
+        }),
+    ];
+    let objectives: Vec<_> = objectives.into_iter().flatten().collect();
+    if objectives.is_empty() {
+        return "objectives: none".to_owned();
+    }
+    format!("objectives: {}", objectives.join(", "))
+}
 
 /// Parses a percentage into parts per million. Returns 0 for `none`.
 pub fn availability(text: &str) -> Result<u32, String> {

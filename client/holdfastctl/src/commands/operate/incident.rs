@@ -4,7 +4,7 @@ use clap::Subcommand;
 use holdfast_backup::time::show as utc;
 use holdfast_client::{
     Client,
-    proto::v1::{ClusterEvent, Impact, Incident, ListIncidentsResponse},
+    proto::v1::{ClusterEvent, Impact, Incident, ListIncidentsResponse, NodeActivity},
 };
 use serde_json::{Value, json};
 
@@ -56,6 +56,14 @@ const IMPACT_HEAD: [&str; 7] = [
     "failed",
     "longest wait",
 ];
+const CLIENTS_HEAD: [&str; 6] = [
+    "failed node",
+    "client",
+    "program",
+    "user",
+    "keyspace",
+    "connections",
+];
 const TIMELINE_HEAD: [&str; 4] = ["time (UTC)", "after", "subject", "event"];
 
 pub async fn run(
@@ -99,11 +107,15 @@ fn list(answer: &ListIncidentsResponse, screen: &mut Screen) -> Result<(), Failu
     let rows = incidents.map(|it| {
         [
             it.id.clone(),
-            it.causes.join(", "),
+            causes(it),
             lasted(it).unwrap_or_else(|| "open".to_owned()),
             time(it.rto_ms),
             it.objectives_missed.to_string(),
-            it.failed_requests.to_string(),
+            match it.failed_requests {
+                count if it.unknowns.is_empty() => count.to_string(),
+                0 => "not known".to_owned(),
+                count => format!("{count} or more"),
+            },
         ]
     });
     let head = [
@@ -129,12 +141,21 @@ fn list(answer: &ListIncidentsResponse, screen: &mut Screen) -> Result<(), Failu
     Ok(())
 }
 
+fn causes(incident: &Incident) -> String {
+    let causes = incident.causes.join(", ");
+    match incident.drill.as_str() {
+        "" => causes,
+        scenario => format!("{causes} (drill {scenario})"),
+    }
+}
+
 fn lasted(incident: &Incident) -> Option<String> {
     let ms = incident.ended_at_ms.saturating_sub(incident.began_at_ms);
     (incident.ended_at_ms > 0).then(|| time(ms))
 }
 
-fn summary(incident: &Incident) -> String {
+/// `escape` is applied to the sentences that come from the cluster.
+fn summary(incident: &Incident, escape: fn(&str) -> String) -> String {
     let began = utc(incident.began_at_ms);
     let mut sentences = vec![match lasted(incident) {
         Some(time) => format!("It began at {began} and lasted {time}."),
@@ -157,7 +178,31 @@ fn summary(incident: &Incident) -> String {
         0 => "No request to a working node failed.".to_owned(),
         count => format!("Failed requests to working nodes: {count}."),
     });
+    sentences.extend(incident.unknowns.iter().map(|it| escape(it)));
     sentences.join(" ")
+}
+
+fn name(node: &NodeActivity) -> &str {
+    node.member.as_ref().map_or("", |member| &member.name)
+}
+
+/// Returns the clients that were connected to the failed nodes.
+fn clients(incident: &Incident) -> Vec<[String; 6]> {
+    let rows = incident.failed_nodes.iter().flat_map(|node| {
+        node.client_groups.iter().map(|it| {
+            let connections = it.connections.to_string();
+            let cells = [
+                name(node),
+                &it.host,
+                &it.agent,
+                &it.user,
+                &it.keyspace,
+                &connections,
+            ];
+            cells.map(|cell| cell.replace(char::is_control, " "))
+        })
+    });
+    rows.collect()
 }
 
 fn impact_row(impact: &Impact) -> [String; 7] {
@@ -201,17 +246,17 @@ fn notes(incident: &Incident) -> impl Iterator<Item = String> {
 }
 
 fn show(incident: &Incident, screen: &mut Screen) -> Result<(), Failure> {
-    screen.line(format!(
-        "Incident {}: {}",
-        incident.id,
-        incident.causes.join(", ")
-    ))?;
-    screen.line(summary(incident))?;
-    for sentence in &incident.healed_by {
+    screen.line(format!("Incident {}: {}", incident.id, causes(incident)))?;
+    screen.line(summary(incident, str::to_owned))?;
+    for sentence in incident.healed_by.iter().chain(&incident.recovery) {
         screen.line(sentence)?;
     }
     if !incident.keyspaces.is_empty() {
         screen.rows(&IMPACT_HEAD, incident.keyspaces.iter().map(impact_row))?;
+    }
+    let clients = clients(incident);
+    if !clients.is_empty() {
+        screen.rows(&CLIENTS_HEAD, clients)?;
     }
     screen.rows(&TIMELINE_HEAD, timeline(incident))?;
     notes(incident).try_for_each(|note| screen.line(note))
@@ -226,18 +271,22 @@ fn report(incident: &Incident) -> String {
     };
     let impacts = (!incident.keyspaces.is_empty())
         .then(|| table(&IMPACT_HEAD, incident.keyspaces.iter().map(impact_row)));
+    let clients = clients(incident);
+    let clients = (!clients.is_empty()).then(|| table(&CLIENTS_HEAD, clients.into_iter()));
     let sections = [
         ("Impact on clients", impacts.unwrap_or_default()),
+        ("Clients of the failed nodes", clients.unwrap_or_default()),
         ("Recovery", bullets(&incident.healed_by)),
+        ("What was recovered", bullets(&incident.recovery)),
         ("Timeline", table(&TIMELINE_HEAD, timeline(incident))),
         ("Affected owners", bullets(&incident.owners)),
         ("Notes", bullets(&notes(incident).collect::<Vec<_>>())),
     ];
-    let causes = text(&incident.causes.join(", "));
+    let causes = text(&causes(incident));
     let mut report = format!(
         "# Incident {}: {causes}\n\n{}",
         incident.id,
-        summary(incident)
+        summary(incident, text)
     );
     for (title, body) in sections.iter().filter(|(_, body)| !body.is_empty()) {
         report += &format!("\n\n## {title}\n\n{}", body.trim_end());
@@ -261,6 +310,22 @@ fn json(incident: &Incident) -> Value {
     let notes = incident.notes.iter();
     let notes = notes
         .map(|it| json!({"written_at_ms": it.written_at_ms, "author": it.author, "text": it.text}));
+    let failed_nodes = incident.failed_nodes.iter().map(|node| {
+        let clients = node.client_groups.iter().map(|it| {
+            json!({
+                "host": it.host,
+                "agent": it.agent,
+                "user": it.user,
+                "keyspace": it.keyspace,
+                "connections": it.connections,
+            })
+        });
+        json!({
+            "name": name(node),
+            "connections": node.has_answered.then_some(node.connection_count),
+            "clients": clients.collect::<Value>(),
+        })
+    });
     json!({
         "id": incident.id,
         "began_at_ms": incident.began_at_ms,
@@ -269,6 +334,10 @@ fn json(incident: &Incident) -> Value {
         "rto_ms": incident.rto_ms,
         "objectives_missed": incident.objectives_missed,
         "failed_requests": incident.failed_requests,
+        "unknowns": incident.unknowns,
+        "failed_nodes": failed_nodes.collect::<Value>(),
+        "drill": (!incident.drill.is_empty()).then_some(&incident.drill),
+        "recovery": incident.recovery,
         "owners": incident.owners,
         "healed_by": incident.healed_by,
         "keyspaces": keyspaces.collect::<Value>(),

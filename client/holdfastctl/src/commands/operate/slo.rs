@@ -49,7 +49,7 @@ pub async fn run(client: &Client, args: &SloArgs, screen: &mut Screen) -> Result
             "keyspace",
             "objective",
             &requests,
-            "bad",
+            "bad, of allowed",
             "budget left",
             "burn, 5 min",
             "burn, 1 h",
@@ -86,7 +86,7 @@ fn row(budget: &Budget) -> [String; 8] {
             ms => format!("{percent}% within {}", time(ms)),
         },
         budget.requests.to_string(),
-        budget.bad_requests.to_string(),
+        format!("{} of {}", budget.bad_requests, budget.allowed_bad_requests),
         if budget.is_spent {
             "spent".to_owned()
         } else {
@@ -107,6 +107,7 @@ fn json(budget: &Budget) -> Value {
         "within_ms": budget.within_ms,
         "requests": budget.requests,
         "bad_requests": budget.bad_requests,
+        "allowed_bad_requests": budget.allowed_bad_requests,
         "remaining": budget.remaining,
         "burn_rate_5m": budget.burn_rate_5m,
         "burn_rate_1h": budget.burn_rate_1h,

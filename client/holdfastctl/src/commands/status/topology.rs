@@ -25,13 +25,19 @@ const NODES: [&str; 8] = [
 pub(super) fn show(
     placement: &OverviewResponse,
     rows: &BTreeMap<u64, Row>,
+    data_bytes: &BTreeMap<u64, u64>,
     screen: &mut Screen,
 ) -> Result<(), Failure> {
     let mut nodes: Vec<&PlacedNode> = placement.nodes.iter().collect();
     nodes.sort_by(|one, other| (&one.zone, one.id).cmp(&(&other.zone, other.id)));
     let cells = nodes.iter().map(|node| {
         let row = rows.get(&node.id);
-        node_cells(node, row, &placement.keyspaces)
+        node_cells(
+            node,
+            row,
+            &placement.keyspaces,
+            data_bytes.get(&node.id).copied(),
+        )
     });
     screen.rows(&NODES, cells)?;
     let complaints: Vec<[String; 2]> = rows
@@ -67,7 +73,12 @@ fn state(node: &PlacedNode, keyspaces: &[PlacedKeyspace]) -> String {
     }
 }
 
-fn node_cells(node: &PlacedNode, row: Option<&Row>, keyspaces: &[PlacedKeyspace]) -> [String; 8] {
+fn node_cells(
+    node: &PlacedNode,
+    row: Option<&Row>,
+    keyspaces: &[PlacedKeyspace],
+    data_bytes: Option<u64>,
+) -> [String; 8] {
     let replicas = keyspaces
         .iter()
         .filter(|k| k.voters.contains(&node.id) || k.readers.contains(&node.id));
@@ -82,7 +93,6 @@ fn node_cells(node: &PlacedNode, row: Option<&Row>, keyspaces: &[PlacedKeyspace]
         Some((0, _)) => "0".to_owned(),
         Some((entries, keyspace)) => format!("{entries} in {keyspace}"),
     };
-    let status = row.and_then(|row| row.status.as_ref().ok());
     [
         node.zone.clone(),
         id(node.id),
@@ -91,7 +101,7 @@ fn node_cells(node: &PlacedNode, row: Option<&Row>, keyspaces: &[PlacedKeyspace]
         format!("{} of {}", led.len(), replicas.count()),
         naming::some_of(&led),
         lag,
-        status.map_or_else(String::new, |status| output::size(status.db_size)),
+        data_bytes.map_or_else(String::new, |bytes| output::size(bytes.cast_signed())),
     ]
 }
 
@@ -152,6 +162,16 @@ fn show_risks(keyspaces: &[PlacedKeyspace], screen: &mut Screen) -> Result<(), F
         keyspaces.len(),
         keyspaces.iter().filter(|k| !k.risks.is_empty()).count(),
     );
+    // Such a keyspace has all the voters that it can have or asks for, so placement reports no risk for it.
+    let unreplicated = keyspaces.iter().filter(|k| k.voters.len() == 1).count();
+    if unreplicated > 0 {
+        screen.line(format!(
+            "{unreplicated} of {all} keyspaces have only one voter, and survive no failure of that node"
+        ))?;
+    }
+    if at_risk == 0 && unreplicated > 0 {
+        return Ok(());
+    }
     if at_risk == 0 {
         screen.line(format!("none of {all} keyspaces is at risk"))?;
         return Ok(());

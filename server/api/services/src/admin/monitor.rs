@@ -8,8 +8,11 @@ use std::sync::Arc;
 use futures_util::{StreamExt, future::join_all, stream::BoxStream};
 use holdfast_access::{Mode, Use, UsesKeys};
 use holdfast_detector::State;
-use holdfast_monitor::{Monitor, MonitorError, limits};
-use holdfast_proto::v1::{self, Member, NodeActivity, PeersResponse, monitor_server};
+use holdfast_monitor::{Monitor, MonitorError, Peers, limits};
+use holdfast_proto::{
+    peer::ActivityQuery,
+    v1::{self, Member, NodeActivity, PeersResponse, drills_server, monitor_server},
+};
 use holdfast_store::state::{StateError, View};
 use tonic::{Request, Response, Status};
 
@@ -21,7 +24,7 @@ use crate::{
     status::{self, Reply},
 };
 
-/// Implements the gRPC service `Monitor`: load, clients, sizes, error budgets, incidents and drills.
+/// Implements the gRPC services `Monitor` and `Drills`: load, clients, sizes, error budgets, incidents and drills.
 pub(crate) struct MonitorService(pub Arc<ServiceContext>);
 
 fn refused(error: MonitorError) -> Status {
@@ -34,21 +37,28 @@ fn refused(error: MonitorError) -> Status {
 }
 
 /// Returns this node's activity report, for a client or for another node.
-pub(crate) async fn own_activity(context: Arc<ServiceContext>, of_clients: bool) -> NodeActivity {
+pub(crate) async fn own_activity(
+    context: Arc<ServiceContext>,
+    query: ActivityQuery,
+) -> NodeActivity {
+    let activity = context.monitor.own_activity(&query).await;
+    if query.history.is_some() || query.of_client_groups {
+        return activity;
+    }
     NodeActivity {
         version: version::HOLDFAST.to_owned(),
         uptime_ms: context.started.elapsed().as_millis() as u64,
         watches: context.watches.in_use() as u64,
         warnings: context.warnings(),
-        ..context.monitor.own_activity(of_clients).await
+        ..activity
     }
 }
 
 /// The key range that covers a prefix, for a permission check.
-struct Below(Vec<u8>, Vec<u8>);
+pub(super) struct Below(Vec<u8>, Vec<u8>);
 
 impl Below {
-    fn new(prefix: &[u8]) -> Self {
+    pub(super) fn new(prefix: &[u8]) -> Self {
         let last = prefix.iter().rposition(|byte| *byte < u8::MAX);
         let end = last.map_or(vec![0], |at| [&prefix[..at], &[prefix[at] + 1]].concat());
         Self(prefix.max(&[0]).to_vec(), end)
@@ -77,33 +87,37 @@ fn estimate(
     Ok(is_large.then(|| holdfast_mvcc::estimate_sizes(&request.prefix, samples)))
 }
 
-impl MonitorService {
-    async fn activities(&self, of_clients: bool) -> Vec<NodeActivity> {
-        let context = &self.0;
-        let (roster, reports) = (context.registry.members.now(), context.reporter.report());
-        let ask = async |member: &Member| {
-            let state = reports.iter().find(|it| it.node == member.id);
-            let activity = match state.map(|report| report.state) {
-                _ if member.id == context.config.node.id => {
-                    Some(own_activity(context.clone(), of_clients).await)
-                }
-                Some(State::Suspected(_)) => None,
-                _ => (context
+/// Asks all members for their activity, except those that are suspected.
+pub(super) async fn activities(
+    context: &Arc<ServiceContext>,
+    query: ActivityQuery,
+) -> Vec<NodeActivity> {
+    let (roster, reports) = (context.registry.members.now(), context.reporter.report());
+    let ask = async |member: &Member| {
+        let state = reports.iter().find(|it| it.node == member.id);
+        let activity = match state.map(|report| report.state) {
+            _ if member.id == context.config.node.id => {
+                Some(own_activity(context.clone(), query.clone()).await)
+            }
+            Some(State::Suspected(_)) => None,
+            _ => {
+                context
                     .gossip
                     .transport
-                    .activity_of(member.id, of_clients)
-                    .await)
-                    .ok(),
-            };
-            NodeActivity {
-                member: Some(member.clone()),
-                ..activity.unwrap_or_default()
+                    .activity(member.id, query.clone())
+                    .await
             }
         };
-        let asked: Vec<_> = roster.nodes().map(ask).collect();
-        join_all(asked).await
-    }
+        NodeActivity {
+            member: Some(member.clone()),
+            ..activity.unwrap_or_default()
+        }
+    };
+    let asked: Vec<_> = roster.nodes().map(ask).collect();
+    join_all(asked).await
+}
 
+impl MonitorService {
     /// Reads records of the system keyspace, on a thread that may block.
     async fn read<T: Send + 'static>(
         &self,
@@ -128,12 +142,16 @@ impl monitor_server::Monitor for MonitorService {
     }
 
     async fn activity(&self, _: Request<v1::ActivityRequest>) -> Reply<v1::ActivityResponse> {
-        let nodes = self.activities(false).await;
+        let nodes = activities(&self.0, ActivityQuery::default()).await;
         Ok(Response::new(self.0.monitor.cluster_activity(nodes)))
     }
 
     async fn clients(&self, _: Request<v1::ClientsRequest>) -> Reply<v1::ClientsResponse> {
-        let nodes = self.activities(true).await;
+        let query = ActivityQuery {
+            of_clients: true,
+            ..Default::default()
+        };
+        let nodes = activities(&self.0, query).await;
         Ok(Response::new(v1::ClientsResponse { nodes }))
     }
 
@@ -217,5 +235,21 @@ impl monitor_server::Monitor for MonitorService {
     ) -> Reply<v1::ListDrillsResponse> {
         let drills = self.read(Monitor::drills).await?;
         Ok(Response::new(v1::ListDrillsResponse { drills }))
+    }
+}
+
+#[tonic::async_trait]
+impl drills_server::Drills for MonitorService {
+    async fn announce(
+        &self,
+        request: Request<v1::AnnounceDrillRequest>,
+    ) -> Reply<v1::AnnounceDrillResponse> {
+        let deadline = context::deadline(request.metadata());
+        let announced = self
+            .0
+            .monitor
+            .announce_drill(request.into_inner(), deadline);
+        announced.await.map_err(refused)?;
+        Ok(Response::new(v1::AnnounceDrillResponse {}))
     }
 }

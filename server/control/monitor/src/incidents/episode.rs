@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Instant};
 use holdfast_consensus::raft::NodeId;
 use holdfast_keyspace::events::wall_clock_ms;
 use holdfast_proto::{
-    registry::{Fault, Observation, Outage, fault::Ending},
-    v1::Impact,
+    registry::{Downtime, Fault, Observation, Outage, fault::Ending},
+    v1::{Impact, NodeActivity, Point},
 };
 
 use crate::{limits, traffic::Sample};
@@ -22,6 +22,9 @@ pub(super) struct Episode {
     outages: BTreeMap<String, Outage>,
     stopped: BTreeMap<String, Outage>,
     requests: BTreeMap<String, Impact>,
+    downtimes: Vec<Downtime>,
+    chart: Vec<Point>,
+    failed_nodes: Vec<NodeActivity>,
     /// When a fault or an outage last began or ended.
     changed: (Instant, u64),
     taken: Option<Instant>,
@@ -29,7 +32,8 @@ pub(super) struct Episode {
 }
 
 impl Episode {
-    pub fn new(node: NodeId, began_at_ms: u64) -> Self {
+    /// Starts an observation. `chart` is the history from shortly before `began_at_ms`.
+    pub fn new(node: NodeId, began_at_ms: u64, chart: Vec<Point>) -> Self {
         Self {
             node,
             began_at_ms,
@@ -37,6 +41,9 @@ impl Episode {
             outages: BTreeMap::new(),
             stopped: BTreeMap::new(),
             requests: BTreeMap::new(),
+            downtimes: Vec::new(),
+            chart,
+            failed_nodes: Vec::new(),
             changed: (Instant::now(), began_at_ms),
             taken: None,
             has_new_requests: false,
@@ -111,6 +118,50 @@ impl Episode {
         }
     }
 
+    /// Records the clients of a node that has stopped answering. Only its first fault counts.
+    pub fn add_failed_node(&mut self, node: NodeActivity) {
+        let id = |it: &NodeActivity| it.member.as_ref().map(|member| member.id);
+        let is_new = self.failed_nodes.iter().all(|it| id(it) != id(&node));
+        if is_new && self.failed_nodes.len() < limits::FAULTS_MAX {
+            self.failed_nodes.push(node);
+        }
+    }
+
+    /// Records a downtime of this node, unless there are too many. Returns whether it did.
+    pub fn add_downtime(&mut self, downtime: Downtime) -> bool {
+        let has_capacity = self.downtimes.len() < limits::DOWNTIMES_MAX;
+        if has_capacity {
+            self.downtimes.push(downtime);
+            self.change();
+        }
+        has_capacity
+    }
+
+    /// Records that a keyspace works again after a downtime. Forgets the keyspace if `leader` is `None`.
+    pub fn resume(&mut self, keyspace: &str, leader: Option<NodeId>, rto_objective_ms: u64) {
+        self.change();
+        for downtime in &mut self.downtimes {
+            downtime.outages.retain_mut(|outage| {
+                if outage.keyspace != keyspace || outage.duration_ms.is_some() {
+                    return true;
+                }
+                outage.duration_ms = Some(wall_clock_ms().saturating_sub(outage.began_at_ms));
+                (outage.leader, outage.rto_objective_ms) = (leader.unwrap_or(0), rto_objective_ms);
+                leader.is_some()
+            });
+        }
+    }
+
+    pub fn chart(&mut self, point: Point) {
+        if self.chart.len() < limits::CHART_POINTS_MAX {
+            self.chart.push(point);
+            // Write the complete chart, because nothing else may change for a long time.
+            if self.chart.len() == limits::CHART_POINTS_MAX {
+                self.taken = None;
+            }
+        }
+    }
+
     pub fn count(&mut self, samples: &[Sample]) {
         for Sample { meter, counts } in samples {
             let is_full = self.requests.len() >= limits::RECORD_KEYSPACES_MAX;
@@ -128,7 +179,9 @@ impl Episode {
     }
 
     pub fn is_over(&self) -> bool {
+        let mut after_downtimes = self.downtimes.iter().flat_map(|it| &it.outages);
         self.stopped.is_empty()
+            && after_downtimes.all(|it| it.duration_ms.is_some())
             && self.faults.iter().all(|it| it.ended_at_ms > 0)
             && self.changed.0.elapsed() >= limits::OBSERVATION_LINGER
     }
@@ -157,6 +210,10 @@ impl Episode {
             faults: self.faults.clone(),
             outages: outages.cloned().collect(),
             requests: requests.collect(),
+            downtimes: self.downtimes.clone(),
+            recovery: Vec::new(),
+            chart: self.chart.clone(),
+            failed_nodes: self.failed_nodes.clone(),
         }
     }
 }

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_consensus::raft::NodeId;
 use holdfast_proto::{
     registry::{Fault, Observation, Outage, fault::Cause},
-    v1::{Impact, Roster},
+    v1::{ClusterEvent, Impact, NodeActivity, Point, Roster},
 };
 
+use super::downtimes;
 use crate::limits::INCIDENT_GAP_MS_MAX as GAP_MS;
 
 /// The nodes on both sides of a network partition notice it within this time of each other.
@@ -27,9 +28,49 @@ pub(super) struct Merged {
     /// The longest outage of each keyspace. An ongoing outage has its duration so far, and leader 0.
     pub outages: BTreeMap<String, Outage>,
     pub requests: BTreeMap<String, Impact>,
+    /// The clients of each node that stopped answering, if a peer knew them.
+    pub clients: BTreeMap<NodeId, NodeActivity>,
+    /// The events of `holdfast recover`.
+    pub recovery: Vec<ClusterEvent>,
+    /// The history of each observing node, by time.
+    pub chart: BTreeMap<NodeId, BTreeMap<u64, Point>>,
 }
 
 impl Merged {
+    /// Keeps an outage if it is the worst of its keyspace so far. An ongoing outage is worse than any finished one.
+    fn add_outage(&mut self, outage: Outage) {
+        let rank = |it: &Outage| (it.leader == 0, it.duration_ms);
+        let worst = self.outages.get(&outage.keyspace);
+        if worst.is_none_or(|it| rank(it) < rank(&outage)) {
+            self.outages.insert(outage.keyspace.clone(), outage);
+        }
+    }
+
+    fn add_details(&mut self, observation: Observation) {
+        for part in observation.requests {
+            let sum = self.requests.entry(part.keyspace).or_default();
+            sum.requests += part.requests;
+            sum.failed_requests += part.failed_requests;
+            sum.longest_wait_ms = sum.longest_wait_ms.max(part.longest_wait_ms);
+        }
+        for node in observation
+            .failed_nodes
+            .into_iter()
+            .filter(|it| it.has_answered)
+        {
+            let id = node.member.as_ref().map_or(0, |it| it.id);
+            self.clients.entry(id).or_insert(node);
+        }
+        for event in observation.recovery {
+            if !self.recovery.contains(&event) {
+                self.recovery.push(event);
+            }
+        }
+        let points = observation.chart.into_iter().map(|it| (it.at_ms, it));
+        let chart = self.chart.entry(observation.node_id).or_default();
+        chart.extend(points);
+    }
+
     /// Returns whether a time belongs to this incident. Two incidents never cover the same time.
     pub fn covers(&self, at_ms: u64) -> bool {
         at_ms + GAP_MS / 2 > self.began_at_ms
@@ -80,7 +121,10 @@ pub(super) fn group(mut all: Vec<Observation>, roster: &Roster, now_ms: u64) -> 
             _ => groups.push((until, vec![observation])),
         }
     }
-    groups.iter().map(|(_, it)| settle(it, now_ms)).collect()
+    groups
+        .into_iter()
+        .map(|(_, it)| settle(it, now_ms))
+        .collect()
 }
 
 /// The fault reports about each node, each with the node that made the report.
@@ -115,10 +159,23 @@ impl<'a> FaultReports<'a> {
         let count = |node| self.count(node, Cause::Silent, fault.began_at_ms, fault.ended_at_ms);
         fault.cause() >= Cause::Silent && count(observer) > count(fault.node_id)
     }
+
+    /// Returns whether a node was reported as faulty when it saw an outage begin.
+    fn was_faulty(&self, observer: NodeId, outage: &Outage) -> bool {
+        let cause = if outage.lacked_quorum {
+            Cause::Silent
+        } else {
+            Cause::Stalled
+        };
+        let spread_ms =
+            (outage.duration_ms).map_or(NOTICE_SPREAD_MS, |ms| ms.min(NOTICE_SPREAD_MS));
+        let began_at_ms = outage.began_at_ms;
+        self.count(observer, cause, began_at_ms, began_at_ms + spread_ms) > 0
+    }
 }
 
-fn settle(observations: &[Observation], now_ms: u64) -> Merged {
-    let fault_reports = FaultReports::upheld(observations);
+fn settle(observations: Vec<Observation>, now_ms: u64) -> Merged {
+    let fault_reports = FaultReports::upheld(&observations);
     let ended_at_ms = observations
         .iter()
         .map(|it| it.ended_at_ms)
@@ -126,65 +183,52 @@ fn settle(observations: &[Observation], now_ms: u64) -> Merged {
     let mut merged = Merged {
         began_at_ms: observations[0].began_at_ms,
         ended_at_ms: ended_at_ms.unwrap_or(0),
-        faults: faults(observations, &fault_reports),
+        faults: faults(&observations, &fault_reports),
         ..Default::default()
     };
-    for observation in observations {
+    for observation in &observations {
         let me = observation.node_id;
         for outage in &observation.outages {
-            let began_at_ms = outage.began_at_ms;
-            let ms = (outage.duration_ms).unwrap_or(now_ms.saturating_sub(began_at_ms));
             // An outage seen by a faulty node is ignored, because the keyspace may have worked on the other nodes. It
             // counts if that node leads the keyspace afterwards.
-            let cause = if outage.lacked_quorum {
-                Cause::Silent
-            } else {
-                Cause::Stalled
-            };
-            let by_ms = began_at_ms + ms.min(NOTICE_SPREAD_MS);
-            let was_faulty = fault_reports.count(me, cause, began_at_ms, by_ms) > 0;
-            let longest = merged.outages.get(&outage.keyspace);
-            let rank = |leader, ms| (leader == 0, ms);
-            let is_worse = longest
-                .is_none_or(|it| rank(it.leader, it.duration_ms) < rank(outage.leader, Some(ms)));
-            if is_worse && (!was_faulty || outage.leader == me) {
-                let outage = Outage {
-                    duration_ms: Some(ms),
+            if !fault_reports.was_faulty(me, outage) || outage.leader == me {
+                let so_far = now_ms.saturating_sub(outage.began_at_ms);
+                merged.add_outage(Outage {
+                    duration_ms: outage.duration_ms.or(Some(so_far)),
                     ..outage.clone()
-                };
-                merged.outages.insert(outage.keyspace.clone(), outage);
+                });
             }
         }
-        for part in &observation.requests {
-            let sum = merged.requests.entry(part.keyspace.clone()).or_default();
-            sum.requests += part.requests;
-            sum.failed_requests += part.failed_requests;
-            sum.longest_wait_ms = sum.longest_wait_ms.max(part.longest_wait_ms);
-        }
     }
+    let faults: Vec<&Fault> = merged.faults.iter().map(|(fault, _)| fault).collect();
+    let was_faulty = |node, outage: &Outage| fault_reports.was_faulty(node, outage);
+    for outage in downtimes::outages(&observations, &faults, was_faulty, now_ms) {
+        merged.add_outage(outage);
+    }
+    (observations.into_iter()).for_each(|it| merged.add_details(it));
     merged
 }
 
-/// Merges the overlapping reports about each node into one fault.
+/// Merges the overlapping reports about each node, and its own downtimes, into one fault.
 fn faults(observations: &[Observation], fault_reports: &FaultReports<'_>) -> Vec<(Fault, bool)> {
     let mut faults: Vec<Fault> = Vec::new();
-    for reports in fault_reports.0.values() {
-        let mut reports: Vec<&Fault> = reports.iter().map(|(_, fault)| *fault).collect();
-        reports.sort_by_key(|it| it.began_at_ms);
-        for report in reports {
-            let same = faults.last_mut().filter(|it| it.node_id == report.node_id);
-            let Some(same) = same.filter(|it| overlaps(it, report.began_at_ms, report.ended_at_ms))
-            else {
-                faults.push(report.clone());
-                continue;
-            };
-            same.cause = same.cause.max(report.cause);
-            same.noticed_at_ms = same.noticed_at_ms.min(report.noticed_at_ms);
-            // Prefer a report that saw the fault end to one whose observer stopped observing.
-            let rank = |it: &Fault| (it.ending > 0, end(it.ended_at_ms));
-            if rank(report) > rank(same) {
-                (same.ended_at_ms, same.ending) = (report.ended_at_ms, report.ending);
-            }
+    let of_peers = fault_reports.0.values().flatten().map(|(_, fault)| *fault);
+    let downtimes = observations.iter().flat_map(|it| &it.downtimes);
+    let mut reports: Vec<&Fault> = of_peers.chain(downtimes.flat_map(|it| &it.fault)).collect();
+    reports.sort_by_key(|it| (it.node_id, it.began_at_ms));
+    for report in reports {
+        let same = faults.last_mut().filter(|it| it.node_id == report.node_id);
+        let Some(same) = same.filter(|it| overlaps(it, report.began_at_ms, report.ended_at_ms))
+        else {
+            faults.push(report.clone());
+            continue;
+        };
+        same.cause = same.cause.max(report.cause);
+        same.noticed_at_ms = same.noticed_at_ms.min(report.noticed_at_ms);
+        // Prefer a report that saw the fault end to one whose observer stopped observing.
+        let rank = |it: &Fault| (it.ending > 0, end(it.ended_at_ms));
+        if rank(report) > rank(same) {
+            (same.ended_at_ms, same.ending) = (report.ended_at_ms, report.ending);
         }
     }
     faults.sort_by_key(|it| it.began_at_ms);

@@ -2,7 +2,7 @@
 //!
 //! An outage begins when the leader, or the quorum, was last known to work. It ends when a linearizable read succeeds
 //! again, because such a read needs a leader that has committed an entry. So outages are measured even if no client
-//! writes.
+//! writes. After its own restart or pause, a node measures the time until each of its keyspaces works.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -19,13 +19,13 @@ use holdfast_host::Part;
 use holdfast_keyspace::{SYSTEM_GROUP, events::wall_clock_ms};
 use holdfast_proto::{
     registry::{
-        Fault, Outage,
+        Downtime, Fault, Outage,
         fault::{Cause, Ending},
     },
     v1::Roster,
 };
 
-use super::episode::Episode;
+use super::{episode::Episode, last_run::Restart};
 use crate::{Monitor, limits};
 
 /// The cause and the age of the current fault of each faulty node.
@@ -38,6 +38,8 @@ struct Stopped {
     group: GroupId,
     keyspace: String,
     since: Instant,
+    /// The probe follows a downtime of this node. Other nodes may have served the keyspace all the time.
+    follows_downtime: bool,
 }
 
 fn fault_of(report: &Report) -> Option<(Cause, Duration)> {
@@ -74,9 +76,12 @@ fn leader_of(group: &Group) -> Option<NodeId> {
 }
 
 impl Monitor {
-    pub(crate) async fn observe_faults(&self) {
+    pub(crate) async fn observe_faults(&self, restart: Option<Restart>) {
         let mut suspicions = self.sources.suspicions.clone();
         let mut probes = FuturesUnordered::new();
+        let after_restart = restart.map(|it| self.add_downtime(Cause::Gone, it));
+        probes.extend(after_restart.into_iter().flatten().map(|it| self.probe(it)));
+        let mut last_pass = Instant::now();
         let (mut leaders, started) = (Leaders::new(), Instant::now());
         let mut tick = tokio::time::interval(limits::SAMPLE_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -85,13 +90,20 @@ impl Monitor {
                 _ = tick.tick() => true,
                 Ok(()) = suspicions.changed() => false,
                 Some((stopped, measured)) = probes.next() => {
-                    let Stopped { keyspace, .. } = stopped;
-                    if let Some(episode) = &mut *self.incidents.open.lock() {
-                        episode.end_outage(&keyspace, measured);
-                    }
+                    self.end_probe(&stopped, measured);
                     continue;
                 }
             };
+            let gap = std::mem::replace(&mut last_pass, Instant::now()).elapsed();
+            if gap >= limits::PAUSE_MIN {
+                let paused = gap - limits::SAMPLE_INTERVAL / 2;
+                let pause = Restart {
+                    stopped_at_ms: wall_clock_ms().saturating_sub(paused.as_millis() as u64),
+                    without_quorum: BTreeMap::new(),
+                };
+                let after_pause = self.add_downtime(Cause::Silent, pause);
+                probes.extend(after_pause.into_iter().map(|it| self.probe(it)));
+            }
             probes.extend(
                 self.update_observation(&leaders, started)
                     .into_iter()
@@ -104,6 +116,80 @@ impl Monitor {
                     .filter_map(|it| Some((it.id(), leader_of(it)?)));
                 leaders = known.collect();
             }
+        }
+    }
+
+    fn new_episode(&self, began_at_ms: u64) -> Episode {
+        let before_ms = limits::CHART_POINTS_BEFORE as u64 * limits::HISTORY_RINGS[0].0;
+        let mut chart = self.history.after(began_at_ms.saturating_sub(before_ms));
+        chart.truncate(limits::CHART_POINTS_MAX);
+        Episode::new(self.sources.node, began_at_ms, chart)
+    }
+
+    /// Records that this node did not run until now. Returns its keyspaces, which must be probed.
+    fn add_downtime(&self, cause: Cause, stop: Restart) -> Vec<Stopped> {
+        let (roster, now_ms) = (self.sources.registry.members.now(), wall_clock_ms());
+        let Some(me) = roster.node(self.sources.node) else {
+            return Vec::new();
+        };
+        let mut fault = Fault {
+            node_id: me.id,
+            name: me.name.clone(),
+            zone: me.zone.clone(),
+            cause: cause.into(),
+            began_at_ms: stop.stopped_at_ms,
+            noticed_at_ms: now_ms,
+            ended_at_ms: now_ms,
+            ..Default::default()
+        };
+        fault.set_ending(ending(&fault, &roster));
+        let mut groups = self.sources.keyspaces.served();
+        groups.retain(|it| it.id() != SYSTEM_GROUP && !it.status().voters.is_empty());
+        groups.truncate(limits::RECORD_KEYSPACES_MAX);
+        let outages = groups.iter().map(|group| {
+            let lost_at_ms = stop.without_quorum.get(group.keyspace());
+            Outage {
+                keyspace: group.keyspace().to_owned(),
+                began_at_ms: *lost_at_ms.unwrap_or(&stop.stopped_at_ms),
+                lacked_quorum: lost_at_ms.is_some(),
+                voters: group.status().voters,
+                ..Default::default()
+            }
+        });
+        let downtime = Downtime {
+            fault: Some(fault),
+            outages: outages.collect(),
+        };
+        let mut open = self.incidents.open.lock();
+        let episode = open.get_or_insert_with(|| self.new_episode(stop.stopped_at_ms));
+        if !episode.add_downtime(downtime) {
+            return Vec::new();
+        }
+        let stopped = groups.iter().map(|group| Stopped {
+            group: group.id(),
+            keyspace: group.keyspace().to_owned(),
+            since: Instant::now(),
+            follows_downtime: true,
+        });
+        stopped.collect()
+    }
+
+    fn end_probe(&self, stopped: &Stopped, measured: Option<(u64, NodeId)>) {
+        let contents = self.sources.registry.known().unwrap_or_default();
+        let keyspace = contents.keyspaces.get(&stopped.keyspace);
+        let settings = keyspace.and_then(|it| it.settings.as_ref());
+        let Some(episode) = &mut *self.incidents.open.lock() else {
+            return;
+        };
+        if stopped.follows_downtime {
+            let leader = measured.map(|(_, leader)| leader);
+            episode.resume(
+                &stopped.keyspace,
+                leader,
+                settings.map_or(0, |it| it.rto_ms),
+            );
+        } else {
+            episode.end_outage(&stopped.keyspace, measured);
         }
     }
 
@@ -143,7 +229,7 @@ impl Monitor {
             if member.is_departing() && open.is_none() {
                 continue;
             }
-            let episode = open.get_or_insert_with(|| Episode::new(me, began_at_ms));
+            let episode = open.get_or_insert_with(|| self.new_episode(began_at_ms));
             let is_new = episode.begin_fault(Fault {
                 node_id: member.id,
                 name: member.name.clone(),
@@ -156,6 +242,9 @@ impl Monitor {
             if !is_new || cause < Cause::Stalled || member.id == me {
                 continue;
             }
+            if cause >= Cause::Silent {
+                episode.add_failed_node(self.peer_clients.of(member));
+            }
             for (group, outage) in self.hit_by(member.id, &active_faults, leaders) {
                 let keyspace = outage.keyspace.clone();
                 if episode.begin_outage(Outage {
@@ -167,6 +256,7 @@ impl Monitor {
                         group,
                         keyspace,
                         since,
+                        follows_downtime: false,
                     });
                 }
             }

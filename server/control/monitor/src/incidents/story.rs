@@ -9,10 +9,10 @@ use std::{
 use holdfast_keyspace::{Contents, events::Kind};
 use holdfast_proto::{
     registry::{
-        Fault, Outage,
+        DrillRun, Fault, Outage,
         fault::{Cause, Ending},
     },
-    v1::{ClusterEvent, Impact, Incident, Roster},
+    v1::{ClusterEvent, Impact, Incident, Member, NodeActivity, Roster},
 };
 
 use super::grouping::{Merged, overlaps};
@@ -22,6 +22,9 @@ use crate::limits;
 const LATEST_MS: u64 = 253_402_300_799_999;
 /// The most keyspaces that a sentence lists by name. For more, it gives only their number.
 const NAMED_KEYSPACES: usize = 3;
+/// How much earlier than its announcement a fault of a drill may seem to begin. Nodes estimate the time of a fault, and
+/// their clocks differ.
+const DRILL_SKEW_MS: u64 = 1_000;
 
 pub(super) fn id_of(began_at_ms: u64) -> String {
     let time = UNIX_EPOCH + Duration::from_millis(began_at_ms.min(LATEST_MS));
@@ -62,8 +65,8 @@ fn ending_in_words(fault: &Fault) -> Option<&'static str> {
     })
 }
 
-/// Describes the causes of an incident. Names a zone instead of its nodes if all of them had the same fault at the same
-/// time.
+/// Describes the causes of an incident. Names a zone, or the whole cluster, instead of its nodes if all of them had the
+/// same fault at the same time.
 fn causes(faults: &[(Fault, bool)], roster: &Roster) -> Vec<String> {
     let mut causes = Vec::new();
     for one in faults {
@@ -79,10 +82,14 @@ fn causes(faults: &[(Fault, bool)], roster: &Roster) -> Vec<String> {
         let is_zone = fault.cause() >= Cause::Silent
             && zone.peek().is_some()
             && zone.all(|it| shares_it(it.id));
-        let cause = format!(
-            "{}: {words}",
-            if is_zone { &fault.zone } else { &fault.name }
-        );
+        let is_cluster =
+            is_zone && roster.nodes().nth(1).is_some() && roster.nodes().all(|it| shares_it(it.id));
+        let subject = match (is_cluster, is_zone) {
+            (true, _) => "all nodes",
+            (_, true) => &fault.zone,
+            _ => &fault.name,
+        };
+        let cause = format!("{subject}: {words}");
         if !causes.contains(&cause) {
             causes.push(cause);
         }
@@ -152,7 +159,9 @@ fn healed_by(merged: &Merged) -> Vec<String> {
                 it.node_id == outage.leader && overlaps(it, began_at_ms, ended_at_ms)
             })
         };
-        sentences.push(if lacked_quorum {
+        sentences.push(if lacked_quorum && !merged.recovery.is_empty() {
+            format!("Writes to {names} resumed after `holdfast recover`.")
+        } else if lacked_quorum {
             format!("Writes to {names} resumed when a quorum was back.")
         } else if outages.iter().all(is_led_by_faulty) {
             format!("Writes to {names} resumed when a leader worked again.")
@@ -167,8 +176,90 @@ fn healed_by(merged: &Merged) -> Vec<String> {
     sentences
 }
 
-/// Builds the report of an incident, without its timeline and notes.
-pub(super) fn describe(merged: &Merged, roster: &Roster, contents: &Contents) -> Incident {
+/// Returns the nodes that stopped answering, with their clients if those are known.
+fn failed_nodes(merged: &Merged) -> Vec<NodeActivity> {
+    let faults = merged.faults.iter().map(|(fault, _)| fault);
+    let failed = faults.filter(|it| it.cause() >= Cause::Silent);
+    let failed: BTreeMap<_, _> = failed.map(|it| (it.node_id, it)).collect();
+    let nodes = failed.into_iter().map(|(id, fault)| NodeActivity {
+        member: Some(Member {
+            id,
+            name: fault.name.clone(),
+            zone: fault.zone.clone(),
+            ..Default::default()
+        }),
+        ..merged.clients.get(&id).cloned().unwrap_or_default()
+    });
+    nodes.collect()
+}
+
+/// Describes the effects on clients that no working node could count.
+fn unknowns(failed_nodes: &[NodeActivity]) -> Vec<String> {
+    let name = |it: &NodeActivity| it.member.clone().unwrap_or_default().name;
+    let (known, unknown): (Vec<_>, Vec<_>) = failed_nodes.iter().partition(|it| it.has_answered);
+    let mut sentences = Vec::new();
+    for node in known
+        .into_iter()
+        .filter(|it| it.connection_count > 0 || it.load.is_some())
+    {
+        let rate = node
+            .load
+            .map_or(0.0, |it| it.reads_per_second + it.writes_per_second);
+        sentences.push(format!(
+            "{} had {} client connections with {rate:.0} requests per second. The cluster cannot know how many of \
+             their requests failed, or how long those clients waited.",
+            name(node),
+            node.connection_count
+        ));
+    }
+    if !unknown.is_empty() {
+        let names: Vec<_> = unknown.into_iter().map(name).collect();
+        sentences.push(format!(
+            "The cluster does not know the clients of {}, or how many of their requests failed.",
+            names.join(", ")
+        ));
+    }
+    sentences
+}
+
+/// Returns the scenario of a drill, if drills caused all faults of an incident.
+fn drill<'a>(merged: &Merged, runs: &'a [DrillRun]) -> Option<&'a str> {
+    let mut scenario = None;
+    for (fault, _) in &merged.faults {
+        let run = runs.iter().find(|run| {
+            let period = run.began_at_ms.saturating_sub(DRILL_SKEW_MS)..=run.until_ms;
+            run.nodes.contains(&fault.node_id) && period.contains(&fault.began_at_ms)
+        });
+        scenario = Some(&*run?.scenario);
+    }
+    scenario
+}
+
+/// Returns the history of each node that observed an incident.
+pub(super) fn chart(merged: &Merged, roster: &Roster) -> Vec<NodeActivity> {
+    let charted = merged.chart.iter().filter(|(_, points)| !points.is_empty());
+    let nodes = charted.map(|(id, points)| NodeActivity {
+        member: Some(roster.member(*id).cloned().unwrap_or_else(|| Member {
+            id: *id,
+            name: format!("member {id}"),
+            ..Default::default()
+        })),
+        has_answered: true,
+        points: points.values().cloned().collect(),
+        ..Default::default()
+    });
+    nodes.collect()
+}
+
+/// Builds the report of an incident, without its timeline, chart and notes.
+pub(super) fn describe(
+    merged: &Merged,
+    roster: &Roster,
+    contents: &Contents,
+    drills: &[DrillRun],
+) -> Incident {
+    let failed_nodes = failed_nodes(merged);
+    let recovery = merged.recovery.iter();
     let keyspaces = impacts(merged, contents);
     let owners = keyspaces.iter().map(|it| it.owner.clone());
     let owners: BTreeSet<_> = owners.filter(|it| !it.is_empty()).collect();
@@ -187,6 +278,12 @@ pub(super) fn describe(merged: &Merged, roster: &Roster, contents: &Contents) ->
         owners: owners.into_iter().collect(),
         healed_by: healed_by(merged),
         keyspaces,
+        drill: drill(merged, drills).unwrap_or_default().to_owned(),
+        unknowns: unknowns(&failed_nodes),
+        failed_nodes,
+        recovery: recovery
+            .map(|it| format!("{}: {}", it.subject, it.text))
+            .collect(),
         ..Default::default()
     }
 }

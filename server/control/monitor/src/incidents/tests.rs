@@ -1,10 +1,10 @@
 use holdfast_keyspace::Contents;
 use holdfast_proto::{
     registry::{
-        Fault, Outage,
+        Downtime, Fault, Outage,
         fault::{Cause, Ending},
     },
-    v1::{Member, Roster},
+    v1::{ClusterEvent, Member, NodeActivity, Roster},
 };
 
 use super::*;
@@ -56,6 +56,7 @@ fn seen(
         rto_objective_ms: 1_000,
         lacked_quorum: nodes.len() > 1,
         leader,
+        voters: Vec::new(),
     });
     Observation {
         node_id: observer,
@@ -64,13 +65,37 @@ fn seen(
         written_at_ms: T + at_ms + 6_000,
         faults: faults.collect(),
         outages: outages.into_iter().collect(),
-        requests: Vec::new(),
+        ..Default::default()
     }
 }
 
+/// Builds the observation of a node that was down from `from_ms` to `to_ms`. The keyspace `orders`, with the voters 1
+/// to 3, answered it 100 ms later.
+fn restarted(node: u64, from_ms: u64, to_ms: u64) -> Observation {
+    let mut observation = seen(
+        node,
+        from_ms,
+        Cause::Gone,
+        &[node],
+        Some((to_ms + 100 - from_ms, 1)),
+    );
+    let mut fault = observation.faults.remove(0);
+    (fault.ended_at_ms, observation.ended_at_ms) = (T + to_ms, T + to_ms + 100);
+    observation.outages[0].voters = vec![1, 2, 3];
+    observation.downtimes = vec![Downtime {
+        fault: Some(fault),
+        outages: std::mem::take(&mut observation.outages),
+    }];
+    observation
+}
+
 fn incidents(observations: &[Observation]) -> Vec<Incident> {
+    incidents_with_drills(observations, &[])
+}
+
+fn incidents_with_drills(observations: &[Observation], drills: &[DrillRun]) -> Vec<Incident> {
     let merged = grouping::group(observations.to_vec(), &roster(), T + 100_000);
-    let describe = |it| story::describe(it, &roster(), &Contents::default());
+    let describe = |it| story::describe(it, &roster(), &Contents::default(), drills);
     merged.iter().map(describe).collect()
 }
 
@@ -182,6 +207,104 @@ fn an_outage_that_lasts_grows_and_one_of_a_removed_observer_ends() {
     open.node_id = 9;
     let incident = the_incident(&[open]);
     assert_eq!((incident.ended_at_ms, incident.rto_ms), (T + 6_000, 0));
+}
+
+#[test]
+fn a_stop_of_all_nodes_is_an_outage_from_the_loss_of_the_quorum() {
+    let stops = [0, 2_000, 2_500, 2_500, 2_500];
+    let all: Vec<_> = (1..)
+        .zip(stops)
+        .map(|(node, at)| restarted(node, at, 14_000))
+        .collect();
+    let incident = the_incident(&all);
+    assert_eq!(incident.causes, ["all nodes: process gone"]);
+    assert_eq!((incident.rto_ms, incident.objectives_missed), (12_100, 1));
+}
+
+#[test]
+fn a_rolling_restart_is_no_outage_although_its_downtimes_seem_to_touch() {
+    let incident = the_incident(&[
+        restarted(1, 0, 3_000),
+        restarted(2, 2_900, 6_000),
+        restarted(3, 6_000, 9_000),
+    ]);
+    assert_eq!((incident.rto_ms, incident.causes.len()), (0, 3));
+}
+
+#[test]
+fn a_node_that_returns_late_does_not_prolong_an_outage() {
+    let mut late = restarted(3, 5_000, 60_000);
+    let outage = &mut late.downtimes[0].outages[0];
+    (outage.began_at_ms, outage.duration_ms, outage.lacked_quorum) = (T, Some(60_100), true);
+    let incident = the_incident(&[restarted(1, 0, 8_000), restarted(2, 0, 8_000), late]);
+    assert_eq!(incident.rto_ms, 8_100);
+}
+
+#[test]
+fn a_voter_that_never_returned_counts_as_down() {
+    let mut before = seen(2, 0, Cause::Gone, &[1], None);
+    before.faults[0].set_ending(Ending::Unknown);
+    let incident = the_incident(&[before, restarted(2, 7_000, 10_000)]);
+    assert_eq!(incident.rto_ms, 3_100);
+}
+
+#[test]
+fn a_recovery_is_part_of_the_incident_of_the_lost_quorum() {
+    let mut survivor = restarted(3, 5_000, 30_000);
+    let outage = &mut survivor.downtimes[0].outages[0];
+    (outage.began_at_ms, outage.duration_ms) = (T, Some(30_100));
+    (outage.lacked_quorum, outage.voters) = (true, vec![3]);
+    survivor.recovery = vec![ClusterEvent {
+        subject: "orders".into(),
+        text: "revisions after 7 may be lost".into(),
+        ..Default::default()
+    }];
+    let incident = the_incident(&[seen(3, 0, Cause::Gone, &[1, 2], None), survivor]);
+    assert_eq!(incident.rto_ms, 30_100);
+    assert_eq!(incident.recovery, ["orders: revisions after 7 may be lost"]);
+    assert!(incident.healed_by[0].ends_with("after `holdfast recover`."));
+}
+
+#[test]
+fn the_requests_to_a_failed_node_are_reported_as_unknown() {
+    let mut observation = seen(2, 0, Cause::Silent, &[1, 4, 5], None);
+    let with_connections = |id, connection_count| NodeActivity {
+        member: roster().member(id).cloned(),
+        has_answered: true,
+        connection_count,
+        ..Default::default()
+    };
+    observation.failed_nodes = vec![with_connections(1, 12), with_connections(4, 0)];
+    let [known, unknown] = the_incident(&[observation]).unknowns.try_into().unwrap();
+    assert!(
+        known.starts_with("node-1 had 12 client connections"),
+        "{known}"
+    );
+    assert!(
+        unknown.contains("does not know the clients of node-5,"),
+        "{unknown}"
+    );
+}
+
+#[test]
+fn a_drill_is_marked_and_does_not_recur_unless_another_node_failed_too() {
+    let run = |began_at_ms| DrillRun {
+        scenario: "lose-a-zone".into(),
+        began_at_ms: T + began_at_ms,
+        until_ms: T + began_at_ms + 6_000,
+        nodes: vec![1],
+    };
+    let observations = [
+        seen(2, 0, Cause::Gone, &[1], None),
+        seen(2, 20_000, Cause::Gone, &[1], None),
+        seen(2, 40_000, Cause::Gone, &[1, 3], None),
+        seen(2, 60_000, Cause::Gone, &[3], None),
+    ];
+    let incidents = incidents_with_drills(&observations, &[0, 20_000, 40_000].map(run));
+    let drills: Vec<_> = incidents.iter().map(|it| it.drill.as_str()).collect();
+    assert_eq!(drills, ["lose-a-zone", "lose-a-zone", "", ""]);
+    let [cause] = recurring(&incidents).try_into().unwrap();
+    assert_eq!(cause.cause, "zone-3: process gone");
 }
 
 #[test]

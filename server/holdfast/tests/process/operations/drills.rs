@@ -96,8 +96,15 @@ mod slow {
             let dev = start().await;
             let sample = repository().join("deploy/drills/lose-a-zone.toml");
             fs::copy(sample, dev.dir.path().join("sample.toml")).unwrap();
+            dev.ctl("keyspace alter default --availability 50").await;
             println!("{}", drill(&dev, "sample.toml", 0, "drill passed").await);
             assert_healed(&dev).await;
+            let budgets = dev.client().await.budgets().await.unwrap().budgets;
+            assert!(
+                budgets[0].requests < 10,
+                "the probes were counted: {budgets:?}"
+            );
+            dev.ctl("keyspace alter default --availability none").await;
 
             dev.ctl("keyspace alter default --rto 20ms").await;
             write_plan(

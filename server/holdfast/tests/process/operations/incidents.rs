@@ -15,6 +15,7 @@ use crate::{
     distance::route_through,
     harness::{Cluster, PATIENCE, run, run_alone, until},
     protocol::requests::put_request,
+    recovery::{CONFIRM, recover},
 };
 
 async fn until_incident(client: &Client, is_wanted: impl Fn(&Incident) -> bool) -> Incident {
@@ -35,6 +36,8 @@ fn a_lost_quorum_is_shown_while_it_lasts_and_reported_afterwards() {
             async |line: &str| output(command(&dir, &urls, &format!("holdfastctl {line}"))).await;
         let (code, text) = ctl("keyspace alter default --rto 100ms --owner <shop>").await;
         assert_eq!(code, 0, "{text}");
+        let (_, described) = ctl("keyspace describe default").await;
+        assert!(described.contains("objectives: RTO 100 ms"), "{described}");
         let client = Client::builder()
             .endpoints(&urls)
             .discover(false)
@@ -83,6 +86,94 @@ fn a_lost_quorum_is_shown_while_it_lasts_and_reported_afterwards() {
         }
         let (code, why) = ctl("incident show 20200101-000000").await;
         assert!(code != 0 && why.contains("there is no incident"), "{why}");
+    });
+}
+
+/// Waits until the file in which a node keeps its observations contains `text`.
+async fn until_saved(cluster: &Cluster, node: u64, text: &str) {
+    let path = cluster.node(node).data_dir().join("last-run");
+    until("the saved observations", PATIENCE, async || {
+        let saved = std::fs::read(&path).map_err(|it| it.to_string())?;
+        holds_in(String::from_utf8_lossy(&saved).contains(text), &saved)
+    })
+    .await;
+}
+
+/// The outage that these tests cause. It is longer than the shortest pause that a node records.
+const OUTAGE: Duration = Duration::from_secs(3);
+/// A node estimates when a fault began, so an incident may be a little shorter than the outage.
+const RECORDED_MS_MIN: u64 = 2_400;
+
+#[test]
+fn a_time_in_which_no_node_ran_is_an_outage() {
+    run(async |rng| {
+        let (began, mut cluster) = (Instant::now(), Cluster::start(rng).await);
+        for node in 1..=3 {
+            until_saved(&cluster, node, "").await;
+        }
+        cluster.kill_all();
+        tokio::time::sleep(OUTAGE).await;
+        cluster.start_all_and_wait().await;
+        let is_reported = |it: &Incident| it.ended_at_ms > 0 && it.rto_ms >= RECORDED_MS_MIN;
+        let incident = until_incident(&cluster.client(1).await, is_reported).await;
+        assert!(
+            u128::from(incident.rto_ms) < began.elapsed().as_millis(),
+            "{incident:?}"
+        );
+        assert_eq!(incident.keyspaces[0].keyspace, "default");
+        assert!(!incident.unknowns.is_empty(), "{incident:?}");
+    });
+}
+
+#[test]
+fn a_pause_of_the_only_node_is_an_outage() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        until_saved(&cluster, 1, "").await;
+        cluster.node(1).signal(libc::SIGSTOP);
+        tokio::time::sleep(OUTAGE).await;
+        cluster.node(1).resume();
+        let is_reported = |it: &Incident| it.ended_at_ms > 0 && it.rto_ms >= RECORDED_MS_MIN;
+        until_incident(&cluster.client(1).await, is_reported).await;
+
+        let urls = [cluster.node(1).client_url()];
+        let (_, status) = output(command(cluster.dir(), &urls, "holdfastctl status")).await;
+        assert!(
+            status.contains("have only one voter") && !status.contains("none of"),
+            "{status}"
+        );
+    });
+}
+
+#[test]
+fn a_recovered_cluster_keeps_the_incident_of_its_lost_quorum() {
+    run(async |rng| {
+        let mut cluster = Cluster::start(rng).await;
+        cluster.write(1, 10).await;
+        cluster.until_caught_up(&[1, 2, 3]).await;
+        cluster.node_mut(1).kill9();
+        cluster.node_mut(2).kill9();
+        until_saved(&cluster, 3, "node-1").await;
+        until_saved(&cluster, 3, "node-2").await;
+        tokio::time::sleep(OUTAGE).await;
+        cluster.node_mut(3).kill9();
+        let (is_ok, done) = recover(&cluster, &[3], &CONFIRM);
+        assert!(is_ok, "{done}");
+        cluster.node_mut(3).start();
+        let is_reported = |it: &Incident| it.ended_at_ms > 0 && !it.recovery.is_empty();
+        let incident = until_incident(&cluster.client(3).await, is_reported).await;
+        assert!(incident.rto_ms >= RECORDED_MS_MIN, "{incident:?}");
+        let urls = [cluster.node(3).client_url()];
+        let report = command(cluster.dir(), &urls, "holdfastctl incident report latest");
+        let (_, report) = output(report).await;
+        for wanted in [
+            "node-1",
+            "node-2",
+            "## What was recovered",
+            "default: revisions after",
+        ] {
+            assert!(report.contains(wanted), "{wanted}: {report}");
+        }
     });
 }
 
@@ -145,6 +236,46 @@ async fn measure(rng: &mut StdRng, fault: &str) -> (Incident, u64) {
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_incident_names_the_clients_of_a_hung_node() {
+        run(async |rng| {
+            let cluster = Cluster::start(rng).await;
+            let shop = Client::builder().endpoints([cluster.node(1).client_url()]);
+            let shop = shop
+                .user_agent("shop")
+                .discover(false)
+                .connect()
+                .await
+                .unwrap();
+            shop.put("key", "").await.unwrap();
+            let observer = cluster.client(2).await;
+            // Nothing shows when the peers have asked for the clients. If they had not, the next pause is a new chance.
+            until("the clients in an incident", 3 * PATIENCE, async || {
+                tokio::time::sleep(Duration::from_secs(5)).await;
+                let paused_at_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+                cluster.node(1).signal(libc::SIGSTOP);
+                let is_open = |it: &Incident| it.ended_at_ms == 0 && !it.failed_nodes.is_empty();
+                let incident = until_incident(&observer, is_open).await;
+                cluster.node(1).resume();
+                let mut clients = incident
+                    .failed_nodes
+                    .iter()
+                    .flat_map(|it| &it.client_groups);
+                let is_named =
+                    clients.any(|it| it.agent.starts_with("shop") && it.host == "127.0.0.1");
+                let is_told = incident
+                    .unknowns
+                    .iter()
+                    .any(|it| it.starts_with("node-1 had"));
+                let mut points = incident.chart.iter().flat_map(|it| &it.points);
+                let is_charted = points.any(|it| it.at_ms < paused_at_ms);
+                holds_in(is_named && is_told && is_charted, &incident)
+            })
+            .await;
+        });
+    }
 
     /// An incident's recovery time (RTO) must match the outage that a client measures. A busy machine may stall the
     /// client alone, so a majority of the trials is enough. `HOLDFAST_TEST_ROUNDS` adds trials.

@@ -48,21 +48,20 @@ fn failures_spend_a_budget_that_outlives_its_node_and_stops_a_rolling_restart() 
         cluster.node_mut(2).kill9();
         cluster.node_mut(3).kill9();
         let impatient = first.with_timeout(Duration::from_secs(1));
-        for _ in 0..2 {
-            impatient.get("key").await.unwrap_err();
-        }
+        let fail = async |_| impatient.get("key").await.unwrap_err();
+        futures_util::future::join_all((0..110).map(fail)).await;
         cluster.node_mut(2).start();
         cluster.node_mut(3).start();
-        until_counted(&second, 10, 2).await;
+        until_counted(&second, 118, 110).await;
 
         cluster.node_mut(1).kill9();
         cluster.node_mut(1).start();
         cluster.until_leaders().await;
         let restarted = only(0).connect().await.unwrap();
         restarted.get("key").serializable().await.unwrap();
-        until_counted(&second, 11, 2).await;
+        until_counted(&second, 119, 110).await;
         let (_, metrics) = Http::connect(cluster.node(2)).await.get("/metrics").await;
-        let remaining = r#"holdfast_objective_budget_remaining{keyspace="default",objective="availability"} -0.81"#;
+        let remaining = r#"holdfast_objective_budget_remaining{keyspace="default",objective="availability"} -0.1"#;
         assert!(metrics.contains(remaining), "{metrics}");
         let (code, table) = ctl("slo --check").await;
         assert!(code == 6 && table.contains("spent"), "{table}");

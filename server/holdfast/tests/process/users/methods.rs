@@ -66,7 +66,7 @@ fn every_method_admits_only_the_callers_that_the_manual_names() {
                     "{path}: {anonymous:?}"
                 );
                 // Permission for these methods depends on the request's content, and the request here is empty.
-                if !matches!(method, "UserGet" | "RoleGet" | "Sizes")
+                if !matches!(method, "UserGet" | "RoleGet" | "Sizes" | "ListKeys")
                     && !["Lock", "Election"].contains(&service)
                 {
                     assert_eq!(

@@ -5,6 +5,7 @@
 mod census;
 mod costs;
 mod failures;
+mod folder;
 mod fuzz;
 mod model;
 mod nesting;

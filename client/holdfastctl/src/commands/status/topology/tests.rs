@@ -38,9 +38,9 @@ fn a_node_row_shows_led_keyspaces_and_lag() {
         keyspace("users", 1, &[]),
         keyspace("carts", 2, &[]),
     ];
-    let first = node_cells(&node(1, "a", NodeHealth::Healthy), None, &keyspaces);
+    let first = node_cells(&node(1, "a", NodeHealth::Healthy), None, &keyspaces, None);
     assert_eq!(first.join("|"), "a|1||alive|2 of 3|orders, users||");
-    let second = node_cells(&node(2, "b", NodeHealth::Down), None, &keyspaces);
+    let second = node_cells(&node(2, "b", NodeHealth::Down), None, &keyspaces, None);
     assert_eq!(second.join("|"), "b|2||down 12 s|1 of 3|carts|40 in users|");
 }
 

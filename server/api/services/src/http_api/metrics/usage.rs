@@ -7,7 +7,7 @@ use holdfast_monitor::{
     traces::Span,
     traffic::{Meter, Outcome},
 };
-use holdfast_proto::metadata::TRACEPARENT;
+use holdfast_proto::metadata::{DRILL_AGENT, TRACEPARENT};
 use http::{Request, header::USER_AGENT};
 use tonic::Code;
 
@@ -42,6 +42,8 @@ impl Role {
 #[derive(Default)]
 pub(super) struct Usage {
     meter: Option<(Arc<Meter>, Role)>,
+    /// The call is the probe of a drill, so it counts for no objective.
+    is_probe: bool,
     /// The span and the stream record are rare. They are boxed, so that they do not enlarge every call.
     pub(super) span: Option<Box<Span>>,
     _stream: Option<Box<OpenStream>>,
@@ -88,6 +90,9 @@ impl Usage {
         });
         Self {
             meter: Some((meter, role)),
+            is_probe: headers
+                .get(USER_AGENT)
+                .is_some_and(|it| it.as_bytes().starts_with(DRILL_AGENT.as_bytes())),
             span,
             ..Self::default()
         }
@@ -102,7 +107,7 @@ impl Usage {
             .as_ref()
             .map_or(Some(took), |it| it.counted(took));
         let outcome = match code {
-            _ if counted.is_none() => Outcome::Refused,
+            _ if counted.is_none() || self.is_probe => Outcome::Refused,
             Code::Ok => Outcome::Answered,
             Code::Cancelled | Code::DeadlineExceeded => Outcome::Abandoned,
             Code::Unavailable | Code::Internal | Code::Unknown | Code::DataLoss => Outcome::Failed,

@@ -1,0 +1,143 @@
+//! The last hour of this node's measurements, for charts. It is kept in memory, so a restart empties it.
+//!
+//! ```text
+//!   samples, 4 per second ─▶ Period ─▶ ring of 1 s steps, five minutes
+//!   gauges, 1 per second  ─▶    └────▶ ring of 10 s steps, one hour
+//! ```
+
+mod ring;
+
+use std::{
+    collections::HashMap,
+    time::{Duration, Instant},
+};
+
+use holdfast_consensus::raft::GroupId;
+use holdfast_detector::State;
+use holdfast_keyspace::{SYSTEM_GROUP, events::wall_clock_ms};
+use holdfast_proto::v1::{HistoryRequest, Point};
+use parking_lot::Mutex;
+
+use self::ring::{Period, Ring};
+use crate::{Monitor, limits, traffic::Sample};
+
+/// The rings, and the measurements that are not in them yet.
+pub(crate) struct History(Mutex<Recording>);
+
+struct Recording {
+    rings: [Ring; 2],
+    /// The requests since `began`.
+    period: Period,
+    began: Instant,
+    /// The end of the finest step that `period` belongs to, in milliseconds since 1970.
+    ends_at_ms: u64,
+    /// The term of each group that this node led at the end of the previous period.
+    led: HashMap<GroupId, u64>,
+    /// The number and the total seconds of all syncs of the log before this period.
+    syncs: (u64, f64),
+}
+
+/// Returns the end of the finest step that contains a time.
+fn step_end(at_ms: u64) -> u64 {
+    (at_ms + 1).next_multiple_of(limits::HISTORY_RINGS[0].0)
+}
+
+impl Default for History {
+    fn default() -> Self {
+        Self(Mutex::new(Recording {
+            rings: limits::HISTORY_RINGS.map(|(step_ms, points)| Ring::new(step_ms, points)),
+            period: Period::default(),
+            began: Instant::now(),
+            ends_at_ms: step_end(wall_clock_ms()),
+            led: HashMap::new(),
+            syncs: (0, 0.0),
+        }))
+    }
+}
+
+/// Returns the index of the finest ring that reaches back `span_ms`, or else of the longest one.
+fn ring_for(span_ms: u64) -> usize {
+    let (step_ms, points) = limits::HISTORY_RINGS[0];
+    usize::from(span_ms > step_ms * points as u64)
+}
+
+impl History {
+    /// Returns the node's points after a time, in the finest steps.
+    pub fn after(&self, after_ms: u64) -> Vec<Point> {
+        self.0.lock().rings[0].points(None, after_ms)
+    }
+}
+
+impl Monitor {
+    /// Adds samples to the history. Returns the node's point if they complete one of the finest steps.
+    pub(crate) fn record_history(&self, samples: &[Sample]) -> Option<Point> {
+        let recording = &mut *self.history.0.lock();
+        for Sample { meter, counts } in samples {
+            let keyspace = recording.period.keyspaces.entry(meter.group).or_default();
+            keyspace.counts.add(counts);
+        }
+        let next_end_ms = step_end(wall_clock_ms());
+        if next_end_ms == recording.ends_at_ms {
+            return None;
+        }
+        let at_ms = std::mem::replace(&mut recording.ends_at_ms, next_end_ms);
+        let mut period = std::mem::take(&mut recording.period);
+        period.duration = std::mem::replace(&mut recording.began, Instant::now()).elapsed();
+        self.read_gauges(&mut period, recording);
+        for ring in &mut recording.rings {
+            ring.add(at_ms, &period);
+        }
+        recording.rings[0].points(None, at_ms - 1).pop()
+    }
+
+    fn read_gauges(&self, period: &mut Period, recording: &mut Recording) {
+        let (usage, me) = (self.disk.latest(), self.sources.node);
+        period.free_bytes = usage.free_bytes;
+        let reports = self.sources.reporter.report().into_iter();
+        let down = reports.filter(|it| matches!(it.state, State::Suspected(_)));
+        period.nodes_down = down.map(|it| it.node).collect();
+        let led_before = std::mem::take(&mut recording.led);
+        for group in self.sources.keyspaces.all() {
+            let keyspace = period.keyspaces.entry(group.id()).or_default();
+            keyspace.data_bytes = usage.bytes_of(group.id());
+            if group.id() == SYSTEM_GROUP {
+                let syncs = group.log().sync_durations().totals();
+                let before = std::mem::replace(&mut recording.syncs, syncs);
+                period.syncs = syncs.0.saturating_sub(before.0);
+                period.sync_time = Duration::from_secs_f64((syncs.1 - before.1).max(0.0));
+            }
+            if group.leadership().borrow().leader != Some(me) {
+                continue;
+            }
+            let status = group.status();
+            let term = status.leadership.term;
+            recording.led.insert(group.id(), term);
+            keyspace.elections = u32::from(led_before.get(&group.id()) != Some(&term));
+            for (follower, matched) in status.matched {
+                // A new leader does not know yet how far a follower is.
+                let Some(matched) = matched.filter(|it| *it < status.committed_index) else {
+                    continue;
+                };
+                let entries = status.committed_index - matched;
+                keyspace.lag_entries = keyspace.lag_entries.max(entries);
+                let of_follower = period.lags.entry(follower).or_default();
+                *of_follower = entries.max(*of_follower);
+            }
+        }
+    }
+
+    /// Returns the time between the points that a request gets, in milliseconds.
+    pub fn history_step_ms(request: &HistoryRequest) -> u64 {
+        limits::HISTORY_RINGS[ring_for(request.span_ms)].0
+    }
+
+    pub(crate) fn own_history(&self, request: &HistoryRequest) -> Vec<Point> {
+        let meter = self.traffic.meter(&request.keyspace);
+        if meter.is_none() && !request.keyspace.is_empty() {
+            return Vec::new();
+        }
+        let after_ms = wall_clock_ms().saturating_sub(request.span_ms);
+        let ring = &self.history.0.lock().rings[ring_for(request.span_ms)];
+        ring.points(meter.map(|it| it.group), after_ms.max(request.after_ms))
+    }
+}
