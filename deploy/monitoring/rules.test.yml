@@ -16,7 +16,7 @@ tests:
           - exp_labels: {job: holdfast, keyspace: orders, owner: shop, severity: warning}
             exp_annotations:
               summary: Keyspace orders lacks 1 of its voters.
-              runbook_url: https://docs.example.com/runbooks.md#holdfastkeyspaceatrisk
+              runbook_url: https://docs.example.com/troubleshooting.md#holdfastkeyspaceatrisk
       - alertname: HoldfastKeyspaceAtRisk
         eval_time: 90s
 
@@ -164,7 +164,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: Prometheus has no target for Holdfast.
-              runbook_url: file:///usr/share/doc/holdfast/docs/runbooks.md#holdfastclustermissing
+              runbook_url: file:///usr/share/doc/holdfast/docs/troubleshooting.md#holdfastclustermissing
 
   - name: only a warning that lasts is reported
     interval: 15s

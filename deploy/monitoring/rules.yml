@@ -25,7 +25,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Keyspace {{ $labels.keyspace }} has no leader and takes no writes.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastkeyspacedown'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastkeyspacedown'
 
       - alert: HoldfastKeyspaceAtRisk
         expr: |
@@ -36,7 +36,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Keyspace {{ $labels.keyspace }} lacks {{ $value }} of its voters.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastkeyspaceatrisk'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastkeyspaceatrisk'
 
       - alert: HoldfastBudgetBurningFast
         expr: |
@@ -49,7 +49,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Keyspace {{ $labels.keyspace }} spends its {{ $labels.objective }} budget {{ $value | printf "%.0f" }} times too fast.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastbudgetburningfast'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastbudgetburningfast'
 
       - alert: HoldfastBudgetSpent
         expr: |
@@ -60,7 +60,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Keyspace {{ $labels.keyspace }} has spent its {{ $labels.objective }} budget.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastbudgetspent'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastbudgetspent'
 
       - alert: HoldfastQuotaNearlyFull
         expr: |
@@ -71,7 +71,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Keyspace {{ $labels.keyspace }} uses {{ $value | humanizePercentage }} of its quota.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastquotanearlyfull'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastquotanearlyfull'
 
       - alert: HoldfastBackupBehind
         expr: |
@@ -82,7 +82,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The backup of keyspace {{ $labels.keyspace }} is behind.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastbackupbehind'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastbackupbehind'
 
       - alert: HoldfastBackupUnhealthy
         expr: |
@@ -96,7 +96,7 @@ groups:
           severity: warning
         annotations:
           summary: 'The backup of keyspace {{ $labels.keyspace }} fails, cannot be restored, or was not verified.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastbackupunhealthy'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastbackupunhealthy'
 
       - alert: HoldfastZoneLost
         expr: max by (job, member_zone) (holdfast:member_up) == 0
@@ -105,7 +105,7 @@ groups:
           severity: critical
         annotations:
           summary: 'All nodes of {{ $labels.member_zone }} are down.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastzonelost'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastzonelost'
 
       - alert: HoldfastNodeDown
         expr: holdfast:member_up == 0
@@ -114,7 +114,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.member }} in {{ $labels.member_zone }} is down.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastnodedown'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastnodedown'
 
       - alert: HoldfastClusterUnreachable
         expr: max by (job) (up{job=~".*holdfast.*"}) == 0
@@ -123,7 +123,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Prometheus reaches no node of {{ $labels.job }}.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastclusterunreachable'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastclusterunreachable'
 
       # A pod without an address is no target, so it has no `up` of 0. The first part names the job while other
       # clusters run. The second needs no history.
@@ -137,7 +137,7 @@ groups:
           severity: critical
         annotations:
           summary: 'Prometheus has no target for {{ or $labels.job "Holdfast" }}.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastclustermissing'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastclustermissing'
 
       - alert: HoldfastNodeWarns
         expr: holdfast_warnings > 0
@@ -146,7 +146,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.instance }} has warnings. `holdfastctl status` shows them.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastnodewarns'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastnodewarns'
 
       - alert: HoldfastNodeStaysOut
         expr: holdfast_node_stays_out == 1
@@ -155,7 +155,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} refuses to take part in its cluster.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastnodestaysout'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastnodestaysout'
 
       - alert: HoldfastDiskFull
         expr: holdfast_disk_space_low == 1
@@ -164,7 +164,7 @@ groups:
           severity: critical
         annotations:
           summary: 'The disk of {{ $labels.instance }} is nearly full.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastdiskfull'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastdiskfull'
 
       - alert: HoldfastDiskSlow
         expr: |
@@ -175,7 +175,7 @@ groups:
           severity: warning
         annotations:
           summary: 'Syncs on {{ $labels.instance }} take {{ $value | humanizeDuration }}.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastdiskslow'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastdiskslow'
 
       - alert: HoldfastReplicaDiffers
         expr: increase(holdfast_integrity_mismatches_total[30m]) > 0
@@ -183,7 +183,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ $labels.instance }} has found replicas that differ.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastreplicadiffers'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastreplicadiffers'
 
       - alert: HoldfastCertificateExpiring
         expr: holdfast_certificate_expiry_seconds - time() < 14 * 24 * 3600
@@ -192,4 +192,4 @@ groups:
           severity: warning
         annotations:
           summary: '{{ $labels.file }} on {{ $labels.instance }} ends in less than 14 days.'
-          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/runbooks.md#holdfastcertificateexpiring'
+          runbook_url: '{{ or $externalLabels.holdfast_docs "file:///usr/share/doc/holdfast/docs" }}/troubleshooting.md#holdfastcertificateexpiring'

@@ -109,7 +109,7 @@ impl GoClient {
         command.stderr(File::create(&log)?).kill_on_drop(true);
         let mut process = command.spawn().with_context(|| {
             let path = options.go_client.display();
-            format!("cannot run {path}; docs/connect.md says how to build it")
+            format!("cannot run {path}; CONTRIBUTING.md says how to build it")
         })?;
         Ok(GoClient {
             requests: process.stdin.take().context("no input")?,

@@ -130,7 +130,7 @@ fn a_killed_zone_reaches_the_owner_and_the_dashboard_has_data() {
         let alert = notification(&hook, "/hooks/shop", "HoldfastKeyspaceAtRisk", "firing").await;
         assert_eq!(alert["labels"]["owner"], "shop@example.com");
         assert_eq!(alert["labels"]["keyspace"], "orders");
-        let runbook = "https://docs.example.com/runbooks.md#holdfastkeyspaceatrisk";
+        let runbook = "https://docs.example.com/troubleshooting.md#holdfastkeyspaceatrisk";
         assert_eq!(alert["annotations"]["runbook_url"], runbook);
         let zone =
             "ALERTS{alertname='HoldfastZoneLost', alertstate='firing', member_zone='zone-a'}";
@@ -150,20 +150,20 @@ fn the_rules_pass_their_tests_and_each_has_a_test_and_a_runbook() {
             .arg(repository().join("deploy/monitoring/rules.test.yml"));
         let (code, text) = output(promtool).await;
         assert_eq!(code, 0, "{text}");
-        let runbooks = fs::read_to_string(repository().join("docs/runbooks.md")).unwrap();
+        let runbooks = fs::read_to_string(repository().join("docs/troubleshooting.md")).unwrap();
         let (rules, tests) = (shipped("rules.yml"), shipped("rules.test.yml"));
         assert_eq!(
             rules.matches("- alert: ").count(),
-            runbooks.matches("\n## ").count()
+            runbooks.matches("\n### Holdfast").count()
         );
         for rule in rules.split("- alert: ").skip(1) {
             let name = rule.lines().next().unwrap();
             assert!(
-                rule.contains(&format!("/runbooks.md#{}'", name.to_lowercase())),
+                rule.contains(&format!("/troubleshooting.md#{}'", name.to_lowercase())),
                 "{name}"
             );
             assert!(
-                runbooks.contains(&format!("\n## {name}\n")) && tests.contains(name),
+                runbooks.contains(&format!("\n### {name}\n")) && tests.contains(name),
                 "{name}"
             );
         }
