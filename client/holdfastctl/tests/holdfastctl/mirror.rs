@@ -184,6 +184,23 @@ fn a_keyspace_is_mirrored_to_another() {
 }
 
 #[test]
+fn a_mirror_takes_over_from_one_that_is_busy() {
+    let cluster = Cluster::start(&THREE_ZONES[..1]);
+    cluster.output("holdfastctl keyspace create copy");
+    let mirror = "holdfastctl mirror $HOLDFAST_ENDPOINTS --dest-keyspace copy --state-key state";
+    let _writer =
+        cluster.spawn("holdfastctl bench put --concurrency 1 --keys 5 --duration 5m >/dev/null");
+    let mut running = None;
+    for round in 0..4 {
+        let next = cluster.spawn(&format!("{mirror} >progress-{round}"));
+        if let Some(previous) = running.replace(next) {
+            assert_eq!(previous.exit_code(), 1);
+        }
+        cluster.until_ok(&format!("grep 'changes written' progress-{round}"));
+    }
+}
+
+#[test]
 fn a_watch_that_moves_to_the_destination_is_not_silent() {
     let cluster = Cluster::start(&THREE_ZONES);
     cluster.output("holdfastctl keyspace create copy; holdfastctl keyspace create shared");

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use holdfast_client::{Bytes, Client, Compare, Delete, Op, Put};
+use holdfast_client::{Bytes, Client, Compare, Delete, KeyValue, Op, Put};
 use serde::{Deserialize, Serialize};
 
 use super::batch::{Batcher, Change};
@@ -52,26 +52,18 @@ impl Destination {
             writer: rand::random(),
         };
         let stored = self.client.get(key.clone()).first().await?;
-        if let Some(stored) = &stored {
-            let earlier = serde_json::from_slice::<State>(&stored.value);
-            let earlier = earlier.map_err(|_| {
-                Failure::usage("the state key holds other data; choose another key")
-            })?;
-            if earlier.source != state.source {
-                return Err(Failure::usage(format!(
-                    "the state key belongs to the mirror of {}; choose another key",
-                    earlier.source
-                )));
-            }
-            state.revision = earlier.revision;
-        }
-        let revision = state.revision;
+        state.revision = revision_in(stored, &state.source)?;
+        // No comparison here, because a busy mirror would always change the key first. If this process ends now, the
+        // stored revision may be a little old, which only repeats some changes.
+        let value = serde_json::to_vec(&state).map_err(io::Error::from)?;
+        let taken = self.client.put(key.clone(), value).prev_kv().await?;
+        let revision = revision_in(taken.prev_kv, &state.source)?;
         self.state_key = Some(StateKey {
             key,
             state,
-            mod_revision: stored.map_or(0, |stored| stored.mod_revision),
+            mod_revision: taken.header.map_or(0, |header| header.revision),
         });
-        self.write(&[], None).await?;
+        self.write(&[], Some(revision)).await?;
         Ok(revision)
     }
 
@@ -139,6 +131,22 @@ impl Destination {
             *mod_revision = stored.mod_revision;
         }
     }
+}
+
+/// Returns the source revision in a state key, or 0 if there is no such key. Fails if it belongs to another source.
+fn revision_in(stored: Option<KeyValue>, source: &str) -> Result<i64, Failure> {
+    let Some(stored) = stored else {
+        return Ok(0);
+    };
+    let state = serde_json::from_slice::<State>(&stored.value)
+        .map_err(|_| Failure::usage("the state key holds other data; choose another key"))?;
+    if state.source != source {
+        return Err(Failure::usage(format!(
+            "the state key belongs to the mirror of {}; choose another key",
+            state.source
+        )));
+    }
+    Ok(state.revision)
 }
 
 fn operation(change: &Change) -> Op {
