@@ -12,6 +12,7 @@ mod checkers;
 mod cluster;
 mod comparison;
 mod ctl;
+mod failover;
 mod faults;
 mod fill;
 mod go_client;
@@ -22,6 +23,7 @@ mod report;
 mod scale;
 mod speed;
 mod steadiness;
+mod stock_client;
 mod svg;
 mod usage;
 mod zones;
@@ -70,6 +72,8 @@ enum Command {
     Changes(changes::Options),
     /// Measure what etcd's Go client notices when the leader is killed, hangs or is cut off
     Faults(faults::Options),
+    /// Measure how soon writers on the `etcd-client` library continue after the leader is killed
+    Failover(failover::Options),
     /// Measure the checkers of holdfast-jepsen
     Checkers(checkers::Options),
     /// Run one node of the server that stores nothing
@@ -132,6 +136,7 @@ async fn run(command: Command) -> Result<bool> {
             Command::Healing(options) => healing::run(&options).await.map(|()| true),
             Command::Changes(options) => changes::run(&options).await,
             Command::Faults(options) => faults::run(&options).await,
+            Command::Failover(options) => failover::run(&options).await.map(|()| true),
             Command::Checkers(options) => Ok(checkers::run(&options)),
             Command::Ceiling { address } => ceiling::serve(address).await.map(|()| true),
         }

@@ -4,7 +4,6 @@
 //! rounds alternate, so a machine whose speed changes affects all alike. After each round, the
 //! program waits for the nodes to finish their background work, which would slow the next contender.
 
-mod client;
 mod load;
 mod plot;
 

@@ -10,7 +10,7 @@ use hdrhistogram::Histogram;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{task::JoinSet, time::timeout};
 
-use super::client::Client;
+use crate::stock_client::Client;
 use crate::{ceiling::VALUE_BYTES, cluster::Cluster, usage::CpuSample};
 
 pub const CONNECTIONS: usize = 48;

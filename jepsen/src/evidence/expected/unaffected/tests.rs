@@ -83,6 +83,7 @@ impl Story {
             },
         });
         Run {
+            incident_outage_ms: None,
             groups: led.collect(),
             workload: "register".to_owned(),
             nemeses: Vec::new(),
