@@ -19,7 +19,7 @@
 //!
 //! `:type` is `:invoke`, `:ok`, `:fail` or `:info`. A `:fail` or `:info` line repeats the value of the invocation, so a
 //! failed compare-and-set does not show the value that it found. `[k v]` stands for a tuple of `jepsen.independent`.
-//! EDN has no syntax for these, so the reader must convert them, as `docs/fault-testing.md` shows. Sets and counters
+//! EDN has no syntax for these, so the reader must convert them, as shown below. Sets and counters
 //! also use such pairs, `[set x]` and `[k 1]`, if the history has more than one of them.
 //!
 //! A missing key is `:absent`, not `nil`, because Knossos lets a read of `nil` match any state. The model must start in
@@ -30,6 +30,27 @@
 //!
 //! A fault is `{:process :nemesis, :type :info, :f :kill-leader}`, with a description in `:value`, its number in
 //! `:fault`, and `:phase` and `:nodes`.
+//!
+//! Elle reads an `append` history directly:
+//!
+//! ```clojure
+//! (require '[jepsen.history :as h] '[elle.list-append :as list-append])
+//! (defn operations [file]
+//!   (with-open [in (java.io.PushbackReader. (clojure.java.io/reader file))]
+//!     (vec (take-while some? (repeatedly #(clojure.edn/read {:eof nil} in))))))
+//! (list-append/check {:consistency-models [:strict-serializable]} (h/history (operations "history.edn")))
+//! ```
+//!
+//! Knossos checks a `register` history key by key.
+//!
+//! ```clojure
+//! (require '[jepsen.independent :as independent] '[knossos.competition :as knossos] '[knossos.model :as model])
+//! (let [paired (fn [op] (let [[k v] (:value op)] (assoc op :value (independent/tuple k v))))
+//!       reads  (->> (operations "history.edn") (remove :serializable) vec h/history h/client-ops (h/map paired))
+//!       keys   (independent/history-keys reads)]
+//!   (into {} (for [[k part] (independent/subhistories keys reads)]
+//!              [k (:valid? (knossos/analysis (model/cas-register :absent) (mapv #(into {} (seq %)) part)))])))
+//! ```
 
 use std::{
     collections::BTreeSet,
