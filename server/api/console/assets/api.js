@@ -15,6 +15,8 @@ const WAIT_MS = 10_000;
 
 /** @type {string[]} */
 let nodes = [OWN];
+/** The members by id, as of the latest report that listed them. @type {Map<string, Message>} */
+export const members = new Map();
 let reporter = OWN;
 /** Ends the requests to `reporter` when another node takes over. */
 let takeover = new AbortController();
@@ -89,7 +91,7 @@ export async function report(name, request = {}) {
     const signal = AbortSignal.any([AbortSignal.timeout(wait), takeover.signal]);
     try {
       const answer = await (await send(`${node}/v3/holdfast/report/${name}`, request, signal)).json();
-      if (name === "activity") learnNodes(answer.nodes);
+      if (name === "activity" || name === "history") learnNodes(answer.nodes);
       return answer;
     } catch (error) {
       if (error instanceof Refusal && error.code !== 14) throw error;
@@ -136,9 +138,11 @@ async function* messages({ body }) {
   }
 }
 
-/** @param {Message[]} members */
-function learnNodes(members) {
-  const urls = members.map((node) => node.member.client_url);
+/** @param {Message[]} all */
+function learnNodes(all = []) {
+  members.clear();
+  for (const { member } of all) members.set(member.id, member);
+  const urls = all.map((node) => node.member.client_url);
   // Other nodes trust this page only under the address that they know.
   if (urls.includes(OWN)) nodes = urls;
 }

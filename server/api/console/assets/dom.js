@@ -219,7 +219,12 @@ export class Table {
 
   /** @param {Row} row */
   #row(row) {
-    const cells = this.columns.map(({ cell, value }) => element("td", { className: value ? "number" : "" }, cell(row)));
+    const cells = this.columns.map(({ title, cell, value }) => {
+      const made = element("td", { className: value ? "number" : "" }, cell(row));
+      // A narrow screen shows the title in each cell.
+      made.dataset.title = title;
+      return made;
+    });
     return element("tr", {}, cells);
   }
 }
@@ -237,6 +242,6 @@ export function numbers(title, read, format) {
   return {
     title,
     value,
-    cell: (row) => (value(row) ? format(value(row)) : element("span", { className: "muted" }, "–")),
+    cell: (row) => (value(row) ? format(value(row)) : element("span", { className: "muted zero" }, "–")),
   };
 }

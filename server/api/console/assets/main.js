@@ -4,6 +4,7 @@ import { report, signIn, signOut, standIn, user } from "./api.js";
 import { button, element, field, fill, form, hint, link } from "./dom.js";
 import { Page } from "./page.js";
 import { backups } from "./pages/backups.js";
+import { charts } from "./pages/charts.js";
 import { clients } from "./pages/clients.js";
 import { drills } from "./pages/drills.js";
 import { events } from "./pages/events.js";
@@ -13,18 +14,23 @@ import { keys } from "./pages/keys.js";
 import { keyspace } from "./pages/keyspace.js";
 import { keyspaces } from "./pages/keyspaces.js";
 import { map } from "./pages/map.js";
+import { node } from "./pages/node.js";
 import { nodes } from "./pages/nodes.js";
 import { objectives } from "./pages/objectives.js";
+import { users } from "./pages/users.js";
 
 /** For each path, its entry in the menu and its page. @type {Map<string, [string, (page: Page) => void]>} */
 const PAGES = new Map([
   ["", ["Map", map]],
+  ["charts", ["Charts", charts]],
   ["nodes", ["Nodes", nodes]],
+  ["node", ["Nodes", node]],
   ["keyspaces", ["Keyspaces", keyspaces]],
   ["keyspace", ["Keyspaces", keyspace]],
   ["keys", ["Keys", keys]],
   ["key", ["Keys", key]],
   ["clients", ["Clients", clients]],
+  ["users", ["Users", users]],
   ["objectives", ["Objectives", objectives]],
   ["incidents", ["Incidents", incidents]],
   ["incident", ["Incidents", incident]],
@@ -43,7 +49,7 @@ let current;
 
 /** @param {URLSearchParams} parameters */
 function openPage(parameters) {
-  if (current) current.isOpen = false;
+  current?.close();
   // Each page has its own element, so that a late answer cannot draw into the next page.
   const content = element("div", {});
   fill(part("main"), content);
@@ -79,6 +85,8 @@ function drawControls() {
   const toggle = button(theme === "dark" ? "Light" : "Dark", () => {
     localStorage.setItem("theme", theme === "dark" ? "light" : "dark");
     drawControls();
+    // The charts take their colours when they are drawn.
+    current?.endPauses();
   });
   toggle.ariaLabel = "Switch between light and dark";
   const leave = () => {
@@ -101,6 +109,7 @@ addEventListener("hashchange", () => {
   scrollTo(0, 0);
   if (document.activeElement === document.body) part("main").focus({ preventScroll: true });
 });
+document.addEventListener("visibilitychange", () => current?.endPauses());
 route();
 // The answer names the other nodes, which stand in if this one fails. The page shows its own errors.
 if (location.hash.length > 2) report("activity").catch(() => {});

@@ -5,10 +5,13 @@ import { element, fill, notice } from "./dom.js";
 
 export class Page {
   isOpen = true;
+  /** What to release when the page is left. @type {(() => void)[]} */
+  closers = [];
   /** The error of each piece of work, until it succeeds. @type {Map<unknown, string>} */
   #errors = new Map();
   /** @type {Set<(value?: unknown) => void>} */
   #pauses = new Set();
+  #title = element("h1", {});
   #alerts = element("div", { role: "alert" });
 
   /** @param {HTMLElement} main @param {URLSearchParams} parameters @param {() => void} askToSignIn */
@@ -25,8 +28,20 @@ export class Page {
 
   /** @param {string} title @param {import("./dom.js").Content[]} content */
   show(title, ...content) {
+    this.rename(title);
+    fill(this.main, this.#title, this.#alerts, ...content);
+  }
+
+  /** @param {string} title */
+  rename(title) {
+    if (!this.isOpen || title === this.#title.textContent) return;
     document.title = `${title} · Holdfast`;
-    fill(this.main, element("h1", {}, title), this.#alerts, ...content);
+    this.#title.textContent = title;
+  }
+
+  close() {
+    this.isOpen = false;
+    for (const close of this.closers) close();
   }
 
   /**

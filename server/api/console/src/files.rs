@@ -16,15 +16,19 @@ macro_rules! files {
 const FILES: &[(&str, &[u8])] = files![
     "api.js",
     "bytes.js",
+    "charts.js",
+    "cluster.js",
     "console.css",
     "diff.js",
     "dom.js",
     "format.js",
+    "history.js",
     "icon.svg",
     "index.html",
     "main.js",
     "page.js",
     "pages/backups.js",
+    "pages/charts.js",
     "pages/clients.js",
     "pages/drills.js",
     "pages/events.js",
@@ -33,10 +37,18 @@ const FILES: &[(&str, &[u8])] = files![
     "pages/keys.js",
     "pages/keyspace.js",
     "pages/keyspaces.js",
+    "pages/links.js",
     "pages/map.js",
+    "pages/node.js",
     "pages/nodes.js",
     "pages/objectives.js",
     "pages/sizes.js",
+    "pages/users.js",
+    "plot.js",
+    // Unmodified files of the npm package `uplot`. Its licence asks that it comes with every copy.
+    "vendor/uplot-1.6.32/LICENSE",
+    "vendor/uplot-1.6.32/uPlot.iife.min.js",
+    "vendor/uplot-1.6.32/uPlot.min.css",
 ];
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; base-uri 'none'; \
@@ -48,7 +60,8 @@ fn content_type(name: &str) -> &'static str {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",
-        _ => "text/javascript; charset=utf-8",
+        Some("js") => "text/javascript; charset=utf-8",
+        _ => "text/plain; charset=utf-8",
     }
 }
 
@@ -103,11 +116,12 @@ mod tests {
             domains: &[],
         };
         let assets = Path::new(env!("CARGO_MANIFEST_DIR")).join("assets");
-        for folder in ["", "pages/"] {
+        for folder in ["", "pages/", "vendor/uplot-1.6.32/"] {
             for entry in assets.join(folder).read_dir().unwrap() {
-                let name = entry.unwrap().file_name().into_string().unwrap();
+                let entry = entry.unwrap();
+                let name = entry.file_name().into_string().unwrap();
                 let is_served = site.file(&format!("/{folder}{name}")).is_some();
-                assert_eq!(is_served, name != "pages", "{name}");
+                assert_eq!(is_served, entry.path().is_file(), "{name}");
             }
         }
         assert!(site.policy().ends_with("connect-src 'self' http://a:1"));

@@ -1,6 +1,8 @@
-// The list of incidents, and one incident with its timeline and notes.
+// The list of incidents, and one incident with its charts, timeline and notes.
 
-import { call, report } from "../api.js";
+import { call, members, report } from "../api.js";
+import { Charts, MEASURES } from "../charts.js";
+import { nodeLink, rate } from "../cluster.js";
 import {
   badge,
   element,
@@ -15,11 +17,26 @@ import {
   notice,
   numbers,
   Table,
+  update,
 } from "../dom.js";
 import { count, duration, exactTime, time } from "../format.js";
+import { COARSE_SPAN_MS, FINE_SPAN_MS, History, histories } from "../history.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Page } from "../page.js" */
+
+/** The time before and after an incident that its charts show. */
+const MARGIN_MS = 30_000;
+
+/** Requests that reached no working node are not counted, so a count never stands alone. @param {Message} incident */
+function failedRequests({ failed_requests, unknowns }) {
+  return `${count(failed_requests)}${unknowns ? " counted, others unknown" : ""}`;
+}
+
+/** @param {Message} incident */
+function drillBadge({ drill }) {
+  return drill && [badge("", `drill: ${drill}`), " "];
+}
 
 /** @param {Message} incident */
 function lasted(incident) {
@@ -34,11 +51,11 @@ export function incidentTable(empty) {
         title: "Began",
         cell: (it) => element("span", { className: "whole" }, link(time(it.began_at_ms), "incident", { id: it.id })),
       },
-      { title: "Cause", cell: (it) => it.causes?.join(", ") },
+      { title: "Cause", cell: (it) => [drillBadge(it), it.causes?.join(", ")].flat() },
       { title: "Lasted", cell: lasted },
       numbers("Without writes", (it) => it.rto_ms, duration),
       numbers("Objectives missed", (it) => it.objectives_missed, count),
-      numbers("Failed requests", (it) => it.failed_requests, count),
+      { ...numbers("Failed requests", (it) => it.failed_requests, count), cell: failedRequests },
     ],
     empty,
   );
@@ -71,10 +88,60 @@ function objective({ rto_objective_ms: wanted, rto_ms: measured = 0, is_stopped 
   return is_stopped ? duration(wanted) : badge("good", `${duration(wanted)}: met`);
 }
 
+/** @param {string} title @param {string[]} [sentences] */
+function statements(title, sentences) {
+  const items = sentences?.map((text) => element("li", {}, text));
+  return items && [heading(title), element("ul", { className: "card statements" }, items)];
+}
+
+/** @param {Message} node A failed node, as its peers last saw it. */
+function clientsOf({ has_answered, client_groups }) {
+  if (!has_answered) return "unknown";
+  /** @param {Message} group */
+  const inWords = ({ connections, host, agent, user, keyspace }) => {
+    const program = agent?.startsWith("Mozilla/") ? "browser" : agent;
+    const details = [program, user && `user ${user}`, keyspace && `keyspace ${keyspace}`].filter(Boolean);
+    return element("div", {}, [`${count(connections)} from ${host}`, ...details].join(", "));
+  };
+  return client_groups?.map(inWords) ?? "none";
+}
+
+/**
+ * The charts of an incident. Its own points are stored late, so those of a young incident come from the nodes too.
+ * @param {Page} page
+ */
+function incidentCharts(page) {
+  const { requests, failures, lag, writes, reads, slowest } = MEASURES;
+  const charts = new Charts(page, [requests, failures, lag, writes, reads, slowest]);
+  const [fine, coarse] = [FINE_SPAN_MS, COARSE_SPAN_MS].map((spanMs) => new History("", spanMs));
+  // The console may still have the points that a failed node has lost.
+  for (const { member, points } of histories("")[0].tracks.values()) fine.add({ member, points: [...points.values()] });
+  /** @param {Message} incident */
+  const show = async (incident) => {
+    const fromMs = incident.began_at_ms - MARGIN_MS;
+    const endMs = Number(incident.ended_at_ms ?? Number.POSITIVE_INFINITY) + MARGIN_MS;
+    for (const node of incident.chart ?? []) fine.add(node);
+    /** @param {History} history */
+    const complete = async (history) => {
+      const isInSpan = history.nowMs - history.spanMs < Number(incident.began_at_ms);
+      if (isInSpan && !history.times().some((at) => at > endMs)) await history.load();
+      return history.times().filter((at) => fromMs <= at && at <= endMs);
+    };
+    let [history, times] = [fine, await complete(fine)];
+    if (!times.length) [history, times] = [coarse, await complete(coarse)];
+    charts.element.hidden = !times.length;
+    if (!times.length || !page.isOpen) return;
+    for (const { member } of incident.failed_nodes ?? []) if (member) history.add({ member });
+    charts.incidents = [incident];
+    charts.show(history, fromMs, Math.max(...times));
+  };
+  return { element: charts.element, show };
+}
+
 /** @param {Page} page */
 export function incident(page) {
   const id = page.parameter("id", "latest");
-  let beganAt = 0;
+  let [beganAt, isSettled] = [0, false];
   /** @type {Table<Message>} */
   const impacts = new Table(
     [
@@ -104,21 +171,42 @@ export function incident(page) {
     ],
     "",
   );
+  /** @type {Table<Message>} */
+  const failedNodes = new Table(
+    [
+      { title: "Node", cell: (it) => (members.has(it.member.id) ? nodeLink(it.member.id) : it.member.name) },
+      { title: "Zone", cell: (it) => it.member.zone },
+      numbers("Requests/s before", (it) => rate(it.load), count),
+      numbers("Connections", (it) => it.connection_count, count),
+      { title: "Clients", cell: clientsOf },
+    ],
+    "No node stopped answering.",
+  );
+  const charts = incidentCharts(page);
   const [summary, notes] = [element("div", {}), element("div", { id: "notes" })];
   const text = element("input", { name: "note", required: true, maxLength: 4000, size: 60 });
   const load = async () => {
     const { incident } = await report("incident", { id });
     beganAt = incident.began_at_ms;
+    isSettled = incident.ended_at_ms < Date.now() - 2 * MARGIN_MS;
+    page.rename(`Incident ${incident.id}`);
     const entries = facts([
       ["Began", time(beganAt)],
       ["Lasted", lasted(incident)],
       ["Without writes", duration(incident.rto_ms)],
       ["Objectives missed", count(incident.objectives_missed)],
-      ["Failed requests", count(incident.failed_requests)],
+      ["Failed requests", failedRequests(incident)],
       ["Affected owners", count(incident.owners?.length)],
     ]);
     const cause = element("strong", {}, `${incident.causes?.join(", ")}. `);
-    fill(summary, notice(incident.ended_at_ms ? "good" : "bad", cause, incident.healed_by?.join(" ")), entries);
+    update(
+      summary,
+      notice(incident.ended_at_ms ? "good" : "bad", drillBadge(incident), cause, incident.healed_by?.join(" ")),
+      entries,
+      statements("What the cluster cannot know", incident.unknowns),
+      statements("Recovery", incident.recovery),
+    );
+    failedNodes.show(incident.failed_nodes ?? []);
     impacts.show(incident.keyspaces ?? []);
     timeline.show(incident.timeline ?? []);
     /** @type {Message[]} */
@@ -134,6 +222,7 @@ export function incident(page) {
         ),
       ),
     );
+    await charts.show(incident);
   };
   const addNote = async () => {
     await call("holdfast/note", { id, text: text.value });
@@ -143,8 +232,11 @@ export function incident(page) {
   page.show(
     `Incident ${id}`,
     summary,
+    charts.element,
     heading("Impact on clients"),
     impacts.element,
+    heading("Clients of the failed nodes"),
+    element("div", { id: "failed-nodes" }, failedNodes.element),
     heading("Timeline"),
     timeline.element,
     heading("Notes"),
@@ -152,5 +244,5 @@ export function incident(page) {
     form("Add note", () => page.attempt(addNote), field("What you found or did", text)),
     hint("For a report in Markdown: ", element("span", { className: "text" }, `holdfastctl incident report ${id}`)),
   );
-  page.repeat(2000, load);
+  page.repeat(() => (isSettled ? 10_000 : 2000), load);
 }

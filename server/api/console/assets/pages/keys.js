@@ -6,17 +6,88 @@ import { button, element, field, fill, form, go, hint, link, numbers, Table } fr
 import { count, plural } from "../format.js";
 
 /** @import { Message } from "../api.js" */
+/** @typedef {(show: (entries: Message[], text: string, hasMore: boolean) => void) => Promise<void>} Reader */
 
 const PAGE_KEYS = 50;
 /** A search reads keys in steps of this many, and asks whether to go on after so many steps. */
 const SEARCH = { keys: 5000, steps: 40 };
+
+/**
+ * A list of all keyspaces to choose from.
+ * @param {import("../page.js").Page} page
+ * @param {string} chosen
+ * @param {() => void} onchange
+ */
+export function keyspaceChoice(page, chosen, onchange) {
+  const choice = element("select", { onchange }, element("option", {}, chosen));
+  page.attempt(async () => {
+    /** @type {Message[]} */
+    const all = (await report("activity")).keyspaces ?? [];
+    fill(choice, ...all.map(({ name }) => element("option", { selected: name === chosen }, name)));
+  }, "keyspaces");
+  return choice;
+}
+
+/**
+ * Reads the keys and folders directly below a prefix, a page for each call. It counts nothing, so it is always fast.
+ * @param {string} keyspace
+ * @param {string} prefix In base64.
+ * @param {string} at The revision. Empty for the latest.
+ * @returns {Reader}
+ */
+function folderReader(keyspace, prefix, at) {
+  const request = { prefix, from: "", limit: PAGE_KEYS, revision: at || 0 };
+  return async (show) => {
+    const { revision, entries = [], next } = await call("holdfast/keys", request, keyspace);
+    Object.assign(request, { revision, from: next });
+    const folders = entries.filter((/** @type {Message} */ it) => it.is_folder).length;
+    const text = `${plural(folders, "folder")} and ${plural(entries.length - folders, "key")} at revision ${revision}. `;
+    show(entries, text, Boolean(next));
+  };
+}
+
+/**
+ * Reads all keys below a prefix, and shows a page of those whose name contains a text for each call.
+ * @param {import("../page.js").Page} page
+ * @param {string} keyspace
+ * @param {string} prefix In base64.
+ * @param {string} at The revision. Empty for the latest.
+ * @param {string} contains
+ * @returns {Reader}
+ */
+function searchReader(page, keyspace, prefix, at, contains) {
+  const range = { ...below(prefix), keys_only: true, limit: SEARCH.keys, revision: at || 0 };
+  let [read, total] = [0, 0];
+  return async (show) => {
+    /** @type {Message[]} */
+    const found = [];
+    let hasMore = true;
+    for (let step = 0; hasMore && found.length < PAGE_KEYS && step < SEARCH.steps && page.isOpen; step++) {
+      const answer = await call("kv/range", range, keyspace);
+      total ||= Number(answer.count ?? 0);
+      range.revision ||= answer.header.revision;
+      hasMore = Boolean(answer.more);
+      for (const kv of answer.kvs ?? []) {
+        if (found.length === PAGE_KEYS) {
+          hasMore = true;
+          break;
+        }
+        if (escaped(kv.key).includes(contains)) found.push(kv);
+        range.key = after(kv.key);
+        read++;
+      }
+      show(found, `Read ${count(read)} of ${plural(total, "key")}…`, false);
+    }
+    show(found, `Read ${count(read)} of ${plural(total, "key")} at revision ${range.revision}. `, hasMore);
+  };
+}
 
 /** @param {import("../page.js").Page} page */
 export function keys(page) {
   const keyspace = page.parameter("keyspace", "default");
   const [prefix, contains, at] = ["prefix", "contains", "revision"].map((name) => page.parameter(name));
   const inputs = {
-    keyspace: element("select", { onchange: () => search() }, element("option", {}, keyspace)),
+    keyspace: keyspaceChoice(page, keyspace, () => search()),
     prefix: element("input", { name: "prefix", value: prefix, spellcheck: false }),
     contains: element("input", { name: "contains", value: contains, spellcheck: false }),
     revision: element("input", { value: at, inputMode: "numeric", pattern: "[0-9]*", size: 10, placeholder: "now" }),
@@ -25,15 +96,24 @@ export function keys(page) {
     const given = Object.entries(inputs).map(([name, input]) => [name, input.value]);
     go("keys", Object.fromEntries(given.filter(([, value]) => value)));
   };
-  /** @param {string} key */
-  const open = (key) => ({ keyspace, key, ...(at && { revision: at }) });
+  const scope = { keyspace, ...(at && { revision: at }) };
+  /** The folders of the prefix, each with its `/`. */
+  const folders = prefix.match(/[^/]*\//g) ?? [];
+  const path = [keyspace, ...folders].map((text, depth) =>
+    link(text, "keys", { ...scope, prefix: folders.slice(0, depth).join("") }),
+  );
+  const folderBytes = atob(fromEscaped(prefix)).lastIndexOf("/") + 1;
+  /** @param {Message} entry */
+  const entryLink = ({ key, is_folder }) => {
+    // The key that equals its folder has no name of its own.
+    const name = escaped(btoa(atob(key).slice(folderBytes)) || key);
+    const text = element("span", { className: is_folder ? "text folder" : "text" }, name);
+    return link(text, is_folder ? "keys" : "key", { ...scope, [is_folder ? "prefix" : "key"]: escaped(key) });
+  };
   /** @type {Table<Message>} */
   const table = new Table(
     [
-      {
-        title: "Key",
-        cell: (it) => link(element("span", { className: "text" }, escaped(it.key)), "key", open(escaped(it.key))),
-      },
+      { title: "Name", cell: entryLink },
       numbers("Version", (it) => it.version, count),
       numbers("Written at revision", (it) => it.mod_revision, count),
       { title: "Lease", cell: (it) => it.lease && "yes" },
@@ -52,52 +132,20 @@ export function keys(page) {
       field("Contains", inputs.contains),
       field("As of revision", inputs.revision),
     ),
+    element("p", { className: "path text" }, path),
     table.element,
     progress,
-    form("Open or create", () => go("key", open(name.value)), field("Key", name)),
+    form("Open or create", () => go("key", { ...scope, key: name.value }), field("Key", name)),
   );
-
-  /** @type {Message} */
-  const range = {
-    ...below(fromEscaped(prefix)),
-    keys_only: true,
-    limit: contains ? SEARCH.keys : PAGE_KEYS,
-    revision: at || 0,
-  };
-  let [read, total] = [0, 0];
-  const load = async () => {
-    /** @type {Message[]} */
-    const found = [];
-    let hasMore = true;
-    for (let step = 0; hasMore && found.length < PAGE_KEYS && step < SEARCH.steps && page.isOpen; step++) {
-      const answer = await call("kv/range", range, keyspace);
-      /** @type {Message[]} */
-      const kvs = answer.kvs ?? [];
-      total ||= Number(answer.count ?? 0);
-      range.revision ||= answer.header.revision;
-      hasMore = Boolean(answer.more);
-      for (const kv of kvs) {
-        if (found.length === PAGE_KEYS) {
-          hasMore = true;
-          break;
-        }
-        if (!contains || escaped(kv.key).includes(contains)) found.push(kv);
-        range.key = after(kv.key);
-        read++;
-      }
-      table.show(found);
-      fill(progress, hint(`Read ${count(read)} of ${plural(total, "key")}…`));
-    }
-    const next = hasMore && button("Next", () => page.attempt(load));
-    fill(progress, hint(`Read ${count(read)} of ${plural(total, "key")} at revision ${range.revision}. `, next));
-  };
-  page.attempt(load);
-  page.attempt(async () => {
-    /** @type {Message[]} */
-    const all = (await report("activity")).keyspaces ?? [];
-    fill(
-      inputs.keyspace,
-      all.map(({ name }) => element("option", { selected: name === keyspace }, name)),
+  const bytes = fromEscaped(prefix);
+  const read = contains ? searchReader(page, keyspace, bytes, at, contains) : folderReader(keyspace, bytes, at);
+  /** @returns {Promise<void>} */
+  const load = () =>
+    page.attempt(() =>
+      read((entries, text, hasMore) => {
+        table.show(entries);
+        fill(progress, hint(text, hasMore && button("Next", load)));
+      }),
     );
-  }, "keyspaces");
+  load();
 }

@@ -1,12 +1,12 @@
-// One keyspace: its settings, its replicas, what fills it, and its leases.
+// One keyspace: its settings, its charts, its replicas, what fills it, and its leases.
 
 import { call, report } from "../api.js";
 import { escaped } from "../bytes.js";
-import { badge, button, element, facts, fill, heading, hint, link, notice, numbers, Table } from "../dom.js";
+import { LiveCharts, MEASURES } from "../charts.js";
+import { Cluster, nodeLink, rate, replicaRole } from "../cluster.js";
+import { badge, button, element, facts, fill, heading, hint, link, notice, numbers, Table, update } from "../dom.js";
 import { count, duration, size } from "../format.js";
 import { objectivesInWords } from "./keyspaces.js";
-import { ENTRIES_IN_FLIGHT } from "./map.js";
-import { rate } from "./nodes.js";
 import { sizesByPrefix } from "./sizes.js";
 
 /** @import { Message } from "../api.js" */
@@ -56,66 +56,55 @@ function leases(page, name) {
 /** @param {Page} page */
 export function keyspace(page) {
   const name = page.parameter("name");
+  const cluster = new Cluster(page);
   const summary = element("div", {});
   /** @type {Table<Message>} */
   const replicas = new Table(
     [
-      { title: "Node", cell: (it) => it.member.name },
-      { title: "Zone", cell: (it) => it.member.zone },
-      { title: "Role", cell: (it) => it.role },
-      {
-        title: "Progress",
-        cell: (it) =>
-          it.lag
-            ? badge("good", it.lag.entries > ENTRIES_IN_FLIGHT ? `${count(it.lag.entries)} entries behind` : "current")
-            : badge("bad", "not replicating"),
-      },
+      { title: "Node", cell: (it) => nodeLink(it.id) },
+      { title: "Zone", cell: (it) => it.zone },
+      { title: "Role", cell: (it) => replicaRole(it.placed, it.id) },
+      { title: "Progress", cell: (it) => cluster.progress(it.placed, it.id) },
     ],
     "",
   );
+  const { requests, failures, leaderLag, writes, reads, data } = MEASURES;
   page.show(
     `Keyspace ${name}`,
     summary,
     link("Browse the keys", "keys", { keyspace: name }),
-    heading("Size by prefix"),
-    sizesByPrefix(page, name),
+    new LiveCharts(cluster, [requests, failures, leaderLag, writes, reads, data], { keyspace: name }).element,
     heading("Replicas"),
     replicas.element,
+    heading("Size by prefix"),
+    sizesByPrefix(page, name),
     heading("Leases"),
     leases(page, name),
   );
-  page.repeat(2000, async () => {
-    const [activity, overview] = await Promise.all([report("activity"), report("overview")]);
-    const [own, placed] = [activity, overview].map((all) =>
-      all.keyspaces?.find((/** @type {Message} */ it) => it.name === name),
-    );
+  /** @type {Message | undefined} */
+  let own;
+  const draw = cluster.followPlacement(() => {
+    const placed = cluster.keyspaces.find((it) => it.name === name);
     if (!own || !placed) return;
     const entries = facts([
-      ["Owner", own.settings?.owner ?? "–"],
-      ["Home", placed.home ?? "–"],
+      ["Health", badge(...cluster.health(placed))],
+      ["Home", cluster.home(placed) ?? "–"],
+      ["Leader", cluster.leader(placed) ?? "–"],
+      ["Owner", placed.owner ?? "–"],
       ["Objectives", objectivesInWords(own.settings) || "–"],
       ["Requests/s", count(rate(own.load))],
       ["On disk", size(own.state?.bytes)],
       ["Revision", count(own.state?.revision)],
     ]);
-    fill(
+    update(
       summary,
       placed.risks?.map((/** @type {string} */ risk) => notice("warn", risk)),
       entries,
     );
-    /** @type {Message[]} */
-    const nodes = activity.nodes;
-    const rows = nodes.map(({ member }) => {
-      const isLeader = placed.leader === member.id;
-      const role = isLeader
-        ? "leader"
-        : ["voter", "reader", "learner"].find((it) => placed[`${it}s`]?.includes(member.id));
-      return {
-        member,
-        role,
-        lag: isLeader ? {} : placed.lags?.find((/** @type {Message} */ lag) => lag.node_id === member.id),
-      };
-    });
-    replicas.show(rows.filter((row) => row.role));
+    replicas.show(cluster.nodes.filter((node) => replicaRole(placed, node.id)).map((node) => ({ ...node, placed })));
+  });
+  page.repeat(4000, async () => {
+    own = (await report("activity")).keyspaces?.find((/** @type {Message} */ it) => it.name === name);
+    draw();
   });
 }

@@ -1,9 +1,9 @@
-// All keyspaces: which is hot, and which takes the space.
+// All keyspaces: which is in trouble, which is hot, and which takes the space.
 
 import { report } from "../api.js";
-import { element, facts, field, hint, keyspaceLink, numbers, Table, update } from "../dom.js";
+import { Cluster, rate } from "../cluster.js";
+import { badge, element, facts, field, hint, keyspaceLink, numbers, Table, update } from "../dom.js";
 import { count, duration, micros, percent, size } from "../format.js";
-import { rate } from "./nodes.js";
 
 /** @import { Message } from "../api.js" */
 
@@ -26,14 +26,17 @@ function leading(all, value, format) {
 
 /** @param {import("../page.js").Page} page */
 export function keyspaces(page) {
+  const cluster = new Cluster(page);
   /** @param {Message} it */
   const bytes = (it) => Number(it.state?.bytes ?? 0);
   /** @type {Table<Message>} */
   const table = new Table(
     [
       { title: "Keyspace", cell: (it) => keyspaceLink(it.name) },
-      { title: "Owner", cell: (it) => it.settings?.owner },
-      { title: "Objectives", cell: (it) => objectivesInWords(it.settings) },
+      { title: "Health", cell: (it) => badge(...cluster.health(it)) },
+      { title: "Home", cell: (it) => cluster.home(it) },
+      { title: "Leader", cell: (it) => cluster.leader(it) },
+      { title: "Owner", cell: (it) => it.owner },
       numbers("Requests/s", (it) => rate(it.load), count),
       numbers("Failed/s", (it) => it.load?.failures_per_second, count),
       numbers("Mean", (it) => it.load?.mean_us, micros),
@@ -44,25 +47,28 @@ export function keyspaces(page) {
     "No keyspace matches.",
     "Size",
   );
-  /** @type {Message[]} */
-  let all = [];
-  const draw = () => table.show(all.filter((it) => `${it.name} ${it.settings?.owner ?? ""}`.includes(filter.value)));
-  const filter = element("input", { type: "search", oninput: draw });
+  const filter = element("input", { type: "search", oninput: () => draw() });
   const summary = element("div", {});
-  const note = hint("A size is an estimate of one replica on disk. Watches are counted by stream.");
+  const note = hint(
+    "A size is an estimate of one replica on disk. Watches are counted by stream. The keyspace system holds the cluster's own records.",
+  );
   page.show(
     "Keyspaces",
     summary,
-    element("div", { className: "row" }, field("Name or owner", filter)),
+    element("div", { className: "row" }, field("Name, health, home or owner", filter)),
     table.element,
     note,
   );
-  page.repeat(2000, async () => {
-    all = (await report("activity")).keyspaces ?? [];
+  /** By name. @type {Map<string, Message> | undefined} */
+  let activities;
+  const draw = cluster.followPlacement(() => {
+    if (!activities) return;
+    const all = cluster.keyspaces.map((it) => ({ ...activities?.get(it.name), ...it }));
     update(
       summary,
       facts([
         ["Keyspaces", count(all.length)],
+        ["Healthy", count(all.filter((it) => cluster.health(it)[0] === "good").length)],
         ["Total size", size(all.reduce((sum, it) => sum + bytes(it), 0))],
         ["Largest", leading(all, bytes, size)],
         [
@@ -75,6 +81,12 @@ export function keyspaces(page) {
         ],
       ]),
     );
+    table.show(
+      all.filter((it) => [it.name, cluster.health(it)[1], it.home, it.owner].join(" ").includes(filter.value)),
+    );
+  });
+  page.repeat(4000, async () => {
+    activities = new Map((await report("activity")).keyspaces?.map((/** @type {Message} */ it) => [it.name, it]));
     draw();
   });
 }

@@ -1,41 +1,38 @@
 // The nodes: which is slow, which is behind, and which version each runs.
 
 import { report } from "../api.js";
-import { badge, element, fill, hint, keyspaceLink, notice, numbers, Table } from "../dom.js";
-import { count, duration, micros } from "../format.js";
-import { roleBadge, worstLag } from "./map.js";
+import { Cluster, nodeLink, nodeRole, rate } from "../cluster.js";
+import { badge, element, hint, keyspaceLink, notice, numbers, Table, update } from "../dom.js";
+import { count, duration, micros, size } from "../format.js";
 
 /** @import { Message } from "../api.js" */
 
 /** A node is marked as slow if a sync takes this many times as long as on the median node, and at least this long. */
 const SLOW = { factor: 3, micros: 10_000 };
 
-/** @param {Message} [load] */
-export function rate(load) {
-  return (load?.reads_per_second ?? 0) + (load?.writes_per_second ?? 0);
-}
-
-/** @param {Message} node */
-function state(node) {
-  if (!node.has_answered) return badge("bad", "no answer");
-  if (node.stalled) return badge("warn", `stalled: ${node.stalled}`);
-  return node.isSlow ? badge("warn", "slow disk") : badge("good", "up");
-}
-
 /** @param {import("../page.js").Page} page */
 export function nodes(page) {
+  const cluster = new Cluster(page);
+  /** @param {Message} node */
+  const state = ({ member, isSlow }) => {
+    const [tone, text] = cluster.nodeState(member.id);
+    const role = member.role && badge("", nodeRole(member));
+    return [tone === "good" && isSlow ? badge("warn", "slow disk") : badge(tone, text), " ", role];
+  };
   /** @type {Table<Message>} */
   const table = new Table(
     [
-      { title: "Node", cell: (it) => element("span", { className: "whole" }, it.member.name) },
+      { title: "Node", cell: (it) => nodeLink(it.member.id) },
       { title: "Zone", cell: (it) => element("span", { className: "whole" }, it.member.zone) },
-      { title: "State", cell: (it) => [state(it), " ", roleBadge(it.member)] },
+      { title: "State", cell: state },
       { title: "Version", cell: (it) => it.version },
       numbers("Up for", (it) => it.uptime_ms, duration),
       numbers("Requests/s", (it) => rate(it.load), count),
-      numbers("Mean request", (it) => it.load?.mean_us, micros),
+      numbers("Mean", (it) => it.load?.mean_us, micros),
       numbers("Slowest", (it) => it.load?.longest_us, micros),
       numbers("Disk sync", (it) => it.sync_us, micros),
+      numbers("Data", (it) => it.data_bytes, size),
+      numbers("Free", (it) => it.free_bytes, size),
       {
         title: "Replicas",
         cell: (it) =>
@@ -48,12 +45,9 @@ export function nodes(page) {
   );
   const warnings = element("div", {});
   page.show("Nodes", warnings, table.element, hint("Requests and syncs are those of the last five seconds."));
-  page.repeat(2000, async () => {
-    const [activity, overview, { peers }] = await Promise.all(
-      ["activity", "overview", "peers"].map((it) => report(it)),
-    );
-    /** @type {Message[]} */
-    const nodes = activity.nodes;
+  /** @type {Message[]} */
+  let nodes = [];
+  const draw = cluster.followPlacement(() => {
     const syncs = nodes
       .map((node) => Number(node.sync_us ?? 0))
       .filter(Boolean)
@@ -62,15 +56,18 @@ export function nodes(page) {
     const rows = nodes.map((node) => ({
       ...node,
       isSlow: Number(node.sync_us) >= slowFrom,
-      stalled: peers.find((/** @type {Message} */ peer) => peer.node_id === node.member.id)?.stalled_part,
-      lag: worstLag(overview.keyspaces, node.member.id),
+      lag: cluster.worstLag(node.member.id),
     }));
     table.show(rows);
-    fill(
+    update(
       warnings,
       nodes.map((node) =>
         (node.warnings ?? []).map((/** @type {string} */ text) => notice("warn", `${node.member.name}: ${text}`)),
       ),
     );
+  });
+  page.repeat(2000, async () => {
+    nodes = (await report("activity")).nodes;
+    draw();
   });
 }

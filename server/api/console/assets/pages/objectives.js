@@ -25,10 +25,12 @@ export function objectives(page) {
       },
       {
         title: "Budget left",
-        cell: (it) => (it.is_spent ? badge("bad", "spent") : gauge(it.remaining, `${count(it.remaining * 100)}%`)),
+        cell: (it) =>
+          it.is_spent ? badge("bad", "spent") : gauge(it.remaining, `${count((it.remaining ?? 0) * 100)}%`),
       },
       numbers("Requests", (it) => it.requests, count),
       numbers("Bad", (it) => it.bad_requests, count),
+      numbers("Allowed bad", (it) => it.allowed_bad_requests, count),
       numbers("Burn, 5 min", (it) => it.burn_rate_5m, count),
       numbers("Burn, 1 h", (it) => it.burn_rate_1h, count),
     ],

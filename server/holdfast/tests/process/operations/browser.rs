@@ -114,10 +114,20 @@ impl Browser {
         .await;
     }
 
-    /// Clicks the first link or button with this text or label.
+    /// Clicks the first link or button with this text or label, once it is visible and not covered.
+    ///
+    /// One script finds it and clicks it. WebDriver's click takes several steps, and misses if a live page moves between.
     pub async fn click(&self, text: &str) {
-        let xpath = format!("(//a|//button)[normalize-space()='{text}' or @aria-label='{text}']");
-        self.act(&xpath, "click", json!({})).await;
+        const CLICK: &str = "text => { \
+            const all = [...document.querySelectorAll('a, button')]; \
+            const it = all.find(it => it.textContent.trim() == text || it.ariaLabel == text); \
+            it?.scrollIntoView({block: 'center'}); \
+            const box = it?.getClientRects()[0]; \
+            const top = box && document.elementFromPoint(box.x + box.width / 2, box.y + box.height / 2); \
+            if (!top || !it.contains(top)) return false; \
+            it.focus(); it.click(); return true; \
+        }";
+        self.wait_for(&format!("({CLICK})({})", json!(text))).await;
     }
 
     /// Replaces the text of the field with this label.
@@ -146,6 +156,16 @@ impl Browser {
             let shown = self.evaluate(&expression).await;
             let shown = shown.as_str().unwrap();
             holds_in(shown.contains(text), shown)
+        })
+        .await;
+    }
+
+    /// Waits until a JavaScript expression is true.
+    pub async fn wait_for(&self, condition: &str) {
+        until(condition, PATIENCE, async || {
+            let expression = format!("({condition}) || document.body.innerText");
+            let outcome = self.evaluate(&expression).await;
+            holds_in(outcome == true, outcome)
         })
         .await;
     }

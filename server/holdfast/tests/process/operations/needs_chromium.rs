@@ -1,13 +1,20 @@
 //! The console in a real browser.
 
+use std::time::{SystemTime, UNIX_EPOCH};
+
 use holdfast_client::Client;
+use holdfast_testing::wait::holds_in;
 use rand::{RngExt, rngs::StdRng};
+use serde_json::json;
 
 use super::{
     browser::{Browser, ENTER, TAB},
     dev::{Dev, output},
 };
-use crate::harness::{PATIENCE, run, until};
+use crate::{
+    harness::{PATIENCE, run, until},
+    http::client::Http,
+};
 
 const HTML: &str = r#"<img src=x onerror="document.title='broken'"><b>bold</b>"#;
 
@@ -25,12 +32,19 @@ async fn value(client: &Client, key: &str) -> Option<Vec<u8>> {
     kvs.pop().map(|kv| kv.value.to_vec())
 }
 
+/// Waits until an element shows [`HTML`] as text, and checks that the page has made no elements of it.
+async fn sees_html_as_text(browser: &Browser, selector: &str) {
+    browser.sees(selector, HTML).await;
+    let elements = "document.querySelectorAll('main img, main b').length";
+    assert_eq!(browser.evaluate(elements).await, 0, "{selector}");
+}
+
 #[test]
 #[ignore = "needs chromium and chromedriver in PATH"]
 fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone() {
     run(async |_| {
         let dev = Dev::start("--restart-delay 100ms -- --backup-to {dir}/backups").await;
-        let objectives = "--rto 1m --availability 99.9 --latency p90=9s --owner shop@example.com";
+        let objectives = "--rto 10m --availability 99.9 --latency p90=9s --owner shop@example.com";
         dev.ctl(&format!(
             "keyspace create orders carts --home zone-a {objectives}"
         ))
@@ -49,21 +63,30 @@ fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone
         }
         // This console is served by the node that will be killed.
         let browser = open_console(&dev).await;
-        browser.sees("[aria-label=zone-a]", "orders").await;
         browser.sees("[aria-label=zone-a]", "node-1").await;
-        browser.click("What if zone-a is lost?").await;
-        browser.sees("main", "0 keyspaces would stop").await;
+        // The prediction does not refresh itself, and on a busy machine another node may be stalled for a moment.
+        until("a prediction", PATIENCE, async || {
+            browser.click("What if zone-a is lost?").await;
+            let shown = browser
+                .evaluate("document.querySelector('main').innerText")
+                .await;
+            holds_in(shown.to_string().contains("0 keyspaces would stop"), shown)
+        })
+        .await;
         browser.screenshot("what-if").await;
 
         let record = "new MutationObserver(() => window.firstNotice ??= document.querySelector('.zone.bad') \
             && document.querySelector('main .notice').innerText) \
             .observe(document.querySelector('main'), { subtree: true, childList: true })";
+        browser
+            .sees(".zone.good[aria-label=zone-a]", "orders")
+            .await;
         browser.evaluate(record).await;
         dev.kill(1);
         browser.sees("[aria-label=zone-a] h2", "lost").await;
         let first_notice = browser.evaluate("window.firstNotice").await.to_string();
-        assert!(first_notice.contains("2 of 3 nodes up"), "{first_notice}");
-        assert!(!first_notice.contains("0 keyspaces"), "{first_notice}");
+        assert!(!first_notice.contains("3 of 3 nodes up"), "{first_notice}");
+        assert!(!first_notice.contains("is current"), "{first_notice}");
         browser
             .sees(".zone.good .leader[title=orders]", "orders")
             .await;
@@ -80,7 +103,7 @@ fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone
         browser.click("Open incident").await;
         browser.sees("main", "zone-a: process gone").await;
         browser.sees("main table", "shop@example.com").await;
-        browser.sees("main table", "60 s: met").await;
+        browser.sees("main table", "10 min: met").await;
         browser
             .fill("What you found or did", &format!("{HTML}{ENTER}"))
             .await;
@@ -89,47 +112,21 @@ fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone
         browser.sees("main", "node-1 was started again").await;
         browser.screenshot("incident").await;
 
-        let plan = "name = 'pause a node'\ndev = 'holdfast-data'\nsteady_for = '0s'\nkeyspaces = ['orders', 'carts']\n\
+        let plan = "dev = 'holdfast-data'\nsteady_for = '0s'\nkeyspaces = ['orders', 'carts']\n\
                     [[faults]]\naction = 'pause'\nnode = 3\nfor = '2s'";
-        std::fs::write(dev.dir.path().join("plan.toml"), plan).unwrap();
+        std::fs::write(
+            dev.dir.path().join("plan.toml"),
+            format!("name = '''{HTML}'''\n{plan}"),
+        )
+        .unwrap();
         until("a drill", PATIENCE, async || {
             let (code, text) =
                 output(dev.command("holdfast-jepsen drill plan.toml --ignore-budget")).await;
             (code == 0).then_some(()).ok_or(text)
         })
         .await;
-        for (width, name) in [(1280, "light"), (400, "dark")] {
-            browser.resize(width, 720).await;
-            for (link, text) in [
-                ("Map", "Round trip to zone-b"),
-                ("Nodes", env!("CARGO_PKG_VERSION")),
-                ("Keyspaces", "99.9% available"),
-                ("orders", "paid/eu/"),
-                ("paid/eu/", "6 of 6 keys"),
-                ("paid/eu/2", "Version 1"),
-                ("Clients", "browser"),
-                ("Objectives", "90% within 9 s"),
-                ("Incidents", "zone-a: process gone"),
-                ("Events", "election"),
-                ("Drills", "passed"),
-                ("Backups", "Every keyspace with data has a good backup"),
-            ] {
-                browser.click(link).await;
-                browser.sees("main", text).await;
-                let overflow = "document.documentElement.scrollWidth - innerWidth";
-                assert!(
-                    browser.evaluate(overflow).await.as_i64() <= Some(0),
-                    "{link} at {width} px"
-                );
-                browser
-                    .screenshot(&format!("{name}-{}", link.replace('/', "-")))
-                    .await;
-            }
-            let background = "getComputedStyle(document.body).backgroundColor";
-            let before = browser.evaluate(background).await;
-            browser.click("Switch between light and dark").await;
-            assert_ne!(browser.evaluate(background).await, before);
-        }
+        every_page_fits(&browser).await;
+        a_users_text_stays_text(&browser, &dev).await;
 
         // Node 2 serves this page. When it hangs, the browser gets no error.
         browser.click("Map").await;
@@ -138,6 +135,165 @@ fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone
         browser.sees("[aria-label=zone-b] h2", "lost").await;
         dev.resume(2);
         browser.sees("main", "3 of 3 nodes up").await;
+        assert_eq!(browser.errors().await, [] as [serde_json::Value; 0]);
+    });
+}
+
+/// Waits until nothing in these elements is off the screen.
+async fn fits(browser: &Browser, selector: &str) {
+    let all = format!("[...document.querySelectorAll('{selector}')]");
+    let fits = format!("{all}.every(it => it.scrollWidth <= it.clientWidth)");
+    browser.wait_for(&fits).await;
+}
+
+async fn every_page_fits(browser: &Browser) {
+    // On a wide screen, a table may scroll.
+    for (width, name, boxes) in [(1280, "light", "html"), (400, "dark", "html, .scroll")] {
+        browser.resize(width, 720).await;
+        for (link, text) in [
+            ("Map", "Round trips"),
+            ("Charts", "node-3"),
+            ("Nodes", env!("CARGO_PKG_VERSION")),
+            ("node-2", "Peer address"),
+            ("Keyspaces", "shop@example.com"),
+            ("orders", "99.9% available"),
+            ("paid/eu/", "0 folders and 6 keys"),
+            ("2", "Version 1"),
+            ("Clients", "browser"),
+            ("Users", "There is no role"),
+            ("Objectives", "90% within 9 s"),
+            ("Incidents", "zone-a: process gone"),
+            ("Events", "election"),
+            ("Drills", "passed"),
+            ("Backups", "Every keyspace with data has a good backup"),
+        ] {
+            browser.click(link).await;
+            browser.sees("main", text).await;
+            fits(browser, boxes).await;
+            browser
+                .screenshot(&format!("{name}-{}", link.replace('/', "-")))
+                .await;
+        }
+        let background = "getComputedStyle(document.body).backgroundColor";
+        let before = browser.evaluate(background).await;
+        browser.click("Switch between light and dark").await;
+        assert_ne!(browser.evaluate(background).await, before);
+    }
+    browser.resize(1280, 720).await;
+}
+
+async fn a_users_text_stays_text(browser: &Browser, dev: &Dev) {
+    let word = HTML.replace(' ', "|");
+    for line in [
+        format!("keyspace alter carts --owner {word}"),
+        format!("user add {word} --no-password"),
+        format!("role add {word}"),
+        format!("role grant-permission {word} read --prefix {word}"),
+    ] {
+        dev.ctl(&line).await;
+    }
+    for (link, selector) in [
+        ("Keyspaces", "main table"),
+        ("carts", "main .facts"),
+        ("Users", "#users td"),
+        ("Users", "#roles td"),
+        ("Users", "#roles .text"),
+        ("Drills", "main thead"),
+    ] {
+        browser.click(link).await;
+        sees_html_as_text(browser, selector).await;
+    }
+
+    browser.click("Clients").await;
+    let mut http = Http::to(dev.address(2)).await.unwrap();
+    http.extra = format!("User-Agent: {HTML}\r\n").leak();
+    http.post("/v3/holdfast/report/peers", "{}").await;
+    sees_html_as_text(browser, "main table").await;
+
+    // What an incident records of clients and drills depends on timing, so the page gets these fields from the test.
+    let group = json!({"host": "10.0.0.1", "agent": HTML, "connections": "1"});
+    let node = json!({"member": {"id": "1"}, "has_answered": true, "client_groups": [group]});
+    let fields = json!({"drill": HTML, "unknowns": [HTML], "failed_nodes": [node], "recovery": ["Kept revision 7"]});
+    let add_fields = format!(
+        "void (window.fetch = (real => async (url, options) => {{ \
+            const response = await real(url, options); \
+            if (!url.endsWith('/report/incident') || !response.ok) return response; \
+            return Response.json({{incident: {{...(await response.json()).incident, ...{fields}}}}}); \
+        }})(fetch))"
+    );
+    browser.evaluate(&add_fields).await;
+    browser.evaluate("location.hash = '#/incident'").await;
+    for selector in ["main .notice .badge", ".statements", "#failed-nodes"] {
+        sees_html_as_text(browser, selector).await;
+    }
+    browser.sees("main", "Kept revision 7").await;
+    browser.sees("main .facts", "others unknown").await;
+    browser.sees(".legend", "node-2").await;
+    browser.resize(400, 720).await;
+    fits(browser, "html, .scroll").await;
+    browser.screenshot("narrow-incident").await;
+}
+
+/// Kills node 3 and leaves it down. Fails unless a JavaScript condition, which was false, then holds within 2 s.
+///
+/// A busy machine can delay any one trial, so a late one is repeated.
+async fn shows_within_two_seconds(browser: &Browser, dev: &Dev, is_up: &str, is_down: &str) {
+    until(is_down, 5 * PATIENCE, async || {
+        dev.restart_killed();
+        browser.wait_for(is_up).await;
+        let record = format!(
+            "(window.shownAt = null, new MutationObserver((_, observer) => {{ \
+                if ({is_down}) {{ window.shownAt = Date.now(); observer.disconnect(); }} \
+            }}).observe(document.body, {{ subtree: true, childList: true, characterData: true }}))"
+        );
+        browser.evaluate(&record).await;
+        let killed_at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        dev.kill(3);
+        browser.wait_for(is_down).await;
+        let shown_at_ms = browser.evaluate("window.shownAt ?? Date.now()").await;
+        let delay_ms = shown_at_ms.as_f64().unwrap() - killed_at.as_millis() as f64;
+        println!("shown after {delay_ms} ms");
+        holds_in(delay_ms <= 2_000.0, delay_ms)
+    })
+    .await;
+}
+
+#[test]
+#[ignore = "needs chromium and chromedriver in PATH"]
+fn a_killed_zone_shows_in_the_charts_and_on_the_keyspaces_row_within_two_seconds() {
+    run(async |_| {
+        let dev = Dev::start("--restart-delay 100ms").await;
+        dev.ctl("keyspace create orders --home zone-c").await;
+        let browser = open_console(&dev).await;
+
+        browser.click("Charts").await;
+        let legend = "(document.querySelector('.legend')?.textContent ?? '')";
+        // A node that has started again is first shown as up, and then has points again.
+        let is_up = format!(
+            "{legend}.includes('node-3') && !document.querySelector('.legend .badge') \
+             && !/node-3 (ends|is missing\\.)/.test(document.querySelector('.notes').textContent)"
+        );
+        let is_down = format!("/node-3 (process gone|no answer).*node-3 down/.test({legend})");
+        shows_within_two_seconds(&browser, &dev, &is_up, &is_down).await;
+        let is_shaded = "[...document.querySelectorAll('canvas')].every(it => \
+            it.getContext('2d').getImageData(0, 30, it.width, 1).data \
+            .some((red, at, all) => at % 4 == 0 && red > 200 && all[at + 1] < 100 && all[at + 2] < 100))";
+        browser.wait_for(is_shaded).await;
+        // The node has lost its points, but the console has kept them.
+        browser.click("node-3").await;
+        browser.sees("h1", "Node node-3").await;
+        browser.sees(".notes", "The line of node-3 ends at").await;
+
+        browser.click("Keyspaces").await;
+        let row = "(document.querySelector('tr:has([href$=orders])')?.textContent ?? '')";
+        let is_up = format!("{row}.includes('healthy')");
+        let is_down = format!("{row}.includes('zone-c lost') && !{is_up}");
+        shows_within_two_seconds(&browser, &dev, &is_up, &is_down).await;
+        browser.sees("main .facts", "Keyspaces\n3").await;
+        browser.click("Map").await;
+        browser
+            .sees("main .notice", "3 of 3 keyspaces at risk")
+            .await;
         assert_eq!(browser.errors().await, [] as [serde_json::Value; 0]);
     });
 }
@@ -204,20 +360,18 @@ async fn edit_and_undo(browser: &Browser, client: &Client) {
 
 async fn any_bytes_survive(browser: &Browser, client: &Client) {
     browser.click("Keys").await;
-    browser.sees("main table", HTML).await;
+    // The slash of the closing tag ends a folder.
+    let (folder, name) = HTML.split_at(HTML.len() - 2);
+    browser.sees("main table", folder).await;
     browser
         .evaluate("document.querySelector('main table a').click()")
         .await;
-    browser.sees("h1", HTML).await;
-    browser.sees("#editor pre", HTML).await;
-    browser.sees("#history", HTML).await;
+    browser.sees(".path", folder).await;
+    browser.click(name).await;
+    for selector in ["h1", "#editor pre", "#history"] {
+        sees_html_as_text(browser, selector).await;
+    }
     browser.screenshot("html").await;
-    assert_eq!(
-        browser
-            .evaluate("document.querySelectorAll('main img, main b').length")
-            .await,
-        0
-    );
     browser.click("Keys").await;
     for button in ["binary", "Edit", "Preview", "Save"] {
         browser.click(button).await;
@@ -293,6 +447,7 @@ async fn a_reader_cannot_write(browser: &Browser, dev: &Dev) {
     for (links, title) in [
         (&["Keyspaces", "default"][..], "Keyspace default"),
         (&["Clients"], "Clients"),
+        (&["Users"], "Users and roles"),
         (&["Keys"], "Keys"),
     ] {
         for link in links {

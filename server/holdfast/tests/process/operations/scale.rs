@@ -1,4 +1,4 @@
-//! Measures the console with 1,000,000 keys and 300 keyspaces. docs/console.md has the command and the figures.
+//! Measures the console with 1,000,000 keys and 300 keyspaces. docs/performance.md has the command and the figures.
 
 use std::time::{Duration, Instant};
 
@@ -22,9 +22,10 @@ const TURN: Duration = Duration::from_secs(6);
 /// total is divided by this number.
 const BROWSERS: usize = 8;
 /// Each page, its address in the console, and a text that it shows. The first page sends no requests.
-const PAGES: [(&str, &str, &str); 3] = [
+const PAGES: [(&str, &str, &str); 4] = [
     ("none", "#/none", "No such page"),
     ("map", "#/", "nodes up"),
+    ("charts", "#/charts", "node-3"),
     ("keyspaces", "#/keyspaces", "Hottest"),
 ];
 
@@ -55,7 +56,13 @@ const QUESTIONS: &[(&str, &[&str], &str)] = &[
         "would stop",
     ),
     ("is the last backup good", &["Backups"], "has a good backup"),
-    ("the first keys", &["Keys"], "of 1,000,000 keys"),
+    ("how did the load change", &["Charts"], "node-3"),
+    ("the first page of keys", &["Keys"], "1 folder and 0 keys"),
+    (
+        "the keys of a folder",
+        &["Keys", "/", "registry/", "pods/", "namespace-0/"],
+        "0 folders and 50 keys",
+    ),
 ];
 
 fn median(mut values: Vec<f64>) -> f64 {

@@ -1,0 +1,246 @@
+// Charts of a history. Each node has a line. Elections, incidents and nodes that were down are marked.
+
+import { report } from "./api.js";
+import { nodeLink, nodeName, rate } from "./cluster.js";
+import { badge, button, element, hint, link, update } from "./dom.js";
+import { count, micros, plural, size, time } from "./format.js";
+import { COARSE_SPAN_MS, FINE_SPAN_MS, histories } from "./history.js";
+import { MARK_COLOURS, Plot, swatch } from "./plot.js";
+
+/** @import { Message } from "./api.js" */
+/** @import { Cluster, Pace } from "./cluster.js" */
+/** @import { History, Track } from "./history.js" */
+/** @import { Mark } from "./plot.js" */
+/**
+ * @typedef {object} Measure
+ * @property {string} title
+ * @property {(value: number) => string} format
+ * @property {(point: Message | undefined, all: () => Message[], id: string) => number | null} read The value of one
+ *   node, from its point or from those of all nodes.
+ * @property {(...values: number[]) => number} combine Makes the figure in the caption from the nodes' values.
+ */
+
+/** @param {number[]} values */
+const sum = (...values) => values.reduce((sum, value) => sum + value, 0);
+/** A figure that is 0 if it is missing. @param {(point: Message) => unknown} read @returns {Measure["read"]} */
+const amount = (read) => (point) => (point ? Number(read(point) ?? 0) : null);
+/** A figure that is unknown if it is missing. @param {(point: Message) => unknown} read @returns {Measure["read"]} */
+const sample = (read) => (point) => (point && Number(read(point))) || null;
+/** The leaders know the lag of a node, also while it is down. @type {Measure["read"]} */
+const lagOfNode = (_, all, id) => (all().length ? Math.max(...all().map((it) => Number(it.lags?.[id] ?? 0))) : null);
+
+/** @type {(...fields: [string, Measure["format"], Measure["read"], Measure["combine"]?]) => Measure} */
+const measure = (title, format, read, combine = Math.max) => ({ title, format, read, combine });
+// biome-ignore format: a table
+export const MEASURES = {
+  requests: measure("Requests per second", count, amount((it) => rate(it.load)), sum),
+  failures: measure("Failed requests per second", count, amount((it) => it.load?.failures_per_second), sum),
+  lag: measure("Replication lag, in entries", count, lagOfNode),
+  leaderLag: measure("Lag behind the leader, in entries", count, amount((it) => it.lag_entries)),
+  writes: measure("Mean write latency", micros, sample((it) => it.load?.write_mean_us)),
+  reads: measure("Mean read latency", micros, sample((it) => it.load?.read_mean_us)),
+  slowest: measure("Slowest request", micros, sample((it) => it.load?.longest_us)),
+  data: measure("Data on disk", size, sample((it) => it.data_bytes)),
+  free: measure("Free disk space", size, sample((it) => it.free_bytes), Math.min),
+  sync: measure("Mean disk sync", micros, sample((it) => it.sync_us)),
+};
+export const NODE_MEASURES = Object.values(MEASURES).filter((it) => it !== MEASURES.leaderLag);
+
+/** Red and amber are left to the marks. */
+const COLOURS = ["#3584e4", "#1fa97a", "#a569e0", "#12a8c4", "#d963b0", "#8aa020", "#6b72e8", "#a8846b"];
+/** @type {Pace} */
+const HISTORY_PACE = { calmMs: 3000, busyMs: 1000, busyForMs: 10_000 };
+/** @type {Pace} */
+const INCIDENTS_PACE = { calmMs: 10_000, busyMs: 2000, busyForMs: 30_000 };
+const SPANS = { "1 min": 60_000, "5 min": FINE_SPAN_MS, "1 hour": COARSE_SPAN_MS };
+/** The span that was chosen last, on any page. */
+let spanMs = FINE_SPAN_MS;
+
+/** @param {History} history @param {number[]} times @param {Track[]} tracks @returns {Mark[]} */
+function elections(history, times, tracks) {
+  return times.flatMap((at) => {
+    const won = sum(...tracks.map((track) => track.points.get(at)?.elections ?? 0));
+    const text = plural(won, "election");
+    return won ? [{ kind: "election", fromMs: at - history.stepMs / 2, toMs: at, text }] : [];
+  });
+}
+
+/** @param {History} history @param {number[]} times @param {string} id @param {number} [downSinceMs] */
+function downtimes(history, times, id, downSinceMs = Number.POSITIVE_INFINITY) {
+  /** @type {Mark[]} */
+  const marks = [];
+  for (const at of times.filter((at) => at >= downSinceMs || history.wasDown(id, at))) {
+    const [last, fromMs] = [marks.at(-1), at - history.stepMs];
+    if (last?.toMs === fromMs) last.toMs = at;
+    else marks.push({ kind: "down", fromMs, toMs: at, text: `${nodeName(id)} down` });
+  }
+  return marks;
+}
+
+export class Charts {
+  legend = element("div", { className: "legend" });
+  #notes = element("div", { className: "notes" });
+  /** The incidents to mark, newest first. @type {Message[]} */
+  incidents = [];
+
+  /**
+   * @param {import("./page.js").Page} page
+   * @param {Measure[]} measures
+   * @param {string} [node] The id of the only node to draw.
+   */
+  constructor(page, measures, node) {
+    this.node = node;
+    this.plots = new Map(measures.map((it) => [it, new Plot(it.title, it.format, it.format === size)]));
+    const plots = [...this.plots.values()];
+    const grid = element("div", { className: "charts" }, ...plots.map((plot) => plot.element));
+    this.bar = element("div", { className: "bar" }, this.legend);
+    this.element = element("section", { ariaLabel: "Charts" }, this.bar, grid, this.#notes);
+    page.closers.push(...plots.map((plot) => () => plot.close()));
+  }
+
+  /**
+   * @param {History} history
+   * @param {number} fromMs
+   * @param {number} toMs
+   * @param {Cluster} [cluster] Given if the charts end now. It knows of a fault sooner than the history.
+   */
+  show(history, fromMs, toMs, cluster) {
+    const { stepMs } = history;
+    const [first, last] = [Math.ceil(fromMs / stepMs), Math.ceil(toMs / stepMs)];
+    const times = Array.from({ length: last - first + 1 }, (_, at) => (first + at) * stepMs);
+    const all = [...history.tracks.values()].sort((one, other) => one.member.id - other.member.id);
+    const tracks = all.filter(({ member }) => !this.node || member.id === this.node);
+    /** @param {Track} track */
+    const colour = (track) => COLOURS[all.indexOf(track) % COLOURS.length];
+    const ids = new Set([...history.tracks.keys(), ...times.flatMap((at) => history.at(at)).flatMap(suspects)]);
+    const down = [...ids].flatMap((id) => {
+      const sinceMs = cluster?.isDown(id) ? toMs - Number(cluster.peers.get(id)?.since_ms ?? 0) : undefined;
+      return downtimes(history, times, id, sinceMs);
+    });
+    const incidents = this.incidents.filter((it) => it.began_at_ms <= toMs && !(it.ended_at_ms < fromMs));
+    const marks = [...down, ...elections(history, times, tracks), ...incidents.map(incidentMark)];
+    // The newest step may still lack the points of some nodes.
+    const settled = times.findLastIndex((at) => at <= toMs - stepMs && history.at(at).length);
+    for (const [{ read, format, combine }, plot] of this.plots) {
+      const lines = tracks.map((track) => ({
+        name: track.member.name ?? nodeName(track.member.id),
+        colour: colour(track),
+        values: times.map((at) => read(track.points.get(at), () => history.at(at), track.member.id)),
+      }));
+      const latest = lines.flatMap((line) => line.values[settled] ?? []);
+      plot.show(times, lines, marks, cluster && latest.length ? format(combine(...latest)) : "");
+    }
+    const nodes = tracks.map((track) => {
+      const { id } = track.member;
+      return [
+        swatch(colour(track)),
+        nodeLink(id),
+        cluster?.isDown(id) && [" ", badge(...cluster.nodeState(id))],
+      ].flat();
+    });
+    const entries = [...nodes, ...markKeys(marks, incidents)];
+    update(this.legend, ...entries.map((entry) => element("span", {}, entry)));
+    update(this.#notes, ...tracks.map((track) => missingPoints(track, times, history, cluster)));
+  }
+}
+
+/** @param {Message} point @returns {string[]} */
+function suspects(point) {
+  return point.nodes_down ?? [];
+}
+
+/** @param {Message} incident @returns {Mark} */
+function incidentMark({ began_at_ms, ended_at_ms = Number.MAX_SAFE_INTEGER, causes = [], drill }) {
+  const text = `${drill ? "Drill" : "Incident"}: ${causes.join(", ")}`;
+  return { kind: "incident", fromMs: Number(began_at_ms), toMs: Number(ended_at_ms), text };
+}
+
+/** Explains the marks that the charts have. @param {Mark[]} marks @param {Message[]} incidents */
+function markKeys(marks, incidents) {
+  /** @param {Mark["kind"]} kind @param {import("./dom.js").Part} text */
+  const key = (kind, text) => [swatch(MARK_COLOURS[kind], kind), text];
+  const down = new Set(marks.filter((mark) => mark.kind === "down").map((mark) => mark.text));
+  return [
+    ...(down.size ? [key("down", [...down].join(", "))] : []),
+    ...(marks.some((mark) => mark.kind === "election") ? [key("election", "election")] : []),
+    ...incidents.slice(0, 3).map(({ id, drill, began_at_ms }) => {
+      const text = `${drill ? "drill" : "incident"} at ${time(began_at_ms).slice(11)}`;
+      return key("incident", link(text, "incident", { id }));
+    }),
+  ];
+}
+
+/**
+ * Says why a node's line is missing, so that it is not read as a time without load.
+ * @param {Track} track
+ * @param {number[]} times
+ * @param {History} history
+ * @param {Cluster} [cluster]
+ */
+function missingPoints({ member, points, hasAnswered }, times, history, cluster) {
+  const name = member.name ?? nodeName(member.id);
+  const own = times.filter((at) => points.has(at));
+  const reason = "A node keeps its measurements only while it runs.";
+  if (!own.length) return hint(`The line of ${name} is missing. ${reason}`);
+  if (cluster && !hasAnswered) return hint(`The line of ${name} ends at ${time(own.at(-1)).slice(11)}.`);
+  const earlier = times.filter((at) => at < own[0] && history.at(at).length);
+  return earlier.length > 5 && hint(`The line of ${name} is missing before ${time(own[0]).slice(11)}. ${reason}`);
+}
+
+/** Charts that end now, with buttons for their span. */
+export class LiveCharts extends Charts {
+  #spans = element("div", { className: "spans", role: "group", ariaLabel: "Time span" });
+
+  /**
+   * @param {Cluster} cluster
+   * @param {Measure[]} measures
+   * @param {{keyspace?: string, node?: string, onLoad?: () => void}} [options]
+   */
+  constructor(cluster, measures, { keyspace = "", node, onLoad } = {}) {
+    super(cluster.page, measures, node);
+    this.cluster = cluster;
+    this.histories = histories(keyspace);
+    this.bar.append(this.#spans);
+    this.#drawSpans();
+    cluster.views.push(() => this.#draw());
+    cluster.repeat(HISTORY_PACE, async () => {
+      const { history } = this;
+      await history.load();
+      history.trim();
+      this.#draw();
+      onLoad?.();
+    });
+    cluster.repeat(INCIDENTS_PACE, async () => {
+      // Only root may see incidents. The charts work without them.
+      const answer = await report("incidents").catch(() => null);
+      const before = JSON.stringify(this.incidents);
+      if (answer) this.incidents = answer.incidents ?? [];
+      if (JSON.stringify(this.incidents) !== before) cluster.draw();
+    });
+  }
+
+  get history() {
+    return this.histories[spanMs > FINE_SPAN_MS ? 1 : 0];
+  }
+
+  #drawSpans() {
+    const buttons = Object.entries(SPANS).map(([text, ms]) => {
+      const choose = () => {
+        spanMs = ms;
+        this.#drawSpans();
+        this.cluster.page.endPauses();
+      };
+      return Object.assign(button(text, choose), { ariaPressed: String(ms === spanMs) });
+    });
+    update(this.#spans, buttons);
+  }
+
+  #draw() {
+    const { history } = this;
+    if (!history.tracks.size || !this.cluster.page.isOpen) return;
+    // The charts of a young cluster begin with its first point.
+    const { nowMs } = history;
+    const fromMs = Math.max(nowMs - spanMs, Math.min(nowMs - 30 * history.stepMs, ...history.times()));
+    this.show(history, fromMs, nowMs, this.cluster);
+  }
+}

@@ -1,0 +1,180 @@
+// The live state of the cluster, and the words for it. All pages take their words from here.
+
+import { members, report, watchPeers } from "./api.js";
+import { badge, element, link } from "./dom.js";
+import { count } from "./format.js";
+
+/** @import { Message } from "./api.js" */
+/** @typedef {[import("./dom.js").Tone, string]} State */
+/**
+ * The pause between two reports. After a change of a node, it is shorter for a while.
+ * @typedef {{calmMs: number, busyMs: number, busyForMs: number}} Pace
+ */
+
+const RECONNECT_PAUSE_MS = 250;
+/** @type {Pace} */
+const PLACEMENT_PACE = { calmMs: 4000, busyMs: 250, busyForMs: 3000 };
+/** A replica counts as current with this lag, because under load some entries are always on their way. */
+const ENTRIES_IN_FLIGHT = 10;
+
+/** The words for faults are those of an incident's causes. @type {Record<string, State>} */
+const STATES = {
+  PEER_STATE_ALIVE: ["good", "up"],
+  PEER_STATE_SICK: ["warn", "stalled"],
+  PEER_STATE_SILENT: ["bad", "no answer"],
+  PEER_STATE_GONE: ["bad", "process gone"],
+};
+
+export class Cluster {
+  /** By member id. @type {Map<string, Message>} */
+  peers = new Map();
+  /** @type {Message} */
+  overview = {};
+  /** What to draw again when the state changes. @type {(() => void)[]} */
+  views = [];
+  #states = "";
+  #changedAt = 0;
+
+  /** Follows the states of the nodes while the page is open. @param {import("./page.js").Page} page */
+  constructor(page) {
+    this.page = page;
+    page.repeat(RECONNECT_PAUSE_MS, () => watchPeers((peers) => this.#takePeers(peers)));
+  }
+
+  /** @param {Message[]} peers */
+  #takePeers(peers) {
+    if (!this.page.isOpen) return false;
+    this.peers = new Map(peers.map((peer) => [peer.node_id, peer]));
+    const previous = this.#states;
+    this.#states = peers.map((peer) => peer.state).join();
+    if (this.#states !== previous) this.draw();
+    if (this.#states !== previous && previous) {
+      this.#changedAt = Date.now();
+      this.page.endPauses();
+    }
+    return !document.hidden;
+  }
+
+  draw() {
+    for (const view of this.views) view();
+  }
+
+  /** @param {Pace} pace @param {() => Promise<unknown>} work */
+  repeat(pace, work) {
+    this.page.repeat(() => (Date.now() < this.#changedAt + pace.busyForMs ? pace.busyMs : pace.calmMs), work);
+  }
+
+  /** Also follows the leaders and replicas, and draws a view whenever they are known. @param {() => void} view */
+  followPlacement(view) {
+    const draw = () => this.overview.nodes && this.peers.size && members.size && view();
+    this.views.push(draw);
+    this.repeat(PLACEMENT_PACE, async () => {
+      this.overview = await report("overview");
+      draw();
+    });
+    return draw;
+  }
+
+  /** @returns {Message[]} */
+  get nodes() {
+    return this.overview.nodes ?? [];
+  }
+
+  /** All keyspaces, including `system`. @returns {Message[]} */
+  get keyspaces() {
+    return this.overview.keyspaces ?? [];
+  }
+
+  /** @param {string} id @returns {State} */
+  nodeState(id) {
+    const peer = this.peers.get(id);
+    if (peer?.stalled_part === "log-sync") return ["warn", "disk stalled"];
+    const state = STATES[peer?.state] ?? ["", "not met"];
+    const isSick = this.nodes.some((node) => node.id === id && node.health === "NODE_HEALTH_SICK");
+    return state[0] === "good" && isSick ? ["warn", "degraded"] : state;
+  }
+
+  /** @param {string} id */
+  isDown(id) {
+    return STATES[this.peers.get(id)?.state]?.[0] === "bad";
+  }
+
+  /** @param {string} zone @returns {State} */
+  zoneState(zone) {
+    const tones = this.nodes.filter((node) => node.zone === zone).map((node) => this.nodeState(node.id)[0]);
+    if (tones.every((tone) => tone === "bad")) return ["bad", "lost"];
+    return tones.every((tone) => tone === "good") ? ["good", "up"] : ["warn", "degraded"];
+  }
+
+  /** The states of the nodes are newer than the leaders and the risks. @param {Message} keyspace @returns {State} */
+  health({ leader, voters = [], risks }) {
+    const down = voters.filter((/** @type {string} */ id) => this.isDown(id)).length;
+    if (down && 2 * down >= voters.length) return ["bad", "no quorum"];
+    if (!leader || this.isDown(leader)) return ["bad", "no leader"];
+    if (risks) return ["warn", "at risk"];
+    return down ? ["warn", "degraded"] : ["good", "healthy"];
+  }
+
+  /** @param {Message} keyspace */
+  home({ home }) {
+    const isLost = home && this.zoneState(home)[0] === "bad";
+    return home && element("span", { className: "whole" }, home, isLost && [" ", badge("bad", "lost")]);
+  }
+
+  /** @param {Message} keyspace */
+  leader({ leader }) {
+    if (!leader || this.isDown(leader)) return null;
+    const zone = element("span", { className: "muted" }, ` ${members.get(leader)?.zone ?? ""}`);
+    return element("span", { className: "whole" }, nodeLink(leader), zone);
+  }
+
+  /** How far a node's replica of a keyspace is. @param {Message} keyspace @param {string} id */
+  progress(keyspace, id) {
+    if (this.isDown(id)) return badge(...this.nodeState(id));
+    const lag = keyspace.leader === id ? 0 : lagOf(keyspace, id);
+    if (lag === undefined) return badge("bad", "not replicating");
+    return lag > ENTRIES_IN_FLIGHT ? badge("warn", `${count(lag)} entries behind`) : badge("good", "current");
+  }
+
+  /** The replica of a node that is furthest behind its leader. @param {string} id */
+  worstLag(id) {
+    let worst = null;
+    for (const keyspace of this.keyspaces) {
+      const entries = lagOf(keyspace, id) ?? 0;
+      if (entries > (worst?.entries ?? ENTRIES_IN_FLIGHT)) worst = { name: keyspace.name, entries };
+    }
+    return worst;
+  }
+}
+
+/** @param {Message} keyspace @param {string} id */
+function lagOf({ lags }, id) {
+  const lag = lags?.find((/** @type {Message} */ it) => it.node_id === id);
+  return lag ? Number(lag.entries ?? 0) : undefined;
+}
+
+/** The role of a node in a keyspace, if it has a replica. @param {Message} keyspace @param {string} id */
+export function replicaRole(keyspace, id) {
+  if (keyspace.leader === id) return "leader";
+  return ["voter", "reader", "learner"].find((role) => keyspace[`${role}s`]?.includes(id));
+}
+
+/** @param {Message} member */
+export function nodeRole({ role = "full" }) {
+  return role.replace("MEMBER_ROLE_", "").toLowerCase();
+}
+
+/** @param {string} id */
+export function nodeName(id) {
+  return members.get(id)?.name ?? `node ${id}`;
+}
+
+/** @param {string} id */
+export function nodeLink(id) {
+  return element("span", { className: "whole" }, link(nodeName(id), "node", { id }));
+}
+
+/** Requests per second. @param {Message} [load] */
+export function rate(load) {
+  return (load?.reads_per_second ?? 0) + (load?.writes_per_second ?? 0);
+}

@@ -1,0 +1,92 @@
+// Users, their roles, and what each role may do in a keyspace. The page changes nothing.
+
+import { call } from "../api.js";
+import { below, escaped } from "../bytes.js";
+import { element, field, fill, go, heading, hint, notice, Table } from "../dom.js";
+import { keyspaceChoice } from "./keys.js";
+
+/** @import { Message } from "../api.js" */
+
+/** Each user and each role takes a request. A browser sends six at once. */
+const REQUESTS_AT_ONCE = 6;
+const RETRY_PAUSE_MS = 5000;
+/** @type {Record<string, string>} */
+const ACCESS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
+
+/** @param {Message} permission */
+function inWords({ permType = "READ", key = "", range_end }) {
+  /** @param {string} bytes */
+  const shown = (bytes) => element("span", { className: "text" }, escaped(bytes));
+  /** @type {import("../dom.js").Part[]} */
+  let keys = ["from ", shown(key), " to before ", shown(range_end)];
+  if (range_end === below(key).range_end) keys = ["prefix ", shown(key)];
+  if (range_end === "AA==") keys = ["", "AA=="].includes(key) ? ["all keys"] : ["from ", shown(key), " on"];
+  if (!range_end) keys = ["key ", shown(key)];
+  return element("div", {}, `${ACCESS[permType]}: `, keys);
+}
+
+/** @param {import("../page.js").Page} page */
+export function users(page) {
+  const keyspace = page.parameter("keyspace", "default");
+  /** @type {Message[]} */
+  const all = [];
+  /** @type {Table<Message>} */
+  const users = new Table(
+    [
+      { title: "User", cell: (it) => it.name },
+      { title: "Roles", cell: (it) => it.roles?.join(", ") ?? "none" },
+    ],
+    "There is no user.",
+  );
+  /** @param {Message} role */
+  const holders = (role) => all.filter((user) => user.roles?.includes(role.name)).map((user) => user.name);
+  /** @type {Table<Message>} */
+  const roles = new Table(
+    [
+      { title: "Role", cell: (it) => it.name },
+      { title: "Users", cell: (it) => holders(it).join(", ") || "none" },
+      {
+        title: `Permissions in ${keyspace}`,
+        cell: (it) => (it.name === "root" ? "everything" : (it.perm?.map(inWords) ?? "none")),
+      },
+    ],
+    "There is no role.",
+  );
+  const status = element("div", {});
+  const choice = keyspaceChoice(page, keyspace, () => go("users", { keyspace: choice.value }));
+  page.show(
+    "Users and roles",
+    status,
+    heading("Users"),
+    element("div", { id: "users" }, users.element),
+    heading("Roles"),
+    element("div", { className: "row" }, field("Keyspace", choice)),
+    element("div", { id: "roles" }, roles.element),
+    hint("To change them: ", element("span", { className: "text" }, "holdfastctl user, holdfastctl role")),
+  );
+  /**
+   * @param {Table<Message>} table
+   * @param {Message[]} rows
+   * @param {string[] | undefined} names
+   * @param {(name: string) => Promise<Message>} get
+   */
+  const list = async (table, rows, names = [], get) => {
+    do {
+      const some = names.slice(rows.length, rows.length + REQUESTS_AT_ONCE);
+      rows.push(...(await Promise.all(some.map(async (name) => ({ ...(await get(name)), name })))));
+      table.show(rows);
+    } while (rows.length < names.length && page.isOpen);
+  };
+  let isComplete = false;
+  page.repeat(RETRY_PAUSE_MS, async () => {
+    if (isComplete) return;
+    const { enabled } = await call("auth/status", {});
+    const off = notice("warn", "Authentication is off. Every client may read and write all keys.");
+    fill(status, enabled ? notice("good", "Authentication is on.") : off);
+    await list(users, all, (await call("auth/user/list", {})).users, (name) => call("auth/user/get", { name }));
+    await list(roles, [], (await call("auth/role/list", {})).roles, (role) =>
+      call("auth/role/get", { role }, keyspace),
+    );
+    isComplete = true;
+  });
+}
