@@ -19,6 +19,7 @@ use holdfast_server::build::Commit;
 use holdfast_server::config::settings::{Kind, SETTINGS, Setting};
 use holdfast_server::config::{self, Config, Given};
 
+use crate::init::InitArgs;
 use crate::recover::RecoverArgs;
 use crate::verify::{AlterKeyArgs, VerifyArgs};
 
@@ -35,6 +36,8 @@ pub enum Invocation {
     },
     /// Run three zones on this machine.
     Dev(DevArgs),
+    /// Write the settings and certificates of a cluster.
+    Init(InitArgs),
     /// Recover a cluster from a lost quorum.
     Recover(RecoverArgs),
     /// Check the files of a stopped node.
@@ -55,6 +58,10 @@ pub fn command() -> Command {
         .arg_required_else_help(true)
         .subcommand(start_command())
         .subcommand(dev_command())
+        .subcommand(help::with_samples(
+            InitArgs::augment_args(Command::new("init")),
+            help::INIT_SAMPLES,
+        ))
         .subcommand(help::with_samples(
             VerifyArgs::augment_args(Command::new("verify")),
             help::VERIFY_SAMPLES,
@@ -108,6 +115,7 @@ pub fn parse(
                 })?;
             Ok(Invocation::Dev(args))
         }
+        Some(("init", init)) => Ok(Invocation::Init(InitArgs::from_arg_matches(init)?)),
         Some(("recover", recover)) => {
             Ok(Invocation::Recover(RecoverArgs::from_arg_matches(recover)?))
         }

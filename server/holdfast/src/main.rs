@@ -11,10 +11,12 @@ use holdfast_server::{Node, NodeFailure, StartError};
 
 use cli::Invocation;
 use hangup::Hangups;
+use init::{InitArgs, InitError};
 use stop::StopWatch;
 
 mod cli;
 mod hangup;
+mod init;
 mod logging;
 mod recover;
 mod stop;
@@ -56,6 +58,7 @@ fn main() -> ExitCode {
             Ok(false) => ExitCode::from(EXIT_FAILED),
             Err(error) => fail(EXIT_FAILED, format!("{error:#}")),
         },
+        Invocation::Init(args) => initialize(&args),
         Invocation::Recover(args) => finish_offline(run(Some(1), recover::run(args))),
         Invocation::Verify(args) => finish_offline(verify::run(&args)),
         Invocation::AlterKey(args) => finish_offline(run(Some(1), verify::alter_key(args))),
@@ -64,6 +67,18 @@ fn main() -> ExitCode {
             clap_complete::generate(shell, &mut cli::command(), "holdfast", &mut text);
             print(&text)
         }
+    }
+}
+
+fn initialize(args: &InitArgs) -> ExitCode {
+    let mut warnings = Vec::new();
+    match init::run(args, &mut warnings) {
+        Ok(report) => {
+            warnings.iter().for_each(warn);
+            print(report.as_bytes())
+        }
+        Err(error @ InitError::Refused(_)) => fail(EXIT_REFUSED, error),
+        Err(error) => fail(EXIT_FAILED, error),
     }
 }
 

@@ -52,6 +52,13 @@ Examples:
   holdfast dev --rtt zone-a:zone-b=60ms -- --cache-bytes 128MiB
 ";
 
+pub const INIT_SAMPLES: &str = "\
+Examples:
+  holdfast init production zone-a=10.0.0.1 zone-b=10.0.0.2 zone-c=10.0.0.3
+  holdfast init production --add sydney=db4.example.com=reader
+  holdfast init production --renew
+";
+
 pub const VERIFY_SAMPLES: &str = "\
 Examples:
   holdfast verify --data-dir node-1

@@ -10,6 +10,7 @@ mod auto_compaction;
 mod backup;
 mod catch_up;
 mod cli_dev;
+mod cli_init;
 mod cli_start;
 mod client_port;
 mod connections;

@@ -87,6 +87,15 @@ fn the_samples_of_dev_work() {
 }
 
 #[test]
+fn the_samples_of_init_work() {
+    let _shared = MACHINE.read();
+    let dir = tempfile::tempdir().unwrap();
+    for args in samples("init") {
+        succeeds(&mut holdfast_in(dir.path(), &format!("init {args}")));
+    }
+}
+
+#[test]
 fn the_samples_of_completions_work() {
     let _shared = MACHINE.read();
     for args in samples("completions") {

@@ -1,0 +1,352 @@
+//! `holdfast init`: writes the settings and the certificates of a cluster's nodes. It connects to nothing.
+//!
+//! ```text
+//!   DIR/ca/        the CA and all certificates, as `holdfastctl cert --dir` keeps them
+//!   DIR/ctl        runs holdfastctl as the user root
+//!   DIR/node-N/    what goes to one machine: holdfast.toml, certs/, systemd.conf, install
+//! ```
+//!
+//! - All input is checked before the first file is written.
+//! - No file is replaced, except certificates and their keys by `--renew`.
+//! - Only the owner can read the files. No node's folder has the key of the CA.
+//! - The files `holdfast.toml` are the only record of the nodes. So `--add` and `--renew` follow the operator's edits.
+
+mod machine;
+mod texts;
+
+use std::{
+    collections::BTreeMap,
+    fmt::Display,
+    fs,
+    io::{self, ErrorKind, Write},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::{Path, PathBuf},
+    time::SystemTime,
+};
+
+use holdfast_server::config::{self, Config, Given, Role};
+use holdfast_tls::{
+    FileError,
+    authority::{self, Authority, Holder},
+};
+
+use self::machine::Machine;
+
+const SETTINGS_FILE: &str = "holdfast.toml";
+const ROOT: &str = "root";
+
+/// Write the settings and certificates for the nodes of a cluster
+///
+/// DIR gets a folder for each node, the CA in ca/, and the script ctl, which runs holdfastctl as the user root. Copy
+/// each node's folder to its machine, and run the script `install` in it. Keep DIR: it has the key of the CA, which
+/// --add and --renew need.
+#[derive(Debug, clap::Args)]
+pub struct InitArgs {
+    /// The directory to create. Its name becomes the name of the cluster
+    dir: PathBuf,
+    /// The nodes. HOST is the IP address or DNS name at which others reach one. ROLE is full, arbiter or reader
+    #[arg(value_name = "ZONE=HOST[=ROLE]", required_unless_present = "renew")]
+    nodes: Vec<Machine>,
+    /// Domain whose subdomains select a keyspace, such as kv.example.com. The certificates cover them
+    #[arg(long, value_parser = machine::domain, conflicts_with_all = ["add", "renew"])]
+    domain: Option<String>,
+    /// Back up continuously to a directory that all nodes share, or to s3://BUCKET/PREFIX
+    #[arg(long, value_name = "LOCATION", conflicts_with_all = ["add", "renew"])]
+    backup_to: Option<String>,
+    /// Add these nodes to an existing DIR. They get the settings of its first node, and join the running cluster
+    #[arg(long)]
+    add: bool,
+    /// Replace the certificates of all nodes and of the user root in an existing DIR. New ones are valid for a year
+    #[arg(long, conflicts_with_all = ["add", "nodes"])]
+    renew: bool,
+}
+
+/// Why the command has failed.
+#[derive(Debug, thiserror::Error)]
+pub enum InitError {
+    /// The input is wrong. Nothing was written.
+    #[error("{0}")]
+    Refused(String),
+    #[error("{}: {}", .0.display(), .1)]
+    File(PathBuf, io::Error),
+    #[error(transparent)]
+    Certificate(#[from] FileError),
+}
+
+type Result<T> = std::result::Result<T, InitError>;
+
+fn refused(why: impl Display) -> InitError {
+    InitError::Refused(why.to_string())
+}
+
+fn at(path: &Path) -> impl FnOnce(io::Error) -> InitError {
+    move |error| InitError::File(path.to_owned(), error)
+}
+
+/// A node whose settings are valid.
+struct Node {
+    /// The name of its folder, and the common name of its certificate.
+    name: String,
+    /// The text of its `holdfast.toml`.
+    settings: String,
+    config: Config,
+}
+
+/// Runs the command, and returns the text for standard output.
+pub fn run(args: &InitArgs, warnings: &mut Vec<String>) -> Result<String> {
+    let dir = &args.dir;
+    let (nodes, files) = if args.renew {
+        (renew(dir)?, "new certificates")
+    } else if args.add {
+        (add(dir, &args.nodes)?, "settings and certificates")
+    } else {
+        let nodes = found(args)?;
+        warnings.extend(nodes.iter().flat_map(|node| node.config.warnings()));
+        warnings.sort();
+        warnings.dedup();
+        (nodes, "settings and certificates")
+    };
+    let mut report = String::new();
+    for Node { name, config, .. } in &nodes {
+        let (folder, host) = (dir.join(name), host(&config.node.advertise_peer_url));
+        let (folder, zone) = (folder.display(), &config.node.zone);
+        report += &format!("{folder}: {files} for {host} in {zone}\n");
+    }
+    Ok(format!(
+        "{report}Copy each of these folders to its machine, and run the script `install` in it as root.\n\
+         Keep {} secret, and away from the nodes.\n",
+        dir.join("ca").display()
+    ))
+}
+
+/// Creates the directory of a new cluster.
+fn found(args: &InitArgs) -> Result<Vec<Node>> {
+    let dir = &args.dir;
+    let name = dir.file_name().unwrap_or_default().to_string_lossy();
+    if let Some(why) = config::name_problem(&name) {
+        return Err(refused(format!(
+            "the first argument is the directory, and its name `{name}` is that of the cluster: it {why}"
+        )));
+    }
+    check_hosts(&args.nodes, args.domain.as_slice(), &[])?;
+    let machines: Vec<(u64, &Machine)> = (1..).zip(&args.nodes).collect();
+    let full = args.nodes.iter().filter(|it| it.role == Role::Full);
+    let endpoints: Vec<String> = full.map(Machine::client_url).collect();
+    if endpoints.is_empty() {
+        return Err(refused("a cluster needs a node with the role full"));
+    }
+    let cluster = texts::Cluster {
+        name: &name,
+        domains: args.domain.as_slice(),
+        other_sections: &texts::other_sections(args.backup_to.as_deref()),
+    };
+    let plan = |&(number, machine): &(u64, &Machine)| {
+        let settings = if machine.role == Role::Reader {
+            cluster.joiner(number, machine, &endpoints)
+        } else {
+            cluster.founder(number, machine, &machines)
+        };
+        Node::new(number, settings)
+    };
+    let nodes = machines.iter().map(plan).collect::<Result<Vec<_>>>()?;
+    if dir.symlink_metadata().is_ok() {
+        return Err(refused(format!(
+            "{} exists, and nothing was changed; use --add or --renew, or choose another directory",
+            dir.display()
+        )));
+    }
+    fill_new_directory(dir, || {
+        let ca = Authority::open(&dir.join("ca"))?;
+        ca.issue(ROOT, Holder::Client, expiry())?;
+        create(&dir.join("ctl"), texts::ctl(&endpoints).as_bytes(), 0o700)?;
+        nodes.iter().try_for_each(|node| node.write(dir, &ca))
+    })?;
+    Ok(nodes)
+}
+
+/// Creates the folders of nodes that join the cluster.
+fn add(dir: &Path, machines: &[Machine]) -> Result<Vec<Node>> {
+    let (ca, existing) = open(dir)?;
+    let mut number = existing.keys().copied().max().unwrap_or_default();
+    let nodes: Vec<Node> = existing.into_values().collect();
+    let full = nodes.iter().map(|node| &node.config.node);
+    let full = full.filter(|node| matches!(node.role, Role::Full | Role::Keep));
+    let endpoints: Vec<String> = full.map(|it| it.advertise_client_url.clone()).collect();
+    if endpoints.is_empty() {
+        let dir = dir.display();
+        return Err(refused(format!("{dir} has no node with the role full")));
+    }
+    let first = &nodes[0];
+    check_hosts(machines, &first.config.node.keyspace_domains, &nodes)?;
+    let cluster = texts::Cluster {
+        name: &first.config.cluster.name,
+        domains: &first.config.node.keyspace_domains,
+        other_sections: &texts::other_sections_of(&first.settings).map_err(refused)?,
+    };
+    let mut added = Vec::new();
+    for machine in machines {
+        number += 1;
+        // The folder of a node may have been deleted. A new node with that name would take the node's place.
+        while dir.join(format!("ca/node-{number}.pem")).exists() {
+            number += 1;
+        }
+        let settings = cluster.joiner(number, machine, &endpoints);
+        added.push(Node::new(number, settings)?);
+    }
+    added.iter().try_for_each(|node| node.write(dir, &ca))?;
+    Ok(added)
+}
+
+/// Issues all certificates again, for the hosts that the settings have now.
+fn renew(dir: &Path) -> Result<Vec<Node>> {
+    let (ca, nodes) = open(dir)?;
+    for node in nodes.values() {
+        node.certify(dir, &ca)?;
+    }
+    ca.issue(ROOT, Holder::Client, expiry())?;
+    Ok(nodes.into_values().collect())
+}
+
+/// Reads the CA of an existing directory, and its nodes by their numbers. There is at least one node.
+fn open(dir: &Path) -> Result<(Authority, BTreeMap<u64, Node>)> {
+    let ca = dir.join("ca");
+    // `Authority::open` would create another CA, which the running nodes do not trust.
+    if !ca.join("ca-key.pem").exists() {
+        return Err(refused(format!(
+            "{} has no ca/ca-key.pem; give the directory that `holdfast init` has made, with the key of its CA",
+            dir.display()
+        )));
+    }
+    let mut nodes = BTreeMap::new();
+    for entry in fs::read_dir(dir).map_err(at(dir))? {
+        let name = entry.map_err(at(dir))?.file_name();
+        let name = name.to_string_lossy().into_owned();
+        let Some(Ok(number)) = name.strip_prefix("node-").map(str::parse::<u32>) else {
+            continue;
+        };
+        let file = dir.join(&name).join(SETTINGS_FILE);
+        let settings = fs::read_to_string(&file).map_err(at(&file))?;
+        let given = Given {
+            file: Some(file),
+            ..Given::default()
+        };
+        let node = Node {
+            name,
+            settings,
+            config: config::load(&given).map_err(refused)?,
+        };
+        nodes.insert(u64::from(number), node);
+    }
+    if nodes.is_empty() {
+        let dir = dir.display();
+        return Err(refused(format!("{dir} has no folder of a node")));
+    }
+    Ok((Authority::open(&ca)?, nodes))
+}
+
+/// Checks that each new machine has a host of its own, and that this host selects no keyspace.
+fn check_hosts(machines: &[Machine], domains: &[String], existing: &[Node]) -> Result<()> {
+    for (index, Machine { host: new, .. }) in machines.iter().enumerate() {
+        let has_it = |node: &&Node| host(&node.config.node.advertise_peer_url) == new;
+        if let Some(Node { name, .. }) = existing.iter().find(has_it) {
+            return Err(refused(format!(
+                "{new} is the host of {name}; to set that machine up again, install the folder {name}"
+            )));
+        }
+        if machines[..index].iter().any(|other| other.host == *new) {
+            return Err(refused(format!(
+                "{new} is given twice; each node needs its own host"
+            )));
+        }
+        if let Some((label, domain)) = new.split_once('.')
+            && domains.iter().any(|it| it == domain)
+        {
+            return Err(refused(format!(
+                "a request to {new} would select the keyspace `{label}`; no node may be directly below the domain \
+                 of the keyspaces"
+            )));
+        }
+    }
+    Ok(())
+}
+
+impl Node {
+    fn new(number: u64, settings: String) -> Result<Self> {
+        let config = Config::from_toml(&settings).map_err(refused)?;
+        if let Some(why) = texts::backup_problem(&config.backup.to) {
+            return Err(refused(why));
+        }
+        Ok(Self {
+            name: format!("node-{number}"),
+            settings,
+            config: config.resolve().map_err(refused)?,
+        })
+    }
+
+    /// Creates the node's folder.
+    fn write(&self, dir: &Path, ca: &Authority) -> Result<()> {
+        let folder = dir.join(&self.name);
+        let unit = texts::systemd(&self.config.backup.to);
+        fill_new_directory(&folder, || {
+            create(&folder.join(SETTINGS_FILE), self.settings.as_bytes(), 0o600)?;
+            create(&folder.join("systemd.conf"), unit.as_bytes(), 0o600)?;
+            create(&folder.join("install"), texts::INSTALL.as_bytes(), 0o700)?;
+            fill_new_directory(&folder.join("certs"), || self.certify(dir, ca))
+        })
+    }
+
+    /// Issues the node's certificate, and copies it into the node's folder with its key and the CA's certificate.
+    fn certify(&self, dir: &Path, ca: &Authority) -> Result<()> {
+        let node = &self.config.node;
+        let urls = [&node.advertise_client_url, &node.advertise_peer_url];
+        let mut hosts = Vec::from(urls.map(|url| host(url).to_owned()));
+        hosts.dedup();
+        // Clients accept no wildcard directly below a single label, such as `*.localhost`.
+        for domain in node.keyspace_domains.iter().filter(|it| it.contains('.')) {
+            hosts.extend([domain.clone(), format!("*.{domain}")]);
+        }
+        let issued = ca.issue(&self.name, Holder::Node(&hosts), expiry())?;
+        let certs = dir.join(&self.name).join("certs");
+        for (from, name) in [
+            (issued.ca, "ca.pem"),
+            (issued.key, "node-key.pem"),
+            (issued.cert, "node.pem"),
+        ] {
+            let (from, to) = (from.unwrap_or_default(), certs.join(name));
+            let bytes = fs::read(&from).map_err(at(&from))?;
+            // A new file gets the right mode, whatever the old one had.
+            match fs::remove_file(&to) {
+                Err(error) if error.kind() != ErrorKind::NotFound => return Err(at(&to)(error)),
+                _ => create(&to, &bytes, 0o600)?,
+            }
+        }
+        Ok(())
+    }
+}
+
+fn expiry() -> SystemTime {
+    SystemTime::now() + authority::VALIDITY
+}
+
+/// Returns the host of a valid URL of a listener, without the brackets of IPv6.
+fn host(url: &str) -> &str {
+    let address = url.split_once("://").map_or(url, |(_, rest)| rest);
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_matches(['[', ']'])
+}
+
+/// Creates a directory that must not exist, and removes it again if `fill` fails.
+fn fill_new_directory(dir: &Path, fill: impl FnOnce() -> Result<()>) -> Result<()> {
+    let created = fs::DirBuilder::new().mode(0o700).create(dir);
+    created.map_err(at(dir))?;
+    // If the removal fails too, the first error says more.
+    fill().inspect_err(|_| _ = fs::remove_dir_all(dir))
+}
+
+/// Writes a file that must not exist.
+fn create(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
+    let mut options = fs::File::options();
+    let file = options.write(true).create_new(true).mode(mode).open(path);
+    let written = file.and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
+    written.map_err(at(path))
+}

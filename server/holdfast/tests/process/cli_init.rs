@@ -1,0 +1,197 @@
+//! `holdfast init`, without running nodes. `docs::getting_started` starts a cluster from its files.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
+
+use holdfast_server::config::{Config, Role};
+use holdfast_tls::{Certificate, Credentials, Files};
+use tempfile::TempDir;
+
+use crate::harness::{MACHINE, holdfast_command};
+
+const THREE: &str = "prod a=10.0.0.1 b=10.0.0.2 c=10.0.0.3";
+
+/// A working directory, in which the cluster's directory is `prod`.
+struct Desk(TempDir);
+
+impl Desk {
+    fn new() -> Self {
+        Self(TempDir::new().unwrap())
+    }
+
+    fn path(&self, file: &str) -> PathBuf {
+        self.0.path().join("prod").join(file)
+    }
+
+    /// Runs `holdfast`, checks its exit code, and returns its standard error.
+    fn holdfast(&self, args: &str, code: i32) -> String {
+        let mut command = holdfast_command();
+        command.args(args.split(' ')).current_dir(self.0.path());
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{args}: {output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    fn init(&self, args: &str) -> String {
+        self.holdfast(&format!("init {args}"), 0)
+    }
+
+    fn refuses(&self, args: &str, why: &str) {
+        let before = self.files();
+        let error = self.holdfast(&format!("init {args}"), 2);
+        assert!(error.contains(why), "{args}: {error}");
+        assert!(before == self.files(), "{args} has changed files");
+    }
+
+    /// Returns the contents of all files, and checks that only their owner has access.
+    fn files(&self) -> BTreeMap<PathBuf, String> {
+        let (mut files, mut dirs) = (BTreeMap::new(), vec![self.0.path().to_owned()]);
+        while let Some(dir) = dirs.pop() {
+            for entry in fs::read_dir(dir).unwrap() {
+                let path = entry.unwrap().path();
+                let mode = path.metadata().unwrap().permissions().mode();
+                assert_eq!(mode & 0o077, 0, "{path:?}");
+                if path.is_dir() {
+                    dirs.push(path);
+                } else {
+                    files.insert(path.clone(), fs::read_to_string(path).unwrap());
+                }
+            }
+        }
+        files
+    }
+
+    /// Returns the settings and the certificate of a node, after `holdfast start --check` has accepted them.
+    fn node(&self, name: &str) -> (Config, Certificate) {
+        let text = fs::read_to_string(self.path(name).join("holdfast.toml")).unwrap();
+        let text = text.replace("/etc/holdfast", &format!("prod/{name}"));
+        let file = self.0.path().join("check.toml");
+        fs::write(&file, &text).unwrap();
+        assert_eq!(self.holdfast("start --config check.toml --check", 0), "");
+        fs::remove_file(file).unwrap();
+        let certs = self.path(name).join("certs");
+        let credentials = Credentials::load(Files {
+            cert: Some(certs.join("node.pem")),
+            key: Some(certs.join("node-key.pem")),
+            ca: Some(self.path("ca/ca.pem")),
+        });
+        let credentials = credentials.unwrap();
+        let certificate = credentials.certificate().unwrap();
+        credentials.check_both_sides(&certificate).unwrap();
+        assert!(certificate.has_name(name));
+        (Config::from_toml(&text).unwrap(), certificate)
+    }
+}
+
+#[test]
+fn each_kind_of_host_and_role_gets_settings_that_a_node_accepts() {
+    let _shared = MACHINE.read();
+    let desk = Desk::new();
+    let nodes = "a=10.0.0.1 far=[fd00:0::2]=reader b=DB3.example.com. c=fd00::4=arbiter";
+    let flags = "--domain *.KV.example.com --backup-to /mnt/backups";
+    assert_eq!(desk.init(&format!("prod {nodes} {flags}")), "");
+    for (name, host, role, listens) in [
+        ("node-1", "10.0.0.1", Role::Keep, "10.0.0.1:2380"),
+        ("node-2", "fd00::2", Role::Reader, "[fd00::2]:2380"),
+        ("node-3", "db3.example.com", Role::Keep, "0.0.0.0:2380"),
+        ("node-4", "fd00::4", Role::Arbiter, "[fd00::4]:2380"),
+    ] {
+        let (config, certificate) = desk.node(name);
+        assert_eq!(config.node.role, role);
+        assert_eq!(config.node.peer_addr.to_string(), listens);
+        assert_eq!(config.node.keyspace_domains, ["kv.example.com"]);
+        assert_eq!(config.cluster.name, "prod");
+        assert_eq!(config.backup.to, "/mnt/backups");
+        let (members, join) = (config.cluster.members.len(), config.cluster.join.len());
+        let expected = if role == Role::Reader { (0, 2) } else { (3, 0) };
+        assert_eq!((members, join), expected);
+        assert!(certificate.is_for_host(host) && !certificate.is_for_host("10.0.0.9"));
+        assert!(certificate.is_for_host("orders.kv.example.com"));
+    }
+    let files = desk.files();
+    assert!(files[&desk.path("node-1/systemd.conf")].contains("ReadWritePaths=-/mnt/backups\n"));
+    let secret = &files[&desk.path("ca/ca-key.pem")];
+    assert_eq!(files.values().filter(|text| *text == secret).count(), 1);
+}
+
+#[test]
+fn wrong_input_is_explained_and_writes_nothing() {
+    let _shared = MACHINE.read();
+    let desk = Desk::new();
+    for (args, why) in [
+        ("prod", "ZONE=HOST"),
+        ("a=10.0.0.1 b=10.0.0.2", "first argument is the directory"),
+        ("prod 10.0.0.1", "give a zone and a host"),
+        ("prod a\"=10.0.0.1", "the zone must be"),
+        ("prod a=10.0.0.1:2379", "without a scheme or a port"),
+        ("prod a=10.0.1", "an IP address or a DNS name"),
+        ("prod a=0.0.0.0", "others reach this machine"),
+        ("prod a=10.0.0.1=voter", "full, arbiter or reader"),
+        ("prod a=10.0.0.1=reader", "a node with the role full"),
+        ("prod a=fd00::1 b=[FD00:0::1]", "fd00::1 is given twice"),
+        ("prod a=db --domain local", "at least two parts"),
+        ("prod a=db.x.org --domain x.org", "the keyspace `db`"),
+        ("prod a=db --backup-to backups", "absolute path"),
+        ("prod a=db --backup-to /mnt/100%", "systemd unit"),
+        ("prod --add a=db", "no ca/ca-key.pem"),
+        ("prod --renew", "no ca/ca-key.pem"),
+    ] {
+        desk.refuses(args, why);
+        assert!(!desk.path("").exists(), "{args}");
+    }
+    let warnings = desk.init("prod a=10.0.0.1 a=10.0.0.2 b=10.0.0.3");
+    assert_eq!(warnings.matches("losing it loses the quorum").count(), 1);
+    desk.refuses(THREE, "prod exists");
+    desk.refuses("prod --add c=10.0.0.4 c=10.0.0.2", "the host of node-2");
+    fs::remove_file(desk.path("ca/ca-key.pem")).unwrap();
+    desk.refuses("prod --renew", "no ca/ca-key.pem");
+}
+
+#[test]
+fn an_added_node_has_the_edits_of_the_first_and_a_name_that_was_never_used() {
+    let _shared = MACHINE.read();
+    let desk = Desk::new();
+    desk.init(&format!("{THREE} --domain kv.example.com"));
+    let file = desk.path("node-1/holdfast.toml");
+    let edited = fs::read_to_string(&file).unwrap() + "[limits]\ntxn_ops_max = 77\n";
+    fs::write(file, edited).unwrap();
+    fs::remove_dir_all(desk.path("node-3")).unwrap();
+    let before = desk.files();
+
+    desk.init("prod --add c=10.0.0.4");
+    let mut after = desk.files();
+    after.retain(|path, _| before.contains_key(path));
+    assert!(before == after);
+    let (config, certificate) = desk.node("node-4");
+    assert_eq!(config.node.name, "node-4");
+    assert_eq!(config.limits.txn_ops_max, 77);
+    let join = ["https://10.0.0.1:2379", "https://10.0.0.2:2379"];
+    assert_eq!(config.cluster.join, join);
+    assert!(certificate.is_for_host("orders.kv.example.com"));
+}
+
+#[test]
+fn a_renewal_replaces_only_certificates_and_follows_a_new_address() {
+    let _shared = MACHINE.read();
+    let desk = Desk::new();
+    desk.init(THREE);
+    let file = desk.path("node-2/holdfast.toml");
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(file, text.replace("10.0.0.2", "10.0.0.9")).unwrap();
+    let before = desk.files();
+
+    desk.init("prod --renew");
+    let is_renewed = |path: &Path| {
+        let name = path.file_name().unwrap().to_str().unwrap();
+        name.starts_with("node") || name.starts_with("root")
+    };
+    for (path, text) in desk.files() {
+        assert_eq!(before[&path] != text, is_renewed(&path), "{path:?}");
+    }
+    let (_, certificate) = desk.node("node-2");
+    assert!(certificate.is_for_host("10.0.0.9") && !certificate.is_for_host("10.0.0.2"));
+}
