@@ -3,8 +3,10 @@
 //! Every command must succeed, unless [`NOT_RUN`] lists it. In a `console` block its output must
 //! match too. A `toml` block must be a node configuration that gives no warning.
 
+mod getting_started;
 mod markdown;
 mod programs;
+mod reference;
 mod rust_sample;
 mod terminal;
 
@@ -95,7 +97,13 @@ fn run_command(mut line: String, terminal: &mut Terminal) -> String {
             terminal.ensure_cluster();
         }
         // These commands are retried, because they report a state that a cluster needs a moment to reach.
-        let polls = ["--check", "upgrade check", "placement explain", "cmp "];
+        let polls = [
+            "--check",
+            "upgrade check",
+            "placement explain",
+            "cmp ",
+            "move-leader",
+        ];
         if polls.iter().any(|word| line.contains(word)) {
             return terminal.repeat_until_success(&line);
         }
@@ -130,7 +138,8 @@ fn check_config(text: &str, terminal: &Terminal) {
 #[test]
 fn the_samples_of_every_page_work() {
     let _alone = MACHINE.write();
-    for page in pages().iter().filter(|page| *page != MIGRATION) {
+    let has_own_test = |page: &str| [MIGRATION, getting_started::PAGE].contains(&page);
+    for page in pages().iter().filter(|page| !has_own_test(page)) {
         run_page(page, &mut Terminal::new());
     }
 }

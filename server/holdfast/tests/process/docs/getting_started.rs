@@ -1,0 +1,249 @@
+//! Runs the commands of the page for a first cluster, on machines that are network namespaces.
+//!
+//! ```text
+//!   10.0.0.100, the operator's machine, has the bridge ──┬── 10.0.0.1 … 10.0.0.4
+//! ```
+//!
+//! Each machine has its own `/etc`. Small scripts stand in for `ssh`, `scp` and `systemctl`, and the test starts the
+//! command of the systemd unit. Only the directories of the data and of the backups differ from the page.
+
+use std::{
+    collections::BTreeMap,
+    env, fs,
+    os::unix::fs::PermissionsExt,
+    path::PathBuf,
+    process::{Command, Stdio},
+    time::Instant,
+};
+
+use holdfast_testing::{
+    program,
+    wait::{PATIENCE, until_blocking},
+};
+
+use super::markdown::{Sample, samples};
+use crate::harness::{MACHINE, Process, Workdir, repository};
+
+pub const PAGE: &str = "docs/getting-started.md";
+const OPERATOR: &str = "10.0.0.100";
+const NODES: [&str; 4] = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"];
+
+/// The programs that come first in `PATH`. `on HOST COMMAND` runs a command on a machine.
+const SCRIPTS: [(&str, &str); 4] = [
+    (
+        "on",
+        r#"exec ip netns exec "$SITE_NAME-$1" unshare --mount sh -ec \
+           'mount --bind "$SITE/$1/etc" /etc; cd "$SITE/$1"; exec sh -ec "$2"' on "$1" "$2""#,
+    ),
+    ("ssh", r#"exec on "${1#root@}" "$2""#),
+    (
+        "scp",
+        r#"host=${3#root@}; exec cp "$1" "$2" "$SITE/${host%:}""#,
+    ),
+    (
+        "systemctl",
+        r#"[ "$*" != "enable --now holdfast" ] || : >/etc/enabled"#,
+    ),
+];
+
+fn commands() -> Vec<String> {
+    let line = |sample| match sample {
+        Sample::Command { line, .. } => line,
+        other => panic!("no check for {other:?}"),
+    };
+    samples(PAGE).into_iter().map(line).collect()
+}
+
+/// The machines. Dropping this ends their nodes and removes their namespaces.
+struct Site {
+    /// The prefix of the namespaces. No other run has it.
+    name: String,
+    nodes: BTreeMap<&'static str, Process>,
+    dir: Workdir,
+}
+
+impl Site {
+    fn new() -> Self {
+        let site = Self {
+            name: format!("first-cluster-{:016x}", rand::random::<u64>()),
+            nodes: BTreeMap::new(),
+            dir: Workdir::new(),
+        };
+        fs::create_dir(site.path("bin")).unwrap();
+        for (name, text) in SCRIPTS {
+            // A child process writes the script. A file that this process has open for writing could not be executed
+            // while another test forks.
+            let mut write = Command::new("sh");
+            write.args(["-c", r#"printf '#!/bin/sh\n%s\n' "$1" >"$2""#, "sh", text]);
+            let path = site.path("bin").join(name);
+            assert!(write.arg(&path).status().unwrap().success());
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        let hub = site.add_machine(OPERATOR);
+        ip(&format!("-n {hub} link add br0 up type bridge"));
+        ip(&format!("-n {hub} address add {OPERATOR}/24 dev br0"));
+        for (at, host) in NODES.iter().enumerate() {
+            let own = site.add_machine(host);
+            let pair = format!("port{at} type veth peer name eth0 netns {own}");
+            ip(&format!("-n {hub} link add {pair}"));
+            ip(&format!("-n {hub} link set port{at} master br0 up"));
+            ip(&format!("-n {own} address add {host}/24 dev eth0"));
+            ip(&format!("-n {own} link set eth0 up"));
+        }
+        site
+    }
+
+    /// Creates a machine without a link, and returns the name of its namespace.
+    fn add_machine(&self, host: &str) -> String {
+        let (namespace, etc) = (format!("{}-{host}", self.name), self.path(host).join("etc"));
+        ip(&format!("netns add {namespace}"));
+        ip(&format!("-n {namespace} link set lo up"));
+        fs::create_dir_all(&etc).unwrap();
+        for (name, text) in [
+            // With the id 0, the user needs no access to the build directory.
+            ("passwd", "holdfast:x:0:0::/:/bin/sh\n"),
+            ("hosts", "10.0.0.1 orders.kv.example.com\n"),
+            ("nsswitch.conf", "passwd: files\nhosts: files\n"),
+        ] {
+            fs::write(etc.join(name), text).unwrap();
+        }
+        namespace
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn command(&self, host: &str, line: &str) -> Command {
+        let [mut programs, _] = ["holdfast", "holdfastctl"].map(program);
+        programs.pop();
+        let inherited = env::var_os("PATH").unwrap();
+        let folders = [self.path("bin"), programs].into_iter();
+        let path = env::join_paths(folders.chain(env::split_paths(&inherited)));
+        let mut command = Command::new(self.path("bin/on"));
+        command
+            .args([host, line])
+            .stdin(Stdio::null())
+            .env_clear()
+            .env("PATH", path.unwrap())
+            .env("SITE", self.dir.path())
+            .env("SITE_NAME", &self.name);
+        command
+    }
+
+    /// Runs a command on the operator's machine. Returns its output, or its errors if it fails.
+    fn try_run(&self, line: &str) -> Result<String, String> {
+        let line = line.replace("/mnt/backups", self.path("backups").to_str().unwrap());
+        let output = self.command(OPERATOR, &line).output().unwrap();
+        let [stdout, stderr] = [output.stdout, output.stderr].map(String::from_utf8);
+        let (stdout, stderr) = (stdout.unwrap(), stderr.unwrap());
+        // The status of a loop is only that of its last round.
+        if output.status.success() && !stderr.contains("error: ") {
+            Ok(stdout)
+        } else {
+            Err(stdout + &stderr)
+        }
+    }
+
+    /// Repeats a request until it succeeds, because the nodes may be starting or slow.
+    fn request(&self, line: &str) -> String {
+        let mut is_repeated = false;
+        until_blocking(line, 2 * PATIENCE, || match self.try_run(line) {
+            // An attempt that timed out may have taken effect.
+            Err(error) if is_repeated && error.contains("exists") => Ok(String::new()),
+            outcome => outcome.inspect_err(|_| is_repeated = true),
+        })
+    }
+
+    /// Starts the nodes whose service has been enabled, and waits until they answer.
+    fn start_services(&mut self) {
+        let unit = fs::read_to_string(repository().join("deploy/holdfast.service")).unwrap();
+        let (_, rest) = unit.split_once("\nExecStart=/usr/bin/").unwrap();
+        let line = format!("exec {} 2>log", rest.lines().next().unwrap());
+        let running = self.nodes.len();
+        for host in NODES {
+            if self.path(host).join("etc/enabled").exists() && !self.nodes.contains_key(host) {
+                let mut command = self.command(host, &line);
+                command.env("HOLDFAST_NODE_DATA_DIR", self.path(host).join("data"));
+                self.nodes.insert(host, Process(command.spawn().unwrap()));
+            }
+        }
+        // A node that is still starting could read half of a renewed pair of files.
+        for host in self.nodes.keys().skip(running) {
+            self.request(&format!("production/ctl --endpoints {host}:2379 members"));
+        }
+    }
+}
+
+impl Drop for Site {
+    fn drop(&mut self) {
+        self.nodes.clear();
+        for host in NODES.into_iter().chain([OPERATOR]) {
+            // This fails only for a namespace that was not created.
+            let namespace = format!("{}-{host}", self.name);
+            let _ = Command::new("ip")
+                .args(["netns", "del", &namespace])
+                .output();
+        }
+    }
+}
+
+fn ip(args: &str) {
+    let output = Command::new("ip").args(args.split(' ')).output().unwrap();
+    assert!(output.status.success(), "ip {args}: {output:?}");
+}
+
+#[test]
+fn the_backup_is_verified_within_ten_commands() {
+    let commands = commands();
+    assert!(commands[..10].iter().any(|it| it.contains("backup verify")));
+}
+
+mod needs_netns {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs root, ip and unshare"]
+    fn the_page_leads_to_a_secure_cluster_that_can_grow_and_be_renewed() {
+        let _shared = MACHINE.read();
+        let (begun, mut site) = (Instant::now(), Site::new());
+        for line in commands() {
+            let printed = if line.starts_with("production/ctl") || line.contains("--endpoints") {
+                site.request(&line)
+            } else {
+                let outcome = site.try_run(&line);
+                outcome.unwrap_or_else(|error| panic!("`{line}`: {error}"))
+            };
+            println!("{:.1?} $ {line}\n{printed}", begun.elapsed());
+            site.start_services();
+        }
+
+        // The added node serves the application's key, and the backup has it.
+        let get = "production/ctl --endpoints 10.0.0.4:2379 --keyspace orders get greeting";
+        assert_eq!(site.request(get), "greeting\nhello\n");
+        let report = site.request("production/ctl --keyspace orders backup verify");
+        assert!(report.contains("good"), "{report}");
+
+        // The application's renewed certificate works, but only in its own keyspace.
+        let shop = "production/ctl --cert production/ca/shop.pem --key production/ca/shop-key.pem";
+        let greeting = site.request(&format!("{shop} get greeting"));
+        assert_eq!(greeting, "greeting\nhello\n");
+        until_blocking("another keyspace is refused", PATIENCE, || {
+            match site.try_run(&format!("{shop} --keyspace default get greeting")) {
+                Err(error) if error.contains("permission denied") => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        });
+
+        // No machine takes the folder of another one, and each has its renewed certificate.
+        let mistake = "scp -r production/node-1 root@10.0.0.2: && ssh root@10.0.0.2 node-1/install";
+        let error = site.try_run(mistake).unwrap_err();
+        assert!(error.contains("holdfast.toml differs"), "{error}");
+        for (number, host) in (1..).zip(NODES) {
+            let issued = format!("{OPERATOR}/production/ca/node-{number}.pem");
+            let installed = format!("{host}/etc/holdfast/certs/node.pem");
+            let [issued, installed] = [issued, installed].map(|it| fs::read(site.path(&it)));
+            assert!(issued.unwrap() == installed.unwrap(), "{host}");
+        }
+    }
+}
