@@ -58,13 +58,7 @@ class ClusterMap {
 
   draw() {
     const zones = [...new Set(this.cluster.nodes.map((node) => node.zone))].sort();
-    const drawing = element(
-      "figure",
-      { className: zones.length > 4 ? "card links large" : "card links" },
-      element("figcaption", {}, "Round trips"),
-      links(this.cluster, zones),
-    );
-    const cards = [zones.length > 1 && drawing, ...zones.map((zone) => this.#zone(zone))];
+    const cards = [zones.length > 1 && links(this.cluster, zones), ...zones.map((zone) => this.#zone(zone))];
     const leaders = this.cluster.keyspaces.map((keyspace) => keyspace.leader).join();
     const isAnimated = leaders !== this.#leaders && !matchMedia("(prefers-reduced-motion)").matches;
     this.#leaders = leaders;
