@@ -116,10 +116,10 @@ fn trouble(report: &Report) -> Option<String> {
     let (node, since) = (report.node, report.since?);
     match (report.state, report.heard) {
         (State::Suspected(Evidence::Gone), _) => Some(format!(
-            "node {node} is gone: it announced its shutdown, or its connections closed and its port refuses new ones"
+            "node {node}: process gone; it announced its shutdown, or its connections closed and its port refuses new ones"
         )),
         (State::Suspected(Evidence::Silent), Some(heard)) => Some(format!(
-            "node {node} has been silent for {} ms; its timeout is {} ms",
+            "node {node}: no answer for {} ms; its timeout is {} ms",
             heard.as_millis(),
             report.patience.unwrap_or_default().as_millis()
         )),

@@ -31,8 +31,9 @@ struct Recording {
     began: Instant,
     /// The end of the finest step that `period` belongs to, in milliseconds since 1970.
     ends_at_ms: u64,
-    /// The term of each group that this node led at the end of the previous period.
-    led: HashMap<GroupId, u64>,
+    /// The groups that this node led at the end of the previous period, each with the term and with the commit index
+    /// at which that term was first sampled.
+    led: HashMap<GroupId, (u64, u64)>,
     /// The number and the total seconds of all syncs of the log before this period.
     syncs: (u64, f64),
 }
@@ -111,14 +112,17 @@ impl Monitor {
             }
             let status = group.status();
             let term = status.leadership.term;
-            recording.led.insert(group.id(), term);
-            keyspace.elections = u32::from(led_before.get(&group.id()) != Some(&term));
+            let same_term = led_before.get(&group.id()).filter(|(it, _)| *it == term);
+            let first_index = same_term.map_or(status.committed_index, |(_, index)| *index);
+            recording.led.insert(group.id(), (term, first_index));
+            keyspace.elections = u32::from(same_term.is_none());
             for (follower, matched) in status.matched {
-                // A new leader does not know yet how far a follower is.
-                let Some(matched) = matched.filter(|it| *it < status.committed_index) else {
+                // A follower that has never answered this leader lacks at least the entries since the election.
+                let matched = matched.unwrap_or(first_index);
+                let entries = status.committed_index.saturating_sub(matched);
+                if entries == 0 {
                     continue;
-                };
-                let entries = status.committed_index - matched;
+                }
                 keyspace.lag_entries = keyspace.lag_entries.max(entries);
                 let of_follower = period.lags.entry(follower).or_default();
                 *of_follower = entries.max(*of_follower);

@@ -49,10 +49,16 @@ impl<S: Subscriber> Layer<S> for Limited {
         let mut line = Line::default();
         metadata.callsite().hash(&mut line.key);
         event.record(&mut line);
+        if metadata.target().starts_with("openraft") && line.text.ends_with(CALLER_LEFT) {
+            return false;
+        }
         self.repeats
             .seen(line.key.finish(), level, &line.text, Instant::now())
     }
 }
+
+/// The end of the error that openraft logs when a caller has stopped waiting for an answer. That is normal after a timeout.
+const CALLER_LEFT: &str = "to-Raft tx send error";
 
 /// The target of the events that the parent module logs.
 const OWN_TARGET: &str = "holdfast::logging";
@@ -169,6 +175,15 @@ mod tests {
             }
         });
         assert_eq!(lines.len(), 9);
+    }
+
+    #[test]
+    fn a_cancelled_call_to_openraft_is_no_error() {
+        let lines = passed_through(Limited::default(), || {
+            tracing::error!(target: "openraft::raft", "with_raft_state: to-Raft tx send error");
+            tracing::error!(target: "openraft::raft", "raft stopped");
+        });
+        assert_eq!(lines, ["raft stopped"]);
     }
 
     #[test]

@@ -56,7 +56,7 @@ async fn heals_after(mut cluster: Cluster, cases: &[Case]) {
     let node = cluster.node(1);
     node.until_event("member", "as member 4, in place of member 2")
         .await;
-    node.until_event("suspicion", "node 3 is gone").await;
+    node.until_event("suspicion", "node 3: process gone").await;
 }
 
 fn wipe(dir: &Path) {

@@ -44,7 +44,7 @@ async fn sees_html_as_text(browser: &Browser, selector: &str) {
 fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone() {
     run(async |_| {
         let dev = Dev::start("--restart-delay 100ms -- --backup-to {dir}/backups").await;
-        let objectives = "--rto 10m --availability 99.9 --latency p90=9s --owner shop@example.com";
+        let objectives = "--rto 1m --availability 99.9 --latency p90=9s --owner shop@example.com";
         dev.ctl(&format!(
             "keyspace create orders carts --home zone-a {objectives}"
         ))
@@ -85,7 +85,7 @@ fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone
         dev.kill(1);
         browser.sees("[aria-label=zone-a] h2", "lost").await;
         let first_notice = browser.evaluate("window.firstNotice").await.to_string();
-        assert!(!first_notice.contains("3 of 3 nodes up"), "{first_notice}");
+        assert!(first_notice.contains("2 of 3 nodes up"), "{first_notice}");
         assert!(!first_notice.contains("is current"), "{first_notice}");
         browser
             .sees(".zone.good .leader[title=orders]", "orders")
@@ -103,7 +103,7 @@ fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone
         browser.click("Open incident").await;
         browser.sees("main", "zone-a: process gone").await;
         browser.sees("main table", "shop@example.com").await;
-        browser.sees("main table", "10 min: met").await;
+        browser.sees("main table", "60 s: met").await;
         browser
             .fill("What you found or did", &format!("{HTML}{ENTER}"))
             .await;
