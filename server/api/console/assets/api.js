@@ -12,20 +12,32 @@ const PEERS_WAIT_MS = 500;
 /** A node sends the peers every 400 ms. */
 const PEERS_SILENCE_MS = 700;
 const WAIT_MS = 10_000;
+/** The permission that a route needs in its keyspace. The other routes that can be denied need `root`. */
+const PERMISSIONS = new Map([
+  ["kv/range", "read each requested key"],
+  ["kv/txn", "read and write this key"],
+  ["holdfast/keys", "read all keys below this prefix"],
+  ["holdfast/sizes", "read all keys"],
+  ["lease/leases", "read all keys that have a lease"],
+  ["lease/timetolive", "read all keys that have a lease"],
+]);
 
 /** @type {string[]} */
 let nodes = [OWN];
 /** The members by id, as of the latest report that listed them. @type {Map<string, Message>} */
 export const members = new Map();
 let reporter = OWN;
+/** Whether `reporter` has answered since it took over. */
+let hasReported = false;
 /** Ends the requests to `reporter` when another node takes over. */
 let takeover = new AbortController();
 
 /** A refusal by the node, with its gRPC code. */
 export class Refusal extends Error {
-  /** @param {Message} body */
-  constructor(body) {
-    super(String(body.message).replace(/^(etcdserver|holdfast): /, ""));
+  /** @param {Message} body @param {string} right What the request needs, in case it was denied. */
+  constructor(body, right) {
+    const text = String(body.message).replace(/^(etcdserver|holdfast): /, "");
+    super(text === "permission denied" ? `${text}. This needs ${right}` : text);
     this.code = Number(body.code);
     this.needsSignIn = this.code === 16 || /user name is empty|revision of auth store is old/.test(body.message);
   }
@@ -34,6 +46,14 @@ export class Refusal extends Error {
 /** @returns {{name: string, token: string} | null} */
 export function user() {
   return JSON.parse(sessionStorage.getItem("user") ?? "null");
+}
+
+/**
+ * The keyspace of an address that names none. A password or a certificate may select one. The gateway does not tell its
+ * name, so the result is then empty, and requests name no keyspace.
+ */
+export function defaultKeyspace() {
+  return user() || location.protocol === "https:" ? "" : "default";
 }
 
 /** @param {string} name @param {string} password */
@@ -45,6 +65,13 @@ export async function signIn(name, password) {
 
 export function signOut() {
   sessionStorage.removeItem("user");
+}
+
+/** @param {string} url @param {string} [keyspace] */
+function neededRight(url, keyspace) {
+  const permission = PERMISSIONS.get(url.split("/v3/").at(-1) ?? "");
+  const place = keyspace ? `the keyspace ${keyspace}` : "your default keyspace";
+  return permission ? `permission to ${permission} in ${place}` : "the role root";
 }
 
 /**
@@ -59,7 +86,7 @@ async function send(url, request, signal, keyspace) {
   if (token) headers.set("Authorization", token);
   if (keyspace) headers.set("Holdfast-Keyspace", keyspace);
   const response = await fetch(url, { method: "POST", headers, body: JSON.stringify(request), signal });
-  if (!response.ok) throw new Refusal(await response.json());
+  if (!response.ok) throw new Refusal(await response.json(), neededRight(url, keyspace));
   return response;
 }
 
@@ -91,6 +118,7 @@ export async function report(name, request = {}) {
     const signal = AbortSignal.any([AbortSignal.timeout(wait), takeover.signal]);
     try {
       const answer = await (await send(`${node}/v3/holdfast/report/${name}`, request, signal)).json();
+      if (node === reporter) hasReported = true;
       if (name === "activity" || name === "history") learnNodes(answer.nodes);
       return answer;
     } catch (error) {
@@ -152,10 +180,11 @@ function passOver(failed) {
   if (failed !== reporter || nodes.length < 2) return;
   takeover.abort();
   takeover = new AbortController();
+  hasReported = false;
   reporter = nodes[(nodes.indexOf(failed) + 1) % nodes.length];
 }
 
-/** Returns to this page's node if it answers again. The result is the node that stands in for it, if one still does. */
+/** Returns to this page's node if it answers again. The result is the node that answers in its place, if any. */
 export async function standIn() {
   if (reporter === OWN) return null;
   const signal = AbortSignal.timeout(PEERS_WAIT_MS);
@@ -164,5 +193,5 @@ export async function standIn() {
     () => false,
   );
   if (isReady) reporter = OWN;
-  return isReady ? null : reporter;
+  return reporter !== OWN && hasReported ? reporter : null;
 }

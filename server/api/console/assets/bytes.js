@@ -5,6 +5,8 @@
 const STRICT = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 /** Control characters, and those that are invisible or reorder text. */
 const HIDDEN = /[\p{Cc}\p{Cf}]/u;
+/** The characters that a label keeps at each end of a long key. */
+const LABEL_END = 60;
 
 /** @param {string} [base64] */
 export function decode(base64 = "") {
@@ -45,6 +47,13 @@ export function escaped(base64) {
     );
   }
   return text.replaceAll(/[\\\p{Cc}\p{Cf}]/gu, (it) => (it === "\\" ? "\\\\" : hex(new TextEncoder().encode(it))));
+}
+
+/** A key for a link or a title: short, and with visible spaces at its ends. @param {string} text Escaped. */
+export function label(text) {
+  const all = [...text];
+  const short = all.length > 2 * LABEL_END ? [...all.slice(0, LABEL_END), "…", ...all.slice(-LABEL_END)] : all;
+  return short.join("").replaceAll(/^\s+|\s+$/g, (it) => hex(new TextEncoder().encode(it)));
 }
 
 /** @param {string} text */

@@ -1,7 +1,7 @@
-// Charts of a history. Each node has a line. Elections, incidents and nodes that were down are marked.
+// Charts of a history. Each node has a line. Elections, incidents, outages and nodes that were down are marked.
 
 import { report } from "./api.js";
-import { nodeLink, nodeName, rate } from "./cluster.js";
+import { memberLink, memberName, rate } from "./cluster.js";
 import { badge, button, element, hint, link, update } from "./dom.js";
 import { count, micros, plural, size, time } from "./format.js";
 import { COARSE_SPAN_MS, FINE_SPAN_MS, histories } from "./history.js";
@@ -10,7 +10,7 @@ import { MARK_COLOURS, Plot, swatch } from "./plot.js";
 /** @import { Message } from "./api.js" */
 /** @import { Cluster, Pace } from "./cluster.js" */
 /** @import { History, Track } from "./history.js" */
-/** @import { Mark } from "./plot.js" */
+/** @import { Line, Mark } from "./plot.js" */
 /**
  * @typedef {object} Measure
  * @property {string} title
@@ -36,7 +36,7 @@ export const MEASURES = {
   requests: measure("Requests per second", count, amount((it) => rate(it.load)), sum),
   failures: measure("Failed requests per second", count, amount((it) => it.load?.failures_per_second), sum),
   lag: measure("Replication lag, in entries", count, lagOfNode),
-  leaderLag: measure("Lag behind the leader, in entries", count, amount((it) => it.lag_entries)),
+  slowestLag: measure("Lag of the slowest replica, in entries", count, amount((it) => it.lag_entries)),
   writes: measure("Mean write latency", micros, sample((it) => it.load?.write_mean_us)),
   reads: measure("Mean read latency", micros, sample((it) => it.load?.read_mean_us)),
   slowest: measure("Slowest request", micros, sample((it) => it.load?.longest_us)),
@@ -44,10 +44,14 @@ export const MEASURES = {
   free: measure("Free disk space", size, sample((it) => it.free_bytes), Math.min),
   sync: measure("Mean disk sync", micros, sample((it) => it.sync_us)),
 };
-export const NODE_MEASURES = Object.values(MEASURES).filter((it) => it !== MEASURES.leaderLag);
+export const NODE_MEASURES = Object.values(MEASURES).filter((it) => it !== MEASURES.slowestLag);
 
 /** Red and amber are left to the marks. */
 const COLOURS = ["#3584e4", "#1fa97a", "#a569e0", "#12a8c4", "#d963b0", "#8aa020", "#6b72e8", "#a8846b"];
+/** For a line that belongs to no node. */
+const NEUTRAL = "#8892a0";
+/** Each incident with an outage takes a request, so live charts shade only the latest ones. */
+const SHADED_INCIDENTS_MAX = 10;
 /** @type {Pace} */
 const HISTORY_PACE = { calmMs: 3000, busyMs: 1000, busyForMs: 10_000 };
 /** @type {Pace} */
@@ -65,16 +69,45 @@ function elections(history, times, tracks) {
   });
 }
 
-/** @param {History} history @param {number[]} times @param {string} id @param {number} [downSinceMs] */
-function downtimes(history, times, id, downSinceMs = Number.POSITIVE_INFINITY) {
+/** @param {History} history @param {number[]} times @param {Message} member @param {number} [downSinceMs] */
+function downtimes(history, times, member, downSinceMs = Number.POSITIVE_INFINITY) {
+  const text = `${memberName(member)} ${Number.isFinite(downSinceMs) ? "is" : "was"} down`;
   /** @type {Mark[]} */
   const marks = [];
-  for (const at of times.filter((at) => at >= downSinceMs || history.wasDown(id, at))) {
+  for (const at of times.filter((at) => at >= downSinceMs || history.wasDown(member.id, at))) {
     const [last, fromMs] = [marks.at(-1), at - history.stepMs];
     if (last?.toMs === fromMs) last.toMs = at;
-    else marks.push({ kind: "down", fromMs, toMs: at, text: `${nodeName(id)} down` });
+    else marks.push({ kind: "down", fromMs, toMs: at, text });
   }
   return marks;
+}
+
+/**
+ * The times without writes of an incident. They are known also for a time at which no node ran.
+ * @param {Message} incident With its timeline.
+ * @param {number} nowMs When it was fetched.
+ * @returns {Mark[]}
+ */
+export function outages({ timeline = [], keyspaces = [] }, nowMs) {
+  /** @type {(names: string, ms: number, toMs: number) => Mark} */
+  const mark = (names, ms, toMs) => ({ kind: "outage", fromMs: toMs - ms, toMs, text: `no writes to ${names}` });
+  const ended = timeline.flatMap((/** @type {Message} */ { kind, subject, text, at_ms }) => {
+    // Only the text has the duration.
+    const ms = kind === "resumed" && /(\d+) ms/.exec(text)?.[1];
+    return ms ? [mark(subject, Number(ms), Number(at_ms))] : [];
+  });
+  // The worst keyspace comes first.
+  const stopped = keyspaces.find((/** @type {Message} */ it) => it.is_stopped);
+  return stopped ? [...ended, mark(stopped.keyspace, Number(stopped.rto_ms ?? 0), nowMs)] : ended;
+}
+
+/** Joins the lines of all nodes into one, which has their highest value. @param {string} name @param {Line[]} lines */
+function highest(name, lines) {
+  const values = (lines[0]?.values ?? []).map((_, at) => {
+    const known = lines.flatMap((line) => line.values[at] ?? []);
+    return known.length ? Math.max(...known) : null;
+  });
+  return { name, colour: NEUTRAL, values };
 }
 
 export class Charts {
@@ -82,6 +115,8 @@ export class Charts {
   #notes = element("div", { className: "notes" });
   /** The incidents to mark, newest first. @type {Message[]} */
   incidents = [];
+  /** @type {Mark[]} */
+  outages = [];
 
   /**
    * @param {import("./page.js").Page} page
@@ -113,28 +148,32 @@ export class Charts {
     /** @param {Track} track */
     const colour = (track) => COLOURS[all.indexOf(track) % COLOURS.length];
     const ids = new Set([...history.tracks.keys(), ...times.flatMap((at) => history.at(at)).flatMap(suspects)]);
-    const down = [...ids].flatMap((id) => {
+    const down = (this.node ? [this.node] : [...ids]).flatMap((id) => {
       const sinceMs = cluster?.isDown(id) ? toMs - Number(cluster.peers.get(id)?.since_ms ?? 0) : undefined;
-      return downtimes(history, times, id, sinceMs);
+      return downtimes(history, times, history.tracks.get(id)?.member ?? { id }, sinceMs);
     });
     const incidents = this.incidents.filter((it) => it.began_at_ms <= toMs && !(it.ended_at_ms < fromMs));
-    const marks = [...down, ...elections(history, times, tracks), ...incidents.map(incidentMark)];
+    const stops = this.outages.filter((it) => it.fromMs <= toMs && it.toMs >= fromMs);
+    const marks = [...stops, ...down, ...elections(history, times, tracks), ...incidents.map(incidentMark)];
     // The newest step may still lack the points of some nodes.
     const settled = times.findLastIndex((at) => at <= toMs - stepMs && history.at(at).length);
-    for (const [{ read, format, combine }, plot] of this.plots) {
+    for (const [measure, plot] of this.plots) {
+      const { read, format, combine } = measure;
       const lines = tracks.map((track) => ({
-        name: track.member.name ?? nodeName(track.member.id),
+        name: memberName(track.member),
         colour: colour(track),
         values: times.map((at) => read(track.points.get(at), () => history.at(at), track.member.id)),
       }));
       const latest = lines.flatMap((line) => line.values[settled] ?? []);
-      plot.show(times, lines, marks, cluster && latest.length ? format(combine(...latest)) : "");
+      // The leader reports this lag, but it is that of another node.
+      const drawn = measure === MEASURES.slowestLag ? [highest("slowest replica", lines)] : lines;
+      plot.show(times, drawn, marks, cluster && latest.length ? format(combine(...latest)) : "");
     }
     const nodes = tracks.map((track) => {
       const { id } = track.member;
       return [
         swatch(colour(track)),
-        nodeLink(id),
+        memberLink(track.member),
         cluster?.isDown(id) && [" ", badge(...cluster.nodeState(id))],
       ].flat();
     });
@@ -162,6 +201,7 @@ function markKeys(marks, incidents) {
   const down = new Set(marks.filter((mark) => mark.kind === "down").map((mark) => mark.text));
   return [
     ...(down.size ? [key("down", [...down].join(", "))] : []),
+    ...(marks.some((mark) => mark.kind === "outage") ? [key("outage", "time without writes")] : []),
     ...(marks.some((mark) => mark.kind === "election") ? [key("election", "election")] : []),
     ...incidents.slice(0, 3).map(({ id, drill, began_at_ms }) => {
       const text = `${drill ? "drill" : "incident"} at ${time(began_at_ms).slice(11)}`;
@@ -178,7 +218,7 @@ function markKeys(marks, incidents) {
  * @param {Cluster} [cluster]
  */
 function missingPoints({ member, points, hasAnswered }, times, history, cluster) {
-  const name = member.name ?? nodeName(member.id);
+  const name = memberName(member);
   const own = times.filter((at) => points.has(at));
   const reason = "A node keeps its measurements only while it runs.";
   if (!own.length) return hint(`The line of ${name} is missing. ${reason}`);
@@ -190,6 +230,8 @@ function missingPoints({ member, points, hasAnswered }, times, history, cluster)
 /** Charts that end now, with buttons for their span. */
 export class LiveCharts extends Charts {
   #spans = element("div", { className: "spans", role: "group", ariaLabel: "Time span" });
+  /** The outages of each incident, by a summary that changes when they do. @type {Map<string, Mark[]>} */
+  #outagesByIncident = new Map();
 
   /**
    * @param {Cluster} cluster
@@ -216,7 +258,31 @@ export class LiveCharts extends Charts {
       const before = JSON.stringify(this.incidents);
       if (answer) this.incidents = answer.incidents ?? [];
       if (JSON.stringify(this.incidents) !== before) cluster.draw();
+      if (answer) await this.#loadOutages(keyspace);
     });
+  }
+
+  /** The list of incidents does not say when writes stopped. @param {string} keyspace Empty for all. */
+  async #loadOutages(keyspace) {
+    const recent = this.incidents.filter((it) => it.rto_ms && !(it.ended_at_ms < this.history.nowMs - spanMs));
+    const loaded = new Map();
+    for (const { id, ended_at_ms, rto_ms } of recent.slice(0, SHADED_INCIDENTS_MAX)) {
+      const summary = [id, ended_at_ms, rto_ms].join();
+      let marks = ended_at_ms && this.#outagesByIncident.get(summary);
+      if (!marks) {
+        const answer = await report("incident", { id }).catch(() => null);
+        if (!answer) continue;
+        const { incident } = answer;
+        const stoppedIt = incident.keyspaces?.some(
+          (/** @type {Message} */ it) => it.keyspace === keyspace && it.rto_ms,
+        );
+        marks = !keyspace || stoppedIt ? outages(incident, this.history.nowMs) : [];
+      }
+      loaded.set(summary, marks);
+    }
+    this.#outagesByIncident = loaded;
+    this.outages = [...loaded.values()].flat();
+    if (loaded.size) this.#draw();
   }
 
   get history() {

@@ -80,9 +80,17 @@ export class Cluster {
     return this.overview.nodes ?? [];
   }
 
-  /** All keyspaces, including `system`. @returns {Message[]} */
+  /** All keyspaces, including `system`. A leader without a quorum is left out. @returns {Message[]} */
   get keyspaces() {
-    return this.overview.keyspaces ?? [];
+    /** @type {Message[]} */
+    const all = this.overview.keyspaces ?? [];
+    return all.map((it) => (this.lacksQuorum(it) ? { ...it, leader: undefined } : it));
+  }
+
+  /** @param {Message} keyspace */
+  lacksQuorum({ voters = [] }) {
+    const down = voters.filter((/** @type {string} */ id) => this.isDown(id)).length;
+    return down > 0 && 2 * down >= voters.length;
   }
 
   /** @param {string} id @returns {State} */
@@ -108,11 +116,10 @@ export class Cluster {
 
   /** The states of the nodes are newer than the leaders and the risks. @param {Message} keyspace @returns {State} */
   health({ leader, voters = [], risks }) {
-    const down = voters.filter((/** @type {string} */ id) => this.isDown(id)).length;
-    if (down && 2 * down >= voters.length) return ["bad", "no quorum"];
+    if (this.lacksQuorum({ voters })) return ["bad", "no quorum"];
     if (!leader || this.isDown(leader)) return ["bad", "no leader"];
     if (risks) return ["warn", "at risk"];
-    return down ? ["warn", "degraded"] : ["good", "healthy"];
+    return voters.some((/** @type {string} */ id) => this.isDown(id)) ? ["warn", "degraded"] : ["good", "healthy"];
   }
 
   /** @param {Message} keyspace */
@@ -172,6 +179,16 @@ export function nodeName(id) {
 /** @param {string} id */
 export function nodeLink(id) {
   return element("span", { className: "whole" }, link(nodeName(id), "node", { id }));
+}
+
+/** The name of a member in a record of the past. A new member may have the same name. @param {Message} member */
+export function memberName({ id, name = members.get(id)?.name ?? `member ${id}` }) {
+  return members.size && !members.has(id) ? `${name} (former)` : name;
+}
+
+/** @param {Message} member */
+export function memberLink(member) {
+  return members.has(member.id) ? nodeLink(member.id) : memberName(member);
 }
 
 /** Requests per second. @param {Message} [load] */

@@ -52,7 +52,7 @@ export class History {
   /** @param {Message} node */
   add({ member, points = [] }) {
     const track = this.tracks.get(member.id) ?? { member, points: new Map(), completeToMs: 0, hasAnswered: false };
-    track.member = member;
+    track.member = { ...track.member, ...member };
     for (const point of points) track.points.set(Number(point.at_ms), point);
     this.tracks.set(member.id, track);
     return track;

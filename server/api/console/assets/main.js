@@ -68,14 +68,14 @@ function askToSignIn() {
 }
 
 function route() {
-  const [path, query] = location.hash.replace(/^#\/?/, "").split("?");
+  const [path, ...query] = location.hash.replace(/^#\/?/, "").split("?");
   const [entry, show] = PAGES.get(path) ?? ["", (page) => page.show("No such page")];
   const links = new Map();
   for (const [path, [title]] of PAGES) if (!links.has(title)) links.set(title, link(title, path));
   links.get(entry)?.setAttribute("aria-current", "page");
   fill(part("nav"), [...links.values()]);
   drawControls();
-  show(openPage(new URLSearchParams(query)));
+  show(openPage(new URLSearchParams(query.join("?"))));
 }
 
 function drawControls() {

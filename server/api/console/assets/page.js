@@ -3,6 +3,12 @@
 import { Refusal } from "./api.js";
 import { element, fill, notice } from "./dom.js";
 
+/** @param {unknown} error */
+function sentence(error) {
+  const text = error instanceof Error ? error.message : String(error);
+  return `${text[0].toUpperCase()}${text.slice(1)}.`;
+}
+
 export class Page {
   isOpen = true;
   /** What to release when the page is left. @type {(() => void)[]} */
@@ -55,8 +61,7 @@ export class Page {
       this.#errors.delete(source);
     } catch (error) {
       if (error instanceof Refusal && error.needsSignIn && this.isOpen) return this.askToSignIn();
-      const text = error instanceof Error ? error.message : String(error);
-      this.#errors.set(source, `${text[0].toUpperCase()}${text.slice(1)}.`);
+      this.#errors.set(source, sentence(error));
     }
     const texts = [...new Set(this.#errors.values())];
     if (texts.join("") !== this.#alerts.textContent)
@@ -64,6 +69,21 @@ export class Page {
         this.#alerts,
         texts.map((text) => notice("bad", text)),
       );
+  }
+
+  /**
+   * Runs the work of one section, and shows its error there, because the rest of the page works without it.
+   * @param {HTMLElement} place Emptied first.
+   * @param {() => Promise<unknown>} work
+   */
+  async attemptIn(place, work) {
+    fill(place);
+    try {
+      await work();
+    } catch (error) {
+      if (error instanceof Refusal && error.needsSignIn && this.isOpen) return this.askToSignIn();
+      fill(place, element("div", { role: "alert" }, notice("warn", sentence(error))));
+    }
   }
 
   /**

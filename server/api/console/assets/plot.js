@@ -4,7 +4,7 @@ import { element, fill } from "./dom.js";
 import { time } from "./format.js";
 
 /** @typedef {{name: string, colour: string, values: (number | null)[]}} Line */
-/** @typedef {{kind: "down" | "incident" | "election", fromMs: number, toMs: number, text: string}} Mark */
+/** @typedef {{kind: "down" | "outage" | "incident" | "election", fromMs: number, toMs: number, text: string}} Mark */
 
 /** Defined by the script in `vendor/`. @type {any} */
 const uPlot = Reflect.get(globalThis, "uPlot");
@@ -12,7 +12,7 @@ const uPlot = Reflect.get(globalThis, "uPlot");
 const [HEIGHT, AXIS_WIDTH] = [140, 62];
 /** These colours suit the light and the dark theme. */
 const GRID = "#8892a033";
-export const MARK_COLOURS = { down: "#e5484d30", incident: "#e5a000", election: "#8892a0" };
+export const MARK_COLOURS = { down: "#e5484d30", outage: "#e5a00040", incident: "#e5a000", election: "#8892a0" };
 const BINARY_STEPS = Array.from({ length: 50 }, (_, power) => 2 ** power);
 
 /** @param {string} colour @param {string} [className] */
@@ -119,7 +119,7 @@ export class Plot {
     for (const { kind, fromMs, toMs } of this.#marks) {
       const width = Math.max(x(toMs) - x(fromMs), 3 * pixel);
       ctx.fillStyle = MARK_COLOURS[kind];
-      if (kind === "down") ctx.fillRect(x(toMs) - width, bbox.top, width, bbox.height);
+      if (kind === "down" || kind === "outage") ctx.fillRect(x(toMs) - width, bbox.top, width, bbox.height);
       if (kind === "incident") ctx.fillRect(x(toMs) - width, bbox.top - 4 * pixel, width, 3 * pixel);
       if (kind !== "election") continue;
       for (let y = 0; y < bbox.height; y += 6 * pixel)

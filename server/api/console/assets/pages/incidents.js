@@ -1,8 +1,8 @@
 // The list of incidents, and one incident with its charts, timeline and notes.
 
-import { call, members, report } from "../api.js";
-import { Charts, MEASURES } from "../charts.js";
-import { nodeLink, rate } from "../cluster.js";
+import { call, report } from "../api.js";
+import { Charts, MEASURES, outages } from "../charts.js";
+import { memberLink, rate } from "../cluster.js";
 import {
   badge,
   element,
@@ -54,7 +54,7 @@ export function incidentTable(empty) {
       { title: "Cause", cell: (it) => [drillBadge(it), it.causes?.join(", ")].flat() },
       { title: "Lasted", cell: lasted },
       numbers("Without writes", (it) => it.rto_ms, duration),
-      numbers("Objectives missed", (it) => it.objectives_missed, count),
+      numbers("Recovery time objectives missed", (it) => it.objectives_missed, count),
       { ...numbers("Failed requests", (it) => it.failed_requests, count), cell: failedRequests },
     ],
     empty,
@@ -133,6 +133,7 @@ function incidentCharts(page) {
     if (!times.length || !page.isOpen) return;
     for (const { member } of incident.failed_nodes ?? []) if (member) history.add({ member });
     charts.incidents = [incident];
+    charts.outages = outages(incident, history.nowMs);
     charts.show(history, fromMs, Math.max(...times));
   };
   return { element: charts.element, show };
@@ -174,7 +175,7 @@ export function incident(page) {
   /** @type {Table<Message>} */
   const failedNodes = new Table(
     [
-      { title: "Node", cell: (it) => (members.has(it.member.id) ? nodeLink(it.member.id) : it.member.name) },
+      { title: "Node", cell: (it) => memberLink(it.member) },
       { title: "Zone", cell: (it) => it.member.zone },
       numbers("Requests/s before", (it) => rate(it.load), count),
       numbers("Connections", (it) => it.connection_count, count),
@@ -194,7 +195,7 @@ export function incident(page) {
       ["Began", time(beganAt)],
       ["Lasted", lasted(incident)],
       ["Without writes", duration(incident.rto_ms)],
-      ["Objectives missed", count(incident.objectives_missed)],
+      ["Recovery time objectives missed", count(incident.objectives_missed)],
       ["Failed requests", failedRequests(incident)],
       ["Affected owners", count(incident.owners?.length)],
     ]);
@@ -244,5 +245,7 @@ export function incident(page) {
     form("Add note", () => page.attempt(addNote), field("What you found or did", text)),
     hint("For a report in Markdown: ", element("span", { className: "text" }, `holdfastctl incident report ${id}`)),
   );
+  // The answer tells current members from former ones. The page works without it.
+  report("activity").catch(() => {});
   page.repeat(() => (isSettled ? 10_000 : 2000), load);
 }

@@ -1,10 +1,11 @@
 // One key: its value, its history, and changes to it. Every change is previewed, and is a compare-and-swap.
 
-import { call, Refusal } from "../api.js";
-import { decode, escaped, fromEscaped, fromPlain, plain } from "../bytes.js";
+import { call, defaultKeyspace, Refusal } from "../api.js";
+import { decode, escaped, fromEscaped, fromPlain, label, plain } from "../bytes.js";
 import { difference } from "../diff.js";
 import { button, element, facts, field, fill, heading, hint, keyspaceLink, notice } from "../dom.js";
 import { count, size } from "../format.js";
+import { UNNAMED } from "./keys.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Content } from "../dom.js" */
@@ -29,7 +30,7 @@ class KeyPage {
   /** @param {import("../page.js").Page} page */
   constructor(page) {
     this.page = page;
-    this.keyspace = page.parameter("keyspace", "default");
+    this.keyspace = page.parameter("keyspace", defaultKeyspace());
     this.key = fromEscaped(page.parameter("key"));
   }
 
@@ -50,7 +51,7 @@ class KeyPage {
   showValue() {
     const [kv, value] = [this.current, valueIn(this.current)];
     const entries = facts([
-      ["Keyspace", keyspaceLink(this.keyspace)],
+      ["Keyspace", this.keyspace ? keyspaceLink(this.keyspace) : UNNAMED],
       ["Version", count(kv?.version)],
       ["Written at revision", kv?.mod_revision ?? "–"],
       ["Size", size(decode(kv?.value).length)],
@@ -72,9 +73,9 @@ class KeyPage {
   edit(draft) {
     const text = plain(draft);
     const input = element("textarea", { value: text ?? escaped(draft), rows: 12, spellcheck: false });
-    const label = text === null ? "Value: \\xNN is a byte, and \\\\ is a backslash" : "Value";
+    const title = text === null ? "Value: \\xNN is a byte, and \\\\ is a backslash" : "Value";
     const preview = () => this.preview(text === null ? fromEscaped(input.value) : fromPlain(input.value));
-    fill(this.editor, field(label, input), this.#actions(button("Preview", preview, "primary"), this.#cancel()));
+    fill(this.editor, field(title, input), this.#actions(button("Preview", preview, "primary"), this.#cancel()));
     input.focus();
   }
 
@@ -170,6 +171,15 @@ class KeyPage {
 /** @param {import("../page.js").Page} page */
 export function key(page) {
   const shown = new KeyPage(page);
-  page.show(escaped(shown.key), shown.outcome, shown.editor, heading("History"), shown.history);
+  const name = escaped(shown.key);
+  const whole = element("details", {}, element("summary", {}, "The whole key"), element("pre", { tabIndex: 0 }, name));
+  page.show(
+    label(name),
+    label(name).includes("…") && whole,
+    shown.outcome,
+    shown.editor,
+    heading("History"),
+    shown.history,
+  );
   page.attempt(() => shown.load());
 }

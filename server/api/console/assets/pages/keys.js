@@ -1,7 +1,7 @@
 // Browses and searches the keys of a keyspace. The address has the whole question, so it can be shared.
 
-import { call, report } from "../api.js";
-import { after, below, escaped, fromEscaped } from "../bytes.js";
+import { call, defaultKeyspace, report } from "../api.js";
+import { after, below, escaped, fromEscaped, label } from "../bytes.js";
 import { button, element, field, fill, form, go, hint, link, numbers, Table } from "../dom.js";
 import { count, plural } from "../format.js";
 
@@ -11,6 +11,8 @@ import { count, plural } from "../format.js";
 const PAGE_KEYS = 50;
 /** A search reads keys in steps of this many, and asks whether to go on after so many steps. */
 const SEARCH = { keys: 5000, steps: 40 };
+/** Stands for the keyspace of requests that name none. */
+export const UNNAMED = "(your default)";
 
 /**
  * A list of all keyspaces to choose from.
@@ -18,12 +20,15 @@ const SEARCH = { keys: 5000, steps: 40 };
  * @param {string} chosen
  * @param {() => void} onchange
  */
-export function keyspaceChoice(page, chosen, onchange) {
-  const choice = element("select", { onchange }, element("option", {}, chosen));
+function keyspaceChoice(page, chosen, onchange) {
+  /** @param {string[]} names */
+  const options = (names) =>
+    [...new Set(names)].map((value) => element("option", { value, selected: value === chosen }, value || UNNAMED));
+  const choice = element("select", { onchange }, options([chosen]));
   page.attempt(async () => {
     /** @type {Message[]} */
     const all = (await report("activity")).keyspaces ?? [];
-    fill(choice, ...all.map(({ name }) => element("option", { selected: name === chosen }, name)));
+    fill(choice, options([defaultKeyspace(), ...all.map((it) => it.name), chosen]));
   }, "keyspaces");
   return choice;
 }
@@ -84,7 +89,7 @@ function searchReader(page, keyspace, prefix, at, contains) {
 
 /** @param {import("../page.js").Page} page */
 export function keys(page) {
-  const keyspace = page.parameter("keyspace", "default");
+  const keyspace = page.parameter("keyspace", defaultKeyspace());
   const [prefix, contains, at] = ["prefix", "contains", "revision"].map((name) => page.parameter(name));
   const inputs = {
     keyspace: keyspaceChoice(page, keyspace, () => search()),
@@ -96,10 +101,10 @@ export function keys(page) {
     const given = Object.entries(inputs).map(([name, input]) => [name, input.value]);
     go("keys", Object.fromEntries(given.filter(([, value]) => value)));
   };
-  const scope = { keyspace, ...(at && { revision: at }) };
+  const scope = { ...(keyspace && { keyspace }), ...(at && { revision: at }) };
   /** The folders of the prefix, each with its `/`. */
   const folders = prefix.match(/[^/]*\//g) ?? [];
-  const path = [keyspace, ...folders].map((text, depth) =>
+  const path = [keyspace || UNNAMED, ...folders.map(label)].map((text, depth) =>
     link(text, "keys", { ...scope, prefix: folders.slice(0, depth).join("") }),
   );
   const folderBytes = atob(fromEscaped(prefix)).lastIndexOf("/") + 1;
@@ -107,7 +112,7 @@ export function keys(page) {
   const entryLink = ({ key, is_folder }) => {
     // The key that equals its folder has no name of its own.
     const name = escaped(btoa(atob(key).slice(folderBytes)) || key);
-    const text = element("span", { className: is_folder ? "text folder" : "text" }, name);
+    const text = element("span", { className: is_folder ? "text folder" : "text" }, label(name));
     return link(text, is_folder ? "keys" : "key", { ...scope, [is_folder ? "prefix" : "key"]: escaped(key) });
   };
   /** @type {Table<Message>} */

@@ -1,7 +1,7 @@
 // One keyspace: its settings, its charts, its replicas, what fills it, and its leases.
 
 import { call, report } from "../api.js";
-import { escaped } from "../bytes.js";
+import { escaped, label } from "../bytes.js";
 import { LiveCharts, MEASURES } from "../charts.js";
 import { Cluster, nodeLink, rate, replicaRole } from "../cluster.js";
 import { badge, button, element, facts, fill, heading, hint, link, notice, numbers, Table, update } from "../dom.js";
@@ -30,7 +30,11 @@ function leases(page, name) {
       {
         title: "First keys",
         cell: (it) =>
-          element("span", { className: "text" }, it.keys?.slice(0, LEASE_KEYS_SHOWN).map(escaped).join("\n")),
+          element(
+            "span",
+            { className: "text" },
+            it.keys?.slice(0, LEASE_KEYS_SHOWN).map(escaped).map(label).join("\n"),
+          ),
       },
     ],
     "There is no lease.",
@@ -45,11 +49,9 @@ function leases(page, name) {
       all.length > LEASES_SHOWN && hint(`The first ${LEASES_SHOWN} of ${count(all.length)}.`),
     );
   };
-  const box = element(
-    "div",
-    {},
-    button("List the leases", () => page.attempt(load)),
-  );
+  const problem = element("div", {});
+  const list = button("List the leases", () => page.attemptIn(problem, load));
+  const box = element("div", {}, problem, list);
   return box;
 }
 
@@ -68,12 +70,12 @@ export function keyspace(page) {
     ],
     "",
   );
-  const { requests, failures, leaderLag, writes, reads, data } = MEASURES;
-  page.show(
-    `Keyspace ${name}`,
-    summary,
+  const { requests, failures, slowestLag, writes, reads, data } = MEASURES;
+  const details = element(
+    "div",
+    {},
     link("Browse the keys", "keys", { keyspace: name }),
-    new LiveCharts(cluster, [requests, failures, leaderLag, writes, reads, data], { keyspace: name }).element,
+    new LiveCharts(cluster, [requests, failures, slowestLag, writes, reads, data], { keyspace: name }).element,
     heading("Replicas"),
     replicas.element,
     heading("Size by prefix"),
@@ -81,11 +83,14 @@ export function keyspace(page) {
     heading("Leases"),
     leases(page, name),
   );
+  page.show(`Keyspace ${name}`, summary, details);
   /** @type {Message | undefined} */
   let own;
   const draw = cluster.followPlacement(() => {
     const placed = cluster.keyspaces.find((it) => it.name === name);
-    if (!own || !placed) return;
+    details.hidden = !placed;
+    if (!placed) return update(summary, notice("bad", "This keyspace does not exist."));
+    if (!own) return;
     const entries = facts([
       ["Health", badge(...cluster.health(placed))],
       ["Home", cluster.home(placed) ?? "–"],

@@ -96,7 +96,9 @@ class ClusterMap {
     let [tone, text] = ["good", `${all} with a leader, and every voter is current.`];
     if (up < nodes.length) [tone, text] = ["warn", `${all} with a leader.`];
     if (atRisk) [tone, text] = ["warn", `${count(atRisk)} of ${all} at risk.`];
-    if (bad.length) [tone, text] = ["bad", `${count(bad.length)} of ${all} without a leader that answers.`];
+    const stopped = Map.groupBy(bad, (it) => (cluster.lacksQuorum(it) ? "a quorum" : "a leader that answers"));
+    const sentences = [...stopped].map(([what, some]) => `${count(some.length)} of ${all} without ${what}.`);
+    if (bad.length) [tone, text] = ["bad", sentences.join(" ")];
     return notice(
       tone,
       `${up} of ${plural(nodes.length, "node")} up. ${text}`,

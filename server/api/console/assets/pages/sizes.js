@@ -1,7 +1,7 @@
 // What fills a keyspace. A large one is estimated, and counted only on request, because a count reads every key.
 
 import { call } from "../api.js";
-import { escaped } from "../bytes.js";
+import { escaped, label } from "../bytes.js";
 import { button, element, fill, gauge, hint, link, numbers, Table } from "../dom.js";
 import { count, size } from "../format.js";
 
@@ -41,7 +41,7 @@ function largest(keyspace, sums, figures) {
   const share = (it) => it.bytes / (sums.get("")?.bytes ?? 0);
   /** @param {Size} it */
   const keys = ({ prefix }) =>
-    link(element("span", { className: "text" }, prefix || "(all keys)"), "keys", { keyspace, prefix });
+    link(element("span", { className: "text" }, label(prefix) || "(all keys)"), "keys", { keyspace, prefix });
   /** @type {Column<Size>[]} */
   const columns = [
     { title: "Prefix", cell: keys },
@@ -54,7 +54,7 @@ function largest(keyspace, sums, figures) {
 
 /** @param {import("../page.js").Page} page @param {string} keyspace */
 export function sizesByPrefix(page, keyspace) {
-  const [table, progress] = [element("div", { id: "sizes" }), element("div", {})];
+  const [table, progress] = [element("div", { id: "sizes" }), element("div", { id: "sizes-progress" })];
   /** @type {Sums} */
   const counted = new Map();
   let from = "";
@@ -73,7 +73,7 @@ export function sizesByPrefix(page, keyspace) {
     }
     fill(progress, hint("Only the first keys are counted. ", button("Count on", countOn)));
   };
-  const countOn = () => page.attempt(() => ask(false), "sizes");
-  page.attempt(() => ask(true), "sizes");
+  const countOn = () => page.attemptIn(progress, () => ask(false));
+  page.attemptIn(progress, () => ask(true));
   return [table, progress];
 }

@@ -1,9 +1,8 @@
-// Users, their roles, and what each role may do in a keyspace. The page changes nothing.
+// Users, their roles, and what each role may do in each keyspace. The page changes nothing.
 
 import { call } from "../api.js";
 import { below, escaped } from "../bytes.js";
-import { element, field, fill, go, heading, hint, notice, Table } from "../dom.js";
-import { keyspaceChoice } from "./keys.js";
+import { element, fill, heading, hint, notice, Table } from "../dom.js";
 
 /** @import { Message } from "../api.js" */
 
@@ -14,7 +13,7 @@ const RETRY_PAUSE_MS = 5000;
 const ACCESS = { READ: "read", WRITE: "write", READWRITE: "read and write" };
 
 /** @param {Message} permission */
-function inWords({ permType = "READ", key = "", range_end }) {
+function inWords({ keyspace, perm: { permType = "READ", key = "", range_end } }) {
   /** @param {string} bytes */
   const shown = (bytes) => element("span", { className: "text" }, escaped(bytes));
   /** @type {import("../dom.js").Part[]} */
@@ -22,12 +21,11 @@ function inWords({ permType = "READ", key = "", range_end }) {
   if (range_end === below(key).range_end) keys = ["prefix ", shown(key)];
   if (range_end === "AA==") keys = ["", "AA=="].includes(key) ? ["all keys"] : ["from ", shown(key), " on"];
   if (!range_end) keys = ["key ", shown(key)];
-  return element("div", {}, `${ACCESS[permType]}: `, keys);
+  return element("div", {}, `${ACCESS[permType]} in ${keyspace}: `, keys);
 }
 
 /** @param {import("../page.js").Page} page */
 export function users(page) {
-  const keyspace = page.parameter("keyspace", "default");
   /** @type {Message[]} */
   const all = [];
   /** @type {Table<Message>} */
@@ -46,21 +44,20 @@ export function users(page) {
       { title: "Role", cell: (it) => it.name },
       { title: "Users", cell: (it) => holders(it).join(", ") || "none" },
       {
-        title: `Permissions in ${keyspace}`,
-        cell: (it) => (it.name === "root" ? "everything" : (it.perm?.map(inWords) ?? "none")),
+        title: "Permissions",
+        cell: (it) => (it.name === "root" ? "everything" : (it.holdfast_permissions?.map(inWords) ?? "none")),
       },
     ],
     "There is no role.",
   );
   const status = element("div", {});
-  const choice = keyspaceChoice(page, keyspace, () => go("users", { keyspace: choice.value }));
   page.show(
     "Users and roles",
     status,
     heading("Users"),
     element("div", { id: "users" }, users.element),
+    hint("To see a user's default keyspace: ", element("span", { className: "text" }, "holdfastctl user get NAME")),
     heading("Roles"),
-    element("div", { className: "row" }, field("Keyspace", choice)),
     element("div", { id: "roles" }, roles.element),
     hint("To change them: ", element("span", { className: "text" }, "holdfastctl user, holdfastctl role")),
   );
@@ -84,9 +81,7 @@ export function users(page) {
     const off = notice("warn", "Authentication is off. Every client may read and write all keys.");
     fill(status, enabled ? notice("good", "Authentication is on.") : off);
     await list(users, all, (await call("auth/user/list", {})).users, (name) => call("auth/user/get", { name }));
-    await list(roles, [], (await call("auth/role/list", {})).roles, (role) =>
-      call("auth/role/get", { role }, keyspace),
-    );
+    await list(roles, [], (await call("auth/role/list", {})).roles, (role) => call("auth/role/get", { role }));
     isComplete = true;
   });
 }

@@ -104,6 +104,7 @@ fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone
         browser.sees("main", "zone-a: process gone").await;
         browser.sees("main table", "shop@example.com").await;
         browser.sees("main table", "60 s: met").await;
+        browser.sees(".legend", "time without writes").await;
         browser
             .fill("What you found or did", &format!("{HTML}{ENTER}"))
             .await;
@@ -273,7 +274,7 @@ fn a_killed_zone_shows_in_the_charts_and_on_the_keyspaces_row_within_two_seconds
             "{legend}.includes('node-3') && !document.querySelector('.legend .badge') \
              && !/node-3 (ends|is missing\\.)/.test(document.querySelector('.notes').textContent)"
         );
-        let is_down = format!("/node-3 (process gone|no answer).*node-3 down/.test({legend})");
+        let is_down = format!("/node-3 (process gone|no answer).*node-3 is down/.test({legend})");
         shows_within_two_seconds(&browser, &dev, &is_up, &is_down).await;
         let is_shaded = "[...document.querySelectorAll('canvas')].every(it => \
             it.getContext('2d').getImageData(0, 30, it.width, 1).data \
@@ -294,6 +295,19 @@ fn a_killed_zone_shows_in_the_charts_and_on_the_keyspaces_row_within_two_seconds
         browser
             .sees("main .notice", "3 of 3 keyspaces at risk")
             .await;
+
+        dev.kill(1);
+        browser
+            .sees("main", "3 of 3 keyspaces without a quorum")
+            .await;
+        browser.wait_for("!document.querySelector('.leader')").await;
+        browser.sees("#connection", "Reports come from").await;
+        browser.screenshot("no-quorum").await;
+        dev.kill(2);
+        browser.sees("[role=alert]", "No node answers").await;
+        browser
+            .wait_for("!document.querySelector('#connection').textContent")
+            .await;
         assert_eq!(browser.errors().await, [] as [serde_json::Value; 0]);
     });
 }
@@ -312,7 +326,9 @@ fn keys_are_edited_safely_and_only_by_those_who_may() {
         any_bytes_survive(&browser, &client).await;
         a_large_keyspace_is_estimated_first(&browser, &dev, rng).await;
         another_origin_cannot_write(&browser, &dev, &client).await;
+        odd_names_are_readable(&browser, &dev, &client).await;
         a_reader_cannot_write(&browser, &dev).await;
+        keys_open_in_the_users_default_keyspace(&browser, &dev).await;
     });
 }
 
@@ -422,6 +438,49 @@ async fn another_origin_cannot_write(browser: &Browser, dev: &Dev, client: &Clie
     }
 }
 
+async fn odd_names_are_readable(browser: &Browser, dev: &Dev, client: &Client) {
+    for key in ["why? ".to_owned(), "L".repeat(3_000)] {
+        client.put(key, "").await.unwrap();
+    }
+    let console = format!("http://{}/console/#", dev.address(1));
+    browser.open(&format!("{console}/keys?contains=?")).await;
+    browser.sees("main", "Read 6 of 6 keys").await;
+    browser.click(r"why?\x20").await;
+    browser.sees("#history", "Version 1").await;
+    browser.click("Keys").await;
+    browser.click(&format!("{0}…{0}", "L".repeat(60))).await;
+    browser.sees("main", "The whole key").await;
+    browser.screenshot("long-key").await;
+    browser.open(&format!("{console}/keyspace?name=nope")).await;
+    browser.sees("main", "This keyspace does not exist").await;
+}
+
+async fn keys_open_in_the_users_default_keyspace(browser: &Browser, dev: &Dev) {
+    for line in [
+        "user add bob:secret --default-keyspace media",
+        "role add viewer",
+        "--keyspace media role grant-permission viewer read --prefix films/",
+        "user grant-role bob viewer",
+    ] {
+        dev.ctl(&format!("--user root:secret {line}")).await;
+    }
+    let sign_in = async |before: &str, user: &str| {
+        browser.click(&format!("Sign out {before}")).await;
+        browser.fill("User", user).await;
+        browser.fill("Password", &format!("secret{ENTER}")).await;
+        browser.sees("#controls", &format!("Sign out {user}")).await;
+    };
+    sign_in("ann", "root").await;
+    browser.click("Users").await;
+    browser.sees("#roles", "read in media: prefix films/").await;
+    browser.screenshot("roles").await;
+    sign_in("root", "bob").await;
+    browser.click("Keys").await;
+    browser.fill("Begins with", &format!("films/{ENTER}")).await;
+    browser.sees("main", "0 folders and 15 keys").await;
+    browser.screenshot("default-keyspace").await;
+}
+
 async fn a_reader_cannot_write(browser: &Browser, dev: &Dev) {
     for line in [
         "user add root:secret",
@@ -444,17 +503,22 @@ async fn a_reader_cannot_write(browser: &Browser, dev: &Dev) {
         .await;
     browser.fill("Password", &format!("secret{ENTER}")).await;
     browser.sees("main", "3 of 3 nodes up").await;
-    for (links, title) in [
-        (&["Keyspaces", "default"][..], "Keyspace default"),
-        (&["Clients"], "Clients"),
-        (&["Users"], "Users and roles"),
-        (&["Keys"], "Keys"),
+    for link in ["Keyspaces", "default"] {
+        browser.click(link).await;
+    }
+    browser.sees("h1", "Keyspace default").await;
+    let denied = "Permission denied. This needs permission to read all keys";
+    browser.sees("#sizes-progress [role=alert]", denied).await;
+    browser.screenshot("denied").await;
+    for (link, title, right) in [
+        ("Clients", "Clients", "the role root"),
+        ("Users", "Users and roles", "the role root"),
+        ("Keys", "Keys", "permission to read all keys below"),
     ] {
-        for link in links {
-            browser.click(link).await;
-        }
+        browser.click(link).await;
         browser.sees("h1", title).await;
-        browser.sees("[role=alert]", "Permission denied").await;
+        let denied = format!("Permission denied. This needs {right}");
+        browser.sees("[role=alert]", &denied).await;
     }
     browser.fill("Begins with", &format!("con{ENTER}")).await;
     for button in ["config", "Edit"] {
