@@ -29,7 +29,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The drill aborts if a node that it has not touched is down for this long.
 const OTHER_FAILURE_MIN: Duration = Duration::from_secs(1);
-/// How long after its announcement a fault may begin. It is short, so that a later real fault is not taken for a drill.
+/// How long after its announcement a fault may begin, if the drill never ends the announcement.
 const ANNOUNCEMENT_LASTS: Duration = Duration::from_secs(15);
 
 pub(super) struct Conductor<'a> {
@@ -46,8 +46,6 @@ pub(super) struct Conductor<'a> {
     /// For each broken node, whether another node has seen it fail.
     was_noticed: BTreeMap<NodeId, bool>,
     left_broken: Vec<String>,
-    /// Identifies this run in its announcements to the cluster.
-    run_id: u64,
 }
 
 /// Waits until the node reports a leader for every keyspace, and gets an answer from the leader of `system`.
@@ -78,7 +76,6 @@ impl<'a> Conductor<'a> {
             repairs: JoinSet::new(),
             was_noticed: BTreeMap::new(),
             left_broken: Vec::new(),
-            run_id: rand::random(),
         }
     }
 
@@ -158,24 +155,29 @@ impl<'a> Conductor<'a> {
         }
     }
 
-    /// Tells the cluster that the coming fault of these nodes is intended, so that its incident is marked as a drill.
-    async fn announce(&self, nodes: &BTreeSet<NodeId>) {
-        let announcement = AnnounceDrillRequest {
-            run_id: self.run_id,
+    /// Tells the cluster that the coming fault of a node is intended, so that its incident is marked as a drill.
+    /// Returns the announcement that ends the mark.
+    async fn announce(&self, node: NodeId) -> AnnounceDrillRequest {
+        let end = AnnounceDrillRequest {
+            run_id: rand::random(),
             scenario: self.plan.name.get_ref().clone(),
-            nodes: nodes.iter().map(|it| self.fleet.nodes[it].member).collect(),
+            nodes: vec![self.fleet.nodes[&node].member],
+            lasts_ms: 0,
+        };
+        let begin = AnnounceDrillRequest {
             lasts_ms: ANNOUNCEMENT_LASTS.as_millis() as u64,
+            ..end.clone()
         };
         let client = &self.fleet.working(&self.broken()).client;
-        if let Err(error) = client.announce_drill(announcement).await {
+        if let Err(error) = client.announce_drill(begin).await {
             terminal::note(format_args!(
                 "warning: the incident will not be marked as a drill: {error}"
             ));
         }
+        end
     }
 
     async fn inject(&mut self, fault: &Fault, nodes: &BTreeSet<NodeId>) -> Result<(), String> {
-        self.announce(nodes).await;
         self.log_step(format_args!("{} {}", fault.action, names(nodes)));
         let (mut commands, made) = (Vec::new(), watch::Sender::new(false));
         for &node in nodes {
@@ -183,6 +185,7 @@ impl<'a> Conductor<'a> {
                 .fleet
                 .commands(node, fault.action)
                 .map_err(|it| it.to_string())?;
+            let announced_end = self.announce(node).await;
             let what = format!("node {node} after `{}`", fault.action);
             let id = self.journal.breaking(&what, remedy.clone());
             let id = id.map_err(|error| format!("the journal cannot be written: {error}"))?;
@@ -202,6 +205,8 @@ impl<'a> Conductor<'a> {
                     journal.mended(id);
                     // A node answers before it has caught up. If it never catches up, the steady-state check fails.
                     let _ = tokio::time::timeout(deadline, until_serving(&client)).await;
+                    // If this fails, the mark ends by itself.
+                    let _ = client.announce_drill(announced_end).await;
                 }
                 (node, mended)
             });

@@ -130,7 +130,9 @@ async fn data_bytes(client: &Client, is_holdfast: bool) -> BTreeMap<u64, u64> {
         return BTreeMap::new();
     }
     let nodes = client.activity().await.unwrap_or_default().nodes;
-    let reported = nodes.into_iter().filter(|it| it.data_bytes > 0);
+    let reported = nodes
+        .into_iter()
+        .filter(|it| it.data_bytes + it.free_bytes > 0);
     reported
         .filter_map(|it| Some((it.member?.id, it.data_bytes)))
         .collect()

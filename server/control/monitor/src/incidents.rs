@@ -105,8 +105,7 @@ impl Monitor {
         for (began_at_ms, observation) in queued {
             let name = format!("{began_at_ms:016}-{}", observation.node_id);
             let deadline = Instant::now() + limits::WRITE_WAIT_MAX;
-            let record = self.with_recovery(observation.clone())?;
-            (OBSERVATIONS.put(&self.sources.registry, &name, &record, deadline)).await?;
+            (OBSERVATIONS.put(&self.sources.registry, &name, &observation, deadline)).await?;
             let mut unwritten = self.incidents.unwritten.lock();
             unwritten.retain(|_, newest| *newest != observation);
             self.incidents.is_unsaved.store(true, Relaxed);
@@ -114,21 +113,37 @@ impl Monitor {
         Ok(())
     }
 
-    /// Adds the events that `holdfast recover` wrote while this node was down.
-    fn with_recovery(&self, mut observation: Observation) -> Result<Observation, ChangeError> {
-        let first = observation.downtimes.first();
-        if let Some(down) = first.and_then(|it| it.fault.as_ref()) {
-            // The command may have run on a machine with another clock.
-            let skew_ms = limits::INCIDENT_GAP_MS_MAX / 2;
-            let period = down.began_at_ms.saturating_sub(skew_ms)..down.ended_at_ms + skew_ms;
-            let mut events = self.sources.registry.known_events()?;
-            events.retain(|it| it.kind == Kind::Recovery.name() && period.contains(&it.at_ms));
-            observation.recovery = events;
+    /// Copies the events of each `holdfast recover` into an observation, because old events are removed. Every node
+    /// makes the same record.
+    async fn keep_recoveries(&self) -> Result<(), ChangeError> {
+        let registry = &self.sources.registry;
+        let mut events = registry.known_events()?;
+        events.retain(|it| it.kind == Kind::Recovery.name());
+        events.sort_by_key(|it| it.at_ms);
+        let recoveries = events.chunk_by(|one, next| next.at_ms - one.at_ms < 1_000);
+        for recovery in Vec::from_iter(recoveries) {
+            let at_ms = recovery[0].at_ms;
+            let name = format!("{at_ms:016}-0");
+            let deadline = Instant::now() + limits::WRITE_WAIT_MAX;
+            if OBSERVATIONS
+                .get(registry, &name, deadline)
+                .await?
+                .recovery
+                .is_empty()
+            {
+                let observation = Observation {
+                    began_at_ms: at_ms,
+                    ended_at_ms: at_ms,
+                    recovery: recovery.to_vec(),
+                    ..Default::default()
+                };
+                (OBSERVATIONS.put(registry, &name, &observation, deadline)).await?;
+            }
         }
-        Ok(observation)
+        Ok(())
     }
 
-    /// Ends the observations that an earlier process of this node has left open.
+    /// Ends the observations that an earlier process of this node has left open, and keeps recoveries.
     async fn close_old_observations(&self) -> Result<(), ChangeError> {
         let registry = &self.sources.registry;
         (registry.read(Instant::now() + limits::WRITE_WAIT_MAX)).await?;
@@ -140,7 +155,7 @@ impl Monitor {
                 self.incidents.queue(old);
             }
         }
-        Ok(())
+        self.keep_recoveries().await
     }
 
     fn own_observations(&self) -> BTreeMap<u64, Observation> {
@@ -157,9 +172,7 @@ impl Monitor {
         let own = self.own_observations();
         let mut all = OBSERVATIONS.list(&self.sources.registry, "")?;
         all.retain(|it| it.node_id != self.sources.node || !own.contains_key(&it.began_at_ms));
-        for observation in own.into_values() {
-            all.push(self.with_recovery(observation)?);
-        }
+        all.extend(own.into_values());
         let roster = self.sources.registry.members.now();
         Ok(grouping::group(all, &roster, wall_clock_ms()))
     }
@@ -167,7 +180,7 @@ impl Monitor {
     fn describe(&self, merged: &Merged, drills: &[DrillRun]) -> Incident {
         let registry = &self.sources.registry;
         let contents = registry.known().unwrap_or_default();
-        story::describe(merged, &registry.members.now(), &contents, drills)
+        story::describe(merged, &contents, drills)
     }
 
     /// Returns all incidents, newest first. May block on the disk.

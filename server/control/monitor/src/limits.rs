@@ -89,8 +89,11 @@ pub const OBSERVATIONS_QUEUED_MAX: usize = 20;
 pub const FAULTS_MAX: usize = 100;
 /// Longest wait for the node's groups to start. At the bound: faults are observed without the missing groups.
 pub const GROUPS_START_WAIT_MAX: Duration = Duration::from_secs(60);
-/// Shortest pause of a node's own process that it records as a downtime.
-pub const PAUSE_MIN: Duration = Duration::from_secs(2);
+/// How long such a peer may be silent after this node has restarted. It was a member before, so it should be running.
+pub const UNMET_AFTER_RESTART_MIN: Duration = Duration::from_secs(2);
+/// Shortest pause of a node's own process that it reports as a failure instead of a stall. Each pause of at least
+/// [`STALL_MIN`] is a downtime.
+pub const PAUSE_SILENT_MIN: Duration = Duration::from_secs(2);
 /// Downtimes in one observation. At the bound: further pauses are not recorded.
 pub const DOWNTIMES_MAX: usize = 5;
 /// The shortest overlap of downtimes that counts as a lost quorum. A node knows the time of its crash only to within

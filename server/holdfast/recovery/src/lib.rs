@@ -198,7 +198,7 @@ impl Plan {
             loss,
         });
         let voter = system.survivor.node.node_id;
-        let commands = records.finish(&roster, &survivors, &outcomes)?;
+        let commands = records.finish(&roster, &survivors, &lost_members, &outcomes)?;
         takeovers.push(Takeover {
             group: SYSTEM_GROUP,
             voter,

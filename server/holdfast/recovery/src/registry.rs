@@ -169,6 +169,7 @@ impl<'a> Records<'a> {
         mut self,
         roster: &Roster,
         survivors: &[Survivor],
+        lost_members: &[String],
         outcomes: &[Outcome],
     ) -> Result<Vec<Command>, RecoveryError> {
         let groups = survivors.iter().flat_map(|survivor| {
@@ -187,10 +188,11 @@ impl<'a> Records<'a> {
             .iter()
             .map(|survivor| survivor.node.node_id)
             .collect();
-        let summary = (
-            "cluster".to_owned(),
-            format!("an operator recovered the cluster from members {ids:?}"),
-        );
+        let mut summary = format!("an operator recovered the cluster from members {ids:?}");
+        if !lost_members.is_empty() {
+            summary += &format!(", and gave up {}", lost_members.join(", "));
+        }
+        let summary = ("cluster".to_owned(), summary);
         let losses = outcomes
             .iter()
             .filter(|outcome| outcome.loss != Loss::Nothing)

@@ -164,6 +164,7 @@ fn summary(incident: &Incident, escape: fn(&str) -> String) -> String {
     let stopped = incident.keyspaces.iter().filter(|it| it.rto_ms.is_some());
     let longest = time(incident.rto_ms);
     sentences.push(match stopped.count() {
+        0 if !incident.recovery.is_empty() => "The cluster had to be recovered.".to_owned(),
         0 => "No keyspace stopped accepting writes.".to_owned(),
         1 => format!("One keyspace accepted no writes for {longest}."),
         count => format!("{count} keyspaces accepted no writes for up to {longest}."),

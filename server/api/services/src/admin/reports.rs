@@ -24,6 +24,10 @@ pub(crate) struct ReportsService(pub Arc<ServiceContext>);
 #[tonic::async_trait]
 impl reports_server::Reports for ReportsService {
     async fn history(&self, request: Request<v1::HistoryRequest>) -> Reply<v1::HistoryResponse> {
+        let keyspace = &request.get_ref().keyspace;
+        if !keyspace.is_empty() && self.0.monitor.traffic.meter(keyspace).is_none() {
+            return Err(status::unknown_keyspace(keyspace));
+        }
         let step_ms = Monitor::history_step_ms(request.get_ref());
         let query = ActivityQuery {
             history: Some(request.into_inner()),

@@ -17,11 +17,11 @@ use holdfast_proto::registry::{
 
 use crate::limits::DOWNTIME_OVERLAP_MS_MIN;
 
-/// Returns whether a fault kept its node from voting at a time.
+/// Returns whether a fault lasted at a time.
 fn is_down(fault: &Fault, at_ms: u64) -> bool {
     // Without an ending, the observer stopped first, and no node has seen the faulty one return.
     let lasts = fault.ending() == Ending::Unknown || at_ms < fault.ended_at_ms;
-    fault.cause() >= Cause::Silent && fault.began_at_ms <= at_ms && lasts
+    fault.began_at_ms <= at_ms && lasts
 }
 
 /// Returns the first time in a downtime at which too few of the voters were running.
@@ -45,7 +45,7 @@ fn quorum_lost_at(downtime: &Fault, voters: &[NodeId], faults: &[&Fault]) -> Opt
 
 /// Returns the outages during the nodes' downtimes. An ongoing outage has its duration so far, and leader 0.
 ///
-/// `faults` are those of the incident, including the downtimes. `was_cut_off` tells whether a node saw an outage only
+/// `faults` are those of the incident, `was_cut_off` tells whether a node saw an outage only
 /// because the node itself was faulty.
 pub(super) fn outages(
     observations: &[Observation],
@@ -53,6 +53,14 @@ pub(super) fn outages(
     was_cut_off: impl Fn(NodeId, &Outage) -> bool,
     now_ms: u64,
 ) -> Vec<Outage> {
+    // A short pause is reported as a stall. Unlike other stalls, it certainly keeps the node from voting.
+    let downtimes = observations.iter().flat_map(|it| &it.downtimes);
+    let downtimes = downtimes.flat_map(|it| &it.fault);
+    let severe = faults
+        .iter()
+        .copied()
+        .filter(|it| it.cause() >= Cause::Silent);
+    let faults: Vec<&Fault> = severe.chain(downtimes).collect();
     // For each keyspace, the reports that it worked again, each with its time.
     let mut resumed = BTreeMap::<&str, Vec<(u64, &Outage)>>::new();
     for observation in observations {
@@ -75,7 +83,7 @@ pub(super) fn outages(
                 let began_at_ms = if outage.lacked_quorum && !was_cut_off(period.node_id, outage) {
                     Some(outage.began_at_ms)
                 } else {
-                    let lost_at = || quorum_lost_at(period, &outage.voters, faults);
+                    let lost_at = || quorum_lost_at(period, &outage.voters, &faults);
                     *by_voters.entry(&outage.voters).or_insert_with(lost_at)
                 };
                 let Some(began_at_ms) = began_at_ms else {

@@ -32,6 +32,10 @@ pub(super) struct Merged {
     pub clients: BTreeMap<NodeId, NodeActivity>,
     /// The events of `holdfast recover`.
     pub recovery: Vec<ClusterEvent>,
+    /// A node saw a keyspace lose its quorum.
+    pub saw_quorum_fail: bool,
+    /// The zone of each node that was a member at the time. It is empty if it is not known.
+    pub members: BTreeMap<NodeId, String>,
     /// The history of each observing node, by time.
     pub chart: BTreeMap<NodeId, BTreeMap<u64, Point>>,
 }
@@ -61,11 +65,10 @@ impl Merged {
             let id = node.member.as_ref().map_or(0, |it| it.id);
             self.clients.entry(id).or_insert(node);
         }
-        for event in observation.recovery {
-            if !self.recovery.contains(&event) {
-                self.recovery.push(event);
-            }
-        }
+        self.recovery.extend(observation.recovery);
+        let after_downtimes = observation.downtimes.iter().flat_map(|it| &it.outages);
+        let mut outages = observation.outages.iter().chain(after_downtimes);
+        self.saw_quorum_fail |= outages.any(|it| it.lacked_quorum);
         let points = observation.chart.into_iter().map(|it| (it.at_ms, it));
         let chart = self.chart.entry(observation.node_id).or_default();
         chart.extend(points);
@@ -107,6 +110,10 @@ pub(super) fn abandon(observation: &mut Observation) {
 /// Groups observations into incidents, oldest first.
 pub(super) fn group(mut all: Vec<Observation>, roster: &Roster, now_ms: u64) -> Vec<Merged> {
     all.sort_by_key(|it| it.began_at_ms);
+    // Nodes that have left the cluster are known only from their faults.
+    let faults = all.iter().flat_map(|it| &it.faults);
+    let mut zones: BTreeMap<_, _> = faults.map(|it| (it.node_id, it.zone.clone())).collect();
+    zones.extend(roster.nodes().map(|it| (it.id, it.zone.clone())));
     let mut groups: Vec<(u64, Vec<Observation>)> = Vec::new();
     for mut observation in all {
         if observation.ended_at_ms == 0 && roster.node(observation.node_id).is_none() {
@@ -121,10 +128,31 @@ pub(super) fn group(mut all: Vec<Observation>, roster: &Roster, now_ms: u64) -> 
             _ => groups.push((until, vec![observation])),
         }
     }
-    groups
-        .into_iter()
-        .map(|(_, it)| settle(it, now_ms))
-        .collect()
+    let merged = groups.into_iter().map(|(until, observations)| {
+        let members = members_then(&observations, until == u64::MAX, roster).into_iter();
+        Merged {
+            members: members
+                .map(|id| (id, zones.get(&id).cloned().unwrap_or_default()))
+                .collect(),
+            ..settle(observations, now_ms)
+        }
+    });
+    merged.collect()
+}
+
+/// Returns the members at the time of an incident, so that later changes of the roster do not change its causes.
+fn members_then(observations: &[Observation], is_open: bool, roster: &Roster) -> BTreeSet<NodeId> {
+    let faulty = observations.iter().flat_map(|it| &it.faults);
+    let observers = observations
+        .iter()
+        .map(|it| it.node_id)
+        .filter(|id| *id != 0);
+    let mut members: BTreeSet<_> = observers.chain(faulty.map(|it| it.node_id)).collect();
+    // Not every member has written an observation. Ids only grow, so a member with a lower id was there too.
+    let newest = members.iter().chain(&roster.founders).max().copied();
+    let ids = roster.nodes().map(|it| it.id);
+    members.extend(ids.filter(|id| is_open || Some(*id) <= newest));
+    members
 }
 
 /// The fault reports about each node, each with the node that made the report.

@@ -1,16 +1,19 @@
 //! The file `last-run`, from which a starting node learns when it stopped and what it had seen by then.
 //!
-//! The file's modification time is the last time at which the node ran. Its contents are a CRC32C and a [`LastRun`] with
-//! the observations that may be missing from `system`. It is never synced, so it costs requests nothing. A missing or
-//! damaged file only makes an incident less complete.
+//! ```text
+//!   CRC32C │ the last time at which the node ran      overwritten in place; milliseconds since 1970, little-endian
+//!   CRC32C │ LastRun                                  the observations that may be missing from `system`
+//! ```
+//!
+//! The time is in the contents, because copying a directory changes the times of its files. The file is never synced, so
+//! it costs requests nothing. A missing or damaged file only makes an incident less complete.
 
 use std::{
     collections::BTreeMap,
     fs::{self, File},
-    io,
+    io::{self, Write},
     path::Path,
     sync::atomic::Ordering::Relaxed,
-    time::{SystemTime, UNIX_EPOCH},
 };
 
 use holdfast_keyspace::events::wall_clock_ms;
@@ -19,10 +22,12 @@ use prost::Message;
 use tokio::task::spawn_blocking;
 
 use super::grouping;
-use crate::{Monitor, limits};
+use crate::{Monitor, limits, records::OBSERVATIONS};
 
 const FILE: &str = "last-run";
 const NEXT_FILE: &str = "last-run.next";
+/// The length of the time with its checksum.
+const TIME_BYTES: usize = 12;
 
 /// The end of the previous process of this node.
 pub(crate) struct Restart {
@@ -31,29 +36,34 @@ pub(crate) struct Restart {
     pub without_quorum: BTreeMap<String, u64>,
 }
 
-/// Returns the contents and the modification time of the file, or `None` if it is missing or damaged.
-fn read(dir: &Path) -> Option<(LastRun, u64)> {
-    let path = dir.join(FILE);
-    let modified = fs::metadata(&path).ok()?.modified().ok()?;
-    let modified_ms = modified.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64;
-    let bytes = fs::read(path).ok()?;
-    let (checksum, message) = bytes.split_first_chunk()?;
-    if u32::from_le_bytes(*checksum) != crc32c::crc32c(message) {
-        return None;
-    }
-    Some((LastRun::decode(message).ok()?, modified_ms))
+fn with_checksum(bytes: &[u8]) -> Vec<u8> {
+    [&crc32c::crc32c(bytes).to_le_bytes()[..], bytes].concat()
 }
 
-/// Sets the modification time of the file to now. Replaces its contents first, if any are given.
-fn write(dir: &Path, contents: Option<LastRun>) -> io::Result<()> {
+fn without_checksum(bytes: &[u8]) -> Option<&[u8]> {
+    let (checksum, rest) = bytes.split_first_chunk()?;
+    (u32::from_le_bytes(*checksum) == crc32c::crc32c(rest)).then_some(rest)
+}
+
+/// Returns the contents of the file and its time, or `None` if it is missing or damaged.
+fn read(dir: &Path) -> Option<(LastRun, u64)> {
+    let bytes = fs::read(dir.join(FILE)).ok()?;
+    let (time, message) = bytes.split_at_checked(TIME_BYTES)?;
+    let at_ms = u64::from_le_bytes(without_checksum(time)?.try_into().ok()?);
+    Some((LastRun::decode(without_checksum(message)?).ok()?, at_ms))
+}
+
+/// Sets the time in the file. Replaces the rest too, if `contents` are given.
+fn write(dir: &Path, contents: Option<LastRun>, at_ms: u64) -> io::Result<()> {
+    let time = with_checksum(&at_ms.to_le_bytes());
     let replaced = contents.map_or(Ok(()), |contents| {
-        let message = contents.encode_to_vec();
-        let checksum = crc32c::crc32c(&message).to_le_bytes();
-        fs::write(dir.join(NEXT_FILE), [&checksum[..], &message].concat())?;
+        let message = with_checksum(&contents.encode_to_vec());
+        fs::write(dir.join(NEXT_FILE), [&time[..], &message].concat())?;
         fs::rename(dir.join(NEXT_FILE), dir.join(FILE))
     });
-    // Setting the time needs no space, so it also works on a full disk.
-    File::open(dir.join(FILE))?.set_modified(SystemTime::now())?;
+    // Overwriting needs no new space, so the time also advances on a full disk.
+    let mut file = File::options().write(true).open(dir.join(FILE))?;
+    file.write_all(&time)?;
     replaced
 }
 
@@ -61,13 +71,28 @@ impl Monitor {
     /// Queues the observations of the previous process. Returns `None` at the first start of this member.
     pub(crate) async fn load_last_run(&self) -> Option<Restart> {
         let dir = self.sources.data_dir.clone();
-        let (last_run, modified_ms) = spawn_blocking(move || read(&dir)).await.ok()??;
+        let (mut last_run, ran_at_ms) = spawn_blocking(move || read(&dir)).await.ok()??;
         if last_run.node_id != self.sources.node {
             return None;
         }
+        // The file may be older than the node's records in `system`, for example after a power cut.
+        let mut stored = OBSERVATIONS
+            .list(&self.sources.registry, "")
+            .unwrap_or_default();
+        stored.retain(|it| it.node_id == self.sources.node);
+        last_run.observations.retain(|saved| {
+            let mut same = stored
+                .iter()
+                .filter(|it| it.began_at_ms == saved.began_at_ms);
+            same.all(|it| it.ended_at_ms == 0 || it.written_at_ms < saved.written_at_ms)
+        });
         // The node stopped between two updates of the file, so assume the midpoint.
-        let stopped_at_ms = modified_ms + limits::SAMPLE_INTERVAL.as_millis() as u64 / 2;
-        let stopped_at_ms = stopped_at_ms.min(wall_clock_ms());
+        let stopped_at_ms =
+            ran_at_ms.saturating_add(limits::SAMPLE_INTERVAL.as_millis() as u64 / 2);
+        let written_at_ms = stored.iter().map(|it| it.written_at_ms);
+        let stopped_at_ms = written_at_ms
+            .fold(stopped_at_ms, u64::max)
+            .min(wall_clock_ms());
         let mut without_quorum = BTreeMap::new();
         for mut observation in last_run.observations {
             if observation.ended_at_ms == 0 {
@@ -97,7 +122,7 @@ impl Monitor {
                 observations: self.own_observations().into_values().collect(),
             });
             let dir = self.sources.data_dir.clone();
-            let written = spawn_blocking(move || write(&dir, contents)).await;
+            let written = spawn_blocking(move || write(&dir, contents, wall_clock_ms())).await;
             must_rewrite = !matches!(written, Ok(Ok(())));
         }
     }
@@ -111,17 +136,16 @@ mod tests {
     fn a_file_is_read_back_unless_it_is_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let (dir, path) = (dir.path(), dir.path().join(FILE));
-        assert!(read(dir).is_none() && write(dir, None).is_err());
+        assert!(read(dir).is_none() && write(dir, None, 1).is_err());
         let contents = LastRun {
             node_id: 7,
             observations: vec![Default::default()],
         };
-        write(dir, Some(contents.clone())).unwrap();
-        File::open(&path).unwrap().set_modified(UNIX_EPOCH).unwrap();
-        assert_eq!(read(dir), Some((contents.clone(), 0)));
-        let before_ms = wall_clock_ms();
-        write(dir, None).unwrap();
-        assert!(read(dir).is_some_and(|(read, at_ms)| read == contents && at_ms >= before_ms));
+        write(dir, Some(contents.clone()), 1).unwrap();
+        write(dir, None, 2).unwrap();
+        let copy = tempfile::tempdir().unwrap();
+        fs::copy(&path, copy.path().join(FILE)).unwrap();
+        assert_eq!(read(copy.path()), Some((contents, 2)));
 
         let bytes = fs::read(&path).unwrap();
         for at in 0..bytes.len() {

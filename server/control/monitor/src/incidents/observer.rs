@@ -42,7 +42,8 @@ struct Stopped {
     follows_downtime: bool,
 }
 
-fn fault_of(report: &Report) -> Option<(Cause, Duration)> {
+/// `unmet_min` is the time that a peer gets for its first heartbeat.
+fn fault_of(report: &Report, unmet_min: Duration) -> Option<(Cause, Duration)> {
     let since = report.since?;
     let cause = match report.state {
         State::Suspected(Evidence::Gone) => Cause::Gone,
@@ -55,7 +56,7 @@ fn fault_of(report: &Report) -> Option<(Cause, Duration)> {
         (Cause::Stalled | Cause::DiskStalled, _) => {
             (since >= limits::STALL_MIN).then_some((cause, since))
         }
-        (_, None) => (since >= limits::UNMET_SILENCE_MIN).then_some((cause, since)),
+        (_, None) => (since >= unmet_min).then_some((cause, since)),
         // The node failed between its last heartbeat and the next one, so assume the midpoint.
         (Cause::Silent, Some(heard)) => Some((cause, heard.saturating_sub(BEAT_INTERVAL / 2))),
         _ => Some((cause, since)),
@@ -79,6 +80,10 @@ impl Monitor {
     pub(crate) async fn observe_faults(&self, restart: Option<Restart>) {
         let mut suspicions = self.sources.suspicions.clone();
         let mut probes = FuturesUnordered::new();
+        let unmet_min = match restart {
+            Some(_) => limits::UNMET_AFTER_RESTART_MIN,
+            None => limits::UNMET_SILENCE_MIN,
+        };
         let after_restart = restart.map(|it| self.add_downtime(Cause::Gone, it));
         probes.extend(after_restart.into_iter().flatten().map(|it| self.probe(it)));
         let mut last_pass = Instant::now();
@@ -95,17 +100,24 @@ impl Monitor {
                 }
             };
             let gap = std::mem::replace(&mut last_pass, Instant::now()).elapsed();
-            if gap >= limits::PAUSE_MIN {
-                let paused = gap - limits::SAMPLE_INTERVAL / 2;
+            // The pause began between two ticks, so assume the midpoint.
+            let paused = gap.saturating_sub(limits::SAMPLE_INTERVAL / 2);
+            let is_stall = paused >= limits::STALL_MIN && started.elapsed() >= limits::START_GRACE;
+            let cause = if paused >= limits::PAUSE_SILENT_MIN {
+                Some(Cause::Silent)
+            } else {
+                is_stall.then_some(Cause::Stalled)
+            };
+            if let Some(cause) = cause {
                 let pause = Restart {
                     stopped_at_ms: wall_clock_ms().saturating_sub(paused.as_millis() as u64),
                     without_quorum: BTreeMap::new(),
                 };
-                let after_pause = self.add_downtime(Cause::Silent, pause);
+                let after_pause = self.add_downtime(cause, pause);
                 probes.extend(after_pause.into_iter().map(|it| self.probe(it)));
             }
             probes.extend(
-                self.update_observation(&leaders, started)
+                self.update_observation(&leaders, started, unmet_min)
                     .into_iter()
                     .map(|it| self.probe(it)),
             );
@@ -193,7 +205,7 @@ impl Monitor {
         }
     }
 
-    fn active_faults(&self, roster: &Roster) -> ActiveFaults {
+    fn active_faults(&self, roster: &Roster, unmet_min: Duration) -> ActiveFaults {
         let mut active_faults = ActiveFaults::new();
         let corrupt = self.sources.integrity.corrupt_nodes().into_iter();
         active_faults.extend(corrupt.map(|node| (node, (Cause::ReplicaDiffers, Duration::ZERO))));
@@ -202,7 +214,8 @@ impl Monitor {
             active_faults.insert(self.sources.node, (Cause::DiskFull, Duration::ZERO));
         }
         let reports = self.sources.reporter.report();
-        active_faults.extend((reports.iter()).filter_map(|it| Some((it.node, fault_of(it)?))));
+        active_faults
+            .extend((reports.iter()).filter_map(|it| Some((it.node, fault_of(it, unmet_min)?))));
         active_faults.retain(|node, _| roster.node(*node).is_some());
         active_faults
     }
@@ -210,9 +223,14 @@ impl Monitor {
     /// Updates the open observation with the current faults. Returns the keyspaces that have just become unavailable.
     ///
     /// `leaders` is from the previous tick, because an election can finish before this function runs.
-    fn update_observation(&self, leaders: &Leaders, started: Instant) -> Vec<Stopped> {
+    fn update_observation(
+        &self,
+        leaders: &Leaders,
+        started: Instant,
+        unmet_min: Duration,
+    ) -> Vec<Stopped> {
         let roster = self.sources.registry.members.now();
-        let mut active_faults = self.active_faults(&roster);
+        let mut active_faults = self.active_faults(&roster, unmet_min);
         if started.elapsed() < limits::START_GRACE {
             active_faults
                 .retain(|_, (cause, _)| !matches!(cause, Cause::Stalled | Cause::DiskStalled));

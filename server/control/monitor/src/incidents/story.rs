@@ -22,6 +22,8 @@ use crate::limits;
 const LATEST_MS: u64 = 253_402_300_799_999;
 /// The most keyspaces that a sentence lists by name. For more, it gives only their number.
 const NAMED_KEYSPACES: usize = 3;
+/// The cause of an incident that `holdfast recover` ended.
+const RECOVERED: &str = "quorum lost";
 /// How much earlier than its announcement a fault of a drill may seem to begin. Nodes estimate the time of a fault, and
 /// their clocks differ.
 const DRILL_SKEW_MS: u64 = 1_000;
@@ -67,32 +69,33 @@ fn ending_in_words(fault: &Fault) -> Option<&'static str> {
 
 /// Describes the causes of an incident. Names a zone, or the whole cluster, instead of its nodes if all of them had the
 /// same fault at the same time.
-fn causes(faults: &[(Fault, bool)], roster: &Roster) -> Vec<String> {
-    let mut causes = Vec::new();
+fn causes(merged: &Merged) -> Vec<String> {
+    let (faults, members) = (&merged.faults, &merged.members);
+    let mut causes = Vec::from_iter((!merged.recovery.is_empty()).then(|| RECOVERED.to_owned()));
+    let mut of_all_nodes = BTreeSet::new();
     for one in faults {
         let (fault, words) = (&one.0, cause_in_words(one));
-        let shares_it = |node: u64| {
+        let shares_it = |node: &u64| {
             faults.iter().any(|other| {
                 let is_before = |a: &Fault, b: &Fault| (1..=b.began_at_ms).contains(&a.ended_at_ms);
                 let is_apart = is_before(&other.0, fault) || is_before(fault, &other.0);
-                other.0.node_id == node && cause_in_words(other) == words && !is_apart
+                other.0.node_id == *node && cause_in_words(other) == words && !is_apart
             })
         };
-        let mut zone = roster.nodes().filter(|it| it.zone == fault.zone).peekable();
-        let is_zone = fault.cause() >= Cause::Silent
-            && zone.peek().is_some()
-            && zone.all(|it| shares_it(it.id));
-        let is_cluster =
-            is_zone && roster.nodes().nth(1).is_some() && roster.nodes().all(|it| shares_it(it.id));
-        let subject = match (is_cluster, is_zone) {
-            (true, _) => "all nodes",
-            (_, true) => &fault.zone,
-            _ => &fault.name,
-        };
+        let mut zone = members.iter().filter(|(_, zone)| **zone == fault.zone);
+        let is_zone = fault.cause() >= Cause::Silent && zone.all(|(node, _)| shares_it(node));
+        if is_zone && members.len() > 1 && members.keys().all(shares_it) {
+            of_all_nodes.insert(words);
+        }
+        let subject = if is_zone { &fault.zone } else { &fault.name };
         let cause = format!("{subject}: {words}");
         if !causes.contains(&cause) {
             causes.push(cause);
         }
+    }
+    for words in of_all_nodes {
+        causes.retain(|it| !it.ends_with(&format!(": {words}")));
+        causes.push(format!("all nodes: {words}"));
     }
     causes
 }
@@ -160,7 +163,7 @@ fn healed_by(merged: &Merged) -> Vec<String> {
             })
         };
         sentences.push(if lacked_quorum && !merged.recovery.is_empty() {
-            format!("Writes to {names} resumed after `holdfast recover`.")
+            format!("Writes to {names} resumed after an operator recovered the cluster.")
         } else if lacked_quorum {
             format!("Writes to {names} resumed when a quorum was back.")
         } else if outages.iter().all(is_led_by_faulty) {
@@ -193,24 +196,37 @@ fn failed_nodes(merged: &Merged) -> Vec<NodeActivity> {
     nodes.collect()
 }
 
-/// Describes the effects on clients that no working node could count.
-fn unknowns(failed_nodes: &[NodeActivity]) -> Vec<String> {
+/// Describes the clients that a failed node had. Returns `None` if it had none.
+fn clients_in_words(node: &NodeActivity) -> Option<String> {
+    let rate = (node.load).map_or(0.0, |it| it.reads_per_second + it.writes_per_second) as u64;
+    let counted = [
+        (node.connection_count, "client connection", ""),
+        (rate, "request", " per second"),
+    ];
+    let counted = counted.into_iter().filter(|(count, ..)| *count > 0);
+    let parts = counted.map(|(count, noun, rest)| {
+        format!("{count} {noun}{}{rest}", if count == 1 { "" } else { "s" })
+    });
+    Some(Vec::from_iter(parts).join(" and ")).filter(|it| !it.is_empty())
+}
+
+/// Describes the effects on clients that no working node could measure.
+fn unknowns(merged: &Merged, failed_nodes: &[NodeActivity]) -> Vec<String> {
     let name = |it: &NodeActivity| it.member.clone().unwrap_or_default().name;
     let (known, unknown): (Vec<_>, Vec<_>) = failed_nodes.iter().partition(|it| it.has_answered);
     let mut sentences = Vec::new();
-    for node in known
-        .into_iter()
-        .filter(|it| it.connection_count > 0 || it.load.is_some())
-    {
-        let rate = node
-            .load
-            .map_or(0.0, |it| it.reads_per_second + it.writes_per_second);
-        sentences.push(format!(
-            "{} had {} client connections with {rate:.0} requests per second. The cluster cannot know how many of \
-             their requests failed, or how long those clients waited.",
-            name(node),
-            node.connection_count
-        ));
+    if !merged.recovery.is_empty() && !merged.saw_quorum_fail {
+        sentences.push(if merged.outages.is_empty() {
+            "No survivor knows when the quorum was lost, so the time without writes is not known."
+        } else {
+            "No survivor saw the quorum fail. The time without writes counts from their own stop, and may be too long."
+        }.to_owned());
+    }
+    for node in known {
+        sentences.extend(clients_in_words(node).map(|clients| format!(
+            "{} had {clients}. The cluster cannot know how many of those requests failed, or how long the clients waited.",
+            name(node)
+        )));
     }
     if !unknown.is_empty() {
         let names: Vec<_> = unknown.into_iter().map(name).collect();
@@ -252,12 +268,7 @@ pub(super) fn chart(merged: &Merged, roster: &Roster) -> Vec<NodeActivity> {
 }
 
 /// Builds the report of an incident, without its timeline, chart and notes.
-pub(super) fn describe(
-    merged: &Merged,
-    roster: &Roster,
-    contents: &Contents,
-    drills: &[DrillRun],
-) -> Incident {
+pub(super) fn describe(merged: &Merged, contents: &Contents, drills: &[DrillRun]) -> Incident {
     let failed_nodes = failed_nodes(merged);
     let recovery = merged.recovery.iter();
     let keyspaces = impacts(merged, contents);
@@ -267,7 +278,7 @@ pub(super) fn describe(
         id: id_of(merged.began_at_ms),
         began_at_ms: merged.began_at_ms,
         ended_at_ms: merged.ended_at_ms,
-        causes: causes(&merged.faults, roster),
+        causes: causes(merged),
         rto_ms: keyspaces
             .iter()
             .filter_map(|it| it.rto_ms)
@@ -279,7 +290,7 @@ pub(super) fn describe(
         healed_by: healed_by(merged),
         keyspaces,
         drill: drill(merged, drills).unwrap_or_default().to_owned(),
-        unknowns: unknowns(&failed_nodes),
+        unknowns: unknowns(merged, &failed_nodes),
         failed_nodes,
         recovery: recovery
             .map(|it| format!("{}: {}", it.subject, it.text))

@@ -95,7 +95,7 @@ fn incidents(observations: &[Observation]) -> Vec<Incident> {
 
 fn incidents_with_drills(observations: &[Observation], drills: &[DrillRun]) -> Vec<Incident> {
     let merged = grouping::group(observations.to_vec(), &roster(), T + 100_000);
-    let describe = |it| story::describe(it, &roster(), &Contents::default(), drills);
+    let describe = |it| story::describe(it, &Contents::default(), drills);
     merged.iter().map(describe).collect()
 }
 
@@ -262,7 +262,50 @@ fn a_recovery_is_part_of_the_incident_of_the_lost_quorum() {
     let incident = the_incident(&[seen(3, 0, Cause::Gone, &[1, 2], None), survivor]);
     assert_eq!(incident.rto_ms, 30_100);
     assert_eq!(incident.recovery, ["orders: revisions after 7 may be lost"]);
-    assert!(incident.healed_by[0].ends_with("after `holdfast recover`."));
+    assert!(incident.healed_by[0].ends_with("recovered the cluster."));
+}
+
+#[test]
+fn a_recovery_says_so_if_no_survivor_saw_the_quorum_fail() {
+    let recovery = Observation {
+        began_at_ms: T + 20_000,
+        ended_at_ms: T + 20_000,
+        recovery: vec![ClusterEvent::default()],
+        ..Default::default()
+    };
+    let alone = the_incident(std::slice::from_ref(&recovery));
+    assert_eq!(alone.causes, ["quorum lost"]);
+    assert!(alone.unknowns[0].ends_with("is not known."), "{alone:?}");
+    let mut survivor = restarted(3, 0, 30_000);
+    survivor.downtimes[0].outages[0].voters = vec![3];
+    let stopped_first = the_incident(&[survivor, recovery]);
+    assert!(
+        stopped_first.unknowns[0].ends_with("may be too long."),
+        "{stopped_first:?}"
+    );
+}
+
+#[test]
+fn a_short_pause_of_a_quorum_is_an_outage() {
+    let mut paused = [1, 2].map(|node| restarted(node, 0, 900));
+    for downtime in paused.iter_mut().flat_map(|it| &mut it.downtimes) {
+        downtime.fault.as_mut().unwrap().set_cause(Cause::Stalled);
+    }
+    assert_eq!(the_incident(&paused).rto_ms, 1_000);
+}
+
+#[test]
+fn later_changes_of_the_members_do_not_change_a_cause() {
+    let observations = vec![
+        seen(1, 0, Cause::Gone, &[2], None),
+        seen(3, 0, Cause::Gone, &[2], None),
+    ];
+    let mut replaced = roster();
+    replaced.members[1].id = 104;
+    replaced.members.sort_by_key(|it| it.id);
+    let merged = grouping::group(observations, &replaced, T + 100_000);
+    let incident = story::describe(&merged[0], &Contents::default(), &[]);
+    assert_eq!(incident.causes, ["zone-2: process gone"]);
 }
 
 #[test]
