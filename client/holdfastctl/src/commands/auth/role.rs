@@ -3,13 +3,15 @@
 use std::ffi::OsString;
 
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
-use holdfast_client::{Bytes, Client, DEFAULT_KEYSPACE, Permission, PermissionType, prefix_end};
+use holdfast_client::{
+    Bytes, Client, DEFAULT_KEYSPACE, ErrorKind, Permission, PermissionType, prefix_end,
+};
 use serde_json::{Value, json};
 
 use super::{ROOT, done, list, shown};
 use crate::{
     encoding::Encoding,
-    exit::Failure,
+    exit::{Failure, warn},
     output::{Format, Screen},
 };
 
@@ -110,6 +112,7 @@ pub async fn run(
                 range_end,
             };
             client.role_grant_permission(&role, permission).await?;
+            warn_if_keyspace_is_missing(client).await;
             done(screen, format!("Role {role} updated"))
         }
         RoleCommand::RevokePermission { role, keys } => {
@@ -121,6 +124,18 @@ pub async fn run(
                 format!("Permission of {keys} is revoked from role {role}"),
             )
         }
+    }
+}
+
+/// The permission is already granted, so the command succeeds even if this check fails.
+async fn warn_if_keyspace_is_missing(client: &Client) {
+    if let Ok(keyspace) = client.keyspace_name().await
+        && let Err(error) = client.describe_keyspace(&keyspace).await
+        && matches!(error.kind(), ErrorKind::KeyspaceNotFound(_))
+    {
+        warn(format_args!(
+            "warning: keyspace {keyspace:?} does not exist; the permission has no effect until you create it"
+        ));
     }
 }
 

@@ -232,6 +232,19 @@ fn a_mirror_from_a_protected_cluster_to_an_open_one_warns() {
 }
 
 #[test]
+fn a_permission_for_a_missing_keyspace_is_granted_with_a_warning() {
+    run(async |rng| {
+        let cluster = start(rng, 1, |_| {}).await;
+        let grant = "role grant-permission shop read a --keyspace";
+        warnings(&cluster, "role add shop").await;
+        let said = warnings(&cluster, &format!("{grant} typo")).await;
+        assert!(said.contains("\"typo\" does not exist"), "{said}");
+        let said = warnings(&cluster, &format!("{grant} default")).await;
+        assert!(!said.contains("does not exist"), "{said}");
+    });
+}
+
+#[test]
 fn a_snapshot_carries_the_default_keyspace_of_a_user() {
     run(async |rng| {
         let (old, new) = (start(rng, 1, |_| {}).await, start(rng, 1, |_| {}).await);
