@@ -3,11 +3,11 @@
 //! ```text
 //!   DIR/ca/        the CA and all certificates, as `holdfastctl cert --dir` keeps them
 //!   DIR/ctl        runs holdfastctl as the user root
-//!   DIR/node-N/    what goes to one machine: holdfast.toml, certs/, systemd.conf, install
+//!   DIR/node-N/    what goes to one machine: holdfast.toml, certs/, install
 //! ```
 //!
 //! - All input is checked before the first file is written.
-//! - No file is replaced, except certificates and their keys by `--renew`.
+//! - No file is replaced, except `ctl`, and certificates and their keys by `--renew`.
 //! - Only the owner can read the files. No node's folder has the key of the CA.
 //! - The files `holdfast.toml` are the only record of the nodes. So `--add` and `--renew` follow the operator's edits.
 
@@ -128,6 +128,15 @@ fn found(args: &InitArgs) -> Result<Vec<Node>> {
             "the first argument is the directory, and its name `{name}` is that of the cluster: it {why}"
         )));
     }
+    if args
+        .backup_to
+        .as_ref()
+        .is_some_and(|to| to.trim().is_empty())
+    {
+        return Err(refused(
+            "--backup-to is empty; give a directory or s3://BUCKET/PREFIX",
+        ));
+    }
     check_hosts(&args.nodes, args.domain.as_slice(), &[])?;
     let machines: Vec<(u64, &Machine)> = (1..).zip(&args.nodes).collect();
     let full = args.nodes.iter().filter(|it| it.role == Role::Full);
@@ -137,7 +146,7 @@ fn found(args: &InitArgs) -> Result<Vec<Node>> {
     }
     let cluster = texts::Cluster {
         name: &name,
-        domains: args.domain.as_slice(),
+        node: texts::node_section(args.domain.as_deref()),
         other_sections: &texts::other_sections(args.backup_to.as_deref()),
     };
     let plan = |&(number, machine): &(u64, &Machine)| {
@@ -150,15 +159,20 @@ fn found(args: &InitArgs) -> Result<Vec<Node>> {
     };
     let nodes = machines.iter().map(plan).collect::<Result<Vec<_>>>()?;
     if dir.symlink_metadata().is_ok() {
+        let remedy = if dir.join("ca").exists() {
+            "use --add or --renew, or choose another directory"
+        } else {
+            "give a directory that does not exist yet"
+        };
+        let dir = dir.display();
         return Err(refused(format!(
-            "{} exists, and nothing was changed; use --add or --renew, or choose another directory",
-            dir.display()
+            "{dir} exists, and nothing was changed; {remedy}"
         )));
     }
     fill_new_directory(dir, || {
         let ca = Authority::open(&dir.join("ca"))?;
         ca.issue(ROOT, Holder::Client, expiry())?;
-        create(&dir.join("ctl"), texts::ctl(&endpoints).as_bytes(), 0o700)?;
+        write_ctl(dir, &nodes)?;
         nodes.iter().try_for_each(|node| node.write(dir, &ca))
     })?;
     Ok(nodes)
@@ -169,20 +183,14 @@ fn add(dir: &Path, machines: &[Machine]) -> Result<Vec<Node>> {
     let (ca, existing) = open(dir)?;
     let mut number = existing.keys().copied().max().unwrap_or_default();
     let nodes: Vec<Node> = existing.into_values().collect();
-    let full = nodes.iter().map(|node| &node.config.node);
-    let full = full.filter(|node| matches!(node.role, Role::Full | Role::Keep));
-    let endpoints: Vec<String> = full.map(|it| it.advertise_client_url.clone()).collect();
+    let endpoints = endpoints(&nodes);
     if endpoints.is_empty() {
         let dir = dir.display();
         return Err(refused(format!("{dir} has no node with the role full")));
     }
     let first = &nodes[0];
     check_hosts(machines, &first.config.node.keyspace_domains, &nodes)?;
-    let cluster = texts::Cluster {
-        name: &first.config.cluster.name,
-        domains: &first.config.node.keyspace_domains,
-        other_sections: &texts::other_sections_of(&first.settings).map_err(refused)?,
-    };
+    let other_sections = texts::other_sections_of(&first.settings).map_err(refused)?;
     let mut added = Vec::new();
     for machine in machines {
         number += 1;
@@ -190,10 +198,17 @@ fn add(dir: &Path, machines: &[Machine]) -> Result<Vec<Node>> {
         while dir.join(format!("ca/node-{number}.pem")).exists() {
             number += 1;
         }
+        let cluster = texts::Cluster {
+            name: &first.config.cluster.name,
+            node: texts::node_section_of(&first.settings, &first.config, machine)
+                .map_err(refused)?,
+            other_sections: &other_sections,
+        };
         let settings = cluster.joiner(number, machine, &endpoints);
         added.push(Node::new(number, settings)?);
     }
     added.iter().try_for_each(|node| node.write(dir, &ca))?;
+    write_ctl(dir, nodes.iter().chain(&added))?;
     Ok(added)
 }
 
@@ -204,7 +219,20 @@ fn renew(dir: &Path) -> Result<Vec<Node>> {
         node.certify(dir, &ca)?;
     }
     ca.issue(ROOT, Holder::Client, expiry())?;
+    write_ctl(dir, nodes.values())?;
     Ok(nodes.into_values().collect())
+}
+
+/// Returns the client URLs of the nodes with the role full.
+fn endpoints<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
+    let all = nodes.into_iter().map(|node| &node.config.node);
+    let full = all.filter(|node| matches!(node.role, Role::Full | Role::Keep));
+    full.map(|node| node.advertise_client_url.clone()).collect()
+}
+
+fn write_ctl<'a>(dir: &Path, nodes: impl IntoIterator<Item = &'a Node>) -> Result<()> {
+    let script = texts::ctl(&endpoints(nodes));
+    replace(&dir.join("ctl"), script.as_bytes(), 0o700)
 }
 
 /// Reads the CA of an existing directory, and its nodes by their numbers. There is at least one node.
@@ -273,7 +301,7 @@ fn check_hosts(machines: &[Machine], domains: &[String], existing: &[Node]) -> R
 impl Node {
     fn new(number: u64, settings: String) -> Result<Self> {
         let config = Config::from_toml(&settings).map_err(refused)?;
-        if let Some(why) = texts::backup_problem(&config.backup.to) {
+        if let Some(why) = texts::backup_problem(&config) {
             return Err(refused(why));
         }
         Ok(Self {
@@ -286,12 +314,10 @@ impl Node {
     /// Creates the node's folder.
     fn write(&self, dir: &Path, ca: &Authority) -> Result<()> {
         let folder = dir.join(&self.name);
-        let unit = texts::systemd(&self.config.backup.to);
         fill_new_directory(&folder, || {
             create(&folder.join(SETTINGS_FILE), self.settings.as_bytes(), 0o600)?;
-            create(&folder.join("systemd.conf"), unit.as_bytes(), 0o600)?;
             create(&folder.join("install"), texts::INSTALL.as_bytes(), 0o700)?;
-            fill_new_directory(&folder.join("certs"), || self.certify(dir, ca))
+            self.certify(dir, ca)
         })
     }
 
@@ -307,6 +333,11 @@ impl Node {
         }
         let issued = ca.issue(&self.name, Holder::Node(&hosts), expiry())?;
         let certs = dir.join(&self.name).join("certs");
+        let created = fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&certs);
+        created.map_err(at(&certs))?;
         for (from, name) in [
             (issued.ca, "ca.pem"),
             (issued.key, "node-key.pem"),
@@ -314,11 +345,7 @@ impl Node {
         ] {
             let (from, to) = (from.unwrap_or_default(), certs.join(name));
             let bytes = fs::read(&from).map_err(at(&from))?;
-            // A new file gets the right mode, whatever the old one had.
-            match fs::remove_file(&to) {
-                Err(error) if error.kind() != ErrorKind::NotFound => return Err(at(&to)(error)),
-                _ => create(&to, &bytes, 0o600)?,
-            }
+            replace(&to, &bytes, 0o600)?;
         }
         Ok(())
     }
@@ -341,6 +368,14 @@ fn fill_new_directory(dir: &Path, fill: impl FnOnce() -> Result<()>) -> Result<(
     created.map_err(at(dir))?;
     // If the removal fails too, the first error says more.
     fill().inspect_err(|_| _ = fs::remove_dir_all(dir))
+}
+
+/// Writes a file that may exist. It gets this mode, whatever the old one had.
+fn replace(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(at(path)(error)),
+        _ => create(path, bytes, mode),
+    }
 }
 
 /// Writes a file that must not exist.

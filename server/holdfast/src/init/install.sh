@@ -1,26 +1,119 @@
 #!/bin/sh
-# Installs the settings and certificates in this folder, and starts the node. A node that runs is not restarted.
-# Run it as root on the node's machine.
+# Installs the settings and certificates in this folder, and starts the node. A node that has data is not restarted.
+# Run it as root on the node's machine. All checks come before the first change.
+#
+# usage: install [--skip-backup-check]
 set -eu
 cd "$(dirname "$0")"
 
+# The systemd unit hides these directories from the node.
+hidden='/home /root /tmp /var/tmp'
+dropins=/etc/systemd/system/holdfast.service.d
+
 die() { echo "error: $*; nothing was changed" >&2; exit 2; }
 
+# setting TEXT SECTION KEY: prints a string from the output of `holdfast start --check`.
+setting() { printf '%s\n' "$1" | sed -n "/^\[$2\]\$/,/^\[/s/^$3 = .\(.*\).\$/\1/p"; }
+
+# check_path SETTING PATH: refuses a directory that the unit cannot open for writing.
+check_path() {
+  case $2/ in
+    [!/]* | // | */../* | *[!A-Za-z0-9/_.+@-]*)
+      die "$1 must be an absolute path below /, with only letters, digits and / - _ . + @" ;;
+  esac
+  for dir in $hidden; do
+    case $2/ in "$dir"/*) die "$1 is in $dir, which the systemd unit hides from the node" ;; esac
+  done
+}
+
+# A share may deny access to root.
+as_holdfast() { setpriv --reuid holdfast --regid "$(id -g holdfast)" --init-groups "$@"; }
+
+check_backup_directory() {
+  skip="or run install --skip-backup-check"
+  as_holdfast test -d "$backups/." || die "the backup directory $backups is missing or closed: mount it, $skip"
+  as_holdfast test -w "$backups" || die "the user holdfast cannot write to $backups: make it the owner, $skip"
+  # A cluster of one node needs no share.
+  case $settings in
+    *'join = []'*) [ "$(printf '%s\n' "$settings" | grep -cFx '[[cluster.members]]')" -gt 1 ] || return 0 ;;
+  esac
+  disk=$data
+  while [ ! -e "$disk" ]; do disk=$(dirname "$disk"); done
+  for dir in "$disk" /; do
+    [ "$(as_holdfast stat -Lc %d "$backups")" != "$(stat -Lc %d "$dir")" ] ||
+      die "$backups is on the same file system as $dir, but all nodes must share it: mount the share, $skip"
+  done
+}
+
+case $* in
+  '' | --skip-backup-check) ;;
+  *) die "the only option is --skip-backup-check" ;;
+esac
 [ "$(id -u)" = 0 ] || die "run this as root"
 id holdfast >/dev/null 2>&1 || die "the user holdfast is missing: install the package first"
-dropins=/etc/systemd/system/holdfast.service.d
-# A node that is set up keeps its settings and its CA, in case this is the folder of another node or cluster.
-if [ -e $dropins/init.conf ] || [ -e /var/lib/holdfast/identity.json ]; then
-  for file in holdfast.toml certs/ca.pem; do
-    cmp -s $file /etc/holdfast/$file ||
-      die "/etc/holdfast/$file differs from the file in this folder: if this is the right machine, make them equal"
-  done
-fi
 
+# The certificates are not installed yet, so the check reads those in this folder.
+trap 'rm -f holdfast.toml.check' EXIT
+sed -E 's#/etc/holdfast/(certs/(ca|node|node-key)\.pem)#\1#' holdfast.toml >holdfast.toml.check
+settings=$(holdfast start --config holdfast.toml.check --check) || die "correct holdfast.toml in this folder"
+data=$(setting "$settings" node data_dir)
+backups=$(setting "$settings" backup to)
+backups=${backups#file://}
+check_path node.data_dir "$data"
+
+# A node that has data keeps its settings and its CA, in case this is the folder of another node or cluster.
+installed=$(holdfast start --config /etc/holdfast/holdfast.toml --check 2>/dev/null) || installed=$settings
+is_changed=false
+for file in holdfast.toml certs/ca.pem; do
+  cmp -s $file /etc/holdfast/$file && continue
+  is_changed=true
+  for dir in "$data" "$(setting "$installed" node data_dir)"; do
+    [ -e "$dir/identity.json" ] || continue
+    remedy="if this is the right machine, make the files equal"
+    # A node writes this file before it opens its ports.
+    if [ -z "$(find "$dir/" -mindepth 1 -maxdepth 1 ! -name LOCK ! -name identity.json ! -name lost+found)" ]; then
+      remedy="if this node has never started, remove $dir/identity.json"
+    fi
+    die "/etc/holdfast/$file differs from the file in this folder: $remedy"
+  done
+done
+
+writable=$data
+case $backups in
+  '' | none | s3://*[?\&]credentials=role*) ;;
+  s3://*)
+    for name in AWS_ACCESS_KEY_ID AWS_SECRET_ACCESS_KEY; do
+      grep -qs "^ *$name *=." /etc/holdfast/s3.env ||
+        die "put $name=... into /etc/holdfast/s3.env, or add credentials=role to backup.to"
+    done ;;
+  *)
+    check_path backup.to "$backups"
+    case $backups/ in "${data%/}"/*) die "backup.to is in the data directory" ;; esac
+    [ "$*" = --skip-backup-check ] || check_backup_directory
+    # With the dash, the node also starts while the directory is missing.
+    writable="$data -$backups" ;;
+esac
+
+# A node without data may be waiting with the former settings.
+if $is_changed; then systemctl stop holdfast; fi
 install -d -m 755 /etc/holdfast /etc/holdfast/certs $dropins
+[ -e "$data" ] || install -d -m 700 -o holdfast "$data"
 install -m 600 -o holdfast certs/* /etc/holdfast/certs/
-holdfast start --config holdfast.toml --check >/dev/null
 install -m 644 holdfast.toml /etc/holdfast/
-install -m 644 systemd.conf $dropins/init.conf
+cat >$dropins/init.conf <<END
+[Unit]
+After=remote-fs.target
+
+[Service]
+ReadWritePaths=$writable
+EnvironmentFile=-/etc/holdfast/s3.env
+END
+chmod 644 $dropins/init.conf
 systemctl daemon-reload
 systemctl enable --now holdfast
+# The unit restarts a failed node after 5 s, so the check comes before that.
+sleep 3
+if ! systemctl is-active --quiet holdfast; then
+  echo "error: the node has stopped after its start; see journalctl -u holdfast" >&2
+  exit 1
+fi

@@ -22,6 +22,9 @@ impl FromStr for Machine {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        if text.contains(',') {
+            return Err("separate the nodes with spaces, not with commas".to_owned());
+        }
         let parts: Vec<&str> = text.split('=').map(str::trim).collect();
         let (zone, host, role) = match parts[..] {
             [zone, host] | [zone, host, "full"] => (zone, host, Role::Full),
@@ -56,15 +59,17 @@ impl Machine {
     }
 
     /// Returns the addresses on which the node listens for clients and for peers.
-    ///
-    /// A node with a DNS name listens on all interfaces, because many machines resolve their own name to loopback.
     pub fn listen_addrs(&self) -> [String; 2] {
-        let host = if self.has_name() {
+        [CLIENT_PORT, PEER_PORT].map(|port| format!("{}:{port}", self.listen_host()))
+    }
+
+    /// A node with a DNS name listens on all interfaces, because many machines resolve their own name to loopback.
+    pub fn listen_host(&self) -> String {
+        if self.has_name() {
             "0.0.0.0".to_owned()
         } else {
             self.bracketed()
-        };
-        [CLIENT_PORT, PEER_PORT].map(|port| format!("{host}:{port}"))
+        }
     }
 
     fn bracketed(&self) -> String {

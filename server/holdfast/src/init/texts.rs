@@ -1,12 +1,31 @@
 //! The texts of the files that `holdfast init` writes. Their paths are those of the Debian package.
 
-use holdfast_server::config::Role;
-use toml::Value;
+use std::path::Path;
 
-use super::machine::Machine;
+use holdfast_server::config::{Config, Role};
+use toml::{Table, Value};
+
+use super::{host, machine::Machine};
 
 /// The script that puts a node's folder in place.
 pub const INSTALL: &str = include_str!("install.sh");
+
+/// The systemd unit hides these directories from the node. [`INSTALL`] checks them again, after the operator's edits.
+const HIDDEN: [&str; 4] = ["/home", "/root", "/tmp", "/var/tmp"];
+
+/// The settings in `[node]` that an added node does not inherit.
+const OWN_SETTINGS: [&str; 10] = [
+    "id",
+    "name",
+    "zone",
+    "role",
+    "client_addr",
+    "extra_client_addrs",
+    "peer_addr",
+    "advertise_client_url",
+    "advertise_peer_url",
+    "peer_routes",
+];
 
 const TLS: &str = r#"[tls]
 cert_file = "/etc/holdfast/certs/node.pem"
@@ -22,7 +41,8 @@ peer_client_cert_auth = true
 /// The settings that all nodes share.
 pub struct Cluster<'a> {
     pub name: &'a str,
-    pub domains: &'a [String],
+    /// The section `[node]`, without [`OWN_SETTINGS`].
+    pub node: Table,
     /// All sections but `[node]` and `[cluster]`, in TOML.
     pub other_sections: &'a str,
 }
@@ -59,7 +79,6 @@ impl Cluster<'_> {
             Role::Reader => lines.push("role = \"reader\"".to_owned()),
             Role::Full | Role::Keep => {}
         }
-        lines.push("data_dir = \"/var/lib/holdfast\"".to_owned());
         if machine.has_name() {
             lines.push("# If the host has an IPv6 address, write [::] for 0.0.0.0.".to_owned());
         }
@@ -69,13 +88,50 @@ impl Cluster<'_> {
             format!("advertise_client_url = \"{}\"", machine.client_url()),
             format!("advertise_peer_url = \"{}\"", machine.peer_url()),
         ]);
-        if !self.domains.is_empty() {
-            let domains = Value::from(self.domains.to_vec());
-            lines.push(format!("keyspace_domains = {domains}"));
-        }
+        lines.extend(
+            self.node
+                .iter()
+                .map(|(key, value)| format!("{key} = {value}")),
+        );
         let (node, name, rest) = (lines.join("\n"), self.name, self.other_sections);
         format!("{node}\n\n[cluster]\nname = \"{name}\"\n{membership}\n\n{rest}")
     }
+}
+
+/// Returns [`Cluster::node`] for a new cluster.
+pub fn node_section(domain: Option<&str>) -> Table {
+    let mut node = Table::new();
+    node.insert("data_dir".to_owned(), "/var/lib/holdfast".into());
+    if let Some(domain) = domain {
+        node.insert("keyspace_domains".to_owned(), vec![domain].into());
+    }
+    node
+}
+
+/// Returns [`Cluster::node`] for `machine`, from the text and the values of an existing node's settings.
+pub fn node_section_of(
+    settings: &str,
+    config: &Config,
+    machine: &Machine,
+) -> Result<Table, toml::de::Error> {
+    let mut node = match settings.parse::<Table>()?.remove("node") {
+        Some(Value::Table(node)) => node,
+        _ => Table::new(),
+    };
+    node.retain(|key, _| !OWN_SETTINGS.contains(&key));
+    // The new machine cannot listen on the address of the existing one.
+    let moved = |url: &String| match (url.split_once("://"), url.rsplit_once(':')) {
+        (Some((scheme, _)), Some((_, port)))
+            if host(url) == host(&config.node.advertise_client_url) =>
+        {
+            format!("{scheme}://{}:{port}", machine.listen_host())
+        }
+        _ => url.clone(),
+    };
+    if let Some(urls) = node.get_mut("listen_metrics_urls") {
+        *urls = Vec::from_iter(config.node.listen_metrics_urls.iter().map(moved)).into();
+    }
+    Ok(node)
 }
 
 /// Returns [`Cluster::other_sections`] for a new cluster.
@@ -86,7 +142,7 @@ pub fn other_sections(backup_to: Option<&str>) -> String {
 
 /// Returns [`Cluster::other_sections`] from the settings of an existing node.
 pub fn other_sections_of(settings: &str) -> Result<String, toml::de::Error> {
-    let mut sections: toml::Table = settings.parse()?;
+    let mut sections: Table = settings.parse()?;
     sections.remove("node");
     sections.remove("cluster");
     Ok(sections.to_string())
@@ -97,26 +153,22 @@ fn backup_directory(to: &str) -> Option<&str> {
     Some(to.strip_prefix("file://").unwrap_or(to)).filter(|path| path.starts_with('/'))
 }
 
-/// Returns why the service could not use this value of `backup.to`, or `None`.
-pub fn backup_problem(to: &str) -> Option<String> {
-    let is_plain = |c: char| c.is_alphanumeric() || "/-_.+@".contains(c);
-    let path = backup_directory(to).filter(|path| !path.chars().all(is_plain))?;
-    Some(format!(
-        "the backup directory `{path}` goes into a systemd unit: use only letters, digits and / - _ . + @"
-    ))
-}
-
-/// Returns what the systemd unit needs in addition, to reach the backups.
-pub fn systemd(backup_to: &str) -> String {
-    match backup_directory(backup_to) {
-        // With the dash, the node also starts while the directory is missing.
-        Some(path) => {
-            format!("[Unit]\nAfter=remote-fs.target\n\n[Service]\nReadWritePaths=-{path}\n")
-        }
-        None => "[Service]\n# For backups to S3: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.\n\
-                 EnvironmentFile=-/etc/holdfast/s3.env\n"
-            .to_owned(),
-    }
+/// Returns why the service could not use the value of `backup.to`, or `None`.
+pub fn backup_problem(config: &Config) -> Option<String> {
+    let text = backup_directory(&config.backup.to)?;
+    let path = Path::new(text);
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/-_.+@".contains(c);
+    let why = if !text.chars().all(is_plain) {
+        "goes into a systemd unit: use only letters, digits and / - _ . + @".to_owned()
+    } else if path.parent().is_none() || path.iter().any(|part| part == "..") {
+        "must be below /, and have no `..`".to_owned()
+    } else if path.starts_with(&config.node.data_dir) {
+        "is in the data directory, and would be lost with it".to_owned()
+    } else {
+        let dir = HIDDEN.iter().find(|dir| path.starts_with(dir))?;
+        format!("is in {dir}, which the systemd unit hides from the node")
+    };
+    Some(format!("the backup directory `{text}` {why}"))
 }
 
 /// Returns the script `ctl`. It uses variables, so that a flag can override each of them.
@@ -124,7 +176,7 @@ pub fn ctl(endpoints: &[String]) -> String {
     let endpoints = endpoints.join(",");
     format!(
         r#"#!/bin/sh
-# Runs holdfastctl as the user root of this cluster.
+# Runs holdfastctl as the user root of this cluster. `holdfast init --add` and `--renew` replace this file.
 ca=$(dirname "$(readlink -f "$0")")/ca
 export HOLDFAST_ENDPOINTS='{endpoints}'
 export HOLDFAST_CACERT="$ca/ca.pem" HOLDFAST_CERT="$ca/root.pem" HOLDFAST_KEY="$ca/root-key.pem"

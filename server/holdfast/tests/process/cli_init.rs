@@ -1,9 +1,11 @@
 //! `holdfast init`, without running nodes. `docs::getting_started` starts a cluster from its files.
 
+mod install;
+
 use std::{
     collections::BTreeMap,
     fs,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
@@ -113,7 +115,6 @@ fn each_kind_of_host_and_role_gets_settings_that_a_node_accepts() {
         assert!(certificate.is_for_host("orders.kv.example.com"));
     }
     let files = desk.files();
-    assert!(files[&desk.path("node-1/systemd.conf")].contains("ReadWritePaths=-/mnt/backups\n"));
     let secret = &files[&desk.path("ca/ca-key.pem")];
     assert_eq!(files.values().filter(|text| *text == secret).count(), 1);
 }
@@ -137,12 +138,30 @@ fn wrong_input_is_explained_and_writes_nothing() {
         ("prod a=db.x.org --domain x.org", "the keyspace `db`"),
         ("prod a=db --backup-to backups", "absolute path"),
         ("prod a=db --backup-to /mnt/100%", "systemd unit"),
+        ("prod a=db --backup-to /home/ann", "is in /home"),
+        ("prod a=db --backup-to /root", "is in /root"),
+        ("prod a=db --backup-to file:///tmp/b", "is in /tmp"),
+        ("prod a=db --backup-to /var//tmp/b", "is in /var/tmp"),
+        (
+            "prod a=db --backup-to /var/lib/holdfast/b",
+            "data directory",
+        ),
+        ("prod a=db --backup-to /", "below /"),
+        ("prod a=db --backup-to /mnt/../tmp", "no `..`"),
+        ("prod a=db --backup-to=", "is empty"),
+        ("prod a=10.0.0.1,b=10.0.0.2", "with spaces"),
         ("prod --add a=db", "no ca/ca-key.pem"),
         ("prod --renew", "no ca/ca-key.pem"),
     ] {
         desk.refuses(args, why);
         assert!(!desk.path("").exists(), "{args}");
     }
+    fs::DirBuilder::new()
+        .mode(0o700)
+        .create(desk.path(""))
+        .unwrap();
+    desk.refuses(THREE, "does not exist yet");
+    fs::remove_dir(desk.path("")).unwrap();
     let warnings = desk.init("prod a=10.0.0.1 a=10.0.0.2 b=10.0.0.3");
     assert_eq!(warnings.matches("losing it loses the quorum").count(), 1);
     desk.refuses(THREE, "prod exists");
@@ -158,16 +177,25 @@ fn an_added_node_has_the_edits_of_the_first_and_a_name_that_was_never_used() {
     desk.init(&format!("{THREE} --domain kv.example.com"));
     let file = desk.path("node-1/holdfast.toml");
     let edited = fs::read_to_string(&file).unwrap() + "[limits]\ntxn_ops_max = 77\n";
+    let node =
+        "/srv/data\"\nlisten_metrics_urls = ['http://10.0.0.1:2381', 'http://127.0.0.1:2382']";
+    let edited = edited.replace("/var/lib/holdfast\"", node);
     fs::write(file, edited).unwrap();
     fs::remove_dir_all(desk.path("node-3")).unwrap();
-    let before = desk.files();
+    let mut before = desk.files();
+    before.remove(&desk.path("ctl"));
 
     desk.init("prod --add c=10.0.0.4");
     let mut after = desk.files();
+    let endpoints = "'https://10.0.0.1:2379,https://10.0.0.2:2379,https://10.0.0.4:2379'";
+    assert!(after[&desk.path("ctl")].contains(endpoints));
     after.retain(|path, _| before.contains_key(path));
     assert!(before == after);
     let (config, certificate) = desk.node("node-4");
     assert_eq!(config.node.name, "node-4");
+    assert_eq!(config.node.data_dir, Path::new("/srv/data"));
+    let metrics = ["http://10.0.0.4:2381", "http://127.0.0.1:2382"];
+    assert_eq!(config.node.listen_metrics_urls, metrics);
     assert_eq!(config.limits.txn_ops_max, 77);
     let join = ["https://10.0.0.1:2379", "https://10.0.0.2:2379"];
     assert_eq!(config.cluster.join, join);
@@ -175,7 +203,7 @@ fn an_added_node_has_the_edits_of_the_first_and_a_name_that_was_never_used() {
 }
 
 #[test]
-fn a_renewal_replaces_only_certificates_and_follows_a_new_address() {
+fn a_renewal_replaces_only_certificates_and_ctl_and_follows_a_new_address() {
     let _shared = MACHINE.read();
     let desk = Desk::new();
     desk.init(THREE);
@@ -183,11 +211,12 @@ fn a_renewal_replaces_only_certificates_and_follows_a_new_address() {
     let text = fs::read_to_string(&file).unwrap();
     fs::write(file, text.replace("10.0.0.2", "10.0.0.9")).unwrap();
     let before = desk.files();
+    fs::remove_dir_all(desk.path("node-2/certs")).unwrap();
 
     desk.init("prod --renew");
     let is_renewed = |path: &Path| {
         let name = path.file_name().unwrap().to_str().unwrap();
-        name.starts_with("node") || name.starts_with("root")
+        name.starts_with("node") || name.starts_with("root") || name == "ctl"
     };
     for (path, text) in desk.files() {
         assert_eq!(before[&path] != text, is_renewed(&path), "{path:?}");

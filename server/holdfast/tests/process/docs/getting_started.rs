@@ -4,8 +4,8 @@
 //!   10.0.0.100, the operator's machine, has the bridge ──┬── 10.0.0.1 … 10.0.0.4
 //! ```
 //!
-//! Each machine has its own `/etc`. Small scripts stand in for `ssh`, `scp` and `systemctl`, and the test starts the
-//! command of the systemd unit. Only the directories of the data and of the backups differ from the page.
+//! Each machine has its own `/etc`. Small scripts stand in for `ssh`, `scp`, `systemctl` and the share, and the test starts
+//! the command of the systemd unit. Only the directories of the data and of the backups differ from the page.
 
 use std::{
     collections::BTreeMap,
@@ -29,13 +29,20 @@ const OPERATOR: &str = "10.0.0.100";
 const NODES: [&str; 4] = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"];
 
 /// The programs that come first in `PATH`. `on HOST COMMAND` runs a command on a machine.
-const SCRIPTS: [(&str, &str); 4] = [
+const SCRIPTS: [(&str, &str); 6] = [
     (
         "on",
         r#"exec ip netns exec "$SITE_NAME-$1" unshare --mount sh -ec \
-           'mount --bind "$SITE/$1/etc" /etc; cd "$SITE/$1"; exec sh -ec "$2"' on "$1" "$2""#,
+           'mount --bind "$SITE/$1/etc" /etc; mount --bind "$SITE/backups" /etc/backups
+            cd "$SITE/$1"; exec sh -ec "$2"' on "$1" "$2""#,
     ),
-    ("ssh", r#"exec on "${1#root@}" "$2""#),
+    (
+        "ssh",
+        r#"exec env HOLDFAST_NODE_DATA_DIR=/etc/data on "${1#root@}" "$2""#,
+    ),
+    // The backups appear to be on a file system of their own.
+    ("stat", r#"[ "$3" = /etc/backups ] && echo 1 || echo 2"#),
+    ("sleep", ""),
     (
         "scp",
         r#"host=${3#root@}; exec cp "$1" "$2" "$SITE/${host%:}""#,
@@ -70,6 +77,7 @@ impl Site {
             dir: Workdir::new(),
         };
         fs::create_dir(site.path("bin")).unwrap();
+        fs::create_dir(site.path("backups")).unwrap();
         for (name, text) in SCRIPTS {
             // A child process writes the script. A file that this process has open for writing could not be executed
             // while another test forks.
@@ -98,7 +106,7 @@ impl Site {
         let (namespace, etc) = (format!("{}-{host}", self.name), self.path(host).join("etc"));
         ip(&format!("netns add {namespace}"));
         ip(&format!("-n {namespace} link set lo up"));
-        fs::create_dir_all(&etc).unwrap();
+        fs::create_dir_all(etc.join("backups")).unwrap();
         for (name, text) in [
             // With the id 0, the user needs no access to the build directory.
             ("passwd", "holdfast:x:0:0::/:/bin/sh\n"),
@@ -133,7 +141,7 @@ impl Site {
 
     /// Runs a command on the operator's machine. Returns its output, or its errors if it fails.
     fn try_run(&self, line: &str) -> Result<String, String> {
-        let line = line.replace("/mnt/backups", self.path("backups").to_str().unwrap());
+        let line = line.replace("/mnt/backups", "/etc/backups");
         let output = self.command(OPERATOR, &line).output().unwrap();
         let [stdout, stderr] = [output.stdout, output.stderr].map(String::from_utf8);
         let (stdout, stderr) = (stdout.unwrap(), stderr.unwrap());
@@ -164,7 +172,7 @@ impl Site {
         for host in NODES {
             if self.path(host).join("etc/enabled").exists() && !self.nodes.contains_key(host) {
                 let mut command = self.command(host, &line);
-                command.env("HOLDFAST_NODE_DATA_DIR", self.path(host).join("data"));
+                command.env("HOLDFAST_NODE_DATA_DIR", "/etc/data");
                 self.nodes.insert(host, Process(command.spawn().unwrap()));
             }
         }

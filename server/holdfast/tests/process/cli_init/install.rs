@@ -1,0 +1,181 @@
+//! The script `install`, with all its paths moved into a temporary directory. Shell functions stand in for the system.
+
+use std::{env, fs, path::PathBuf, process::Command};
+
+use holdfast_testing::program;
+
+use super::{Desk, THREE};
+use crate::harness::MACHINE;
+
+/// The files `read-only`, `mounted` and `dies` in the machine's root change the answers.
+const SYSTEM: &str = r#"
+id() { echo 0; }
+sleep() { :; }
+setpriv() { shift 5; [ "$2" != -w ] || [ ! -e "$ROOT/read-only" ] || return 1; "$@"; }
+stat() { [ "$3" = "$ROOT/share" ] && [ -e "$ROOT/mounted" ] && echo 1 || echo 2; }
+systemctl() { echo "$*" >>"$ROOT/calls"; [ "$1" != is-active ] || [ ! -e "$ROOT/dies" ]; }
+"#;
+
+/// The machine of `node-1`.
+struct Host(Desk);
+
+impl Host {
+    fn new(args: &str) -> Self {
+        let host = Self(Desk::new());
+        host.0.init(args);
+        host
+    }
+
+    fn path(&self, file: &str) -> PathBuf {
+        self.0.0.path().join(file)
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        fs::create_dir_all(self.path(file).parent().unwrap()).unwrap();
+        fs::write(self.path(file), text).unwrap();
+    }
+
+    fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.path(file)).unwrap()
+    }
+
+    fn edit(&self, from: &str, to: &str) {
+        let file = "prod/node-1/holdfast.toml";
+        assert!(self.read(file).contains(from), "{from}");
+        self.write(file, &self.read(file).replace(from, to));
+    }
+
+    /// Runs a copy of the folder's script, checks its exit code, and returns its standard error.
+    fn install(&self, args: &[&str], code: i32) -> String {
+        let root = self.0.0.path().to_str().unwrap();
+        let moved = |file: &str| {
+            let text = self.read(&format!("prod/node-1/{file}"));
+            let text = text
+                .replace("\"/mnt/", "\"@ROOT/")
+                .replace("\"/var/lib/", "\"@ROOT/");
+            text.replace("/etc/", "@ROOT/etc/").replace("@ROOT", root)
+        };
+        self.write("copy/holdfast.toml", &moved("holdfast.toml"));
+        for file in ["certs/ca.pem", "certs/node.pem", "certs/node-key.pem"] {
+            self.write(&format!("copy/{file}"), &moved(file));
+        }
+        // The temporary directory may be in any of the hidden directories.
+        let script = moved("install").replace("'/home /root /tmp /var/tmp'", "/hidden");
+        self.write(
+            "copy/install",
+            &[SYSTEM, &script.replace(" -o holdfast", "")].concat(),
+        );
+
+        let (holdfast, inherited) = (program("holdfast"), env::var_os("PATH").unwrap());
+        let programs = holdfast.parent().map(PathBuf::from).into_iter();
+        let path = env::join_paths(programs.chain(env::split_paths(&inherited)));
+        let mut command = Command::new("sh");
+        command
+            .arg(self.path("copy/install"))
+            .args(args)
+            .env_clear();
+        let output = command
+            .env("PATH", path.unwrap())
+            .env("ROOT", root)
+            .output()
+            .unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        String::from_utf8(output.stderr).unwrap()
+    }
+
+    fn refuses(&self, why: &str) {
+        let state =
+            || ["calls", "etc/holdfast/certs/node.pem"].map(|it| fs::read(self.path(it)).ok());
+        let before = state();
+        let error = self.install(&[], 2);
+        assert!(error.contains(why), "{error}");
+        assert!(before == state(), "{why}: the machine has changed");
+    }
+}
+
+#[test]
+fn several_nodes_need_a_mounted_share_unless_the_check_is_skipped() {
+    let _shared = MACHINE.read();
+    let host = Host::new(&format!("{THREE} --backup-to /mnt/share"));
+    host.refuses("is missing");
+    host.write("share/file", "");
+    host.write("read-only", "");
+    host.refuses("cannot write");
+    fs::remove_file(host.path("read-only")).unwrap();
+    host.refuses("same file system");
+    host.install(&["--skip-backup-check"], 0);
+    host.write("mounted", "");
+    host.install(&[], 0);
+
+    let alone = Host::new("prod a=10.0.0.1 --backup-to /mnt/share");
+    alone.write("share/file", "");
+    alone.install(&[], 0);
+    let joiner = Host::new("prod a=10.0.0.1=reader b=10.0.0.2 --backup-to /mnt/share");
+    joiner.write("share/file", "");
+    joiner.refuses("same file system");
+}
+
+#[test]
+fn s3_needs_both_keys_or_a_role() {
+    let _shared = MACHINE.read();
+    let host = Host::new("prod a=10.0.0.1 --backup-to s3://b/p?endpoint=http://127.0.0.1:1");
+    host.refuses("AWS_ACCESS_KEY_ID");
+    host.write("etc/holdfast/s3.env", "AWS_ACCESS_KEY_ID=a\n");
+    host.refuses("AWS_SECRET_ACCESS_KEY");
+    host.write(
+        "etc/holdfast/s3.env",
+        "AWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b\n",
+    );
+    host.install(&[], 0);
+    fs::remove_file(host.path("etc/holdfast/s3.env")).unwrap();
+    // No node starts, so no role is fetched.
+    host.edit("127.0.0.1:1", "127.0.0.1:1&credentials=role");
+    host.install(&[], 0);
+}
+
+#[test]
+fn a_failed_start_is_reported_and_the_folder_can_be_corrected_until_the_node_has_data() {
+    let _shared = MACHINE.read();
+    let host = Host::new(THREE);
+    host.edit("data_dir", "data_dri");
+    host.refuses("data_dri");
+    host.edit("data_dri", "data_dir");
+    host.write("dies", "");
+    assert!(host.install(&[], 1).contains("journalctl -u holdfast"));
+
+    fs::remove_file(host.path("dies")).unwrap();
+    host.edit("client_addr = \"10.0.0.1", "client_addr = \"0.0.0.0");
+    host.install(&[], 0);
+    assert!(
+        host.read("etc/holdfast/holdfast.toml")
+            .contains("0.0.0.0:2379")
+    );
+
+    host.write("holdfast/identity.json", "{}");
+    host.write("calls", "");
+    host.install(&[], 0);
+    assert!(!host.read("calls").contains("stop"));
+    host.edit("/var/lib/holdfast", "/var/lib/other");
+    host.refuses("if this node has never started, remove");
+    host.write("holdfast/log/segment", "");
+    host.refuses("make the files equal");
+}
+
+#[test]
+fn the_unit_follows_the_edited_directories() {
+    let _shared = MACHINE.read();
+    let host = Host::new(&format!("{THREE} --backup-to /mnt/first"));
+    host.edit("/var/lib/holdfast", "/var/lib/ssd");
+    host.edit("/mnt/first", "/hidden/b");
+    host.refuses("hides from the node");
+    host.edit("/hidden/b", "/var/lib/ssd/b");
+    host.refuses("in the data directory");
+    host.edit("/var/lib/ssd/b", "/mnt/share");
+    host.write("share/file", "");
+    host.write("mounted", "");
+    host.install(&[], 0);
+    let (data, share) = (host.path("ssd"), host.path("share"));
+    let line = format!("\nReadWritePaths={} -{}\n", data.display(), share.display());
+    let unit = host.read("etc/systemd/system/holdfast.service.d/init.conf");
+    assert!(unit.contains(&line) && data.is_dir(), "{unit}");
+}
