@@ -138,7 +138,7 @@ fn wrong_input_is_explained_and_writes_nothing() {
         ("prod a=db.x.org --domain x.org", "the keyspace `db`"),
         ("prod a=db --backup-to backups", "absolute path"),
         ("prod a=db --backup-to /mnt/100%", "systemd unit"),
-        ("prod a=db --backup-to /home/ann", "is in /home"),
+        ("prod a=db --backup-to /home", "is in /home"),
         ("prod a=db --backup-to /root", "is in /root"),
         ("prod a=db --backup-to file:///tmp/b", "is in /tmp"),
         ("prod a=db --backup-to /var//tmp/b", "is in /var/tmp"),
