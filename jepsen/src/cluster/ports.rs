@@ -1,7 +1,15 @@
 //! Finds free ports for the listeners of a local cluster.
+//!
+//! The TCP port of a killed node is free, so another run on the same machine could take it, and the node would seem not
+//! to recover. Each run therefore also holds the UDP port with the same number, and skips those that others hold.
 
-use std::{io, net::TcpListener};
+use std::{
+    collections::VecDeque,
+    io,
+    net::{TcpListener, UdpSocket},
+};
 
+use parking_lot::Mutex;
 use rand::RngExt;
 
 /// The range from which ports are chosen. It is below the ephemeral range, so an outgoing connection cannot take the
@@ -9,9 +17,24 @@ use rand::RngExt;
 const PORTS: std::ops::Range<u16> = 10_000..32_000;
 /// The most random attempts per port before the search fails.
 const DRAWS_MAX: usize = 1000;
+/// The most ports that stay claimed. Each takes a file descriptor. At the bound: the oldest claim is released.
+const CLAIMS_MAX: usize = 128;
 
-/// Binds `wanted` listeners to free ports on 127.0.0.1. If the caller drops a listener to reuse its number, another
-/// process may take the port first.
+/// Binds a listener to a port that no run has claimed, and claims it.
+fn claim(port: u16) -> io::Result<TcpListener> {
+    static CLAIMS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
+    let claim = UdpSocket::bind(("127.0.0.1", port))?;
+    let listener = TcpListener::bind(("127.0.0.1", port))?;
+    let mut claims = CLAIMS.lock();
+    if claims.len() == CLAIMS_MAX {
+        claims.pop_front();
+    }
+    claims.push_back(claim);
+    Ok(listener)
+}
+
+/// Binds `wanted` listeners to free ports on 127.0.0.1. If the caller drops a listener to reuse its number, a
+/// program other than the harness may take the port first.
 pub fn free(wanted: usize) -> io::Result<Vec<TcpListener>> {
     // Do not use the run's seed, because two runs with the same seed may share a machine.
     let mut rng = rand::rng();
@@ -21,7 +44,7 @@ pub fn free(wanted: usize) -> io::Result<Vec<TcpListener>> {
         if held.len() == wanted {
             break;
         }
-        match TcpListener::bind(("127.0.0.1", rng.random_range(PORTS))) {
+        match claim(rng.random_range(PORTS)) {
             Ok(listener) => held.push(listener),
             Err(error) => last = error,
         }
@@ -38,6 +61,12 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
+
+    #[test]
+    fn the_port_of_a_stopped_node_is_not_given_again() {
+        let port = free(1).unwrap()[0].local_addr().unwrap().port();
+        assert_eq!(claim(port).unwrap_err().kind(), io::ErrorKind::AddrInUse);
+    }
 
     #[test]
     fn ports_differ_and_are_in_the_range() {

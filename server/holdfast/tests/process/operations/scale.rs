@@ -311,6 +311,8 @@ fn measure_the_cost() {
             browser.open(&format!("{console}{}", PAGES[0].1)).await;
         }
         let _writers = write(&dev, WRITERS);
-        measure_pages(&dev, &browsers, &console, 3 * ROUNDS).await;
+        let rounds =
+            std::env::var("HOLDFAST_TEST_ROUNDS").map_or(3 * ROUNDS, |it| it.parse().unwrap());
+        measure_pages(&dev, &browsers, &console, rounds).await;
     });
 }
