@@ -71,11 +71,12 @@ impl Silences {
     /// Returns when to give up on an answer that is awaited since `since`.
     fn due(&self, since: Instant, progress: &Progress) -> Instant {
         // The data may be that of other groups, so it must not extend the wait forever.
-        let latest = since + self.allowed() * limits::APPEND_SILENCES_WITH_PROGRESS_MAX;
-        progress
-            .latest()
-            .map_or(since, |at| at.clamp(since, latest))
-            + self.allowed()
+        let due = since + self.allowed();
+        let latest = due + self.allowed() * limits::APPEND_SILENCES_WITH_PROGRESS_MAX;
+        // A peer whose disk hangs still fills its buffers at first. That must not delay the purge of the log, so only
+        // data from the second half of the wait extends it.
+        let extended = progress.latest().map(|at| at + self.allowed() / 2);
+        extended.map_or(due, |at| at.clamp(due, latest))
     }
 
     fn end(&self) {

@@ -218,6 +218,15 @@ fn data_that_still_arrives_extends_the_wait_up_to_a_limit() {
     let at = progress.latest().unwrap();
     progress.report(7);
     assert_eq!(silences.due(at + allowed, &progress), at + 2 * allowed);
-    assert_eq!(silences.due(at - 5 * allowed, &progress), at + allowed);
+    assert_eq!(silences.due(at - 5 * allowed, &progress), at + allowed / 2);
     assert_eq!(silences.due(at - 9 * allowed, &progress), at);
+}
+
+#[test]
+fn data_that_only_filled_the_buffers_does_not_extend_the_wait() {
+    let (allowed, progress) = (Duration::from_secs(10), Progress::default());
+    progress.report(7);
+    let since = progress.latest().unwrap() - Duration::from_secs(2);
+    let silences = Silences::new(1, SILENT, allowed);
+    assert_eq!(silences.due(since, &progress), since + allowed);
 }
