@@ -343,12 +343,11 @@ fn a_name_is_free_again_when_no_quorum_can_serve_the_keyspace_that_had_it() {
         for id in &replicas[..2] {
             cluster.node(*id).pause();
         }
-        until_ok("the registry has a leader", async || {
-            client.keyspaces().await
+        // A paused node may have led `system`. A drop that was forwarded to it fails, and has no effect.
+        let not_heard_by = until_ok("the drop", async || {
+            client.drop_keyspace(ORDERS, ORDERS, true).await
         })
         .await;
-        let not_heard_by = client.drop_keyspace(ORDERS, ORDERS, true).await;
-        let not_heard_by = not_heard_by.unwrap();
         // The third replica may be listed too, if it answers late.
         let paused = replicas[..2].iter();
         assert!(

@@ -93,6 +93,10 @@ fn equal_replicas_have_equal_hashes_and_every_damaged_file_is_named() {
 
         let mut damaged = 0;
         for (path, bytes) in files(&dirs[0]) {
+            // This file holds no data and is never synced, so a power cut may damage it. A node then ignores it.
+            if path.ends_with("last-run") || path.ends_with("last-run.next") {
+                continue;
+            }
             let is_segment = path.extension().is_some_and(|ending| ending == "log");
             // Only the start of a log segment holds data, and a preallocated segment holds none.
             let at = if is_segment { 200 } else { bytes.len() / 2 };

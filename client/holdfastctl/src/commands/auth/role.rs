@@ -18,7 +18,7 @@ use crate::{
 pub const EXAMPLES: &str = "Examples:
   holdfastctl role add shop
   holdfastctl role grant-permission shop readwrite --prefix cart/
-  holdfastctl --keyspace orders role grant-permission shop read --prefix ''
+  holdfastctl --keyspace default role grant-permission shop read --prefix ''
   holdfastctl role get shop
   holdfastctl role delete shop";
 

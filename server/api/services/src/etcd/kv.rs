@@ -146,7 +146,9 @@ impl KvService {
                 .await
             {
                 Ok(()) => {}
-                Err(_) if group.is_degraded() => return Err(degraded::refusal(&group, &request)),
+                Err(error) if degraded::has_ended_read(&group, &error) => {
+                    return Err(degraded::refusal(&group, &request));
+                }
                 Err(error) => return Err(status::group(&error)),
             }
         }

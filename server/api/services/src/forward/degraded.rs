@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Instant};
 
-use holdfast_consensus::group::Group;
+use holdfast_consensus::group::{Group, GroupError};
 use http::{Request, Response};
 use http_body_util::Full;
 use tonic::{Status, body::Body};
@@ -21,6 +21,12 @@ pub(crate) fn refusal<T>(group: &Group, request: &tonic::Request<T>) -> Status {
     let elsewhere = Elsewhere::new(group.keyspace(), request.metadata().as_ref().clone());
     refusal.set_source(Arc::new(elsewhere));
     refusal
+}
+
+/// Returns whether a linearizable read failed because the replica is degraded, or was for a moment during the read.
+pub(crate) fn has_ended_read(group: &Group, error: &GroupError) -> bool {
+    let still_runs = group.leadership().borrow().stopped.is_none();
+    group.is_degraded() || (still_runs && matches!(error, GroupError::Stopped(_)))
 }
 
 impl ServiceContext {
