@@ -273,7 +273,7 @@ fn report(incident: &Incident) -> String {
     let impacts = (!incident.keyspaces.is_empty())
         .then(|| table(&IMPACT_HEAD, incident.keyspaces.iter().map(impact_row)));
     let clients = clients(incident);
-    let clients = (!clients.is_empty()).then(|| table(&CLIENTS_HEAD, clients.into_iter()));
+    let clients = (!clients.is_empty()).then(|| table(&CLIENTS_HEAD, clients));
     let sections = [
         ("Impact on clients", impacts.unwrap_or_default()),
         ("Clients of the failed nodes", clients.unwrap_or_default()),
