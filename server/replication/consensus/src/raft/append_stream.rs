@@ -13,8 +13,8 @@
 //! - **Silence** is the time in which a request waits and no answer arrives. Every answer resets it, however many
 //!   requests wait. So a slow peer does not count as silent. Nor does a peer that still receives data, up to a limit.
 //! - After a silence, openraft starts again. It sends a snapshot if the entries that the peer needs are purged. The
-//!   allowed silence doubles each time in a row, up to [`limits::APPEND_SILENCES_DOUBLED_MAX`] times. So a peer
-//!   behind a slow link finally receives even a large request.
+//!   limit for a peer that still receives data doubles each time in a row, so even a large request finally crosses a
+//!   slow link. The allowed silence stays the same, because the log grows for as long as it lasts.
 //! - A peer that acknowledges more slowly than clients write would also hold the log forever. Once the log is far too
 //!   long, the stream ends at the first request for entries that must be purged.
 //! - **No request is read after the answers have ended.** openraft purges as soon as it learns of the end, so a later
@@ -47,35 +47,36 @@ use crate::limits;
 pub(super) struct Silences {
     group_id: GroupId,
     to: NodeId,
-    first: Duration,
+    allowed: Duration,
     in_a_row: Arc<AtomicU32>,
 }
 
 impl Silences {
-    /// Creates the counter for a peer. `first` is the timeout before any doubling.
-    pub(super) fn new(group_id: GroupId, to: NodeId, first: Duration) -> Self {
+    /// Creates the counter for a peer. `allowed` is the timeout while no data reaches it.
+    pub(super) fn new(group_id: GroupId, to: NodeId, allowed: Duration) -> Self {
         Self {
             group_id,
             to,
-            first,
+            allowed,
             in_a_row: Arc::default(),
         }
     }
 
-    /// Returns the current timeout for an acknowledgement. It doubles with each consecutive timeout.
-    fn allowed(&self) -> Duration {
+    /// Returns how much longer the wait may be while data reaches the peer. It doubles with each consecutive timeout.
+    fn extension_max(&self) -> Duration {
         let doubled = self.in_a_row.load(Ordering::Relaxed);
-        self.first * 2_u32.pow(doubled.min(limits::APPEND_SILENCES_DOUBLED_MAX))
+        let factor = 2_u32.pow(doubled.min(limits::APPEND_SILENCES_DOUBLED_MAX));
+        self.allowed * limits::APPEND_SILENCES_WITH_PROGRESS_MAX * factor
     }
 
     /// Returns when to give up on an answer that is awaited since `since`.
     fn due(&self, since: Instant, progress: &Progress) -> Instant {
         // The data may be that of other groups, so it must not extend the wait forever.
-        let due = since + self.allowed();
-        let latest = due + self.allowed() * limits::APPEND_SILENCES_WITH_PROGRESS_MAX;
+        let due = since + self.allowed;
+        let latest = due + self.extension_max();
         // A peer whose disk hangs still fills its buffers at first. That must not delay the purge of the log, so only
         // data from the second half of the wait extends it.
-        let extended = progress.latest().map(|at| at + self.allowed() / 2);
+        let extended = progress.latest().map(|at| at + self.allowed / 2);
         extended.map_or(due, |at| at.clamp(due, latest))
     }
 
@@ -102,7 +103,7 @@ impl Silences {
 
     /// Counts a timeout, and returns the error that ends the stream. Logs only the first of consecutive timeouts.
     fn give_up(&self) -> TransportError {
-        let silent = self.allowed();
+        let silent = self.allowed;
         if self.in_a_row.fetch_add(1, Ordering::Relaxed) == 0 {
             tracing::warn!(
                 group = self.group_id,
@@ -150,7 +151,7 @@ pub(super) async fn open(
     match opened {
         Ok(answers) => Ok(Answers {
             answers,
-            timer: Box::pin(tokio::time::sleep(silences.allowed())),
+            timer: Box::pin(tokio::time::sleep(silences.allowed)),
             silences,
             progress,
             flow,

@@ -92,7 +92,7 @@ fn endless() -> (AppendRequests, Arc<AtomicUsize>) {
 async fn a_peer_that_confirms_nothing_is_given_up_and_no_request_is_read_after_that() {
     let peers = Peers::default();
     let silences = Silences::new(1, SILENT, Duration::from_millis(50));
-    for (silent_ms, in_a_row) in [(50, 1), (100, 2), (200, 3), (400, 4), (400, 5)] {
+    for in_a_row in 1..=3 {
         let (requests, read) = endless();
         let begun = Instant::now();
         let mut answers = open(&peers, silences.clone(), Arc::default(), requests)
@@ -102,7 +102,7 @@ async fn a_peer_that_confirms_nothing_is_given_up_and_no_request_is_read_after_t
         let error = error.unwrap().unwrap_err().to_string();
         let read_then = read.load(Ordering::Relaxed);
         assert!(error.contains("nothing was confirmed for"), "{error}");
-        assert!(begun.elapsed() >= Duration::from_millis(silent_ms));
+        assert!(begun.elapsed() >= Duration::from_millis(50));
         assert_eq!(silences.in_a_row.load(Ordering::Relaxed), in_a_row);
         assert!(read_then > 0, "requests waited");
         // The transport still polls for requests and `answers` is not dropped, but no request may be read.
@@ -220,6 +220,19 @@ fn data_that_still_arrives_extends_the_wait_up_to_a_limit() {
     assert_eq!(silences.due(at + allowed, &progress), at + 2 * allowed);
     assert_eq!(silences.due(at - 5 * allowed, &progress), at + allowed / 2);
     assert_eq!(silences.due(at - 9 * allowed, &progress), at);
+    silences.give_up();
+    assert_eq!(silences.due(at - 9 * allowed, &progress), at + allowed / 2);
+    assert_eq!(silences.due(at - 17 * allowed, &progress), at);
+}
+
+#[test]
+fn a_peer_that_stays_hung_holds_the_log_no_longer_than_the_first_time() {
+    let (allowed, since) = (Duration::from_secs(10), Instant::now());
+    let silences = Silences::new(1, SILENT, allowed);
+    for _ in 0..5 {
+        assert_eq!(silences.due(since, &Progress::default()), since + allowed);
+        silences.give_up();
+    }
 }
 
 #[test]
