@@ -84,6 +84,8 @@ pub(super) struct Work {
 struct State {
     work: Work,
     failure: Option<Failure>,
+    /// The writer waits without a deadline. Only then must a changed commit position wake it.
+    is_idle: bool,
 }
 
 pub(super) struct Queue {
@@ -173,9 +175,9 @@ impl Queue {
             return;
         }
         state.work.lazy.push(group);
-        let first = state.work.lazy.len() == 1;
+        let was_idle = mem::take(&mut state.is_idle);
         drop(state);
-        if first {
+        if was_idle {
             self.ready.notify_one();
         }
     }
@@ -206,7 +208,11 @@ impl Queue {
                         break;
                     }
                 }
-                None => self.ready.wait(&mut state),
+                None => {
+                    state.is_idle = true;
+                    self.ready.wait(&mut state);
+                    state.is_idle = false;
+                }
             }
         }
         let closing = state.work.closing;
