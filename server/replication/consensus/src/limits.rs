@@ -103,11 +103,15 @@ pub const KEY_SCAN_PAUSE: Duration = Duration::from_millis(20);
 /// Most bytes of the entries in one append message, unless one entry is larger. At the bound: the rest goes into the
 /// next message.
 pub const APPEND_BYTES_MAX: u64 = 4 * MIB;
-/// How often the timeout for a peer's acknowledgement of entries doubles after consecutive timeouts. A link must carry
-/// the largest append message within the longest timeout.
+/// How often [`APPEND_SILENCES_WITH_PROGRESS_MAX`] doubles after consecutive timeouts. A link must carry the largest
+/// append message within the longest wait.
 pub const APPEND_SILENCES_DOUBLED_MAX: u32 = 3;
 /// The most timeouts that are added to the wait for an acknowledgement while data still reaches the peer.
 pub const APPEND_SILENCES_WITH_PROGRESS_MAX: u32 = 8;
+/// Longest time that the news of a commit waits for the next entries. At the bound: it is sent alone.
+pub const COMMIT_LINGER_MAX: Duration = Duration::from_millis(1);
+/// Commits wait only after this many in a row were followed by entries within [`COMMIT_LINGER_MAX`].
+pub const COMMIT_LINGER_STREAK_MIN: u32 = 16;
 /// First pause before an unreachable peer is tried again. Each further pause doubles.
 pub const PEER_RETRY_MIN: Duration = Duration::from_millis(40);
 /// Longest pause before an unreachable peer is tried again. A peer that returns is found within it.

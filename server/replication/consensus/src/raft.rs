@@ -18,6 +18,7 @@ mod append_stream;
 mod awaited;
 mod barrier;
 mod codec;
+mod commit_linger;
 mod committed;
 mod config_change;
 mod election;

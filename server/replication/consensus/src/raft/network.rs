@@ -39,6 +39,7 @@ use super::{
         AppendEntriesRequest, DecodeError, StreamAppendResult, append_result_from_wire,
         append_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
     },
+    commit_linger,
     log_store::Flushed,
     snapshot::{self, SnapshotData},
     snapshot_rate::SnapshotRate,
@@ -310,6 +311,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             let Some(first) = input.next().await else {
                 return Ok(stream::empty().boxed());
             };
+            let input = commit_linger::merge_into_next(input, |it| it.entries.is_empty());
             // Answers come in the order of the requests.
             let under_way: Arc<Mutex<VecDeque<Sent>>> = Arc::default();
             let requests = stream::once(std::future::ready(first)).chain(input).map({
