@@ -20,6 +20,8 @@ mod init;
 mod logging;
 mod recover;
 mod stop;
+#[cfg(target_os = "linux")]
+mod teardown;
 mod verify;
 
 /// A request makes many small, short-lived allocations on many threads, which suits mimalloc.
@@ -136,7 +138,14 @@ fn start(given: &Given, check: bool) -> ExitCode {
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    let code = match run(Some(config.node.worker_threads), serve(config)) {
+    #[cfg(target_os = "linux")]
+    let teardown = teardown::Teardown::start().inspect_err(|error| {
+        tracing::info!(%error, "no second process can free this node's memory; peers will notice a kill later");
+    });
+    let outcome = run(Some(config.node.worker_threads), serve(config));
+    #[cfg(target_os = "linux")]
+    drop(teardown);
+    let code = match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error)
             if error

@@ -140,7 +140,8 @@ impl Node {
         .await
     }
 
-    fn pid(&self) -> u32 {
+    /// Returns the id of the running process.
+    pub fn pid(&self) -> u32 {
         let pid = self.child.as_ref().map(|child| child.0.id());
         pid.unwrap_or_else(|| panic!("node {} does not run", self.id))
     }

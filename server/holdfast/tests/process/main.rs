@@ -59,6 +59,7 @@ mod roles;
 mod rolling;
 mod stale_reads;
 mod stopping;
+mod teardown;
 mod tls;
 mod users;
 mod verify;

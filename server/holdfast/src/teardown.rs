@@ -1,0 +1,100 @@
+//! Frees the memory of a killed node in a second process, so that its peers learn of its end at once.
+//!
+//! Linux frees the memory of a process before it closes its sockets. That takes about 20 ms for 100 MB, and the peers
+//! start no election meanwhile. But it frees nothing while another process shares that memory. So a node starts one
+//! that does nothing but wait for the node's end:
+//!
+//! ```text
+//!   node:      killed ─▶ its sockets and its end of a pipe close ─▶ the peers elect a leader
+//!   teardown:  reads the pipe ──────────────────────────────────┴─▶ exits, and the memory is freed
+//! ```
+//!
+//! QEMU's `async-teardown` works in the same way.
+
+use std::{
+    ffi::{c_int, c_long, c_void},
+    io::{self, PipeWriter},
+    mem::MaybeUninit,
+    os::fd::AsRawFd,
+    ptr,
+};
+
+const STACK_BYTES: usize = 64 * 1024;
+
+/// The process that shares this one's memory. Dropping the value ends it.
+pub struct Teardown {
+    pid: libc::pid_t,
+    _closed_at_exit: PipeWriter,
+    _memory: Box<Memory>,
+}
+
+/// All that the second process reads or writes.
+#[repr(C, align(16))]
+struct Memory {
+    stack: [MaybeUninit<u8>; STACK_BYTES],
+    read_end: c_int,
+    write_end: c_int,
+}
+
+impl Teardown {
+    /// Starts the process. Call this before the node opens a file or a socket, which would stay open in that process.
+    pub fn start() -> io::Result<Self> {
+        let (reader, writer) = io::pipe()?;
+        let mut memory = Box::new(Memory {
+            stack: [MaybeUninit::uninit(); STACK_BYTES],
+            read_end: reader.as_raw_fd(),
+            write_end: writer.as_raw_fd(),
+        });
+        // The process inherits blocked signals, so that those sent to the whole group or service reach only the node.
+        let (mut all, mut before) = (MaybeUninit::uninit(), MaybeUninit::uninit());
+        // SAFETY: Each set of signals is filled before it is read. The new process uses only `memory`, which is freed
+        // after that process has ended. Its stack grows down from an aligned address.
+        let started = unsafe {
+            libc::sigfillset(all.as_mut_ptr());
+            libc::pthread_sigmask(libc::SIG_SETMASK, all.as_ptr(), before.as_mut_ptr());
+            let memory = ptr::from_mut(&mut *memory);
+            let top = memory.byte_add(STACK_BYTES);
+            let pid = libc::clone(wait_for_the_end, top.cast(), libc::CLONE_VM, memory.cast());
+            let started = (pid > 0)
+                .then_some(pid)
+                .ok_or_else(io::Error::last_os_error);
+            libc::pthread_sigmask(libc::SIG_SETMASK, before.as_ptr(), ptr::null_mut());
+            started
+        };
+        Ok(Self {
+            pid: started?,
+            _closed_at_exit: writer,
+            _memory: memory,
+        })
+    }
+}
+
+impl Drop for Teardown {
+    fn drop(&mut self) {
+        // SAFETY: The child has not been reaped, so the id is still its own. No pointer is passed.
+        unsafe {
+            libc::kill(self.pid, libc::SIGKILL);
+            while libc::waitpid(self.pid, ptr::null_mut(), libc::__WALL) < 0
+                && io::Error::last_os_error().kind() == io::ErrorKind::Interrupted
+            {}
+        }
+    }
+}
+
+/// Runs in the second process. It shares the thread-local variables of the node's first thread, so it makes only plain
+/// system calls, and only such that cannot fail and set `errno`.
+extern "C" fn wait_for_the_end(memory: *mut c_void) -> c_int {
+    let (memory, mut byte) = (memory.cast::<Memory>(), 0_u8);
+    // SAFETY: `memory` outlives this process, and its descriptors never change. They are this process's own copies.
+    // Rust has opened the three standard ones if they were closed. The name ends with a zero.
+    unsafe {
+        let name = c"teardown".as_ptr();
+        libc::syscall(libc::SYS_prctl, c_long::from(libc::PR_SET_NAME), name);
+        for descriptor in [0, 1, 2, (*memory).write_end] {
+            libc::syscall(libc::SYS_close, c_long::from(descriptor));
+        }
+        let read_end = c_long::from((*memory).read_end);
+        libc::syscall(libc::SYS_read, read_end, &raw mut byte, 1_usize);
+    }
+    0
+}
