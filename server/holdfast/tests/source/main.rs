@@ -4,4 +4,5 @@
 
 mod features;
 mod imports;
+mod rust_version;
 mod tidy;

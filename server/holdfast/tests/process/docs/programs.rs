@@ -104,4 +104,21 @@ mod needs_python {
         );
         assert_greeting(&terminal, "Python");
     }
+
+    /// The README says that Patroni works unchanged.
+    #[test]
+    #[ignore = "needs python3 with patroni and ruff"]
+    fn members_of_patroni_elect_and_replace_their_leader() {
+        let _shared = MACHINE.read();
+        let mut terminal = Terminal::new();
+        let program = include_str!("patroni_members.py");
+        fs::write(terminal.directory().join("members.py"), program).unwrap();
+        for tool in ["ruff format --diff", "ruff check"] {
+            run_tool(&terminal, &format!("python3 -m {tool} members.py"));
+        }
+        terminal.ensure_cluster();
+        assert_eq!(run_tool(&terminal, "python3 members.py"), "two leads\n");
+        let leader = terminal.run("holdfastctl get /service/db/leader --print-value-only");
+        assert_eq!(leader, "two\n");
+    }
 }
