@@ -365,7 +365,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let index = snapshot.meta.last_log_id.map_or(0, |id| id.index);
-        let _transfer = self.observer.sending.begin(self.target, index);
+        let transfer = self.observer.sending.begin(self.target, index);
         let send = snapshot::send(
             self.transport.as_ref(),
             self.group_id,
@@ -373,6 +373,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             vote,
             snapshot,
             &self.pace,
+            || transfer.progressed(),
         );
         tokio::select! {
             closed = cancel => Err(StreamingError::Closed(closed)),

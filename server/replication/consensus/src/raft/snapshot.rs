@@ -231,7 +231,8 @@ pub(super) struct Pace {
 }
 
 /// Sends a snapshot of this node's state to a peer, and waits until the peer has installed it. Returns the peer's vote.
-/// An interrupted transfer resumes after a pause, which doubles with each attempt that made no progress.
+/// An interrupted transfer resumes after a pause, which doubles with each attempt that made no progress. Calls
+/// `on_progress` when the peer has stored more of it.
 pub(super) async fn send(
     transport: &dyn PeerTransport,
     group_id: GroupId,
@@ -239,6 +240,7 @@ pub(super) async fn send(
     vote: Vote,
     snapshot: SnapshotOf<TypeConfig, SnapshotData>,
     pace: &Pace,
+    on_progress: impl Fn() + Sync,
 ) -> Result<Vote, SendError> {
     let SnapshotData::Live(live) = snapshot.snapshot else {
         return Err(io::Error::other("only a snapshot of the local state can be sent").into());
@@ -264,7 +266,7 @@ pub(super) async fn send(
     let mut failures = 0;
     let mut pause = pace.pause;
     loop {
-        let attempted = transfer.attempt(transport).await;
+        let attempted = transfer.attempt(transport, &on_progress).await;
         if std::mem::take(&mut transfer.made_progress) {
             (failures, pause) = (0, pace.pause);
         }
@@ -328,7 +330,11 @@ impl Transfer {
         Ok(before - self.window.len())
     }
 
-    async fn attempt(&mut self, transport: &dyn PeerTransport) -> Result<Vote, SendError> {
+    async fn attempt(
+        &mut self,
+        transport: &dyn PeerTransport,
+        on_progress: &(dyn Fn() + Sync),
+    ) -> Result<Vote, SendError> {
         let (tx, rx) = mpsc::channel(1);
         let opening = peer::SnapshotChunk {
             header: Some(self.header.clone()),
@@ -354,6 +360,9 @@ impl Transfer {
                         Ok(None) => return Err(self.lost("the stream ended before the snapshot was installed")),
                         Ok(Some(ack)) => ack?,
                     };
+                    if ack.done || ack.next_seq > 0 {
+                        on_progress();
+                    }
                     if ack.done {
                         return Ok(vote_from_wire(ack.vote)?);
                     }

@@ -18,6 +18,8 @@ use super::type_config::NodeId;
 /// How long the log keeps the entries after a snapshot once its transfer has ended. By then, replication to the
 /// follower has resumed and keeps those entries itself.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(10);
+/// How long the log keeps them for a follower that has not stored a single chunk. Its disk may hang for hours.
+const STARTS_WITHIN: Duration = Duration::from_secs(10);
 
 /// Tracks which log entries must be kept for followers that receive a snapshot, and which must go despite slow
 /// followers.
@@ -32,6 +34,8 @@ pub(super) struct Sending {
 struct Sent {
     /// The last log index that the snapshot includes.
     index: u64,
+    /// When the transfer began, until the follower has stored a chunk.
+    waits_since: Option<Instant>,
     ended: Option<Instant>,
 }
 
@@ -43,7 +47,11 @@ pub(super) struct Transfer {
 
 impl Sending {
     pub(super) fn begin(self: &Arc<Self>, to: NodeId, index: u64) -> Transfer {
-        let sent = Sent { index, ended: None };
+        let sent = Sent {
+            index,
+            waits_since: Some(Instant::now()),
+            ended: None,
+        };
         self.snapshots.lock().insert(to, sent);
         Transfer {
             sending: self.clone(),
@@ -55,7 +63,11 @@ impl Sending {
     pub(super) fn needs_after(&self) -> Option<u64> {
         let mut sent = self.snapshots.lock();
         sent.retain(|_, sent| sent.ended.is_none_or(|at| at.elapsed() < FOLLOWED_WITHIN));
-        sent.values().map(|sent| sent.index).min()
+        let is_moving = |sent: &&Sent| {
+            sent.waits_since
+                .is_none_or(|at| at.elapsed() < STARTS_WITHIN)
+        };
+        sent.values().filter(is_moving).map(|sent| sent.index).min()
     }
 
     /// Makes followers that still need entries up to `index` get a snapshot instead.
@@ -66,6 +78,15 @@ impl Sending {
     /// Returns whether a follower whose log ends at `index` must get a snapshot instead of entries.
     pub(super) fn is_left_behind(&self, index: u64) -> bool {
         index < self.leaves_behind.load(Ordering::Relaxed)
+    }
+}
+
+impl Transfer {
+    /// Records that the follower has stored a chunk.
+    pub(super) fn progressed(&self) {
+        if let Some(sent) = self.sending.snapshots.lock().get_mut(&self.to) {
+            sent.waits_since = None;
+        }
     }
 }
 
@@ -98,5 +119,18 @@ mod tests {
             sent.ended = Some(long_ago);
         }
         assert_eq!(sending.needs_after(), None);
+    }
+
+    #[test]
+    fn the_log_is_not_kept_for_a_follower_that_stores_nothing() {
+        let sending = Arc::new(Sending::default());
+        let (hung, slow) = (sending.begin(2, 50), sending.begin(3, 70));
+        for sent in sending.snapshots.lock().values_mut() {
+            sent.waits_since = Some(Instant::now() - STARTS_WITHIN);
+        }
+        slow.progressed();
+        assert_eq!(sending.needs_after(), Some(70));
+        hung.progressed();
+        assert_eq!(sending.needs_after(), Some(50));
     }
 }

@@ -203,7 +203,7 @@ async fn transfer(to: &ToGroup) -> Result<Vote, SendError> {
         stall_max: STALL,
         rate: Arc::new(SnapshotRate::new(u64::MAX)),
     };
-    let sent = send(to, 1, 1, vote, snapshot, &pace);
+    let sent = send(to, 1, 1, vote, snapshot, &pace, || ());
     let sent = tokio::time::timeout(Duration::from_secs(120), sent).await;
     let sent = sent.expect("the transfer ends");
     if sent.is_ok() {
