@@ -45,7 +45,7 @@ impl Teardown {
             read_end: reader.as_raw_fd(),
             write_end: writer.as_raw_fd(),
         });
-        // The process inherits blocked signals, so that those sent to the whole group or service reach only the node.
+        // The process inherits blocked signals, so that those sent to a whole service reach only the node.
         let (mut all, mut before) = (MaybeUninit::uninit(), MaybeUninit::uninit());
         // SAFETY: Each set of signals is filled before it is read. The new process uses only `memory`, which is freed
         // after that process has ended. Its stack grows down from an aligned address.
@@ -86,8 +86,12 @@ impl Drop for Teardown {
 extern "C" fn wait_for_the_end(memory: *mut c_void) -> c_int {
     let (memory, mut byte) = (memory.cast::<Memory>(), 0_u8);
     // SAFETY: `memory` outlives this process, and its descriptors never change. They are this process's own copies.
-    // Rust has opened the three standard ones if they were closed. The name ends with a zero.
+    // Rust has opened the three standard ones if they were closed. The texts end with a zero.
     unsafe {
+        // If a signal to the node's group paused this process, it would keep the memory after the node's end.
+        libc::syscall(libc::SYS_setsid);
+        // The node's working directory may be on a volume that is unmounted right after its end.
+        libc::syscall(libc::SYS_chdir, c"/".as_ptr());
         let name = c"teardown".as_ptr();
         libc::syscall(libc::SYS_prctl, c_long::from(libc::PR_SET_NAME), name);
         for descriptor in [0, 1, 2, (*memory).write_end] {

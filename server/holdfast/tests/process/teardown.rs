@@ -50,10 +50,13 @@ fn a_killed_node_closes_its_ports_before_its_memory_is_freed() {
 }
 
 #[test]
-fn the_second_process_ignores_signals_and_a_node_needs_none() {
+fn the_second_process_gets_no_signal_of_its_node_and_may_be_lost() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         let [first, second] = [1, 2].map(|id| teardown_of(cluster.node(id)));
+        let directory = fs::read_link(format!("/proc/{first}/cwd")).unwrap();
+        assert_eq!(directory.to_str(), Some("/"));
+        assert_eq!(status(first, "NSpgid:"), Some(first.to_string()));
         signal(first, libc::SIGTERM);
         signal(second, libc::SIGKILL);
         cluster.write(4, 100).await.assert_no_failures();

@@ -5,7 +5,7 @@
 //! commit index or a later one, so it can replace such a request.
 //!
 //! Watches and reads on the follower need the commit. So it waits only after many commits in a row were soon followed
-//! by entries, and one wait in vain ends that.
+//! by entries, and only until one wait runs out.
 
 use std::pin::Pin;
 
