@@ -51,7 +51,7 @@ impl Monitor {
         let contents = self.sources.registry.known().unwrap_or_default();
         for (name, keyspace) in &contents.keyspaces {
             let owner = keyspace.settings.as_ref().map_or("", |it| &it.owner);
-            info.with_label_values(&[name, owner]).set(1.0);
+            info.with_label_values(&[name.as_str(), owner]).set(1.0);
             let all = &keyspace.voters;
             voters.with_label_values(&[name]).set(all.len() as f64);
             let heard = all.iter().filter(|id| up.contains(id)).count();

@@ -4,5 +4,4 @@
 
 mod features;
 mod imports;
-mod rust_version;
 mod tidy;
