@@ -16,6 +16,7 @@ use holdfast_proto::{
     mvccpb::Event,
 };
 use holdfast_server::{config::Config, limits::watch as limits};
+use rand::distr::{Alphanumeric, SampleString};
 use tonic::Code;
 
 use self::stream::{Stream, prefix, revision, show};
@@ -30,9 +31,12 @@ async fn put(client: &Client, key: &str, value: &str) -> i64 {
 
 /// Puts the keys `PREFIX0`, `PREFIX1`, … and returns the last revision.
 async fn put_many(client: &Client, prefix: &str, count: usize, value_bytes: usize) -> i64 {
-    let value = "v".repeat(value_bytes);
+    put_copies(client, prefix, count, &"v".repeat(value_bytes)).await
+}
+
+async fn put_copies(client: &Client, prefix: &str, count: usize, value: &str) -> i64 {
     let puts = futures_util::stream::iter(0..count);
-    let puts = puts.map(async |n| put(client, &format!("{prefix}{n}"), &value).await);
+    let puts = puts.map(async |n| put(client, &format!("{prefix}{n}"), value).await);
     let revisions = puts.buffer_unordered(32);
     revisions.fold(0, async |a, b| a.max(b)).await
 }
@@ -283,11 +287,13 @@ fn a_watch_survives_a_failover_and_a_snapshot_and_ends_without_a_quorum_if_asked
             default_group(&reply).map(|group| group.snapshots_installed)
         };
         let (before, mut last) = (snapshots(&cluster).await.unwrap(), 0);
+        // Nodes compress what they send, so only random values fill a connection.
+        let value = Alphanumeric.sample_string(rng, 64 * 1024);
         until("a snapshot is installed", PATIENCE, async || {
             cluster.node(watched).pause();
             // Write more than the connection to the paused node can buffer.
             for _ in 0..20 {
-                last = put_many(&client, "k", 16, 64 * 1024).await;
+                last = put_copies(&client, "k", 16, &value).await;
             }
             cluster.node(watched).resume();
             cluster.until_caught_up(&[1, 2, 3]).await;

@@ -54,7 +54,9 @@ mod tests {
     async fn a_callers_own_wait_and_an_outsider_do_not_count() {
         let (excuses, wait) = (Excuses::default(), Duration::from_millis(5));
         assert_eq!(excuses.counted(wait), Some(wait));
-        excuses.during(tokio::time::sleep(wait)).await;
+        excuses
+            .during(async { tokio::time::sleep(wait).await })
+            .await;
         assert_eq!(excuses.counted(wait), Some(Duration::ZERO));
         excuses.set_outsider(true);
         assert_eq!(excuses.counted(wait), None);
