@@ -69,6 +69,17 @@ impl Silences {
         self.allowed * limits::APPEND_SILENCES_WITH_PROGRESS_MAX * factor
     }
 
+    /// Fails if the peer has acknowledged nothing since its last timeout.
+    pub(super) fn check_none(&self) -> Result<(), TransportError> {
+        if self.in_a_row.load(Ordering::Relaxed) == 0 {
+            return Ok(());
+        }
+        Err(TransportError::Lost {
+            to: self.to,
+            why: "it still confirms nothing".to_owned(),
+        })
+    }
+
     /// Returns when to give up on an answer that is awaited since `since`.
     fn due(&self, since: Instant, progress: &Progress) -> Instant {
         // The data may be that of other groups, so it must not extend the wait forever.

@@ -311,6 +311,11 @@ impl RaftNetworkV2<TypeConfig> for Network {
             let Some(first) = input.next().await else {
                 return Ok(stream::empty().boxed());
             };
+            if first.entries.is_empty() {
+                // openraft opens such a stream to pass on a commit, and purges nothing when it fails. So its timeout
+                // would hold the log twice as long. Heartbeats carry the commit too.
+                self.silences.check_none().map_err(Self::rpc_error)?;
+            }
             let input = commit_linger::merge_into_next(input, |it| it.entries.is_empty());
             // Answers come in the order of the requests.
             let under_way: Arc<Mutex<VecDeque<Sent>>> = Arc::default();

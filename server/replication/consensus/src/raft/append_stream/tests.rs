@@ -23,6 +23,8 @@ struct Peers {
     /// The number of requests that `SILENT` has received.
     taken: Arc<AtomicUsize>,
     streams: AtomicUsize,
+    /// The number of streams to `SILENT` that began without entries.
+    empty_starts: Arc<AtomicUsize>,
     snapshots: AtomicUsize,
 }
 
@@ -32,6 +34,7 @@ impl Default for Peers {
             permits: Arc::new(Semaphore::new(0)),
             taken: Arc::default(),
             streams: AtomicUsize::new(0),
+            empty_starts: Arc::default(),
             snapshots: AtomicUsize::new(0),
         }
     }
@@ -45,10 +48,14 @@ impl Script for Peers {
         self.streams.fetch_add(1, Ordering::Relaxed);
         let (tx, rx) = tokio::sync::mpsc::unbounded_channel();
         let (permits, taken) = (self.permits.clone(), self.taken.clone());
+        let mut empty_starts = Some(self.empty_starts.clone());
         // Like the real transport, keep reading requests even if the answers are no longer read.
         tokio::spawn(async move {
             while let Some(request) = requests.next().await {
                 taken.fetch_add(1, Ordering::Relaxed);
+                if let Some(count) = empty_starts.take().filter(|_| request.entries.is_empty()) {
+                    count.fetch_add(1, Ordering::Relaxed);
+                }
                 let (tx, permits) = (tx.clone(), permits.clone());
                 tokio::spawn(async move {
                     permits.acquire().await.unwrap().forget();
@@ -207,6 +214,24 @@ async fn the_log_of_a_leader_is_purged_beside_a_peer_that_confirms_nothing() {
         peers.snapshots.load(Ordering::Relaxed) > 0
     })
     .await;
+    raft.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_timeout_is_spent_on_telling_a_silent_peer_of_a_commit() {
+    let peers = Arc::new(Peers::default());
+    let tuning = Tuning {
+        append_silence_max: Duration::from_millis(100),
+        ..scripted::of_a_lasting_leader()
+    };
+    let (raft, _log, _dir) = scripted::leader(peers.clone(), tuning).await;
+    let writes = async {
+        while peers.streams.load(Ordering::Relaxed) < 8 {
+            raft.propose(put()).await.unwrap();
+        }
+    };
+    within_a_minute("eight streams", writes).await;
+    assert_eq!(peers.empty_starts.load(Ordering::Relaxed), 0);
     raft.shutdown().await;
 }
 
