@@ -92,6 +92,7 @@ mod slow {
     fn real_directories_return_one_by_one_after_all_were_rolled_back() {
         run(async |rng| {
             let mut site = Site::build(rng, Shape::of(3, 3)).await;
+            site.until_runs_are_recorded().await;
             site.play(Mistake::RollBack, &[0, 1, 2]).await;
             site.write_to_second_cluster(0, 20).await;
             site.play(Mistake::PutBack, &[0]).await;

@@ -4,7 +4,7 @@
 //! the machine rejoins on another directory, that one becomes right, and the original is an old copy.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     path::{Path, PathBuf},
     time::{Duration, Instant, UNIX_EPOCH},
@@ -13,6 +13,7 @@ use std::{
 use futures_util::future::join_all;
 use holdfast_proto::v1::{DrainMemberRequest, Roster};
 use rand::{SeedableRng, rngs::StdRng};
+use serde_json::Value;
 
 use super::{
     machines::{Addresses, Label, Process, State, name},
@@ -133,6 +134,28 @@ impl Site {
             };
             let is_done = listed.is_settled && self.all().into_iter().all(is_listed);
             is_done.then_some(()).ok_or(format!("{listed:?}"))
+        })
+        .await;
+    }
+
+    /// Waits until the members have recorded each other's present runs. Until then, one of them cannot tell that a
+    /// peer was rolled back, and stays out if that peer objects.
+    pub async fn until_runs_are_recorded(&self) {
+        until("the members record each other", PATIENCE, async || {
+            let mut records = Vec::new();
+            for machine in self.all() {
+                let text = fs::read(self.process(machine).dir().join("peers.json")).unwrap();
+                let peers: BTreeMap<u64, Value> = serde_json::from_slice(&text).unwrap();
+                records.extend(peers.into_values());
+            }
+            // All machines were started equally often.
+            let newest = records
+                .iter()
+                .map(|it| it["asked"]["number"].as_u64())
+                .max();
+            let is_current = |it: &Value| Some(it["session"]["number"].as_u64()) == newest;
+            let is_done = records.iter().all(is_current);
+            is_done.then_some(()).ok_or(format!("{records:?}"))
         })
         .await;
     }
