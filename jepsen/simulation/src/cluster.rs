@@ -93,7 +93,7 @@ impl Cluster {
     pub async fn heal(&mut self) -> Result<()> {
         *self.network.faults.lock() = LinkFaults::default();
         for node in self.nodes.values_mut() {
-            *node.sync_time_max.lock() = Duration::ZERO;
+            node.set_sync_times(Duration::ZERO, Duration::ZERO);
             node.start().await?;
         }
         Ok(())

@@ -83,7 +83,9 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<()> {
     match fault {
         Fault::Crash => cluster.node(node).crash().await?,
         Fault::CrashInSync => {
-            *cluster.node(node).sync_time_max.lock() = 400 * TICK;
+            cluster
+                .node(node)
+                .set_sync_times(Duration::ZERO, 400 * TICK);
             cut_off(&network, &[other]);
             sleep(random_range(0..200) * TICK).await;
             cluster.node(node).crash().await?;
@@ -95,7 +97,9 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<()> {
         Fault::CutOneWay => network.faults.lock().cut.extend([(node, other)]),
         Fault::Loss => network.faults.lock().loss = random_range(0.0..0.1),
         Fault::Jitter => network.faults.lock().jitter_ms = random_range(1..100),
-        Fault::SlowSyncs => *cluster.node(node).sync_time_max.lock() = random_range(1..300) * TICK,
+        Fault::SlowSyncs => cluster
+            .node(node)
+            .set_sync_times(Duration::ZERO, random_range(1..300) * TICK),
         Fault::Transfer => {
             spawn(async move { leader?.group.hand_over(Some(other), deadline()).await.ok() });
         }

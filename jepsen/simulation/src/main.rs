@@ -19,6 +19,7 @@ mod network;
 mod node;
 mod run;
 mod search;
+mod slow_disk;
 mod suspicions;
 mod transport;
 
@@ -35,6 +36,8 @@ enum Command {
     Search(search::Options),
     /// Check that every zone writes and reads in one round trip
     Latency,
+    /// Check that a follower catches up although each of its syncs outlasts the leader's timeout
+    SlowDisk,
 }
 
 fn main() -> Result<()> {
@@ -49,5 +52,6 @@ fn main() -> Result<()> {
         Command::Run(options) => run::run(&options),
         Command::Search(options) => search::run(&options),
         Command::Latency => latency::run(),
+        Command::SlowDisk => slow_disk::run(),
     }
 }

@@ -1,6 +1,6 @@
 //! One simulated node: its disks, its start and its crash.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration};
 
 use anyhow::{Result, bail};
 use holdfast_consensus::{
@@ -25,6 +25,8 @@ use crate::{
 };
 
 const GROUP: GroupId = 2;
+/// How long a leader waits for a follower's answer.
+pub const APPEND_SILENCE_MAX: Duration = Duration::from_secs(2);
 
 const LIMITS: GroupLimits = GroupLimits {
     proposals_in_flight_max: 1024,
@@ -51,8 +53,8 @@ pub struct Node {
     dir: PathBuf,
     log_files: Arc<MemoryFiles>,
     state_disk: MemoryDisk,
-    /// The longest random time that a sync of the log takes.
-    pub sync_time_max: Arc<Mutex<Duration>>,
+    /// A sync of the log takes a random time from this range.
+    sync_times: Arc<Mutex<RangeInclusive<Duration>>>,
     /// The tasks that a crash ends at once.
     tasks: Vec<JoinHandle<()>>,
     /// The number of Raft snapshots that this node had installed before its latest crash.
@@ -68,10 +70,15 @@ impl Node {
             dir,
             log_files: Arc::default(),
             state_disk: MemoryDisk::default(),
-            sync_time_max: Arc::default(),
+            sync_times: Arc::new(Mutex::new(Duration::ZERO..=Duration::ZERO)),
             tasks: Vec::new(),
             snapshots: 0,
         }
+    }
+
+    /// Sets how long the next syncs of the log take.
+    pub fn set_sync_times(&self, shortest: Duration, longest: Duration) {
+        *self.sync_times.lock() = shortest..=longest;
     }
 
     /// Starts the node from its disks, unless it runs.
@@ -81,7 +88,7 @@ impl Node {
         }
         let (writer, database) = self.open_disks()?;
         let (log, store) = (writer.log().group(GROUP)?, database.group(GROUP)?);
-        let disks = run_disks(writer, database, self.sync_time_max.clone());
+        let disks = run_disks(writer, database, self.sync_times.clone());
         self.tasks.push(spawn(disks));
 
         let (node, network, layout) = (self.id, self.network.clone(), self.network.layout);
@@ -169,7 +176,7 @@ impl Node {
             election_timeout_max: Duration::from_millis(1_500),
             quorum_loss_probe_interval: Duration::from_secs(3),
             max_payload_entries: self.settings.entries_per_message,
-            append_silence_max: Duration::from_secs(2),
+            append_silence_max: APPEND_SILENCE_MAX,
             snapshot_stall_max: Duration::from_secs(2),
             snapshot_rate: Arc::new(SnapshotRate::new(u64::MAX)),
         }
@@ -201,13 +208,13 @@ impl Node {
 async fn run_disks(
     mut writer: SteppedWriter,
     database: Database,
-    sync_time_max: Arc<Mutex<Duration>>,
+    sync_times: Arc<Mutex<RangeInclusive<Duration>>>,
 ) {
     loop {
         sleep(TICK).await;
         database.flush_due();
         if writer.collect() {
-            let sync_time = rand::random_range(Duration::ZERO..=*sync_time_max.lock());
+            let sync_time = rand::random_range(sync_times.lock().clone());
             sleep(sync_time).await;
             writer.sync().expect("files in memory do not fail");
         }

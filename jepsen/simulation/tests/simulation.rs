@@ -32,3 +32,10 @@ fn histories_under_faults_are_valid() {
 fn every_zone_writes_and_reads_in_one_round_trip() {
     assert_eq!(simulation("latency").lines().count(), 1 + 3 * (3 + 5));
 }
+
+#[test]
+fn a_follower_with_very_slow_syncs_catches_up_from_the_log_or_by_a_snapshot() {
+    let output = simulation("slow-disk");
+    let from_the_log = output.lines().map(|line| line.ends_with(" 0 snapshots"));
+    assert!(from_the_log.eq([true, false]), "{output}");
+}
