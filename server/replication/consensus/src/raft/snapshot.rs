@@ -367,9 +367,8 @@ impl Transfer {
                         return Ok(vote_from_wire(ack.vote)?);
                     }
                     let popped = self.acknowledged(ack.next_seq)?;
-                    // The first acknowledgement of a stream only says where to resume, so it does not count as
-                    // progress.
-                    self.made_progress |= opened && (popped > 0 || self.is_sent());
+                    // The first acknowledgement of a stream says where to resume, but not that an installation moves.
+                    self.made_progress |= popped > 0 || (opened && self.is_sent());
                     sent = if opened { sent.saturating_sub(popped) } else { 0 };
                     opened = true;
                 }

@@ -187,8 +187,12 @@ async fn live(machine: &mut GroupStateMachine) -> Box<LiveSnapshot> {
     live
 }
 
-async fn transfer(to: &ToGroup) -> Result<Vote, SendError> {
-    let (mut machine, _dir) = sender(STATE_BYTES).await;
+/// Sends the state of `machine` as the leader of term 1.
+async fn send_state(
+    machine: &mut GroupStateMachine,
+    to: &dyn PeerTransport,
+    on_progress: impl Fn() + Sync,
+) -> Result<Vote, SendError> {
     let snapshot = machine.get_current_snapshot().await.unwrap().unwrap();
     let vote = Vote {
         leader_id: LeaderId {
@@ -203,10 +207,18 @@ async fn transfer(to: &ToGroup) -> Result<Vote, SendError> {
         stall_max: STALL,
         rate: Arc::new(SnapshotRate::new(u64::MAX)),
     };
-    let sent = send(to, 1, 1, vote, snapshot, &pace, || ());
+    let sent = send(to, 1, 1, vote, snapshot, &pace, on_progress);
     let sent = tokio::time::timeout(Duration::from_secs(120), sent).await;
-    let sent = sent.expect("the transfer ends");
+    sent.expect("the transfer ends")
+}
+
+async fn transfer(to: &ToGroup) -> Result<Vote, SendError> {
+    let (mut machine, _dir) = sender(STATE_BYTES).await;
+    let has_progressed = AtomicBool::new(false);
+    let on_progress = || has_progressed.store(true, Ordering::Relaxed);
+    let sent = send_state(&mut machine, to, on_progress).await;
     if sent.is_ok() {
+        assert!(has_progressed.into_inner());
         let theirs = to.group().shared().read().0;
         assert_eq!(theirs, machine.shared().read().0);
         assert_eq!(to.group().shared().snapshots_installed(), 1);
@@ -239,6 +251,36 @@ async fn a_sender_whose_stream_breaks_joins_the_installation_that_goes_on() {
         "the first one broke"
     );
     // A sender that reconnects after the installation also learns that it is done. The snapshot is installed only once.
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_goes_on_while_each_broken_stream_has_delivered_a_chunk() {
+    /// A receiver whose stream always breaks before it acknowledges its chunk.
+    #[derive(Default)]
+    struct Late(Arc<Mutex<peer::SnapshotAck>>);
+    impl Script for Late {
+        fn snapshot(&self, _: NodeId, mut chunks: SnapshotChunks) -> Eventual<SnapshotAcks> {
+            let (due, stored) = (*self.0.lock().unwrap(), self.0.clone());
+            let store = async move {
+                let header = chunks.next().await.unwrap().header.unwrap();
+                let chunk = chunks.next().await.unwrap();
+                *stored.lock().unwrap() = peer::SnapshotAck {
+                    next_seq: chunk.seq + 1,
+                    vote: header.vote,
+                    done: chunk.last,
+                };
+                None
+            };
+            let breaks = stream::once(store).filter_map(std::future::ready);
+            let acks = stream::iter([Ok(due)]).chain(breaks);
+            Box::pin(std::future::ready(Ok(Box::pin(acks) as SnapshotAcks)))
+        }
+    }
+    let chunks = u64::from(limits::SNAPSHOT_RESUMES_MAX) + 2;
+    let (mut machine, _dir) = sender(chunks * limits::SNAPSHOT_CHUNK_BYTES).await;
+    let to = Late::default();
+    send_state(&mut machine, &to, || ()).await.unwrap();
+    assert!(to.0.lock().unwrap().next_seq >= chunks);
 }
 
 #[tokio::test(flavor = "multi_thread")]
