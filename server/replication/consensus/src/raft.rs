@@ -30,6 +30,7 @@ mod messages;
 mod network;
 pub mod offline;
 mod propose;
+mod purge;
 mod read_index;
 mod reconcile;
 mod runtime;
@@ -75,7 +76,7 @@ use futures_util::future::BoxFuture;
 use openraft::{
     SnapshotPolicy,
     async_runtime::WatchReceiver,
-    errors::{Fatal, InitializeError, RaftError},
+    errors::{InitializeError, RaftError},
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -105,7 +106,6 @@ pub(crate) use self::{
     state_machine::{Published, SharedState},
 };
 use holdfast_host::{StallMonitor, disk_space::DiskSpace};
-use holdfast_planted::planted;
 use holdfast_store::state::StateStore;
 use holdfast_wal::GroupLog;
 
@@ -115,7 +115,6 @@ use self::{
     state_machine::GroupStateMachine,
     type_config::TypeConfig,
 };
-use crate::limits;
 
 type Raft = openraft::Raft<TypeConfig, GroupStateMachine>;
 
@@ -370,42 +369,6 @@ impl RaftGroup {
         self.timing.hands_over(self.leadership.borrow().term);
         let done = self.raft.trigger().transfer_leader(to).await;
         done.map_err(|e| ProposeError::Stopped(e.to_string()))
-    }
-
-    /// Returns the lowest index of the snapshots that are being sent. Their receivers need the log after that index.
-    pub fn needed_after(&self) -> Option<u64> {
-        self.sending.needs_after()
-    }
-
-    /// Stops sending entries up to `index`, so that they can be purged. A slow follower gets a snapshot instead.
-    pub fn leave_behind(&self, index: u64) {
-        self.sending.leave_behind(index);
-    }
-
-    /// Makes the applied state durable, then purges the log up to `upto`. Never purges beyond the durable state.
-    pub async fn checkpoint_and_purge(&self, upto: u64) -> Result<(), ProposeError> {
-        let stopped = |e: Fatal<TypeConfig>| ProposeError::Stopped(e.to_string());
-        self.raft.trigger().snapshot().await.map_err(stopped)?;
-        let wait = self.raft.wait(Some(limits::CHECKPOINT_WAIT_MAX));
-        let built = wait.metrics(
-            |m| m.snapshot.is_some_and(|id| id.index >= upto),
-            "checkpoint",
-        );
-        built
-            .await
-            .map_err(|e| ProposeError::Stopped(e.to_string()))?;
-        planted!(LogPurgedPastDurable => return self.raft.trigger().purge_log(upto).await.map_err(stopped));
-        // openraft treats the entries that were replayed at a start as checkpointed, but their writes may be only in
-        // memory.
-        let store = self.shared.store();
-        if *store.durable_applied().borrow() < upto {
-            let flushed = tokio::time::timeout(limits::CHECKPOINT_WAIT_MAX, store.flush()).await;
-            let flushed = flushed
-                .map_err(|_| ProposeError::Stopped("flushing the state store timed out".into()))?;
-            flushed.map_err(|e| ProposeError::Stopped(e.to_string()))?;
-        }
-        let upto = upto.min(*store.durable_applied().borrow());
-        self.raft.trigger().purge_log(upto).await.map_err(stopped)
     }
 
     /// Runs one step of garbage collection over at most `records_max` records. Returns whether more work is left.

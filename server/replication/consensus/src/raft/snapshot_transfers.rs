@@ -29,6 +29,8 @@ pub(super) struct Sending {
     snapshots: Mutex<BTreeMap<NodeId, Sent>>,
     /// The index up to which the log must be purged, even if a follower still needs the entries.
     leaves_behind: AtomicU64,
+    /// The index up to which openraft was asked to purge. It sends a snapshot only to a follower that is below it.
+    purges_to: AtomicU64,
 }
 
 struct Sent {
@@ -75,9 +77,16 @@ impl Sending {
         self.leaves_behind.fetch_max(index, Ordering::Relaxed);
     }
 
-    /// Returns whether a follower whose log ends at `index` must get a snapshot instead of entries.
+    /// Records that openraft purges the log up to `index` as soon as no stream holds those entries.
+    pub(super) fn purge_is_requested(&self, index: u64) {
+        self.purges_to.fetch_max(index, Ordering::Relaxed);
+    }
+
+    /// Returns whether a follower whose log ends at `index` must get a snapshot instead of entries. Before the purge is
+    /// requested, it would get neither.
     pub(super) fn is_left_behind(&self, index: u64) -> bool {
         index < self.leaves_behind.load(Ordering::Relaxed)
+            && index < self.purges_to.load(Ordering::Relaxed)
     }
 }
 

@@ -165,6 +165,7 @@ async fn a_peer_that_is_too_slow_is_left_behind_at_the_first_entry_that_must_be_
     let answer = within_a_minute("answer", answers.next()).await;
     answer.unwrap().unwrap();
     sending.leave_behind(11);
+    sending.purge_is_requested(11);
     tx.send(()).unwrap();
     let error = within_a_minute("end", answers.next()).await;
     let error = error.unwrap().unwrap_err().to_string();
@@ -232,6 +233,16 @@ async fn no_timeout_is_spent_on_telling_a_silent_peer_of_a_commit() {
     };
     within_a_minute("eight streams", writes).await;
     assert_eq!(peers.empty_starts.load(Ordering::Relaxed), 0);
+    raft.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn followers_get_entries_while_the_purge_that_would_leave_them_behind_does_not_happen() {
+    let peers = Arc::new(Peers::default());
+    let (raft, _log, _dir) = scripted::leader(peers, scripted::of_a_lasting_leader()).await;
+    raft.leave_behind(1_000);
+    let committed = raft.propose(put());
+    within_a_minute("answer", committed).await.unwrap();
     raft.shutdown().await;
 }
 

@@ -1,0 +1,65 @@
+//! Purges the log behind the durable state.
+
+use holdfast_planted::planted;
+use openraft::metrics::WaitError;
+
+use super::RaftGroup;
+use crate::limits;
+
+/// Why the log was not purged.
+#[derive(Debug, thiserror::Error)]
+pub enum PurgeError {
+    /// The state did not reach the disk in time. The group still runs.
+    #[error("the state was not written within {:?}", limits::CHECKPOINT_WAIT_MAX)]
+    TimedOut,
+    /// The group does not run on this node.
+    #[error("the group has stopped on this node: {0}")]
+    Stopped(String),
+}
+
+fn stopped(why: impl ToString) -> PurgeError {
+    PurgeError::Stopped(why.to_string())
+}
+
+impl RaftGroup {
+    /// Returns the lowest index of the snapshots that are being sent. Their receivers need the log after that index.
+    pub fn needed_after(&self) -> Option<u64> {
+        self.sending.needs_after()
+    }
+
+    /// Lets no slow follower delay a purge up to `index`. It gets a snapshot instead of those entries.
+    pub fn leave_behind(&self, index: u64) {
+        self.sending.leave_behind(index);
+    }
+
+    /// Makes the applied state durable, then purges the log up to `upto`. Never purges beyond the durable state.
+    pub async fn checkpoint_and_purge(&self, upto: u64) -> Result<(), PurgeError> {
+        self.raft.trigger().snapshot().await.map_err(stopped)?;
+        let wait = self.raft.wait(Some(limits::CHECKPOINT_WAIT_MAX));
+        let built = wait.metrics(
+            |m| m.snapshot.is_some_and(|id| id.index >= upto),
+            "checkpoint",
+        );
+        built.await.map_err(|error| match error {
+            WaitError::Timeout(..) => PurgeError::TimedOut,
+            WaitError::ShuttingDown => stopped(error),
+        })?;
+        planted!(LogPurgedPastDurable => return self.purge(upto).await);
+        // openraft treats the entries that were replayed at a start as checkpointed, but their writes may be only in
+        // memory.
+        let store = self.shared.store();
+        if *store.durable_applied().borrow() < upto {
+            let flushed = tokio::time::timeout(limits::CHECKPOINT_WAIT_MAX, store.flush()).await;
+            let flushed = flushed.map_err(|_| PurgeError::TimedOut)?;
+            flushed.map_err(stopped)?;
+        }
+        let upto = upto.min(*store.durable_applied().borrow());
+        self.purge(upto).await
+    }
+
+    async fn purge(&self, upto: u64) -> Result<(), PurgeError> {
+        self.raft.trigger().purge_log(upto).await.map_err(stopped)?;
+        self.sending.purge_is_requested(upto);
+        Ok(())
+    }
+}
