@@ -6,7 +6,7 @@ use clap::{Args as ClapArgs, ValueEnum};
 use holdfast_client::{Client, ClientBuilder, TlsFiles};
 use holdfast_tls::{Credentials, Dialer, FileError};
 
-use super::duration;
+use super::{duration, values::one_zone};
 use crate::{encoding::Encoding, exit::Failure, output::Format};
 
 #[derive(Debug, ClapArgs)]
@@ -55,7 +55,7 @@ pub struct Global {
     #[arg(long, global = true, env = "HOLDFAST_KEYSPACE", value_name = "NAME")]
     pub keyspace: Option<String>,
     /// Prefer the nodes of this zone [default: the nearest zone]
-    #[arg(long, global = true, env = "HOLDFAST_ZONE", value_name = "ZONE")]
+    #[arg(long, global = true, env = "HOLDFAST_ZONE", value_parser = one_zone, value_name = "ZONE")]
     pub zone: Option<String>,
     /// Timeout for connecting, and for each request with its retries (units: ms, s, m, h)
     #[arg(long, global = true, default_value = "5s", value_parser = duration, value_name = "TIME")]

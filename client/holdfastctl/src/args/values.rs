@@ -22,6 +22,16 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Refuses a list. Every command takes `--zone`, so a mistyped `--zones` would otherwise be ignored.
+pub fn one_zone(text: &str) -> Result<String, String> {
+    if text.contains(',') {
+        return Err(
+            "give one zone; the zones that may hold a keyspace are set with --zones".into(),
+        );
+    }
+    Ok(text.to_owned())
+}
+
 /// Parses a size in bytes, such as `500`, `64KiB` or `1.5GiB`.
 pub fn bytes(text: &str) -> Result<u64, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());

@@ -63,6 +63,13 @@ fn empty_variables_and_list_entries_count_as_not_set() {
     assert_eq!(found, "k\nv\n");
 }
 
+#[test]
+fn zone_is_not_mistaken_for_zones() {
+    let cluster = Cluster::start(&["a"]);
+    let ran = cluster.exits(2, "holdfastctl keyspace create orders --zone a,b");
+    assert!(ran.stderr.contains("--zones"), "{ran:?}");
+}
+
 /// The expected output is that of etcdctl 3.5.
 #[test]
 fn commands_of_etcdctl_print_what_etcdctl_prints() {
