@@ -82,7 +82,7 @@ pub struct Settings {
     /// Zones that may hold the data; "" allows all again [default: all]
     #[arg(long, value_delimiter = ',', value_name = "ZONE,...")]
     pub zones: Option<Vec<String>>,
-    /// Failure that the keyspace must survive [default: zone with three or more zones, otherwise node]
+    /// Failure that the keyspace must survive [default: zone if three of its zones can vote, otherwise node]
     #[arg(long, value_enum)]
     pub survive: Option<Survive>,
     /// Number of voting replicas [default: as many as --survive needs]

@@ -128,3 +128,26 @@ fn a_rolling_restart_stops_at_the_first_problem() {
         "{check:?}"
     );
 }
+
+#[test]
+fn a_node_outside_the_zones_of_a_keyspace_has_no_complaint() {
+    let cluster = Cluster::start(&["a", "b", "c", "d"]);
+    cluster.until_ok("holdfastctl keyspace create orders --zones a,b,c");
+    cluster.until("holdfastctl --keyspace orders status", |ran| {
+        ran.stdout.contains("round trip") && !ran.stdout.contains("complains")
+    });
+}
+
+#[test]
+fn the_removal_of_a_node_that_never_started_is_recorded_under_its_name() {
+    let cluster = Cluster::start(&["a"]);
+    let peer = free_address();
+    cluster.output(&format!(
+        "holdfastctl node add http://{peer} --name db2 --no-wait"
+    ));
+    cluster.output("holdfastctl node remove db2");
+    let ran = cluster.until("holdfastctl events --kind member", |ran| {
+        ran.stdout.contains("is to leave")
+    });
+    assert!(!ran.stdout.contains("node-2"), "{ran:?}");
+}

@@ -444,8 +444,10 @@ impl Membership {
             return Ok(None);
         }
         roster.version += 1;
-        let name = roster.member(id).map(|member| member.name.clone());
-        let name = name
+        let name = roster
+            .member(id)
+            .or(read.0.member(id))
+            .map(|member| member.name.clone())
             .filter(|name| !name.is_empty())
             .unwrap_or_else(|| changes::default_name(id));
         tracing::info!(name, "{text}");

@@ -239,12 +239,15 @@ fn voters_of_small_cluster(
     nodes.retain(|id| cluster.is_up(*id) && !member(*id).is_some_and(is_spare));
     let names_wrong_zone = matches!(
         unmet,
-        Unmet::UnknownZone { .. } | Unmet::RepeatedZone { .. } | Unmet::CannotLead { .. }
+        Unmet::UnknownZone { .. }
+            | Unmet::RepeatedZone { .. }
+            | Unmet::CannotLead { .. }
+            | Unmet::OutsideZones { .. }
     );
     if !settings.zones.is_empty() && !names_wrong_zone {
         let zones = settings.zones.join(", ");
         return Err(ChangeError::Refused(format!(
-            "within the zones {zones}, and without readers: {unmet}; or allow more zones"
+            "too few nodes can vote in the zones {zones}; allow more zones. Within these, {unmet}"
         )));
     }
     if !is_small || names_wrong_zone || nodes.is_empty() {
@@ -381,6 +384,27 @@ mod tests {
         };
         let refused = place("orders", &zone, &two, &contents).unwrap_err();
         assert!(refused.to_string().contains("3 zones"), "{refused}");
+    }
+
+    #[test]
+    fn a_refusal_names_the_setting_that_is_too_narrow() {
+        let (three, contents) = (cluster(&["a", "b", "c"]), Contents::default());
+        let refusal = |home: &str| {
+            let settings = KeyspaceSettings {
+                home: home.into(),
+                zones: vec!["a".into()],
+                survive: SurvivalGoal::Node.into(),
+                ..Default::default()
+            };
+            let spec = of("orders", &settings, &three);
+            let choice =
+                holdfast_placement::choose_voters(2, &spec, None, &three, &BTreeMap::new());
+            let voters =
+                voters_of_small_cluster(&choice.unwrap_err(), &settings, &three, &contents);
+            voters.unwrap_err().to_string()
+        };
+        assert!(refusal("a").starts_with("too few nodes can vote in the zones a; allow more"));
+        assert!(refusal("b").starts_with("home names zone b"));
     }
 
     #[test]

@@ -18,6 +18,9 @@ use crate::{
 /// The maximum number of distinct risks that are printed. `keyspace list` shows all.
 const RISKS_SHOWN: usize = 10;
 
+/// The end of the status error by which a healthy node tells etcd's tools that it has no replica of the keyspace.
+const NO_REPLICA: &str = "; ask one of them";
+
 const NODES: [&str; 8] = [
     "zone", "node", "address", "state", "leads", "of these", "lag", "data",
 ];
@@ -110,7 +113,10 @@ fn node_cells(
 fn complaint(node: u64, row: &Row) -> Option<[String; 2]> {
     let mut words = vec![peers::complaints(&row.seen)];
     match &row.status {
-        Ok(status) => words.extend(status.errors.iter().cloned()),
+        Ok(status) => {
+            let errors = status.errors.iter();
+            words.extend(errors.filter(|it| !it.ends_with(NO_REPLICA)).cloned());
+        }
         Err(error) => words.push(format!("does not answer: {error}")),
     }
     if let Some(Err(error)) = &row.seen {
