@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use holdfast::unique_writes::{Contents, History, Writers};
 use holdfast_client::{
     Client,
-    proto::v1::{Keyspace, KeyspaceSettings, SurvivalGoal},
+    proto::v1::{Keyspace, KeyspaceSettings, SurvivalGoal, WatchGroupsRequest},
 };
+use holdfast_testing::within_a_minute;
 use rand::{RngExt, rngs::StdRng};
 use tonic::Request;
 
@@ -151,6 +152,32 @@ fn in_orders<T>(message: T) -> Request<T> {
     let mut request = in_keyspace(ORDERS, message);
     request.set_timeout(Duration::from_secs(1));
     request
+}
+
+#[test]
+fn a_watcher_of_the_groups_learns_of_new_voters() {
+    run(async |rng| {
+        let cluster = start(rng, PATIENCE).await;
+        let client = cluster.client(1).await;
+        let voters = create(&client, settings("zone-a", SurvivalGoal::Zone, 3)).await;
+        let mut admin = cluster.node(voters[0]).admin();
+        let reports = admin.watch_groups(WatchGroupsRequest {}).await;
+        let mut reports = reports.unwrap().into_inner();
+        let five = settings("zone-a", SurvivalGoal::Zone, 5);
+        client
+            .alter_keyspace(ORDERS, five, &["replicas"])
+            .await
+            .unwrap();
+        within_a_minute("report of five voters", async {
+            loop {
+                let mut groups = reports.message().await.unwrap().unwrap().groups.into_iter();
+                if groups.any(|it| it.keyspace == ORDERS && it.voters.len() == 5) {
+                    break;
+                }
+            }
+        })
+        .await;
+    });
 }
 
 mod slow {
