@@ -237,12 +237,15 @@ async fn no_timeout_is_spent_on_telling_a_silent_peer_of_a_commit() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn followers_get_entries_while_the_purge_that_would_leave_them_behind_does_not_happen() {
+async fn a_follower_is_left_behind_only_as_far_as_a_purge_was_requested() {
     let peers = Arc::new(Peers::default());
     let (raft, _log, _dir) = scripted::leader(peers, scripted::of_a_lasting_leader()).await;
     raft.leave_behind(1_000);
     let committed = raft.propose(put());
-    within_a_minute("answer", committed).await.unwrap();
+    let upto = within_a_minute("answer", committed).await.unwrap().index;
+    raft.checkpoint_and_purge(upto).await.unwrap();
+    assert!(raft.sending.is_left_behind(upto - 1));
+    assert!(!raft.sending.is_left_behind(upto));
     raft.shutdown().await;
 }
 
