@@ -103,6 +103,9 @@ pub const DOWNTIME_OVERLAP_MS_MIN: u64 = 250;
 pub const RECORD_KEYSPACES_MAX: usize = 2_000;
 /// Shortest and longest pause between two probe reads of an unavailable keyspace.
 pub const PROBE_PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
+/// Longest wait for the current objectives after a downtime of this node. At the bound: the outage is judged by those
+/// that the node knows.
+pub const OBJECTIVES_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Entries in the timeline of an incident. At the bound: the middle is left out.
 pub const TIMELINE_ENTRIES_MAX: usize = 200;
 /// Stored notes of all incidents together. At the bound: the oldest are removed.

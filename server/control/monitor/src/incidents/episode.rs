@@ -137,17 +137,26 @@ impl Episode {
         has_capacity
     }
 
-    /// Records that a keyspace works again after a downtime. Forgets the keyspace if `leader` is `None`.
-    pub fn resume(&mut self, keyspace: &str, leader: Option<NodeId>, rto_objective_ms: u64) {
+    /// Records when a keyspace worked again after a downtime, and its leader. Forgets the keyspace if `resumed` is
+    /// `None`.
+    pub fn resume(
+        &mut self,
+        keyspace: &str,
+        resumed: Option<(u64, NodeId)>,
+        rto_objective_ms: u64,
+    ) {
         self.change();
         for downtime in &mut self.downtimes {
             downtime.outages.retain_mut(|outage| {
                 if outage.keyspace != keyspace || outage.duration_ms.is_some() {
                     return true;
                 }
-                outage.duration_ms = Some(wall_clock_ms().saturating_sub(outage.began_at_ms));
-                (outage.leader, outage.rto_objective_ms) = (leader.unwrap_or(0), rto_objective_ms);
-                leader.is_some()
+                let Some((at_ms, leader)) = resumed else {
+                    return false;
+                };
+                outage.duration_ms = Some(at_ms.saturating_sub(outage.began_at_ms));
+                (outage.leader, outage.rto_objective_ms) = (leader, rto_objective_ms);
+                true
             });
         }
     }

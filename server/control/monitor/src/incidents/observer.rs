@@ -194,10 +194,13 @@ impl Monitor {
             return;
         };
         if stopped.follows_downtime {
-            let leader = measured.map(|(_, leader)| leader);
+            let resumed = measured.map(|(ms, leader)| {
+                let ago_ms = (stopped.since.elapsed().as_millis() as u64).saturating_sub(ms);
+                (wall_clock_ms().saturating_sub(ago_ms), leader)
+            });
             episode.resume(
                 &stopped.keyspace,
-                leader,
+                resumed,
                 settings.map_or(0, |it| it.rto_ms),
             );
         } else {
@@ -326,10 +329,17 @@ impl Monitor {
             let is_read = leader_of(&group).is_none_or(|it| works(&it))
                 && group.linearizable(Instant::now() + longest).await.is_ok();
             let elapsed = stopped.since.elapsed();
-            if let Some(leader) = leader_of(&group).filter(|it| is_read && works(it)) {
+            let leader = leader_of(&group).filter(|it| is_read && works(it));
+            drop(group);
+            if let Some(leader) = leader {
+                if stopped.follows_downtime {
+                    // The outage is judged by the keyspace's objective, and this node may not have applied the newest
+                    // one yet. If `system` has no quorum, the known objective has to do.
+                    let deadline = Instant::now() + limits::OBJECTIVES_WAIT_MAX;
+                    let _ = self.sources.registry.read(deadline).await;
+                }
                 return (stopped, Some((elapsed.as_millis() as u64, leader)));
             }
-            drop(group);
             tokio::time::sleep((elapsed / 50).clamp(shortest, longest)).await;
         }
         (stopped, None)

@@ -82,7 +82,7 @@ fn a_lost_quorum_is_shown_while_it_lasts_and_reported_afterwards() {
             "was started again",
             "## Affected owners\n\n- \\<shop\\>",
         ] {
-            assert!(report.contains(wanted), "{wanted}");
+            assert!(report.contains(wanted), "{wanted}: {report}");
         }
         let (code, why) = ctl("incident show 20200101-000000").await;
         assert!(code != 0 && why.contains("there is no incident"), "{why}");
@@ -122,6 +122,27 @@ fn a_time_in_which_no_node_ran_is_an_outage() {
         );
         assert_eq!(incident.keyspaces[0].keyspace, "default");
         assert!(!incident.unknowns.is_empty(), "{incident:?}");
+    });
+}
+
+/// After a restart, a keyspace may work again before the node has applied the newest settings in `system`.
+#[test]
+fn an_outage_is_judged_by_an_objective_set_just_before_it() {
+    run(async |rng| {
+        let mut cluster = Cluster::start(rng).await;
+        for node in 1..=3 {
+            until_saved(&cluster, node, "").await;
+        }
+        let urls = [cluster.node(1).client_url()];
+        let alter = "holdfastctl keyspace alter default --rto 100ms";
+        let (code, text) = output(command(cluster.dir(), &urls, alter)).await;
+        assert_eq!(code, 0, "{text}");
+        cluster.kill_all();
+        tokio::time::sleep(OUTAGE).await;
+        cluster.start_all_and_wait().await;
+        let is_reported = |it: &Incident| it.ended_at_ms > 0 && it.rto_ms >= RECORDED_MS_MIN;
+        let incident = until_incident(&cluster.client(1).await, is_reported).await;
+        assert_eq!(incident.objectives_missed, 1, "{incident:?}");
     });
 }
 
