@@ -127,37 +127,36 @@ impl Episode {
         }
     }
 
-    /// Records a downtime of this node, unless there are too many. Returns whether it did.
-    pub fn add_downtime(&mut self, downtime: Downtime) -> bool {
-        let has_capacity = self.downtimes.len() < limits::DOWNTIMES_MAX;
-        if has_capacity {
+    /// Records a downtime of this node, unless there are too many. Returns its index.
+    pub fn add_downtime(&mut self, downtime: Downtime) -> Option<usize> {
+        let index = self.downtimes.len();
+        (index < limits::DOWNTIMES_MAX).then(|| {
             self.downtimes.push(downtime);
             self.change();
-        }
-        has_capacity
+            index
+        })
     }
 
-    /// Records when a keyspace worked again after a downtime, and its leader. Forgets the keyspace if `resumed` is
-    /// `None`.
+    /// Records when a keyspace worked again after the downtime with this index, and its leader. Forgets the keyspace if
+    /// `resumed` is `None`.
     pub fn resume(
         &mut self,
+        downtime: usize,
         keyspace: &str,
         resumed: Option<(u64, NodeId)>,
         rto_objective_ms: u64,
     ) {
         self.change();
-        for downtime in &mut self.downtimes {
-            downtime.outages.retain_mut(|outage| {
-                if outage.keyspace != keyspace || outage.duration_ms.is_some() {
-                    return true;
-                }
-                let Some((at_ms, leader)) = resumed else {
-                    return false;
-                };
-                outage.duration_ms = Some(at_ms.saturating_sub(outage.began_at_ms));
-                (outage.leader, outage.rto_objective_ms) = (leader, rto_objective_ms);
-                true
-            });
+        let Some(downtime) = self.downtimes.get_mut(downtime) else {
+            return;
+        };
+        let Some((at_ms, leader)) = resumed else {
+            return downtime.outages.retain(|it| it.keyspace != keyspace);
+        };
+        let mut outages = downtime.outages.iter_mut();
+        if let Some(outage) = outages.find(|it| it.keyspace == keyspace) {
+            outage.duration_ms = Some(at_ms.saturating_sub(outage.began_at_ms));
+            (outage.leader, outage.rto_objective_ms) = (leader, rto_objective_ms);
         }
     }
 

@@ -94,6 +94,11 @@ pub(super) fn overlaps(fault: &Fault, began_at_ms: u64, ended_at_ms: u64) -> boo
     fault.began_at_ms < end(ended_at_ms) && began_at_ms < end(fault.ended_at_ms)
 }
 
+fn outages_overlap(one: &Outage, other: &Outage) -> bool {
+    let ended_at_ms = |it: &Outage| it.began_at_ms + it.duration_ms();
+    one.began_at_ms < ended_at_ms(other) && other.began_at_ms < ended_at_ms(one)
+}
+
 /// Closes an open observation whose node has restarted or was removed, at the time of its last write.
 pub(super) fn abandon(observation: &mut Observation) {
     observation.ended_at_ms = observation.written_at_ms;
@@ -228,9 +233,15 @@ fn settle(observations: Vec<Observation>, now_ms: u64) -> Merged {
             }
         }
     }
+    let seen_outages = merged.outages.clone();
     let faults: Vec<&Fault> = merged.faults.iter().map(|(fault, _)| fault).collect();
     let was_faulty = |node, outage: &Outage| fault_reports.was_faulty(node, outage);
-    for outage in downtimes::outages(&observations, &faults, was_faulty, now_ms) {
+    for mut outage in downtimes::outages(&observations, &faults, was_faulty, now_ms) {
+        // A node that saw the outage begin knows the objective of that time. One that returns knows only a later one.
+        let seen = seen_outages.get(&outage.keyspace);
+        if let Some(seen) = seen.filter(|it| outages_overlap(it, &outage)) {
+            outage.rto_objective_ms = seen.rto_objective_ms;
+        }
         merged.add_outage(outage);
     }
     (observations.into_iter()).for_each(|it| merged.add_details(it));

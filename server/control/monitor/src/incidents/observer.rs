@@ -38,8 +38,8 @@ struct Stopped {
     group: GroupId,
     keyspace: String,
     since: Instant,
-    /// The probe follows a downtime of this node. Other nodes may have served the keyspace all the time.
-    follows_downtime: bool,
+    /// The index of this node's downtime that the probe follows. Other nodes may have served the keyspace all the time.
+    downtime: Option<usize>,
 }
 
 /// `unmet_min` is the time that a peer gets for its first heartbeat.
@@ -174,14 +174,14 @@ impl Monitor {
         };
         let mut open = self.incidents.open.lock();
         let episode = open.get_or_insert_with(|| self.new_episode(stop.stopped_at_ms));
-        if !episode.add_downtime(downtime) {
+        let Some(index) = episode.add_downtime(downtime) else {
             return Vec::new();
-        }
+        };
         let stopped = groups.iter().map(|group| Stopped {
             group: group.id(),
             keyspace: group.keyspace().to_owned(),
             since: Instant::now(),
-            follows_downtime: true,
+            downtime: Some(index),
         });
         stopped.collect()
     }
@@ -193,12 +193,13 @@ impl Monitor {
         let Some(episode) = &mut *self.incidents.open.lock() else {
             return;
         };
-        if stopped.follows_downtime {
+        if let Some(downtime) = stopped.downtime {
             let resumed = measured.map(|(ms, leader)| {
                 let ago_ms = (stopped.since.elapsed().as_millis() as u64).saturating_sub(ms);
                 (wall_clock_ms().saturating_sub(ago_ms), leader)
             });
             episode.resume(
+                downtime,
                 &stopped.keyspace,
                 resumed,
                 settings.map_or(0, |it| it.rto_ms),
@@ -277,7 +278,7 @@ impl Monitor {
                         group,
                         keyspace,
                         since,
-                        follows_downtime: false,
+                        downtime: None,
                     });
                 }
             }
@@ -332,7 +333,7 @@ impl Monitor {
             let leader = leader_of(&group).filter(|it| is_read && works(it));
             drop(group);
             if let Some(leader) = leader {
-                if stopped.follows_downtime {
+                if stopped.downtime.is_some() {
                     // The outage is judged by the keyspace's objective, and this node may not have applied the newest
                     // one yet. If `system` has no quorum, the known objective has to do.
                     let deadline = Instant::now() + limits::OBJECTIVES_WAIT_MAX;

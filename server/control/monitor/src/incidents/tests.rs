@@ -241,6 +241,32 @@ fn a_node_that_returns_late_does_not_prolong_an_outage() {
 }
 
 #[test]
+fn an_objective_that_changes_during_an_outage_does_not_judge_it() {
+    let survivor = seen(3, 50, Cause::Gone, &[1, 2], Some((5_000, 1)));
+    let mut all = vec![restarted(1, 0, 5_000), restarted(2, 0, 5_000), survivor];
+    for returned in &mut all[..2] {
+        let outage = &mut returned.downtimes[0].outages[0];
+        (outage.duration_ms, outage.rto_objective_ms) = (Some(5_040), 0);
+    }
+    let incident = the_incident(&all);
+    assert_eq!((incident.rto_ms, incident.objectives_missed), (5_040, 1));
+}
+
+#[test]
+fn the_probe_after_a_downtime_does_not_end_a_later_one() {
+    let mut episode = Episode::new(1, T, Vec::new());
+    let [first, _] = [0, 2_000].map(|from_ms| {
+        let mut downtime = restarted(1, from_ms, from_ms + 1_000).downtimes.remove(0);
+        downtime.outages[0].duration_ms = None;
+        episode.add_downtime(downtime).unwrap()
+    });
+    episode.resume(first, "orders", Some((T + 1_100, 1)), 0);
+    let downtimes = episode.observation().downtimes;
+    let durations = downtimes.iter().map(|it| it.outages[0].duration_ms);
+    assert_eq!(Vec::from_iter(durations), [Some(1_100), None]);
+}
+
+#[test]
 fn a_voter_that_never_returned_counts_as_down() {
     let mut before = seen(2, 0, Cause::Gone, &[1], None);
     before.faults[0].set_ending(Ending::Unknown);
