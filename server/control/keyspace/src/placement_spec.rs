@@ -244,10 +244,14 @@ fn voters_of_small_cluster(
             | Unmet::CannotLead { .. }
             | Unmet::OutsideZones { .. }
     );
-    if !settings.zones.is_empty() && !names_wrong_zone {
+    let lacks_nodes = matches!(
+        unmet,
+        Unmet::TooFewNodes { .. } | Unmet::TooFewZones { .. } | Unmet::ZonesTooSmall { .. }
+    );
+    if !settings.zones.is_empty() && lacks_nodes {
         let zones = settings.zones.join(", ");
         return Err(ChangeError::Refused(format!(
-            "too few nodes can vote in the zones {zones}; allow more zones. Within these, {unmet}"
+            "too few nodes can vote in the zones {zones}; allow more zones. Within these, {unmet}. Readers do not count"
         )));
     }
     if !is_small || names_wrong_zone || nodes.is_empty() {

@@ -69,9 +69,10 @@ fn a_goal_that_was_not_stated_is_the_best_one_possible() {
 #[test]
 fn a_refusal_names_the_setting_that_is_too_narrow() {
     let (three, contents) = (cluster(&["a", "b", "c"]), Contents::default());
-    let refusal = |home: &str| {
+    let refusal = |home: &str, replicas| {
         let settings = KeyspaceSettings {
             home: home.into(),
+            replicas,
             zones: vec!["a".into()],
             survive: SurvivalGoal::Node.into(),
             ..Default::default()
@@ -81,8 +82,10 @@ fn a_refusal_names_the_setting_that_is_too_narrow() {
         let voters = voters_of_small_cluster(&choice.unwrap_err(), &settings, &three, &contents);
         voters.unwrap_err().to_string()
     };
-    assert!(refusal("a").starts_with("too few nodes can vote in the zones a; allow more"));
-    assert!(refusal("b").starts_with("home names zone b"));
+    assert!(refusal("a", 0).starts_with("too few nodes can vote in the zones a; allow more"));
+    assert!(refusal("b", 0).starts_with("home names zone b"));
+    assert!(refusal("a", 4).starts_with("4 replicas tolerate no more"));
+    assert!(refusal("a", 1).starts_with("survival goal node needs 3 replicas"));
 }
 
 #[test]
