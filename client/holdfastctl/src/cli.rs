@@ -1,6 +1,6 @@
 //! The command line: the list of commands, and how the arguments of the process are parsed.
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, parser::ValueSource};
 use clap_complete::Shell;
 
 use crate::{
@@ -54,8 +54,14 @@ impl Args {
                 arg
             }
         });
-        let parsed = Self::from_arg_matches(&command.get_matches());
-        let mut args = parsed.unwrap_or_else(|error| error.exit());
+        let matches = command.get_matches();
+        let mut args = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+        let has_zone_flag = matches.value_source("zone") == Some(ValueSource::CommandLine);
+        if has_zone_flag && matches!(&args.command, Command::Keyspace(it) if it.omits_zones()) {
+            eprintln!(
+                "holdfastctl: --zone only chooses the node to ask; to limit where the data lives, use --zones"
+            );
+        }
         args.global.trim_endpoints();
         args
     }

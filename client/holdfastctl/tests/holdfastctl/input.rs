@@ -68,6 +68,18 @@ fn zone_is_not_mistaken_for_zones() {
     let cluster = Cluster::start(&["a"]);
     let ran = cluster.exits(2, "holdfastctl keyspace create orders --zone a,b");
     assert!(ran.stderr.contains("--zones"), "{ran:?}");
+    let ran = cluster.exits(0, "holdfastctl keyspace create orders --zone a");
+    assert!(ran.stderr.contains("--zones"), "{ran:?}");
+    let ran = cluster.exits(0, "HOLDFAST_ZONE=a holdfastctl keyspace create carts");
+    assert_eq!(ran.stderr, "");
+}
+
+#[test]
+fn a_list_of_unset_variables_does_not_allow_all_zones() {
+    let cluster = Cluster::start(&["a"]);
+    let ran = cluster.exits(2, "holdfastctl keyspace alter default --zones ,");
+    assert!(ran.stderr.contains("names no zone"), "{ran:?}");
+    cluster.output("holdfastctl keyspace alter default --zones ''");
 }
 
 /// The expected output is that of etcdctl 3.5.

@@ -1,6 +1,9 @@
 //! Tests of how keyspace settings are parsed and printed.
 
-use super::*;
+use super::{
+    settings::{recovery_point, recovery_time},
+    *,
+};
 
 #[test]
 fn only_what_was_given_is_altered() {
@@ -11,7 +14,7 @@ fn only_what_was_given_is_altered() {
         rpo: Some(recovery_point("0").unwrap()),
         ..Settings::default()
     };
-    let (settings, fields) = given.given();
+    let (settings, fields) = given.given().unwrap();
     assert_eq!(fields, ["home", "failover", "rto_ms", "rpo_ms"]);
     assert_eq!((settings.home.as_str(), settings.rto_ms), ("", 2_000));
     assert_eq!(settings.rpo_ms, Some(0), "nothing may be lost");
@@ -71,7 +74,7 @@ fn an_objective_can_be_removed() {
         rpo: Some(recovery_point("none").unwrap()),
         ..Settings::default()
     };
-    let (settings, fields) = given.given();
+    let (settings, fields) = given.given().unwrap();
     assert_eq!((settings.rto_ms, settings.rpo_ms), (0, None));
     assert_eq!(fields, ["rto_ms", "rpo_ms"]);
     assert!(recovery_time("0").is_err() && recovery_point("soon").is_err());
