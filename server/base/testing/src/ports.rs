@@ -1,18 +1,36 @@
 //! Free ports on the loopback address, for servers that a test stops and starts again.
 //!
-//! A process never gets the same port twice. Another process can still take a port before the server binds it. The
-//! ports are drawn at random to make that rare.
+//! A process never gets the same port twice. The TCP port of a stopped server is free, so the process also claims the
+//! UDP port with the same number, and skips those that others have claimed. The fault-testing harness does the same.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, VecDeque},
     hash::{BuildHasher, RandomState},
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
     ops::Range,
     sync::{Mutex, PoisonError},
 };
 
 /// The ports to draw from. They are below the ephemeral range, so no outgoing connection takes a stopped server's port.
 const PORTS: Range<u16> = 10_000..32_000;
+/// The most ports that stay claimed. Each takes a file descriptor. At the bound: the oldest claim is released.
+const CLAIMS_MAX: usize = 128;
+
+/// Claims a port. Returns `false` if it is in use or already claimed.
+fn claim(port: u16) -> bool {
+    static CLAIMS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
+    let address = (Ipv4Addr::LOCALHOST, port);
+    let claim = UdpSocket::bind(address).ok();
+    let Some(claim) = claim.filter(|_| TcpListener::bind(address).is_ok()) else {
+        return false;
+    };
+    let mut claims = CLAIMS.lock().unwrap_or_else(PoisonError::into_inner);
+    if claims.len() == CLAIMS_MAX {
+        claims.pop_front();
+    }
+    claims.push_back(claim);
+    true
+}
 
 /// Returns a free port.
 pub fn free_port() -> u16 {
@@ -35,12 +53,28 @@ pub fn free_ports(count: u16) -> u16 {
 pub fn draw_ports(count: u16, mut draw: impl FnMut(Range<u16>) -> u16) -> u16 {
     static GIVEN: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let mut given = GIVEN.lock().unwrap_or_else(PoisonError::into_inner);
-    let can_bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     let ports = (0..100_000)
         .map(|_| draw(PORTS.start..PORTS.end + 1 - count))
         .map(|first| first..first + count)
-        .find(|ports| given.range(ports.clone()).next().is_none() && ports.clone().all(can_bind))
+        .find(|ports| given.range(ports.clone()).next().is_none() && ports.clone().all(claim))
         .expect("some ports are free");
     given.extend(ports.clone());
     ports.start
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_that_another_process_has_claimed_is_skipped() {
+        let claimed = std::iter::repeat_with(|| UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap())
+            .find(|it| TcpListener::bind(it.local_addr().unwrap()).is_ok())
+            .unwrap();
+        let claimed_port = claimed.local_addr().unwrap().port();
+        let mut candidates = std::iter::once(claimed_port).chain(PORTS);
+        let port = draw_ports(1, |_| candidates.next().unwrap());
+        assert_ne!(port, claimed_port);
+        assert!(UdpSocket::bind((Ipv4Addr::LOCALHOST, port)).is_err());
+    }
 }
