@@ -122,9 +122,21 @@ mod slow {
 
     /// A large log entry is sent once, although its transfer outlasts the ping and acknowledgement timeouts.
     #[test]
+    #[ignore = "slow"]
     fn an_entry_crosses_a_thin_link_once() {
         run(async |rng| {
             let (cluster, links) = start(rng, [0; 3]).await;
+            // The leadership must not move while the entry is on its way.
+            let home = KeyspaceSettings {
+                home: "zone-a".into(),
+                ..Default::default()
+            };
+            // A client that retries a slow put would add a second entry.
+            let client = cluster.stock_client(1).await;
+            client
+                .alter_keyspace("default", home, &["home"])
+                .await
+                .unwrap();
             cluster.make_leader(1).await;
             cluster.until_caught_up(&[1, 2, 3]).await;
             links[1].set(LinkFault {
@@ -133,13 +145,15 @@ mod slow {
             });
             let mut value = vec![0; 1_200_000];
             rng.fill_bytes(&mut value);
-            cluster.client(1).await.put("key", value).await.unwrap();
+            client.put("key", value).await.unwrap();
             cluster.until_caught_up(&[1, 2, 3]).await;
-            assert!(sent_bytes(&cluster, 1, 3).await < 1_500_000);
+            let sent = sent_bytes(&cluster, 1, 3).await;
+            assert!(sent < 1_500_000, "{sent} bytes");
         });
     }
 
     #[test]
+    #[ignore = "slow"]
     fn default_finds_the_home_opposite_the_longest_link() {
         run(async |rng| {
             let (cluster, _) = start(rng, [60, 200, 60]).await;
