@@ -31,6 +31,8 @@ impl Pair<'_> {
     }
 
     fn spawn(&self, options: &str) -> Process {
+        // The new process may start late, and the last one's progress must not be taken for its own.
+        self.output("rm -f progress");
         let (source, target) = (&self.source, &self.target);
         self.cluster.spawn(&format!(
             "holdfastctl {source} mirror {target} {options} >progress 2>>warnings"
