@@ -12,10 +12,7 @@ const LINES_MAX: usize = 500;
 /// The line limit of a test file. It is higher because tests are read one by one.
 const TEST_LINES_MAX: usize = 600;
 /// Files that exceed the limit, with their allowed length. Update or remove the entry when a file gets shorter.
-const LONGER: &[(&str, usize)] = &[(
-    "server/replication/consensus/src/group/failover/simulation.rs",
-    640,
-)];
+const LONGER: &[(&str, usize)] = &[];
 
 /// Constants that are named like bounds but are not in `limits.rs`. They belong to a format, a protocol or a test.
 const BOUNDS_ELSEWHERE: &[(&str, &str)] = &[

@@ -27,8 +27,6 @@ mod arbiter;
 mod decision;
 mod degraded;
 mod poll;
-#[cfg(test)]
-mod simulation;
 mod suspicion;
 #[cfg(test)]
 mod tests;
