@@ -72,6 +72,8 @@ bugs! {
     QuarantineIgnored = "quarantine-ignored": "a node that is told to quarantine its replica keeps serving it",
     QuorumReadOfCommits = "quorum-read-of-commits":
         "a read from the nearest quorum waits for commit indexes instead of the ends of the logs",
+    ReadIndexCoversAllSynced = "read-index-covers-all-synced":
+        "a leader's read index waits for all that the leader has synced, even if no follower has received it",
     ReadIndexMissesNotices = "read-index-misses-notices": "a leader's read index lacks what only followers have committed",
     ReadIndexNotAwaited = "read-index-not-awaited": "reads do not wait until the read index is applied",
     RecoveryKeepsClusterId = "recovery-keeps-cluster-id": "a recovered cluster keeps its former id",
@@ -99,6 +101,8 @@ bugs! {
         "a node that joins counts as caught up when only the beginning of the state has arrived",
     WatchOutlivesPermission = "watch-outlives-permission": "a watch continues after its permission was revoked",
     WipedVoterVotes = "wiped-voter-votes": "a node with an empty data directory votes under its former id",
+    WriteRepeatedTooEarly = "write-repeated-too-early":
+        "a write is sent again when a new leader is known, before the log shows that the first attempt is lost",
 }
 
 /// The environment variable that names the active bug.
