@@ -302,7 +302,7 @@ impl Node {
         let beating = holdfast_host::task::spawn(beat(stall_monitor.clone()));
         let watching = holdfast_host::task::spawn({
             let (transport, keyspaces) = (transport.clone(), context.keyspaces.clone());
-            let leaders = leader_poll::follow(identity.node_id, transport.clone(), keyspaces);
+            let leaders = leader_poll::follow(transport.clone(), keyspaces);
             async move { tokio::join!(leaders, watch(transport)).0 }
         });
         let failing_over = holdfast_host::task::spawn(failover.clone().run());

@@ -30,23 +30,8 @@ use crate::limits;
 
 /// Lists the groups that this node leads, as the answer to a peer's poll.
 pub(super) fn led_here(keyspaces: &Keyspaces) -> peer::LeadingResponse {
-    let groups = keyspaces.all().into_iter().filter_map(|group| {
-        let age = group.raft().quorum_age()?.as_millis();
-        let read = group.raft().past_read_index().and_then(|read| {
-            // Round the age up: writes acknowledged after that time may be beyond the index.
-            let age = u32::try_from(read.age.as_millis() + 1).ok()?;
-            Some((read.index, age))
-        });
-        let (read_index, read_index_age_ms) = read.unwrap_or_default();
-        Some(peer::Led {
-            group_id: group.id(),
-            quorum_age_ms: u32::try_from(age).unwrap_or(u32::MAX),
-            committed_index: group.raft().committed_index(),
-            read_index,
-            read_index_age_ms,
-            alarms: Some(group.led_alarms()).filter(|it| *it != peer::LedAlarms::default()),
-        })
-    });
+    let groups = keyspaces.all().into_iter();
+    let groups = groups.filter_map(|group| group.answer_poll());
     peer::LeadingResponse {
         groups: groups.collect(),
         arrived: None,
@@ -54,30 +39,20 @@ pub(super) fn led_here(keyspaces: &Keyspaces) -> peer::LeadingResponse {
 }
 
 /// Polls all nodes for the groups that they lead, and updates the local groups. Never returns.
-pub fn follow(
-    me: NodeId,
-    transport: Arc<GrpcTransport>,
-    keyspaces: Arc<Keyspaces>,
-) -> BoxFuture<'static, ()> {
+pub fn follow(transport: Arc<GrpcTransport>, keyspaces: Arc<Keyspaces>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let others =
             transport.for_each_peer::<(), _>(|peer| follow_one(peer.id, &transport, &keyspaces));
-        tokio::join!(look_here(me, &keyspaces), others);
+        tokio::join!(look_here(&keyspaces), others);
     })
 }
 
-async fn look_here(me: NodeId, keyspaces: &Keyspaces) {
+async fn look_here(keyspaces: &Keyspaces) {
     let mut ticks = ticks();
     loop {
         ticks.tick().await;
         for group in keyspaces.all() {
-            group.leader_polled();
-            group.learn_own_read_index();
-            if let Some(age) = group.raft().quorum_age()
-                && let Some(acked) = Instant::now().checked_sub(age)
-            {
-                group.led(me, acked, group.raft().committed_index());
-            }
+            group.poll_itself();
         }
     }
 }
@@ -102,19 +77,10 @@ async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspac
         keyspaces.led.record_alarms(peer, &answer.groups);
         let mut led_there = HashMap::new();
         for led in answer.groups {
-            let ago = |ms: u32| asked.checked_sub(Duration::from_millis(ms.into()));
-            let acked = ago(led.quorum_age_ms);
+            let acked = asked.checked_sub(Duration::from_millis(led.quorum_age_ms.into()));
             led_there.extend(acked.map(|acked| (led.group_id, acked)));
-            let Some(group) = keyspaces.by_id(led.group_id) else {
-                continue;
-            };
-            if let Some(acked) = acked {
-                group.led(peer, acked, led.committed_index);
-            }
-            if led.read_index > 0
-                && let Some(at) = ago(led.read_index_age_ms)
-            {
-                group.learn_read_index(led.read_index, at);
+            if let Some(group) = keyspaces.by_id(led.group_id) {
+                group.learn_from_poll(peer, &led, asked);
             }
         }
         keyspaces.led.record(peer, led_there);

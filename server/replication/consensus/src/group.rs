@@ -23,6 +23,7 @@ mod forward;
 mod hand_over;
 mod health;
 mod housekeeping;
+mod leader_poll;
 mod leader_retry;
 mod leases;
 mod log_budget;

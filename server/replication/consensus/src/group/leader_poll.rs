@@ -1,0 +1,54 @@
+//! One group's part in the regular poll, by which each node learns who leads and whether a quorum follows. The
+//! transport asks each peer once for all groups.
+
+use std::time::{Duration, Instant};
+
+use holdfast_proto::peer;
+
+use super::Group;
+use crate::raft::NodeId;
+
+impl Group {
+    /// Returns this node's answer to a peer's poll, or `None` if this node does not lead.
+    pub fn answer_poll(&self) -> Option<peer::Led> {
+        let age = self.raft.quorum_age()?.as_millis();
+        let read = self.raft.past_read_index().and_then(|read| {
+            // Round the age up: writes acknowledged after that time may be beyond the index.
+            let age = u32::try_from(read.age.as_millis() + 1).ok()?;
+            Some((read.index, age))
+        });
+        let (read_index, read_index_age_ms) = read.unwrap_or_default();
+        Some(peer::Led {
+            group_id: self.id(),
+            quorum_age_ms: u32::try_from(age).unwrap_or(u32::MAX),
+            committed_index: self.raft.committed_index(),
+            read_index,
+            read_index_age_ms,
+            alarms: Some(self.led_alarms()).filter(|it| *it != peer::LedAlarms::default()),
+        })
+    }
+
+    /// Records the answer of `peer` to a poll that this node sent at the time `asked`.
+    pub fn learn_from_poll(&self, peer: NodeId, led: &peer::Led, asked: Instant) {
+        let ago = |ms: u32| asked.checked_sub(Duration::from_millis(ms.into()));
+        if let Some(acked) = ago(led.quorum_age_ms) {
+            self.led(peer, acked, led.committed_index);
+        }
+        if led.read_index > 0
+            && let Some(at) = ago(led.read_index_age_ms)
+        {
+            self.learn_read_index(led.read_index, at);
+        }
+    }
+
+    /// Records what this node would answer to its own poll.
+    pub fn poll_itself(&self) {
+        self.leader_polled();
+        self.learn_own_read_index();
+        if let Some(age) = self.raft.quorum_age()
+            && let Some(acked) = Instant::now().checked_sub(age)
+        {
+            self.led(self.node_id, acked, self.raft.committed_index());
+        }
+    }
+}
