@@ -1,10 +1,14 @@
 //! The clients of the simulated nodes. They run the harness's workload `register`, and record its history.
 
 use std::{
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
+use futures_util::FutureExt;
 use holdfast_client::{Compare, Delete, Get, Put, Txn};
 use holdfast_consensus::{
     group::{Group, GroupError},
@@ -19,18 +23,53 @@ use holdfast_proto::{
     etcdserverpb::{RangeResponse, ResponseHeader, response_op::Response},
 };
 use parking_lot::Mutex;
-use tokio::time::sleep;
+use tokio::{task::JoinHandle, time::sleep};
 
-use crate::{cluster::deadline, determinism::TICK, network::Network};
+use crate::{determinism::TICK, network::Network};
 
-/// The number of keys in use. With few keys, most mistakes become visible to a read.
+/// The number of keys that the workers use. With few keys, most mistakes become visible to a read.
 pub const KEYS: u64 = 8;
 const WORKERS_PER_NODE: u64 = 2;
+/// A value of this size does not fit into one packet.
+const LARGE_VALUE_BYTES: usize = 2_000;
+
+/// How the clients send their requests.
+#[derive(Clone, Copy)]
+pub struct Pace {
+    /// The longest pause of a worker between two requests.
+    pub pause_max: Duration,
+    pub timeout: Duration,
+}
+
+impl Pace {
+    /// Many requests, so that each short fault meets some.
+    pub const BUSY: Self = Self {
+        pause_max: Duration::from_millis(80),
+        timeout: Duration::from_secs(1),
+    };
+    /// Few requests with a node's default timeout, so that a long run stays cheap and has few unknown outcomes.
+    pub const CALM: Self = Self {
+        pause_max: Duration::from_millis(800),
+        timeout: holdfast_consensus::limits::REQUEST_TIMEOUT_DEFAULT,
+    };
+}
 
 pub struct Clients {
-    network: Arc<Network>,
+    pub network: Arc<Network>,
     start: Instant,
     pub history: Mutex<History>,
+    pub pace: Mutex<Pace>,
+    is_working: AtomicBool,
+    /// The tasks that may still add to the history.
+    tasks: Mutex<Vec<JoinHandle<()>>>,
+    next_key: AtomicU64,
+}
+
+/// The end of an operation.
+pub struct Outcome {
+    pub kind: Kind,
+    pub reply: Option<Reply>,
+    pub error: Option<String>,
 }
 
 impl Clients {
@@ -39,11 +78,29 @@ impl Clients {
             network,
             start: Instant::now(),
             history: Mutex::default(),
+            pace: Mutex::new(Pace::BUSY),
+            is_working: AtomicBool::new(false),
+            tasks: Mutex::default(),
+            next_key: AtomicU64::new(KEYS),
         })
     }
 
-    /// Sends operations to every node until `end`.
-    pub async fn work_until(self: &Arc<Self>, end: Instant) {
+    /// Returns the deadline of a request that starts now.
+    pub fn deadline(&self) -> Instant {
+        Instant::now() + self.pace.lock().timeout
+    }
+
+    pub fn is_working(&self) -> bool {
+        self.is_working.load(Ordering::Relaxed)
+    }
+
+    /// Starts a task that [`Self::stop`] waits for.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().push(holdfast_host::task::spawn(task));
+    }
+
+    /// Starts the workers, which send operations to every node.
+    pub fn start(self: &Arc<Self>) {
         let settings = Settings {
             workload: Workload::Register,
             seed: rand::random(),
@@ -53,25 +110,44 @@ impl Clients {
             value_bytes: 0,
             timeout: Duration::MAX,
         };
-        let workers = (0..settings.concurrency).map(|worker| {
+        self.is_working.store(true, Ordering::Relaxed);
+        for worker in 0..settings.concurrency {
             let (clients, mut generator) = (self.clone(), Generator::new(&settings, worker));
-            holdfast_host::task::spawn(async move {
-                while Instant::now() < end {
+            self.spawn(async move {
+                while clients.is_working() {
                     let (node, op) = (1 + worker / WORKERS_PER_NODE, generator.draw());
-                    if let (kind, Some(reply)) = clients.send(node, &op, false).await {
-                        generator.observe(&op, kind, &reply);
+                    let is_large = rand::random_bool(0.2);
+                    let padding = if is_large { LARGE_VALUE_BYTES } else { 0 };
+                    let outcome = clients.send(node, &op, padding).await;
+                    if let Some(reply) = outcome.reply {
+                        generator.observe(&op, outcome.kind, &reply);
                     }
-                    sleep(rand::random_range(1..80) * TICK).await;
+                    let pause_max = clients.pace.lock().pause_max;
+                    sleep(rand::random_range(TICK..pause_max)).await;
                 }
-            })
-        });
-        futures_util::future::join_all(workers).await;
+            });
+        }
     }
 
-    /// Sends one operation, and records it. `last` marks those that follow the end of all faults.
-    pub async fn send(&self, node: NodeId, op: &Op, last: bool) -> (Kind, Option<Reply>) {
+    /// Stops the workers, and waits until all operations have ended.
+    pub async fn stop(&self) {
+        self.is_working.store(false, Ordering::Relaxed);
+        let tasks = std::mem::take(&mut *self.tasks.lock());
+        futures_util::future::join_all(tasks).await;
+    }
+
+    /// Returns a write of a key and a value that no other operation uses. The workers write only positive values.
+    pub fn new_write(&self) -> Op {
+        let key = self.next_key.fetch_add(1, Ordering::Relaxed);
+        let value = -(key as i64);
+        Op::Write { key, value }
+    }
+
+    /// Sends one operation, and records it. A value that it writes is padded with `padding` bytes.
+    pub async fn send(&self, node: NodeId, op: &Op, padding: usize) -> Outcome {
         let Some(process) = self.network.process(node) else {
-            return (Kind::Fail, None);
+            let (kind, reply, error) = (Kind::Fail, None, Some("the node is down".to_owned()));
+            return Outcome { kind, reply, error };
         };
         let invocation = ClientEvent {
             // In a history, a process may do nothing after an unknown outcome. So each operation gets a new process id.
@@ -82,14 +158,20 @@ impl Clients {
             op: op.clone(),
             reply: None,
             error: None,
-            last,
+            last: !self.is_working(),
         };
         self.record(invocation.clone());
+        let (request, deadline) = (op.clone(), self.deadline());
+        let perform = move |group: Arc<Group>| {
+            let op = request.clone();
+            async move { execute(&group, &op, padding, deadline).await }.boxed()
+        };
         let done = match op {
             Op::Read { key, .. } if rand::random_bool(0.2) => {
-                read_with_limit(&process.group, *key).await
+                read_with_limit(&process.group, *key, deadline).await
             }
-            _ => execute(&process.group, op).await,
+            Op::Read { .. } => process.serve(0, deadline, perform).await,
+            _ => process.serve(padding, deadline, perform).await,
         };
         let arrives = self.network.runs(process.id);
         let done = if arrives {
@@ -107,10 +189,10 @@ impl Clients {
         self.record(ClientEvent {
             kind,
             reply: reply.clone(),
-            error,
+            error: error.clone(),
             ..invocation
         });
-        (kind, reply)
+        Outcome { kind, reply, error }
     }
 
     fn record(&self, event: ClientEvent) {
@@ -123,25 +205,36 @@ impl Clients {
 }
 
 /// Performs an operation on a group, as the KV service does.
-pub async fn execute(group: &Group, op: &Op) -> Result<(Kind, Reply), GroupError> {
-    let put = |key: &u64, value: &i64| Put::new(key.to_string(), value.to_string());
+pub async fn execute(
+    group: &Group,
+    op: &Op,
+    padding: usize,
+    deadline: Instant,
+) -> Result<(Kind, Reply), GroupError> {
+    let put = |key: &u64, value: &i64| {
+        Put::new(key.to_string(), format!("{value} {}", " ".repeat(padding)))
+    };
     let op = match op {
         Op::Read { key, .. } => {
-            group.linearizable(deadline()).await?;
+            group.linearizable(deadline).await?;
             return read_locally(group, *key);
         }
         Op::Write { key, value } => command::Op::Put(put(key, value).into_request()),
         Op::Delete { key } => command::Op::DeleteRange(Delete::new(key.to_string()).into_request()),
         Op::Cas { key, old, new } => {
             let txn = Txn::new()
-                .when([Compare::value(key.to_string()).equal(old.to_string())])
+                // Exactly the values of `old`, with any padding, lie between these two.
+                .when([
+                    Compare::value(key.to_string()).greater(old.to_string()),
+                    Compare::value(key.to_string()).less(format!("{old}!")),
+                ])
                 .and_then([put(key, new)])
                 .or_else([Get::new(key.to_string())]);
             command::Op::Txn(txn.into_request())
         }
         other => unreachable!("the workload `register` has no {other:?}"),
     };
-    Ok(match propose(group, op).await? {
+    Ok(match propose(group, op, deadline).await? {
         Some(Answer::Put(it)) => (Kind::Ok, reply(it.header, Data::None)),
         Some(Answer::DeleteRange(it)) => (Kind::Ok, reply(it.header, Data::Count(it.deleted))),
         Some(Answer::Txn(it)) => match &it.responses[0].response {
@@ -153,28 +246,34 @@ pub async fn execute(group: &Group, op: &Op) -> Result<(Kind, Reply), GroupError
 }
 
 /// Proposes a write. Some get a retry id, so that the group repeats them after an unknown outcome.
-pub async fn propose(group: &Group, op: command::Op) -> Result<Option<Answer>, GroupError> {
+pub async fn propose(
+    group: &Group,
+    op: command::Op,
+    deadline: Instant,
+) -> Result<Option<Answer>, GroupError> {
     let proposed = if rand::random_bool(0.3) {
-        group
-            .propose_own(&mut group.own_write(op), deadline())
-            .await
+        group.propose_own(&mut group.own_write(op), deadline).await
     } else {
         let command = Command {
             op: Some(op),
             ..Command::default()
         };
-        group.propose(command, deadline()).await
+        group.propose(command, deadline).await
     };
     Ok(proposed?.answer.result)
 }
 
 /// Waits for some time, and then reads with that time as the staleness limit. The wait and the read together must be
 /// linearizable, as one operation.
-async fn read_with_limit(group: &Group, key: u64) -> Result<(Kind, Reply), GroupError> {
+async fn read_with_limit(
+    group: &Group,
+    key: u64,
+    deadline: Instant,
+) -> Result<(Kind, Reply), GroupError> {
     let limit = rand::random_range(1..100) * TICK;
     // Many events share one reading of the simulated clock, so wait a tick longer.
     sleep(limit + TICK).await;
-    let fresh = group.no_staler_than(limit, deadline()).await;
+    let fresh = group.no_staler_than(limit, deadline).await;
     fresh.map_err(|too_stale| too_stale.why)?;
     read_locally(group, key)
 }
@@ -192,13 +291,17 @@ fn reply(header: Option<ResponseHeader>, data: Data) -> Reply {
 }
 
 fn version(range: &RangeResponse) -> Data {
-    Data::Version(range.kvs.first().map(|kv| {
-        let number = String::from_utf8_lossy(&kv.value).parse();
-        Version {
-            value: Value::Number(number.expect("clients write only numbers")),
-            create: kv.create_revision,
-            modified: kv.mod_revision,
-            version: kv.version,
-        }
+    Data::Version(range.kvs.first().map(|kv| Version {
+        value: Value::Number(number(&kv.value)),
+        create: kv.create_revision,
+        modified: kv.mod_revision,
+        version: kv.version,
     }))
+}
+
+/// Returns the number in a stored value, without its padding.
+pub fn number(value: &[u8]) -> i64 {
+    let digits = value.split(|byte| *byte == b' ').next().unwrap_or(value);
+    let number = String::from_utf8_lossy(digits).parse();
+    number.expect("clients write only numbers")
 }

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     path::Path,
     sync::Arc,
     time::{Duration, Instant},
@@ -9,11 +10,13 @@ use std::{
 
 use anyhow::{Context, Result};
 use holdfast_consensus::raft::{MemberChange, NodeId, Voter};
+use holdfast_detector::{State, Voters};
 use tokio::time::{sleep, timeout};
 
 use crate::{
     determinism::TICK,
-    network::{Layout, LinkFaults, Network, Process},
+    layout::Layout,
+    network::{Crash, Network, Process},
     node::{Node, Settings},
 };
 
@@ -22,6 +25,9 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 pub struct Cluster {
     pub network: Arc<Network>,
+    pub settings: Settings,
+    /// The voters at the end of the last [`Self::complete_members`].
+    pub voters: Voters,
     pub nodes: BTreeMap<NodeId, Node>,
 }
 
@@ -63,22 +69,22 @@ pub async fn change_members(leader: Process, change: MemberChange) {
 }
 
 impl Cluster {
-    /// Starts a cluster in which the first `voters` nodes vote, and the others are learners.
-    pub async fn found(
-        layout: Layout,
-        voters: usize,
-        settings: Settings,
-        dir: &Path,
-    ) -> Result<Self> {
+    /// Starts a cluster, and waits until all its nodes are members.
+    pub async fn found(layout: Layout, settings: Settings, dir: &Path) -> Result<Self> {
         let network = Network::new(layout);
         let node = |id: NodeId| Node::new(id, network.clone(), settings, dir.join(id.to_string()));
         let nodes = layout.nodes().map(|id| (id, node(id))).collect();
-        let mut cluster = Self { network, nodes };
+        let mut cluster = Self {
+            network,
+            settings,
+            voters: Voters::new([]),
+            nodes,
+        };
         cluster.heal().await?;
         let first = cluster.network.process(1).context("node 1 has started")?;
         let voters = layout
             .nodes()
-            .take(voters)
+            .take(layout.founders)
             .map(|id| (id, voter(&layout, id)));
         first.group.raft().initialize(voters.collect()).await?;
         cluster.complete_members().await?;
@@ -91,7 +97,7 @@ impl Cluster {
 
     /// Ends all faults of links and disks, and starts all nodes.
     pub async fn heal(&mut self) -> Result<()> {
-        *self.network.faults.lock() = LinkFaults::default();
+        self.network.links.heal();
         for node in self.nodes.values_mut() {
             node.set_sync_times(Duration::ZERO, Duration::ZERO);
             node.start().await?;
@@ -99,8 +105,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Finishes an interrupted change of the voters, and makes every node a member.
-    pub async fn complete_members(&self) -> Result<()> {
+    /// Finishes an interrupted change of the voters, and makes every node a member. Then waits until each node knows the
+    /// members.
+    pub async fn complete_members(&mut self) -> Result<()> {
         let layout = self.network.layout;
         let step = async || {
             let leader = self.network.leader()?;
@@ -118,14 +125,62 @@ impl Cluster {
             change_members(leader, change).await;
             None
         };
-        eventually("leader with all members", step).await
+        eventually("leader with all members", step).await?;
+        let agreement = async || {
+            let members = |it: Process| {
+                let status = it.group.status();
+                (status.voters, status.learners)
+            };
+            let known = members(self.network.leader()?);
+            let knows = |node| self.network.process(node).map(members).as_ref() == Some(&known);
+            layout.nodes().all(knows).then_some(known.0)
+        };
+        self.voters = Voters::new(eventually("agreement on the members", agreement).await?);
+        Ok(())
     }
 
     /// Stops all nodes, and returns how many snapshots they have installed.
     pub async fn stop(mut self) -> Result<u64> {
         for node in self.nodes.values_mut() {
-            node.crash().await?;
+            node.crash(Crash::Kill).await?;
         }
         Ok(self.nodes.values().map(|node| node.snapshots).sum())
+    }
+}
+
+/// Describes the cluster for the diagnosis of a failed run: its past, its faults and the state of each node.
+impl fmt::Display for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let network = &self.network;
+        writeln!(f, "{:?}\n{:?}", network.layout, self.settings)?;
+        write!(f, "{}\n{}", network.timeline, network.links)?;
+        for (id, node) in &self.nodes {
+            let Some(Process {
+                group, reporter, ..
+            }) = network.process(*id)
+            else {
+                writeln!(f, "node {id}: down")?;
+                continue;
+            };
+            let status = group.status();
+            let reports = reporter.report().into_iter();
+            let troubled = reports.filter(|it| it.state != State::Alive);
+            writeln!(
+                f,
+                "node {id}: term {}, leader {:?}, voters {:?}, log {}..={}, committed {}, syncs up to {:.0?}, \
+                 degraded {}, matched {:?}, detector {:?}",
+                status.leadership.term,
+                status.leadership.leader,
+                status.voters,
+                group.log_bounds().0,
+                status.last_log_index,
+                status.committed_index,
+                node.longest_sync(),
+                group.is_degraded(),
+                status.matched,
+                Vec::from_iter(troubled.map(|it| (it.node, it.state))),
+            )?;
+        }
+        Ok(())
     }
 }

@@ -1,4 +1,5 @@
-//! Injects random faults. They overlap, and follow each other faster than the cluster recovers.
+//! The faults, and the first phase of a run. In that phase they overlap, and follow each other faster than the cluster
+//! recovers.
 
 use std::time::{Duration, Instant};
 
@@ -11,32 +12,50 @@ use tokio::time::sleep;
 use crate::{
     cluster::{Cluster, change_members, deadline, voter},
     determinism::TICK,
-    network::{Network, Process},
+    network::{
+        Crash, Network, Process,
+        links::{Link, Loss, between},
+    },
 };
 
-#[derive(Clone, Copy, Debug)]
-enum Fault {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fault {
     Crash,
     /// A node crashes during a slow sync, and returns while another node is cut off.
     CrashInSync,
     Isolate,
     Partition,
+    CutLink,
+    /// The two zones that can have several nodes lose their links. The third reaches both.
+    CutZones,
     CutOneWay,
+    /// A node cannot dial, or cannot be dialed.
+    Firewall,
+    LargePacketsLost,
+    ThinLinks,
+    /// The round trips to one zone, or between all zones, rise to at most 700 ms.
+    Distance,
     Loss,
     Jitter,
     SlowSyncs,
+    /// The syncs of all nodes take up to 3 s, as on overloaded shared storage.
+    SlowSyncsEverywhere,
+    HungDisk,
     Transfer,
     /// Several leaders in a row are cut off soon after their election. Their logs then end differently.
     ShortTerms,
     ChangeMembers,
 }
 
-const FAULTS: [Fault; 11] = [
+/// The faults of the first phase. The others need more time than that phase has.
+const SHORT_FAULTS: [Fault; 13] = [
     Fault::Crash,
     Fault::CrashInSync,
     Fault::Isolate,
     Fault::Partition,
     Fault::CutOneWay,
+    Fault::LargePacketsLost,
+    Fault::ThinLinks,
     Fault::Loss,
     Fault::Jitter,
     Fault::SlowSyncs,
@@ -45,61 +64,116 @@ const FAULTS: [Fault; 11] = [
     Fault::ChangeMembers,
 ];
 
+/// The sync time of a disk that hangs.
+pub const HUNG: Duration = Duration::from_secs(3_600);
+
+/// What the first phase has done.
+pub struct Injected {
+    pub faults: u64,
+    pub has_changed_members: bool,
+}
+
 /// Returns one of `choices` at random.
 pub fn any<T>(choices: impl IntoIterator<Item = T>) -> T {
     let choice = choices.into_iter().choose(&mut rand::rng());
     choice.expect("there is a choice")
 }
 
-/// Injects faults until `end`, and returns their number.
-pub async fn inject_until(cluster: &mut Cluster, end: Instant) -> Result<u64> {
+pub async fn inject_until(cluster: &mut Cluster, end: Instant) -> Result<Injected> {
     // A run with few kinds of faults repeats them often, and so reaches states that an even mix does not.
-    let kinds = FAULTS
+    let kinds = SHORT_FAULTS
         .into_iter()
         .sample(&mut rand::rng(), random_range(1..=6));
-    let mut injected = 0;
+    let mut faults = 0;
     while Instant::now() < end {
         sleep(random_range(0..300) * TICK).await;
         if random_bool(0.4) {
-            tracing::info!("all faults end");
+            cluster.network.timeline.note("all faults end");
             cluster.heal().await?;
             sleep(random_range(0..300) * TICK).await;
         }
-        inject(cluster, *any(&kinds)).await?;
-        injected += 1;
+        let node = victim(&cluster.network, 0.4);
+        inject(cluster, *any(&kinds), node).await?;
+        faults += 1;
     }
-    Ok(injected)
+    Ok(Injected {
+        faults,
+        has_changed_members: kinds.contains(&Fault::ChangeMembers),
+    })
 }
 
-async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<()> {
+/// Returns the leader with this probability, and otherwise any node.
+pub fn victim(network: &Network, leader_probability: f64) -> NodeId {
+    match network.leader() {
+        Some(leader) if random_bool(leader_probability) => leader.id.node,
+        _ => any(network.layout.nodes()),
+    }
+}
+
+pub async fn inject(cluster: &mut Cluster, fault: Fault, node: NodeId) -> Result<()> {
     let network = cluster.network.clone();
-    let (nodes, leader) = (network.layout.nodes(), network.leader());
-    let node = match &leader {
-        Some(leader) if random_bool(0.4) => leader.id.node,
-        _ => any(nodes.clone()),
-    };
-    let other = any(nodes.filter(|it| *it != node));
-    tracing::info!(?fault, node, other);
+    let (layout, links, leader) = (network.layout, &network.links, network.leader());
+    let other = any(layout.others(node));
+    let event = format!("fault {fault:?}, node {node}, other {other}");
+    network.timeline.note(event);
+    let crash = any([Crash::Kill, Crash::PowerCut]);
     match fault {
-        Fault::Crash => cluster.node(node).crash().await?,
+        Fault::Crash => cluster.node(node).crash(crash).await?,
         Fault::CrashInSync => {
             cluster
                 .node(node)
                 .set_sync_times(Duration::ZERO, 400 * TICK);
-            cut_off(&network, &[other]);
+            cut(&network, links.around(&[other]));
             sleep(random_range(0..200) * TICK).await;
-            cluster.node(node).crash().await?;
+            cluster.node(node).crash(crash).await?;
             cluster.heal().await?;
-            cut_off(&network, &[node, other]);
+            cut(&network, links.around(&[node, other]));
         }
-        Fault::Isolate => cut_off(&network, &[node]),
-        Fault::Partition => cut_off(&network, &[node, other]),
-        Fault::CutOneWay => network.faults.lock().cut.extend([(node, other)]),
-        Fault::Loss => network.faults.lock().loss = random_range(0.0..0.1),
-        Fault::Jitter => network.faults.lock().jitter_ms = random_range(1..100),
+        Fault::Isolate => cut(&network, links.around(&[node])),
+        Fault::Partition => cut(&network, links.around(&[node, other])),
+        Fault::CutLink => cut(&network, between([node], [other])),
+        Fault::CutZones => cut(&network, between(layout.in_zone('a'), layout.in_zone('b'))),
+        Fault::CutOneWay => cut(&network, one_way(&network, node, other)),
+        Fault::Firewall => {
+            links.change(one_way(&network, node, other), |it| it.has_firewall = true)
+        }
+        Fault::LargePacketsLost => {
+            let lossy = any([links.around(&[node]), one_way(&network, node, other)]);
+            links.change(lossy, |it| it.packet_bytes_max = Some(1_450));
+        }
+        Fault::ThinLinks => {
+            let rate = any([200_000, 1_000_000]);
+            let thin = any([links.around(&[node]), links.all()]);
+            links.change(thin, |it| it.bytes_per_second = Some(rate));
+        }
+        Fault::Distance => {
+            let round_trip = any([150, 300, 500, 700]) * TICK;
+            let zones = any([vec![layout.zone(node)], vec!['a', 'b']]);
+            for zone in zones {
+                links.change(links.around(&layout.in_zone(zone)), |it| {
+                    it.round_trip = round_trip
+                });
+            }
+        }
+        Fault::Loss => {
+            let loss = random_range(0.0..0.1);
+            links.change(links.all(), |it| it.loss = loss);
+        }
+        Fault::Jitter => {
+            let jitter = random_range(1..100) * TICK;
+            links.change(links.all(), |it| it.jitter = jitter);
+        }
         Fault::SlowSyncs => cluster
             .node(node)
             .set_sync_times(Duration::ZERO, random_range(1..300) * TICK),
+        Fault::SlowSyncsEverywhere => {
+            let longest = any([300, 1_000, 2_000, 3_000]) * TICK;
+            let shortest = any([longest / 2, longest]);
+            for node in cluster.nodes.values() {
+                node.set_sync_times(shortest, longest);
+            }
+        }
+        Fault::HungDisk => cluster.node(node).set_sync_times(HUNG, HUNG),
         Fault::Transfer => {
             spawn(async move { leader?.group.hand_over(Some(other), deadline()).await.ok() });
         }
@@ -114,18 +188,26 @@ async fn inject(cluster: &mut Cluster, fault: Fault) -> Result<()> {
     Ok(())
 }
 
-/// Cuts all links between `side` and the other nodes.
-fn cut_off(network: &Network, side: &[NodeId]) {
-    for outside in network.layout.nodes().filter(|it| !side.contains(it)) {
-        let links = side.iter().flat_map(|it| [(*it, outside), (outside, *it)]);
-        network.faults.lock().cut.extend(links);
-    }
+pub fn cut(network: &Network, links: Vec<Link>) {
+    let loss = any([Loss::Silent, Loss::Reset]);
+    network.links.change(links, |it| it.cut = Some(loss));
+}
+
+/// Returns the link from `node` to `other`, or all links from `node`, or all links to it.
+fn one_way(network: &Network, node: NodeId, other: NodeId) -> Vec<Link> {
+    let others = network.layout.others(node);
+    any([
+        vec![(node, other)],
+        others.clone().map(|to| (node, to)).collect(),
+        others.map(|from| (from, node)).collect(),
+    ])
 }
 
 async fn short_terms(network: &Network) {
-    network.faults.lock().jitter_ms = 20;
+    let links = &network.links;
+    links.change(links.all(), |it| it.jitter = 20 * TICK);
     let log_ends = |leader: NodeId| {
-        let followers = network.layout.nodes().filter(|node| *node != leader);
+        let followers = network.layout.others(leader);
         let followers = followers.filter_map(|node| network.process(node));
         Vec::from_iter(followers.map(|it| it.group.log().state().last))
     };
@@ -137,32 +219,37 @@ async fn short_terms(network: &Network) {
             let before = log_ends(old);
             wait_briefly(|| log_ends(old) != before).await;
         }
-        tracing::info!(old, "the leader is cut off");
-        network.faults.lock().cut.clear();
-        cut_off(network, &[old]);
+        network.timeline.note(format_args!("node {old} is cut off"));
+        links.change(links.all(), |it| it.cut = None);
+        // The leader's entries must be lost, and not only delayed.
+        links.change(links.around(&[old]), |it| it.cut = Some(Loss::Reset));
         wait_briefly(|| leader().is_some_and(|new| new != old)).await;
     }
 }
 
 async fn wait_briefly(condition: impl Fn() -> bool) {
-    let end = Instant::now() + Duration::from_secs(1);
+    let end = Instant::now() + Duration::from_millis(1_500);
     while !condition() && Instant::now() < end {
         sleep(TICK).await;
     }
 }
 
 fn member_change(network: &Network, leader: &Process, node: NodeId) -> MemberChange {
-    let status = leader.group.status();
+    let (layout, status) = (network.layout, leader.group.status());
     let members = [status.voters, status.learners.clone()].concat();
     if !status.joining.is_empty() {
         MemberChange::End
     } else if !members.contains(&node) {
-        MemberChange::AddLearner(node, voter(&network.layout, node))
+        MemberChange::AddLearner(node, voter(&layout, node))
     } else if status.learners.contains(&node) && random_bool(0.3) {
         MemberChange::RemoveLearner(node)
     } else {
-        let others = members.into_iter().filter(|it| *it != leader.id.node);
-        let others = others.sample(&mut rand::rng(), any([0, 1, 2, 2, 2, 4]));
+        let may_vote = |it: &NodeId| *it != leader.id.node && Some(*it) != layout.reader;
+        // An arbiter is never the only voter.
+        let others_min = usize::from(!layout.is_full(leader.id.node));
+        let count = any([0, 1, 2, 2, 2, 4]).max(others_min);
+        let others = members.into_iter().filter(may_vote);
+        let others = others.sample(&mut rand::rng(), count);
         MemberChange::Voters(others.into_iter().chain([leader.id.node]).collect())
     }
 }

@@ -13,8 +13,9 @@ use crate::{
     clients::{Clients, execute},
     cluster::{Cluster, deadline, eventually},
     determinism::simulate,
-    network::{Layout, Network},
-    node::Settings,
+    layout::Layout,
+    network::Network,
+    node::{Settings, Timers},
 };
 
 /// The factor by which a median may exceed its round trip.
@@ -30,15 +31,8 @@ pub fn run() -> Result<()> {
 }
 
 async fn check_layout(zones: &'static str, dir: &Path) -> Result<()> {
-    let layout = Layout {
-        zones,
-        round_trips_ms: [60, 80, 30],
-    };
-    let settings = Settings {
-        entries_per_message: 300,
-        log_entries: 10_000,
-    };
-    let cluster = Cluster::found(layout, zones.len(), settings, dir).await?;
+    let layout = Layout::of_voters(zones, [60, 80, 30]);
+    let cluster = Cluster::found(layout, Settings::with(Timers::Default), dir).await?;
     let (network, others) = (&cluster.network, Clients::new(cluster.network.clone()));
     for leader in 1..=3 {
         let transfer = async || {
@@ -52,9 +46,10 @@ async fn check_layout(zones: &'static str, dir: &Path) -> Result<()> {
         eventually("transfer of the leadership", transfer).await?;
         // Nodes check the distance of their voters once a second.
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let load = others.work_until(Instant::now() + Duration::from_millis(1_500));
+        others.start();
         let checks = try_join_all(layout.nodes().map(|node| check_node(network, leader, node)));
-        println!("{}", tokio::join!(load, checks).1?.join("\n"));
+        println!("{}", checks.await?.join("\n"));
+        others.stop().await;
     }
     cluster.stop().await.map(drop)
 }
@@ -92,7 +87,7 @@ async fn check_node(network: &Network, leader: NodeId, node: NodeId) -> Result<S
         let mut times = [Duration::ZERO; SAMPLES];
         for time in &mut times {
             let start = Instant::now();
-            execute(&process.group, &op).await?;
+            execute(&process.group, &op, 0, deadline()).await?;
             *time = start.elapsed();
         }
         times.sort();

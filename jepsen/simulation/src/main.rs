@@ -1,27 +1,30 @@
-//! Runs the real groups, failover, openraft, log and state machine of three to five nodes in one process. Time, network
-//! and disks are simulated, so a seed repeats a run exactly.
+//! Runs the real groups, failover, failure detector, openraft, log and state machine of three to five nodes in one
+//! process. Time, network and disks are simulated, so a seed repeats a run exactly.
 //!
 //! ```text
-//!   clients ──▶ node: Group ◀──▶ network ◀──▶ other nodes          faults act on nodes, disks and links
+//!   clients ──▶ node: Group, detector ◀──▶ network ◀──▶ other nodes     faults act on nodes, disks and links
 //!      │              └─▶ log and state, on simulated disks
 //!      └─▶ history ──▶ the harness's checkers
 //! ```
 //!
-//! gRPC, the services, placement and the failure detector are not part of it. The harness tests those.
+//! gRPC, the services and placement are not part of it. The harness tests those.
 
 mod clients;
 mod cluster;
 mod determinism;
+mod elections;
 mod faults;
 mod latency;
+mod layout;
 mod leases;
+mod liveness;
 mod network;
 mod node;
+mod production;
 mod run;
 mod search;
 mod slow_disk;
-mod suspicions;
-mod transport;
+mod timeline;
 
 use anyhow::Result;
 use clap::Parser;
@@ -30,10 +33,12 @@ use clap::Parser;
 #[derive(Parser)]
 #[command(version)]
 enum Command {
-    /// Run one seed with faults, and check its history
+    /// Run one seed with faults, and check its history and its progress
     Run(run::Options),
     /// Run many seeds, until one fails
     Search(search::Options),
+    /// Check that a lost leader is replaced by one campaign, and that a working one is not challenged
+    Elections(elections::Options),
     /// Check that every zone writes and reads in one round trip
     Latency,
     /// Check that a follower catches up although each of its syncs outlasts the leader's timeout
@@ -51,6 +56,7 @@ fn main() -> Result<()> {
     match command {
         Command::Run(options) => run::run(&options),
         Command::Search(options) => search::run(&options),
+        Command::Elections(options) => elections::run(&options),
         Command::Latency => latency::run(),
         Command::SlowDisk => slow_disk::run(),
     }

@@ -1,16 +1,34 @@
-//! The links between the simulated nodes, and the processes at their ends.
+//! The network between the simulated nodes, and the processes at its ends.
+//!
+//! ```text
+//!   Group, Failover ─▶ transport ─▶ channels ─┐
+//!   leader_poll, degraded ─┘                  ├─▶ tcp ─▶ links: delay, bandwidth, faults
+//!   detector ─────────────────────────────────┘
+//! ```
+
+mod agenda;
+mod channels;
+pub mod degraded;
+pub mod detector;
+pub mod leader_poll;
+pub mod links;
+mod tcp;
+pub mod transport;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
+    sync::{Arc, Weak},
 };
 
 use holdfast_consensus::{
     group::{Failover, Group},
     raft::NodeId,
 };
+use holdfast_detector::Reporter;
 use parking_lot::Mutex;
+
+use self::{agenda::Agenda, links::Links, tcp::Connection, transport::Transport};
+use crate::{layout::Layout, timeline::Timeline};
 
 /// One start of a node. After a crash, its tasks may still run, but it sends and receives nothing.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,60 +43,63 @@ pub struct Process {
     pub id: ProcessId,
     pub group: Arc<Group>,
     pub failover: Arc<Failover>,
+    pub transport: Arc<Transport>,
+    pub reporter: Reporter,
+    pub detector: detector::Inbox,
 }
 
-/// The current faults of the links. A link is a pair of sender and receiver.
-#[derive(Default)]
-pub struct LinkFaults {
-    pub cut: BTreeSet<(NodeId, NodeId)>,
-    /// The longest random time that is added to each message.
-    pub jitter_ms: u64,
-    /// The probability that a message is lost. A loss also ends its stream, as with TCP.
-    pub loss: f64,
-}
-
-/// Where the nodes are.
-#[derive(Clone, Copy, Debug)]
-pub struct Layout {
-    /// The zone of each node, from node 1 on, as one of the letters a, b and c.
-    pub zones: &'static str,
-    /// The round trips between a and b, a and c, and b and c.
-    pub round_trips_ms: [u64; 3],
-}
-
-impl Layout {
-    pub fn nodes(&self) -> impl Iterator<Item = NodeId> + Clone + use<> {
-        1..=self.zones.len() as NodeId
-    }
-
-    pub fn zone(&self, node: NodeId) -> char {
-        self.zones.as_bytes()[node as usize - 1].into()
-    }
-
-    pub fn round_trip(&self, from: NodeId, to: NodeId) -> Duration {
-        let (from, to) = (self.zone(from), self.zone(to));
-        Duration::from_millis(match (from.min(to), from.max(to)) {
-            ('a', 'b') => self.round_trips_ms[0],
-            ('a', 'c') => self.round_trips_ms[1],
-            ('b', 'c') => self.round_trips_ms[2],
-            _ => 0,
-        })
-    }
+/// How a process ends. Either way, its disks keep only what was synced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Crash {
+    /// The machine closes the connections of the process, and refuses new ones.
+    Kill,
+    /// The machine is silent.
+    PowerCut,
 }
 
 pub struct Network {
     pub layout: Layout,
-    pub faults: Mutex<LinkFaults>,
-    pub processes: Mutex<BTreeMap<NodeId, Process>>,
+    pub links: Links,
+    pub timeline: Timeline,
+    agenda: Arc<Agenda>,
+    processes: Mutex<BTreeMap<NodeId, Process>>,
+    without_power: Mutex<BTreeSet<NodeId>>,
+    connections: Mutex<Vec<Weak<Connection>>>,
 }
 
 impl Network {
     pub fn new(layout: Layout) -> Arc<Self> {
         Arc::new(Self {
             layout,
-            faults: Mutex::default(),
+            links: Links::new(layout),
+            timeline: Timeline::new(),
+            agenda: Agenda::start(),
             processes: Mutex::default(),
+            without_power: Mutex::default(),
+            connections: Mutex::default(),
         })
+    }
+
+    pub fn attach(&self, process: Process) {
+        self.without_power.lock().remove(&process.id.node);
+        self.processes.lock().insert(process.id.node, process);
+    }
+
+    /// Takes the process of a node off the network, if one runs.
+    pub fn detach(&self, node: NodeId, crash: Crash) -> Option<Process> {
+        let process = self.processes.lock().remove(&node)?;
+        if crash == Crash::PowerCut {
+            self.without_power.lock().insert(node);
+        }
+        let connections = self.connections.lock().clone();
+        let connections = connections.iter().filter_map(Weak::upgrade);
+        for socket in connections.filter_map(|it| it.socket_of(process.id)) {
+            match crash {
+                Crash::Kill => socket.close(),
+                Crash::PowerCut => socket.abort(),
+            }
+        }
+        Some(process)
     }
 
     pub fn process(&self, node: NodeId) -> Option<Process> {
@@ -90,6 +111,10 @@ impl Network {
         processes.get(&id.node).is_some_and(|it| it.id == id)
     }
 
+    fn has_power(&self, node: NodeId) -> bool {
+        !self.without_power.lock().contains(&node)
+    }
+
     /// Returns the running node that leads in the highest term.
     pub fn leader(&self) -> Option<Process> {
         let processes = self.processes.lock();
@@ -98,18 +123,5 @@ impl Network {
         leaders
             .max_by_key(|it| it.group.leadership().borrow().term)
             .cloned()
-    }
-
-    pub fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
-        self.faults.lock().cut.contains(&(from, to))
-    }
-
-    /// Returns how long a message takes that is sent now, or `None` if it is lost.
-    pub fn delay(&self, from: ProcessId, to: NodeId) -> Option<Duration> {
-        let is_sent = self.runs(from) && !self.is_cut(from.node, to);
-        let faults = self.faults.lock();
-        let jitter = Duration::from_millis(rand::random_range(0..=faults.jitter_ms));
-        let delay = self.layout.round_trip(from.node, to) / 2 + jitter;
-        (is_sent && !rand::random_bool(faults.loss)).then_some(delay)
     }
 }

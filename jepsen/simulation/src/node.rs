@@ -1,49 +1,110 @@
 //! One simulated node: its disks, its start and its crash.
 
-use std::{ops::RangeInclusive, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    ops::RangeInclusive,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Result, bail};
+use holdfast_config::RaftConfig;
 use holdfast_consensus::{
-    group::{Failover, Group, GroupLimits, MemberVersions, Raising, Retention},
+    group::{Failover, Group, GroupLimits, MemberVersions, Raising, Retention, keep_log_within},
     raft::{GroupId, NodeId, Parts, RaftGroup, SnapshotRate, Tuning},
 };
-use holdfast_detector::{RoundTripTimes, Suspicions};
-use holdfast_host::{disk_space::DiskSpace, task::spawn};
+use holdfast_detector::stepped::SteppedDetector;
+use holdfast_host::{StallMonitor, disk_space::DiskSpace, task::spawn};
 use holdfast_store::{
     memory_engine::MemoryDisk,
     state::{Database, StateError, StateOptions},
 };
 use holdfast_wal::{LogOptions, SteppedWriter, files::MemoryFiles};
-use parking_lot::Mutex;
-use tokio::{sync::watch, task::JoinHandle, time::sleep};
+use tokio::{
+    sync::{mpsc, watch},
+    task::JoinHandle,
+    time::{sleep, timeout_at},
+};
 
 use crate::{
     determinism::TICK,
-    network::{Network, Process, ProcessId},
-    suspicions,
-    transport::Transport,
+    network::{Crash, Network, Process, ProcessId, detector, leader_poll, transport::Transport},
+    production,
 };
 
-const GROUP: GroupId = 2;
-/// How long a leader waits for a follower's answer.
-pub const APPEND_SILENCE_MAX: Duration = Duration::from_secs(2);
+pub const GROUP: GroupId = 2;
+const SEGMENT_BYTES: u32 = 16 << 10;
+/// How often the state store looks for tables to flush.
+const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(25);
 
-const LIMITS: GroupLimits = GroupLimits {
-    proposals_in_flight_max: 1024,
-    proposals_in_flight_bytes_max: 1 << 20,
-    reads_waiting_max: 1024,
-    leader_silence_max: Duration::from_secs(1),
-    proof_age_max: Duration::from_secs(1),
-    uses_reserve: false,
-};
+/// The timeouts of Raft.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Timers {
+    /// Those of a node without settings.
+    Default,
+    /// Shorter ones, which also fire in a short run. They assume near peers and fast disks.
+    Short,
+}
 
 /// The settings that vary between runs.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
+    pub timers: Timers,
     /// With few entries per message, a follower often has only a part of the leader's log.
     pub entries_per_message: u64,
     /// With a short log, a node that was away needs a snapshot.
     pub log_entries: u64,
+    /// The budget for the files of the log.
+    pub log_bytes: u64,
+}
+
+impl Settings {
+    /// Returns settings with a long log.
+    pub fn with(timers: Timers) -> Self {
+        Self {
+            timers,
+            entries_per_message: 300,
+            log_entries: 10_000,
+            log_bytes: 1 << 30,
+        }
+    }
+
+    pub fn tuning(&self) -> Tuning {
+        let config = RaftConfig::default();
+        let default = Tuning {
+            heartbeat_interval: config.heartbeat_interval(),
+            election_timeout_min: config.election_timeout_min(),
+            election_timeout_max: config.election_timeout_max(),
+            quorum_loss_probe_interval: 2 * config.election_timeout_max(),
+            max_payload_entries: self.entries_per_message,
+            append_silence_max: production::APPEND_SILENCE_MAX,
+            snapshot_stall_max: production::SNAPSHOT_STALL_MAX,
+            snapshot_rate: Arc::new(SnapshotRate::new(u64::MAX)),
+        };
+        match self.timers {
+            Timers::Default => default,
+            Timers::Short => Tuning {
+                heartbeat_interval: Duration::from_millis(300),
+                election_timeout_min: Duration::from_millis(900),
+                election_timeout_max: Duration::from_millis(1_500),
+                quorum_loss_probe_interval: Duration::from_secs(3),
+                append_silence_max: Duration::from_secs(2),
+                snapshot_stall_max: Duration::from_secs(2),
+                ..default
+            },
+        }
+    }
+
+    fn limits(&self) -> GroupLimits {
+        GroupLimits {
+            proposals_in_flight_max: 1024,
+            proposals_in_flight_bytes_max: 64 << 20,
+            reads_waiting_max: 1024,
+            leader_silence_max: production::LEADER_SILENCE_MAX,
+            proof_age_max: 2 * (self.tuning().heartbeat_interval + production::LEADERS_ASKED_EVERY),
+            uses_reserve: false,
+        }
+    }
 }
 
 pub struct Node {
@@ -54,7 +115,7 @@ pub struct Node {
     log_files: Arc<MemoryFiles>,
     state_disk: MemoryDisk,
     /// A sync of the log takes a random time from this range.
-    sync_times: Arc<Mutex<RangeInclusive<Duration>>>,
+    sync_times: watch::Sender<RangeInclusive<Duration>>,
     /// The tasks that a crash ends at once.
     tasks: Vec<JoinHandle<()>>,
     /// The number of Raft snapshots that this node had installed before its latest crash.
@@ -70,15 +131,19 @@ impl Node {
             dir,
             log_files: Arc::default(),
             state_disk: MemoryDisk::default(),
-            sync_times: Arc::new(Mutex::new(Duration::ZERO..=Duration::ZERO)),
+            sync_times: watch::Sender::new(Duration::ZERO..=Duration::ZERO),
             tasks: Vec::new(),
             snapshots: 0,
         }
     }
 
-    /// Sets how long the next syncs of the log take.
+    /// Sets how long the syncs of the log take, including one that has begun.
     pub fn set_sync_times(&self, shortest: Duration, longest: Duration) {
-        *self.sync_times.lock() = shortest..=longest;
+        self.sync_times.send_replace(shortest..=longest);
+    }
+
+    pub fn longest_sync(&self) -> Duration {
+        *self.sync_times.borrow().end()
     }
 
     /// Starts the node from its disks, unless it runs.
@@ -86,29 +151,34 @@ impl Node {
         if self.network.process(self.id).is_some() {
             return Ok(());
         }
+        let (node, layout) = (self.id, self.network.layout);
         let (writer, database) = self.open_disks()?;
-        let (log, store) = (writer.log().group(GROUP)?, database.group(GROUP)?);
-        let disks = run_disks(writer, database, self.sync_times.clone());
-        self.tasks.push(spawn(disks));
+        let (shared_log, store) = (writer.log().clone(), database.group(GROUP)?);
+        let log = shared_log.group(GROUP)?;
+        let stall_monitor = Arc::new(StallMonitor::default());
+        let sync_times = self.sync_times.subscribe();
+        self.run(write_log(writer, sync_times, stall_monitor.clone()));
+        self.run(flush_state(database));
 
-        let (node, network, layout) = (self.id, self.network.clone(), self.network.layout);
-        let session = rand::random();
-        let me = ProcessId { node, session };
-        let transport = Arc::new(Transport { network, me });
+        let session = rand::random_range(1..u64::MAX);
+        let id = ProcessId { node, session };
+        let transport = Transport::new(self.network.clone(), id);
+        let disk_space = Arc::new(DiskSpace::new(0));
         let raft = RaftGroup::start(Parts {
             group_id: GROUP,
             node_id: node,
             log: log.clone(),
             store: Arc::new(store),
             transport: transport.clone(),
-            tuning: self.tuning(),
-            disk_space: Arc::new(DiskSpace::new(0)),
+            tuning: self.settings.tuning(),
+            disk_space: disk_space.clone(),
             incoming_dir: self.dir.clone(),
             acked_states: Arc::default(),
             version_cache: Arc::default(),
-            stall_monitor: Arc::default(),
+            stall_monitor: stall_monitor.clone(),
         });
-        let (publish, suspected) = watch::channel(Arc::new(Suspicions::new(node)));
+        let raft = raft.await?;
+        let detector = SteppedDetector::new(node, session, layout.nodes(), stall_monitor);
         let versions = MemberVersions::new(node);
         for peer in layout.nodes() {
             versions.heard(peer, holdfast_mvcc::VERSION);
@@ -116,11 +186,11 @@ impl Node {
         let group = Group::new(
             "default".to_owned(),
             node,
-            raft.await?,
+            raft,
             log,
             transport.clone(),
-            suspected.clone(),
-            &LIMITS,
+            detector.suspicions(),
+            &self.settings.limits(),
             Retention {
                 log_entries_max: self.settings.log_entries,
                 log_bytes_max: u64::MAX,
@@ -130,30 +200,47 @@ impl Node {
                 first_settings: Default::default(),
             },
         );
-        let times = move |peer| {
-            let mean = layout.round_trip(node, peer);
-            (peer, RoundTripTimes { mean, floor: mean })
-        };
-        let round_trips = Box::new(move || layout.nodes().map(times).collect());
-        let failover = Failover::new(node, transport, suspected, round_trips);
+        group.set_election_order(&layout.election_order());
+        group.set_arbiters(Vec::from_iter(layout.arbiter));
+        let reporter = detector.reporter();
+        let round_trips = Box::new(move || reporter.round_trips());
+        let failover = Failover::new(node, transport.clone(), detector.suspicions(), round_trips);
         failover.watch(&group);
-        self.tasks.push(spawn(failover.clone().run()));
 
+        let (inbox, inputs) = mpsc::unbounded_channel();
         let process = Process {
-            id: me,
-            group,
-            failover,
+            id,
+            group: group.clone(),
+            failover: failover.clone(),
+            transport,
+            reporter: detector.reporter(),
+            detector: inbox,
         };
-        self.network.processes.lock().insert(node, process.clone());
-        let detector = suspicions::follow(self.network.clone(), process, publish);
-        self.tasks.push(spawn(detector));
+        self.network.attach(process.clone());
+        self.run(failover.run());
+        self.run(note_leaderships(self.network.clone(), process.clone()));
+        self.run(leader_poll::follow(process.clone()));
+        self.run(detector::run(process, detector, inputs));
+        self.run(keep_log_within(
+            self.settings.log_bytes,
+            SEGMENT_BYTES.into(),
+            shared_log,
+            disk_space,
+            move || vec![group.clone()],
+        ));
         Ok(())
+    }
+
+    fn run(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.push(spawn(task));
     }
 
     fn open_disks(&self) -> Result<(SteppedWriter, Database)> {
         std::fs::create_dir_all(&self.dir)?;
         let log = LogOptions {
-            segment_bytes: 16 << 10,
+            segment_bytes: SEGMENT_BYTES,
+            // The size of the log steers its budget. Whether a free segment is reused would depend on a thread.
+            free_segments: 0,
             ..LogOptions::default()
         };
         let state = StateOptions {
@@ -168,23 +255,9 @@ impl Node {
         ))
     }
 
-    /// Returns timeouts that are shorter than a real node's, so that they also fire in a short run.
-    fn tuning(&self) -> Tuning {
-        Tuning {
-            heartbeat_interval: Duration::from_millis(300),
-            election_timeout_min: Duration::from_millis(900),
-            election_timeout_max: Duration::from_millis(1_500),
-            quorum_loss_probe_interval: Duration::from_secs(3),
-            max_payload_entries: self.settings.entries_per_message,
-            append_silence_max: APPEND_SILENCE_MAX,
-            snapshot_stall_max: Duration::from_secs(2),
-            snapshot_rate: Arc::new(SnapshotRate::new(u64::MAX)),
-        }
-    }
-
-    /// Cuts the power of the node, if it runs. Its disks keep only what was synced. Fails if its group had stopped.
-    pub async fn crash(&mut self) -> Result<()> {
-        let Some(process) = self.network.processes.lock().remove(&self.id) else {
+    /// Ends the node's process, if it runs. Fails if its group had stopped.
+    pub async fn crash(&mut self, crash: Crash) -> Result<()> {
+        let Some(process) = self.network.detach(self.id, crash) else {
             return Ok(());
         };
         if let Some(why) = &process.group.leadership().borrow().stopped {
@@ -204,19 +277,48 @@ impl Node {
     }
 }
 
-/// Does the work of the threads that write the log and the state.
-async fn run_disks(
+/// Does the work of the thread that writes the log.
+async fn write_log(
     mut writer: SteppedWriter,
-    database: Database,
-    sync_times: Arc<Mutex<RangeInclusive<Duration>>>,
+    mut sync_times: watch::Receiver<RangeInclusive<Duration>>,
+    stall_monitor: Arc<StallMonitor>,
 ) {
     loop {
-        sleep(TICK).await;
+        writer.collect().await;
+        let began = Instant::now();
+        let sync = async {
+            loop {
+                let sync_time = rand::random_range(sync_times.borrow_and_update().clone());
+                // Even a fast sync leaves time for a crash.
+                let end = began + sync_time.max(TICK);
+                if !matches!(
+                    timeout_at(end.into(), sync_times.changed()).await,
+                    Ok(Ok(()))
+                ) {
+                    return;
+                }
+            }
+        };
+        stall_monitor.track_simulated_sync(sync).await;
+        writer.sync().expect("files in memory do not fail");
+    }
+}
+
+/// Does the work of the thread that writes the state.
+async fn flush_state(database: Database) {
+    loop {
+        sleep(FLUSH_CHECK_EVERY).await;
         database.flush_due();
-        if writer.collect() {
-            let sync_time = rand::random_range(sync_times.lock().clone());
-            sleep(sync_time).await;
-            writer.sync().expect("files in memory do not fail");
+    }
+}
+
+async fn note_leaderships(network: Arc<Network>, me: Process) {
+    let (mut leadership, node) = (me.group.leadership(), me.id.node);
+    while leadership.changed().await.is_ok() {
+        let now = leadership.borrow_and_update().clone();
+        if now.leader == Some(node) {
+            let event = format!("node {node} leads in term {}", now.term);
+            network.timeline.note(event);
         }
     }
 }

@@ -1,13 +1,18 @@
-//! One run with faults, from its seed to its verdict.
+//! One run, from its seed to its verdict.
+//!
+//! 1. Safety: faults come and go quickly, under many requests.
+//! 2. Liveness: faults stay, and a quorum that works must serve.
+//! 3. All faults end. Every node must serve, the replicas must agree, and the checkers judge the history.
 
 use std::{
     collections::BTreeMap,
     hash::{DefaultHasher, Hash, Hasher},
     path::Path,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
 use holdfast_jepsen::{
     checker::{Verdict, convergence::NodeState},
@@ -17,17 +22,18 @@ use holdfast_jepsen::{
 use tracing_subscriber::fmt::time::uptime;
 
 use crate::{
-    clients::{Clients, KEYS},
+    clients::{self, Clients, KEYS, Pace},
     cluster::{Cluster, deadline, eventually},
     determinism::simulate,
     faults::{self, any},
-    leases,
-    network::{Layout, Network},
-    node::Settings,
+    layout::Layout,
+    leases, liveness,
+    network::Network,
+    node::{Settings, Timers},
 };
 
-/// The simulated time with faults in each run.
-pub const FAULTY_TIME: Duration = Duration::from_secs(4);
+/// The simulated time of the first phase.
+const FAULTY_TIME: Duration = Duration::from_secs(4);
 /// The real time after which a checker gives up. The run then fails.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(120);
 
@@ -90,57 +96,49 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-async fn play(dir: &Path) -> Result<Outcome> {
-    let start = Instant::now();
-    let (zones, voters) = any([
+fn draw_layout() -> Layout {
+    let (zones, founders) = any([
+        ("abc", 3),
         ("abc", 3),
         ("abc", 3),
         ("abcb", 3),
         ("abcab", 3),
         ("abcab", 5),
+        ("abcab", 5),
     ]);
-    // With round trips of 0, some or all nodes skip the read and write optimizations for distant voters.
-    let round_trips_ms = any([[60, 80, 30], [10, 40, 20], [4, 4, 4], [0, 0, 20], [0, 0, 0]]);
-    let layout = Layout {
+    let has_learner = zones.len() > founders;
+    Layout {
         zones,
-        round_trips_ms,
-    };
+        // With round trips of 0, some or all nodes skip the read and write optimizations for distant voters.
+        round_trips_ms: any([[60, 80, 30], [10, 40, 20], [4, 4, 4], [0, 0, 20], [0, 0, 0]]),
+        founders,
+        home: any(['a', 'b']),
+        arbiter: rand::random_bool(if founders == 5 { 0.6 } else { 0.25 }).then_some(3),
+        reader: (has_learner && rand::random()).then_some(zones.len() as NodeId),
+    }
+}
+
+async fn play(dir: &Path) -> Result<Outcome> {
+    let (start, layout) = (Instant::now(), draw_layout());
     let settings = Settings {
-        entries_per_message: any([1, 1, 3, 300]),
-        log_entries: any([5, 10_000]),
+        timers: any([Timers::Default, Timers::Default, Timers::Short]),
+        entries_per_message: any([1, 1, 3, 300, 300]),
+        log_entries: any([5, 10_000, 10_000]),
+        log_bytes: any([64 << 10, 1 << 30, 1 << 30]),
     };
-    tracing::info!(?layout, voters, ?settings);
-    let mut cluster = Cluster::found(layout, voters, settings, dir).await?;
+    tracing::info!(?layout, ?settings);
+    let mut cluster = Cluster::found(layout, settings, dir).await?;
+    let clients = Clients::new(cluster.network.clone());
+    let played = play_phases(&mut cluster, &clients).await;
+    let (states, summary) = played.map_err(|error| anyhow!("{error:#}\n{cluster}"))?;
 
-    let (clients, end) = (
-        Clients::new(cluster.network.clone()),
-        Instant::now() + FAULTY_TIME,
-    );
-    let network = cluster.network.clone();
-    let ((), (), faults) = tokio::join!(
-        leases::work_until(&network, end),
-        clients.work_until(end),
-        faults::inject_until(&mut cluster, end)
-    );
-    let faults = faults?;
-    cluster.heal().await?;
-    cluster.complete_members().await?;
-
-    let each_node = layout.nodes().map(|node| last_operations(&clients, node));
-    futures_util::future::try_join_all(each_node).await?;
-    let states = eventually("common revision", async || {
-        final_states(&cluster.network).await
-    })
-    .await?;
-    let terms = cluster
-        .network
-        .leader()
-        .map_or(0, |it| it.group.leadership().borrow().term);
+    let leader = cluster.network.leader();
+    let terms = leader.map_or(0, |it| it.group.leadership().borrow().term);
     let snapshots = cluster.stop().await?;
-    let (nodes, time) = (zones.len(), start.elapsed());
+    let (nodes, time) = (layout.zones.len(), start.elapsed());
     let history = std::mem::take(&mut *clients.history.lock());
     let summary =
-        format!("{nodes} nodes, {time:.1?}, {faults} faults, {terms} terms, {snapshots} snapshots");
+        format!("{nodes} nodes, {time:.1?}, {terms} terms, {snapshots} snapshots, {summary}");
     Ok(Outcome {
         history,
         states,
@@ -148,20 +146,42 @@ async fn play(dir: &Path) -> Result<Outcome> {
     })
 }
 
+async fn play_phases(
+    cluster: &mut Cluster,
+    clients: &Arc<Clients>,
+) -> Result<(Vec<NodeState>, String)> {
+    let network = cluster.network.clone();
+    leases::grant_lasting(&network).await?;
+    clients.start();
+    let short_leases = leases::start(clients);
+    let injected = faults::inject_until(cluster, Instant::now() + FAULTY_TIME).await?;
+
+    *clients.pace.lock() = Pace::CALM;
+    // The second phase needs to know the voters. Often it also begins with a healthy cluster, as real outages do.
+    if injected.has_changed_members || rand::random_bool(0.6) {
+        network.timeline.note("all faults end");
+        cluster.heal().await?;
+        cluster.complete_members().await?;
+    }
+    let progress = liveness::check(cluster, clients).await?;
+
+    network.timeline.note("all faults end");
+    cluster.heal().await?;
+    *clients.pace.lock() = Pace::BUSY;
+    clients.stop().await;
+    let nodes = network.layout.nodes();
+    futures_util::future::try_join_all(nodes.map(|node| last_operations(clients, node))).await?;
+    short_leases.check_that_all_expire(&network).await?;
+    let states = eventually("common revision", async || final_states(&network).await).await?;
+    check_applied_once(&network)?;
+    Ok((states, format!("{} faults, {progress}", injected.faults)))
+}
+
 /// Checks that a node writes again after the faults, and reads every key through it.
 async fn last_operations(clients: &Clients, node: NodeId) -> Result<()> {
-    let send = async |op| (clients.send(node, &op, true).await.0 == Kind::Ok).then_some(());
-    let (key, what) = (KEYS + node, format!("answer of node {node}"));
-    // The workers write only positive values.
-    let value = || rand::random_range(i64::MIN..0);
-    eventually(&what, async || {
-        send(Op::Write {
-            key,
-            value: value(),
-        })
-        .await
-    })
-    .await?;
+    let send = async |op| (clients.send(node, &op, 0).await.kind == Kind::Ok).then_some(());
+    let what = format!("answer of node {node}");
+    eventually(&what, async || send(clients.new_write()).await).await?;
     let serializable = false;
     let read = |key| {
         eventually(&what, async move || {
@@ -169,6 +189,27 @@ async fn last_operations(clients: &Clients, node: NodeId) -> Result<()> {
         })
     };
     futures_util::future::try_join_all((0..KEYS).map(read)).await?;
+    Ok(())
+}
+
+/// Checks that no value was written at two revisions. The history shows that only if a read has met the further one.
+fn check_applied_once(network: &Network) -> Result<()> {
+    let process = network.process(1).context("all nodes run")?;
+    let (published, view) = process.group.read();
+    let mut revisions = BTreeMap::new();
+    for change in holdfast_mvcc::History::new(1, published.revisions.current).changes(&view) {
+        let event = change?.event(&view, false)?;
+        // A deletion has no value.
+        let Some(put) = event.kv.filter(|it| !it.value.is_empty()) else {
+            continue;
+        };
+        let (value, second) = (clients::number(&put.value), put.mod_revision);
+        if let Some(first) = revisions.insert(value, second) {
+            anyhow::bail!(
+                "the write of {value} was applied twice, at revisions {first} and {second}"
+            );
+        }
+    }
     Ok(())
 }
 

@@ -11,8 +11,6 @@ use std::{
 use anyhow::{Result, ensure};
 use clap::Args;
 
-use crate::run::FAULTY_TIME;
-
 #[derive(Args)]
 pub struct Options {
     /// The first seed
@@ -54,10 +52,7 @@ pub fn run(options: &Options) -> Result<()> {
             .try_for_each(|it| it.join().expect("a worker does not panic"))
     })?;
     let (seeds, took) = (started.into_inner(), start.elapsed());
-    let speed = seeds as f64 * FAULTY_TIME.div_duration_f64(took) / jobs.get() as f64;
-    println!(
-        "{seeds} seeds passed in {took:.0?}. Each job simulated {speed:.1} s of faults per second."
-    );
+    println!("{seeds} seeds passed in {took:.0?}, {jobs} at a time.");
     Ok(())
 }
 

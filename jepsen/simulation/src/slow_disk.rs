@@ -11,10 +11,10 @@ use tokio::time::sleep;
 
 use crate::{
     clients::execute,
-    cluster::{Cluster, eventually},
+    cluster::{Cluster, deadline, eventually},
     determinism::simulate,
-    network::Layout,
-    node::{APPEND_SILENCE_MAX, Settings},
+    layout::Layout,
+    node::{Settings, Timers},
 };
 
 const WRITES: i64 = 100;
@@ -27,23 +27,20 @@ pub fn run() -> Result<()> {
 }
 
 async fn check(log_entries: u64, dir: &Path) -> Result<()> {
-    let layout = Layout {
-        zones: "abc",
-        round_trips_ms: [0, 0, 0],
-    };
+    let layout = Layout::of_voters("abc", [0, 0, 0]);
     let settings = Settings {
-        entries_per_message: 300,
         log_entries,
+        ..Settings::with(Timers::Short)
     };
-    let mut cluster = Cluster::found(layout, 3, settings, dir).await?;
+    let mut cluster = Cluster::found(layout, settings, dir).await?;
     let leader = cluster.network.leader().context("a node leads")?;
     let slow = leader.id.node % 3 + 1;
-    let sync_time = APPEND_SILENCE_MAX.mul_f64(1.5);
+    let sync_time = settings.tuning().append_silence_max.mul_f64(1.5);
     cluster.node(slow).set_sync_times(sync_time, sync_time);
 
     // The writes go on through several timeouts.
     for value in 0..WRITES {
-        execute(&leader.group, &Op::Write { key: 0, value }).await?;
+        execute(&leader.group, &Op::Write { key: 0, value }, 0, deadline()).await?;
         sleep(Duration::from_millis(100)).await;
     }
     let (ended, last) = (Instant::now(), leader.group.read().0.index);

@@ -4,6 +4,9 @@
 
 use std::process::Command;
 
+#[path = "../src/production.rs"]
+mod production;
+
 fn simulation(arguments: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-simulation"));
     let output = command.args(arguments.split(' ')).output().unwrap();
@@ -24,7 +27,7 @@ fn a_seed_repeats_its_history_and_another_seed_does_not() {
 }
 
 #[test]
-fn histories_under_faults_are_valid() {
+fn histories_are_valid_and_a_working_quorum_serves() {
     assert!(simulation("search --from 5 --seeds 10").starts_with("10 seeds passed"));
 }
 
@@ -38,4 +41,24 @@ fn a_follower_with_very_slow_syncs_catches_up_from_the_log_or_by_a_snapshot() {
     let output = simulation("slow-disk");
     let from_the_log = output.lines().map(|line| line.ends_with(" 0 snapshots"));
     assert!(from_the_log.eq([true, false]), "{output}");
+}
+
+#[test]
+fn elections_take_few_campaigns_and_no_timeout_of_raft() {
+    assert_eq!(simulation("elections").matches(": holds").count(), 8);
+}
+
+#[test]
+fn the_copied_timeouts_are_those_of_a_node() {
+    use holdfast_server::limits as node;
+    use holdfast_transport::limits as transport;
+    macro_rules! assert_copied {
+        ($from:ident: $($name:ident),*) => {
+            $(assert_eq!(production::$name, $from::$name, stringify!($name));)*
+        };
+    }
+    assert_copied!(node: APPEND_SILENCE_MAX, SNAPSHOT_STALL_MAX, LEADER_SILENCE_MAX);
+    assert_copied!(transport: PEER_CONNECT_MAX, PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT);
+    assert_copied!(transport: BULK_CHECK_EVERY, BULK_SILENT_CHECKS_MAX);
+    assert_copied!(transport: LEADERS_ASKED_EVERY, PEER_PROBE_MAX);
 }

@@ -80,6 +80,15 @@ impl StallMonitor {
         result
     }
 
+    /// Like [`Self::track_log_sync`], for a simulated sync, which waits without blocking its thread.
+    #[cfg(feature = "testing")]
+    pub async fn track_simulated_sync(&self, sync: impl Future<Output = ()>) {
+        let began = Instant::now();
+        let _working = self.syncs.take(self.time(began));
+        sync.await;
+        self.synced(began, Instant::now());
+    }
+
     fn synced(&self, began: Instant, ended: Instant) {
         if ended.saturating_duration_since(began) < limits::SLOW_SYNC_MIN {
             self.slow_syncs.store(0, Ordering::Relaxed);

@@ -21,6 +21,8 @@ mod report;
 mod shell;
 #[cfg(test)]
 mod simulation;
+#[cfg(feature = "testing")]
+pub mod stepped;
 mod suspicions;
 #[cfg(test)]
 mod tests;

@@ -92,6 +92,9 @@ pub(super) struct Queue {
     /// The queued work. This lock is taken after a group's lock, and is held only briefly.
     state: Mutex<State>,
     ready: Condvar,
+    /// Takes the place of `ready` for a writer that has no thread.
+    #[cfg(feature = "testing")]
+    pub pushed: tokio::sync::Notify,
     items: Semaphore,
     bytes: Semaphore,
     bytes_max: u32,
@@ -102,6 +105,8 @@ impl Queue {
         Queue {
             state: Mutex::default(),
             ready: Condvar::new(),
+            #[cfg(feature = "testing")]
+            pushed: tokio::sync::Notify::new(),
             items: Semaphore::new(items_max),
             bytes: Semaphore::new(bytes_max as usize),
             bytes_max,
@@ -165,6 +170,8 @@ impl Queue {
         state.work.commands.push_back(command);
         drop(state);
         self.ready.notify_one();
+        #[cfg(feature = "testing")]
+        self.pushed.notify_one();
         Ok(())
     }
 

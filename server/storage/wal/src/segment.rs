@@ -173,6 +173,8 @@ struct State {
     follows: u64,
     ready: Option<io::Result<Segment>>,
     closing: bool,
+    /// The thread waits for work.
+    is_idle: bool,
     /// The maximum number of free files that are kept for reuse.
     free_max: usize,
 }
@@ -304,8 +306,20 @@ impl SegmentPool {
                 state.ready = Some(segment);
                 self.changed.notify_all();
             } else {
+                state.is_idle = true;
+                self.changed.notify_all();
                 self.changed.wait(&mut state);
+                state.is_idle = false;
             }
+        }
+    }
+
+    /// Waits until the thread has done all its work.
+    #[cfg(feature = "testing")]
+    pub fn wait_until_idle(&self) {
+        let mut state = self.state.lock();
+        while !state.is_idle || state.wanted.is_some() || !state.discarded.is_empty() {
+            self.changed.wait(&mut state);
         }
     }
 

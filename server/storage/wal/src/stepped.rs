@@ -5,6 +5,9 @@ use std::{io, path::Path, sync::Arc, time::Instant};
 use crate::{Failure, Log, LogOptions, OpenError, files::Files, queue::Work, writer::Writer};
 
 /// The writer of a log, driven by its caller. Dropping it is a power cut: all that it has not synced is lost.
+///
+/// Each step waits for the thread that prepares segments. So the size of a log that keeps no free segments does not depend
+/// on the order of threads.
 pub struct SteppedWriter {
     log: Log,
     writer: Writer,
@@ -16,8 +19,10 @@ impl SteppedWriter {
     pub fn open(dir: &Path, options: LogOptions, files: Arc<dyn Files>) -> Result<Self, OpenError> {
         let (log, tail, _) = Log::recover(dir, options, files)?;
         log.start_preparing_segments(dir)?;
+        let writer = Writer::new(log.shared.clone(), tail);
+        log.shared.segment_pool.wait_until_idle();
         Ok(Self {
-            writer: Writer::new(log.shared.clone(), tail),
+            writer,
             batch: Work::default(),
             log,
         })
@@ -28,18 +33,25 @@ impl SteppedWriter {
         &self.log
     }
 
-    /// Moves the queued commands into the next batch. Returns whether that batch needs a sync.
-    pub fn collect(&mut self) -> bool {
-        let mut work = self.log.shared.queue.take(Some(Instant::now()));
-        self.batch.commands.append(&mut work.commands);
-        self.batch.lazy.append(&mut work.lazy);
-        !self.batch.commands.is_empty()
+    /// Waits for commands, and moves them into the next batch. It is safe to cancel.
+    pub async fn collect(&mut self) {
+        let queue = &self.log.shared.queue;
+        loop {
+            let mut work = queue.take(Some(Instant::now()));
+            self.batch.commands.append(&mut work.commands);
+            self.batch.lazy.append(&mut work.lazy);
+            if !self.batch.commands.is_empty() {
+                return;
+            }
+            queue.pushed.notified().await;
+        }
     }
 
     /// Writes and syncs the collected batch, and calls its callbacks.
     pub fn sync(&mut self) -> io::Result<()> {
         let Work { commands, lazy, .. } = std::mem::take(&mut self.batch);
         let performed = self.writer.perform(commands, lazy);
+        self.log.shared.segment_pool.wait_until_idle();
         performed.map_err(|failure| failure.to_io())
     }
 }

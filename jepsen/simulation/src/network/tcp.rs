@@ -1,0 +1,313 @@
+//! A TCP connection over the simulated links. It carries no bytes, only their number and what their arrival causes.
+//!
+//! ```text
+//!   send ─▶ unsent ── packet by packet, if the link has a bandwidth ──▶ under way ── the link's faults ──▶ arrival
+//! ```
+//!
+//! - Messages arrive in order. A lost one is sent again after a pause that doubles, and all later ones wait for it. So a
+//!   message that is too large for its link blocks its connection, while other connections go on.
+//! - An end learns that the other has closed only from a packet that gets through.
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_consensus::raft::NodeId;
+use parking_lot::Mutex;
+use tokio::{
+    sync::{Notify, watch},
+    time::sleep,
+};
+
+use super::{
+    Network, Process, ProcessId,
+    agenda::Event,
+    links::{Link, Loss},
+};
+
+/// The headers of IP and TCP, which are added to each message.
+const HEADER_BYTES: usize = 52;
+const PACKET_BYTES: usize = 1_500;
+/// A sender that respects [`Socket::until_writable`] waits while this much is unsent.
+const SEND_BUFFER_BYTES: usize = 64 << 10;
+/// Linux's pause before the first retransmission. A round trip is added.
+const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
+/// After this many retransmissions of one message, the sender gives up, as Linux does on a closed socket.
+const RETRANSMISSIONS_MAX: u32 = 8;
+
+struct Message {
+    bytes: usize,
+    unsent_bytes: usize,
+    arrive: Event,
+}
+
+/// The messages that one end has sent, and that have not arrived.
+#[derive(Default)]
+struct Outgoing {
+    unsent: VecDeque<Message>,
+    under_way: VecDeque<(Instant, Message)>,
+    /// The agenda has an event that continues with `unsent`.
+    is_sending: bool,
+    /// The agenda has an event that continues with `under_way`.
+    is_arriving: bool,
+    /// How often the first message under way was lost.
+    retransmissions: u32,
+}
+
+struct End {
+    process: ProcessId,
+    outgoing: Mutex<Outgoing>,
+    writable: Notify,
+    read_at: Mutex<Instant>,
+    is_closed: watch::Sender<bool>,
+}
+
+pub struct Connection {
+    network: Arc<Network>,
+    /// The dialer comes first.
+    ends: [End; 2],
+}
+
+/// One end of a connection.
+#[derive(Clone)]
+pub struct Socket {
+    connection: Arc<Connection>,
+    side: usize,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DialError {
+    /// The machine has no process that listens.
+    Refused,
+    /// A link has rejected the attempt.
+    NoRoute,
+}
+
+/// Connects to the process of a node. Never returns if a packet of the handshake vanishes.
+pub async fn dial(
+    network: Arc<Network>,
+    from: ProcessId,
+    to: NodeId,
+) -> Result<(Socket, Process), DialError> {
+    let (there, back) = ((from.node, to), (to, from.node));
+    let cross = async |link| {
+        sleep(network.links.round_trip(link) / 2).await;
+        let is_on = network.runs(from) && network.has_power(to);
+        match network.links.faults(link).loses(HEADER_BYTES) {
+            Some(Loss::Reset) => Err(DialError::NoRoute),
+            None if is_on && !network.links.faults(there).has_firewall => Ok(()),
+            _ => std::future::pending().await,
+        }
+    };
+    cross(there).await?;
+    let process = network.process(to);
+    cross(back).await?;
+    let process = process.filter(|it| network.runs(it.id));
+    let process = process.ok_or(DialError::Refused)?;
+
+    let ends = [from, process.id].map(|process| End {
+        process,
+        outgoing: Mutex::default(),
+        writable: Notify::new(),
+        read_at: Mutex::new(Instant::now()),
+        is_closed: watch::Sender::new(false),
+    });
+    let connection = Arc::new(Connection {
+        network: network.clone(),
+        ends,
+    });
+    let mut connections = network.connections.lock();
+    connections.retain(|it| it.strong_count() > 0);
+    connections.push(Arc::downgrade(&connection));
+    let side = 0;
+    Ok((Socket { connection, side }, process))
+}
+
+impl Connection {
+    pub fn socket_of(self: Arc<Self>, process: ProcessId) -> Option<Socket> {
+        let side = self.ends.iter().position(|end| end.process == process)?;
+        let connection = self;
+        Some(Socket { connection, side })
+    }
+}
+
+impl Socket {
+    pub fn other_end(&self) -> Self {
+        let (connection, side) = (self.connection.clone(), 1 - self.side);
+        Self { connection, side }
+    }
+
+    /// Sends a message. `arrive` runs when the other end has read all of it, or never.
+    pub fn send(&self, bytes: usize, arrive: impl FnOnce() + Send + 'static) {
+        if self.is_closed() {
+            return;
+        }
+        let bytes = bytes + HEADER_BYTES;
+        let mut outgoing = self.end().outgoing.lock();
+        outgoing.unsent.push_back(Message {
+            bytes,
+            unsent_bytes: bytes,
+            arrive: Box::new(arrive),
+        });
+        if !outgoing.is_sending {
+            drop(outgoing);
+            self.transmit(Instant::now());
+        }
+    }
+
+    pub async fn until_writable(&self) {
+        let unsent_bytes = || {
+            let outgoing = self.end().outgoing.lock();
+            let unsent = outgoing.unsent.iter().map(|it| it.unsent_bytes);
+            unsent.sum::<usize>()
+        };
+        while unsent_bytes() >= SEND_BUFFER_BYTES {
+            self.end().writable.notified().await;
+        }
+    }
+
+    /// Returns when the last message arrived at this end.
+    pub fn read_at(&self) -> Instant {
+        *self.end().read_at.lock()
+    }
+
+    /// Closes this end. What it has sent may still arrive, and then the other end closes too.
+    pub fn close(&self) {
+        let other = self.other_end();
+        self.send(0, move || other.abort());
+        self.end().is_closed.send_replace(true);
+    }
+
+    /// Closes this end without telling the other, and drops what it has not sent.
+    pub fn abort(&self) {
+        self.end().is_closed.send_replace(true);
+        self.end().outgoing.lock().unsent.clear();
+    }
+
+    pub fn is_closed(&self) -> bool {
+        *self.end().is_closed.borrow()
+    }
+
+    pub fn until_closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut is_closed = self.end().is_closed.subscribe();
+        // The wait fails only if both ends are gone.
+        async move { drop(is_closed.wait_for(|it| *it).await) }
+    }
+
+    /// Returns the link on which this end sends.
+    pub fn link(&self) -> Link {
+        let other = &self.connection.ends[1 - self.side];
+        (self.end().process.node, other.process.node)
+    }
+
+    fn end(&self) -> &End {
+        &self.connection.ends[self.side]
+    }
+
+    /// Puts messages under way. On a link with a bandwidth, it sends one packet and then waits, so connections take turns.
+    fn transmit(&self, at: Instant) {
+        let (network, link) = (&self.connection.network, self.link());
+        let faults = network.links.faults(link);
+        let mut outgoing = self.end().outgoing.lock();
+        outgoing.is_sending = false;
+        while let Some(mut message) = outgoing.unsent.pop_front() {
+            let (packet_bytes, sent_at) = match faults.bytes_per_second {
+                None => (message.unsent_bytes, at),
+                Some(rate) => {
+                    let bytes = message.unsent_bytes.min(PACKET_BYTES);
+                    let time = Duration::from_secs_f64(bytes as f64 / rate as f64);
+                    (bytes, network.links.occupy(link, at, time))
+                }
+            };
+            message.unsent_bytes -= packet_bytes;
+            if message.unsent_bytes > 0 {
+                outgoing.unsent.push_front(message);
+            } else {
+                let arrival = sent_at + network.links.round_trip(link) / 2 + faults.draw_jitter();
+                outgoing.under_way.push_back((arrival, message));
+                self.end().writable.notify_waiters();
+                if !outgoing.is_arriving {
+                    self.arrive_at(&mut outgoing, arrival);
+                }
+            }
+            if sent_at > at && !outgoing.unsent.is_empty() {
+                outgoing.is_sending = true;
+                let socket = self.clone();
+                return network
+                    .agenda
+                    .add(sent_at, move || socket.transmit(sent_at));
+            }
+        }
+    }
+
+    fn arrive_at(&self, outgoing: &mut Outgoing, at: Instant) {
+        outgoing.is_arriving = true;
+        let (agenda, socket) = (&self.connection.network.agenda, self.clone());
+        agenda.add(at, move || {
+            while let Some(message) = socket.take_arrived() {
+                socket.other_end().receive(message);
+            }
+        });
+    }
+
+    /// Returns the first message under way, if it is due and gets through.
+    fn take_arrived(&self) -> Option<Message> {
+        let (network, now) = (&self.connection.network, Instant::now());
+        let mut outgoing = self.end().outgoing.lock();
+        let Some((arrival, message)) = outgoing.under_way.front() else {
+            outgoing.is_arriving = false;
+            return None;
+        };
+        let (arrival, bytes) = (*arrival, message.bytes);
+        if arrival > now {
+            self.arrive_at(&mut outgoing, arrival);
+            return None;
+        }
+        let Some(loss) = self.loses(bytes) else {
+            outgoing.retransmissions = 0;
+            return outgoing.under_way.pop_front().map(|(_, message)| message);
+        };
+        let (from, _) = self.link();
+        let tries_again = network.has_power(from) && outgoing.retransmissions < RETRANSMISSIONS_MAX;
+        if loss == Loss::Silent && tries_again {
+            let pause = RETRANSMIT_AFTER + network.links.round_trip(self.link());
+            let pause = pause * 2_u32.pow(outgoing.retransmissions);
+            outgoing.retransmissions += 1;
+            self.arrive_at(&mut outgoing, now + pause);
+            return None;
+        }
+        *outgoing = Outgoing::default();
+        drop(outgoing);
+        self.abort();
+        if loss == Loss::Reset {
+            self.other_end().abort();
+        }
+        None
+    }
+
+    fn loses(&self, bytes: usize) -> Option<Loss> {
+        let Connection { network, ends } = &*self.connection;
+        let dialed = (ends[0].process.node, ends[1].process.node);
+        let (_, to) = self.link();
+        if network.links.faults(dialed).has_firewall || !network.has_power(to) {
+            return Some(Loss::Silent);
+        }
+        let packet_bytes = bytes.min(PACKET_BYTES);
+        network.links.faults(self.link()).loses(packet_bytes)
+    }
+
+    fn receive(&self, message: Message) {
+        if !self.is_closed() {
+            *self.end().read_at.lock() = Instant::now();
+            return (message.arrive)();
+        }
+        // The machine answers with a reset.
+        if self.loses(HEADER_BYTES).is_none() {
+            let (network, sender) = (&self.connection.network, self.other_end());
+            let arrival = Instant::now() + network.links.round_trip(self.link()) / 2;
+            network.agenda.add(arrival, move || sender.abort());
+        }
+    }
+}
