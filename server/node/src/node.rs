@@ -400,7 +400,7 @@ impl Node {
             step.send_replace(Step::DrainPeers);
             self.peers.stop(limits::PEER_DRAIN_MAX).await;
             step.send_replace(Step::FlushState);
-            tokio::task::block_in_place(|| self.context.monitor.traces.stop());
+            tokio::task::block_in_place(|| self.context.monitor.stop());
             if let Some(audit) = &self.context.access.audit {
                 tokio::task::block_in_place(|| audit.flush());
             }

@@ -4,7 +4,7 @@
 //!   each node   detector ─▶ observer ─▶ Observation ─▶ system keyspace
 //!                              └─ probes the keyspaces that a fault has hit
 //!               its own downtimes ─────────▲   └─▶ last_run, a file for the next start
-//!   a reader    observations of all nodes ─▶ grouping ─▶ story ─▶ Incident
+//!   a reader    observations of all nodes ─▶ grouping ─▶ witnesses ─▶ story ─▶ Incident
 //! ```
 //!
 //! An incident is never stored. It is computed from the observations of all nodes, so a node that returns late still
@@ -18,6 +18,7 @@ mod observer;
 mod story;
 #[cfg(test)]
 mod tests;
+mod witnesses;
 
 use std::{
     cmp::Reverse,
@@ -53,6 +54,8 @@ pub(crate) struct Incidents {
     unwritten: Mutex<BTreeMap<u64, Observation>>,
     /// The observations have changed since they were last saved to the data directory.
     is_unsaved: AtomicBool,
+    /// The file of the previous process has been read, so it may be replaced.
+    has_read_last_run: AtomicBool,
 }
 
 impl Incidents {
@@ -257,7 +260,7 @@ impl Monitor {
 fn recurring(incidents: &[Incident]) -> Vec<RecurringCause> {
     let mut causes = BTreeMap::<&String, (u32, u64)>::new();
     for incident in incidents.iter().filter(|it| it.drill.is_empty()) {
-        for cause in &incident.causes {
+        for cause in incident.causes.iter().filter(|it| !story::is_planned(it)) {
             let (count, latest) = causes.entry(cause).or_default();
             (*count, *latest) = (*count + 1, incident.began_at_ms.max(*latest));
         }

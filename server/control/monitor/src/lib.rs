@@ -110,6 +110,12 @@ impl Monitor {
         self.groups_started.notify_one();
     }
 
+    /// Records that the node stops as planned, and exports the last traces. Blocks. Call it after [`Self::run`] has ended.
+    pub fn stop(&self) {
+        self.save_planned_stop();
+        self.traces.stop();
+    }
+
     /// Samples request counts, observes faults and writes both to `system`, until the future is dropped.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {

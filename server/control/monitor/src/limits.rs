@@ -101,6 +101,13 @@ pub const DOWNTIMES_MAX: usize = 5;
 pub const DOWNTIME_OVERLAP_MS_MIN: u64 = 250;
 /// Keyspaces in one observation or drill. At the bound: an observation ignores further ones, and a drill is refused.
 pub const RECORD_KEYSPACES_MAX: usize = 2_000;
+/// How much later than other nodes a far node may see an outage begin: about three of the longest round trips.
+pub const NOTICE_LAG_MS_MAX: u64 = 2_000;
+/// Times in one observation at which a keyspace was seen to work. At the bound: further ones are not recorded, so a
+/// slow replica can make an outage seem longer.
+pub const CONFIRMATIONS_MAX: usize = 2 * RECORD_KEYSPACES_MAX;
+/// Longest wait for one probe read, plus the distance. At the bound: the keyspace does not count as working.
+pub const PROBE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Shortest and longest pause between two probe reads of an unavailable keyspace.
 pub const PROBE_PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 /// Longest wait for the current objectives after a downtime of this node. At the bound: the outage is judged by those

@@ -16,6 +16,7 @@
 pub mod limits;
 mod machine;
 mod message;
+mod patience;
 mod peer;
 mod report;
 mod shell;

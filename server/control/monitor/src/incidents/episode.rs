@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Instant};
 use holdfast_consensus::raft::NodeId;
 use holdfast_keyspace::events::wall_clock_ms;
 use holdfast_proto::{
-    registry::{Downtime, Fault, Observation, Outage, fault::Ending},
+    registry::{Confirmation, Downtime, Fault, Observation, Outage, fault::Ending},
     v1::{Impact, NodeActivity, Point},
 };
 
@@ -23,6 +23,7 @@ pub(super) struct Episode {
     stopped: BTreeMap<String, Outage>,
     requests: BTreeMap<String, Impact>,
     downtimes: Vec<Downtime>,
+    confirmations: Vec<Confirmation>,
     chart: Vec<Point>,
     failed_nodes: Vec<NodeActivity>,
     /// When a fault or an outage last began or ended.
@@ -42,6 +43,7 @@ impl Episode {
             stopped: BTreeMap::new(),
             requests: BTreeMap::new(),
             downtimes: Vec::new(),
+            confirmations: Vec::new(),
             chart,
             failed_nodes: Vec::new(),
             changed: (Instant::now(), began_at_ms),
@@ -115,6 +117,15 @@ impl Episode {
         };
         if is_longest {
             self.outages.insert(outage.keyspace.clone(), outage);
+        }
+    }
+
+    /// Records that a keyspace that this node leads worked at a time.
+    pub fn confirm(&mut self, keyspace: &str, at_ms: u64) {
+        if self.confirmations.len() < limits::CONFIRMATIONS_MAX {
+            let keyspace = keyspace.to_owned();
+            self.confirmations.push(Confirmation { keyspace, at_ms });
+            self.taken = None;
         }
     }
 
@@ -222,6 +233,7 @@ impl Episode {
             recovery: Vec::new(),
             chart: self.chart.clone(),
             failed_nodes: self.failed_nodes.clone(),
+            confirmations: self.confirmations.clone(),
         }
     }
 }

@@ -11,8 +11,11 @@ use holdfast_proto::{
     v1::{ClusterEvent, Impact, NodeActivity, Point, Roster},
 };
 
-use super::downtimes;
-use crate::limits::INCIDENT_GAP_MS_MAX as GAP_MS;
+use super::{
+    downtimes,
+    witnesses::{Witnesses, severity},
+};
+use crate::limits::{DOWNTIME_OVERLAP_MS_MIN, INCIDENT_GAP_MS_MAX as GAP_MS};
 
 /// The nodes on both sides of a network partition notice it within this time of each other.
 const NOTICE_SPREAD_MS: u64 = 1_000;
@@ -41,11 +44,10 @@ pub(super) struct Merged {
 }
 
 impl Merged {
-    /// Keeps an outage if it is the worst of its keyspace so far. An ongoing outage is worse than any finished one.
+    /// Keeps an outage if it is the worst of its keyspace so far.
     fn add_outage(&mut self, outage: Outage) {
-        let rank = |it: &Outage| (it.leader == 0, it.duration_ms);
         let worst = self.outages.get(&outage.keyspace);
-        if worst.is_none_or(|it| rank(it) < rank(&outage)) {
+        if worst.is_none_or(|it| severity(it) < severity(&outage)) {
             self.outages.insert(outage.keyspace.clone(), outage);
         }
     }
@@ -216,9 +218,11 @@ fn settle(observations: Vec<Observation>, now_ms: u64) -> Merged {
     let mut merged = Merged {
         began_at_ms: observations[0].began_at_ms,
         ended_at_ms: ended_at_ms.unwrap_or(0),
-        faults: faults(&observations, &fault_reports),
         ..Default::default()
     };
+    let merged_faults = faults(&observations, &fault_reports);
+    let faults: Vec<&Fault> = merged_faults.iter().map(|(fault, _)| fault).collect();
+    let witnesses = Witnesses::new(&observations, &faults);
     for observation in &observations {
         let me = observation.node_id;
         for outage in &observation.outages {
@@ -226,17 +230,21 @@ fn settle(observations: Vec<Observation>, now_ms: u64) -> Merged {
             // counts if that node leads the keyspace afterwards.
             if !fault_reports.was_faulty(me, outage) || outage.leader == me {
                 let so_far = now_ms.saturating_sub(outage.began_at_ms);
-                merged.add_outage(Outage {
+                let outage = Outage {
                     duration_ms: outage.duration_ms.or(Some(so_far)),
                     ..outage.clone()
-                });
+                };
+                if let Some(outage) = witnesses.shorten(outage) {
+                    merged.add_outage(outage);
+                }
             }
         }
     }
     let seen_outages = merged.outages.clone();
-    let faults: Vec<&Fault> = merged.faults.iter().map(|(fault, _)| fault).collect();
     let was_faulty = |node, outage: &Outage| fault_reports.was_faulty(node, outage);
-    for mut outage in downtimes::outages(&observations, &faults, was_faulty, now_ms) {
+    let inferred = downtimes::outages(&observations, &faults, was_faulty, now_ms).into_iter();
+    let inferred = inferred.filter_map(|it| witnesses.shorten(it));
+    for mut outage in inferred.filter(|it| it.duration_ms() > DOWNTIME_OVERLAP_MS_MIN) {
         // A node that saw the outage begin knows the objective of that time. One that returns knows only a later one.
         let seen = seen_outages.get(&outage.keyspace);
         if let Some(seen) = seen.filter(|it| outages_overlap(it, &outage)) {
@@ -244,6 +252,7 @@ fn settle(observations: Vec<Observation>, now_ms: u64) -> Merged {
         }
         merged.add_outage(outage);
     }
+    merged.faults = merged_faults;
     (observations.into_iter()).for_each(|it| merged.add_details(it));
     merged
 }
@@ -263,6 +272,9 @@ fn faults(observations: &[Observation], fault_reports: &FaultReports<'_>) -> Vec
             continue;
         };
         same.cause = same.cause.max(report.cause);
+        // A restart does not explain a fault that began before it.
+        same.is_planned |=
+            report.is_planned && report.began_at_ms <= same.began_at_ms + NOTICE_SPREAD_MS;
         same.noticed_at_ms = same.noticed_at_ms.min(report.noticed_at_ms);
         // Prefer a report that saw the fault end to one whose observer stopped observing.
         let rank = |it: &Fault| (it.ending > 0, end(it.ended_at_ms));

@@ -32,6 +32,8 @@ const TIME_BYTES: usize = 12;
 /// The end of the previous process of this node.
 pub(crate) struct Restart {
     pub stopped_at_ms: u64,
+    /// The node was asked to stop.
+    pub is_planned: bool,
     /// The keyspaces that lacked a quorum then, each with the start of its outage.
     pub without_quorum: BTreeMap<String, u64>,
 }
@@ -71,7 +73,9 @@ impl Monitor {
     /// Queues the observations of the previous process. Returns `None` at the first start of this member.
     pub(crate) async fn load_last_run(&self) -> Option<Restart> {
         let dir = self.sources.data_dir.clone();
-        let (mut last_run, ran_at_ms) = spawn_blocking(move || read(&dir)).await.ok()??;
+        let file = spawn_blocking(move || read(&dir)).await;
+        self.incidents.has_read_last_run.store(true, Relaxed);
+        let (mut last_run, ran_at_ms) = file.ok()??;
         if last_run.node_id != self.sources.node {
             return None;
         }
@@ -86,9 +90,12 @@ impl Monitor {
                 .filter(|it| it.began_at_ms == saved.began_at_ms);
             same.all(|it| it.ended_at_ms == 0 || it.written_at_ms < saved.written_at_ms)
         });
-        // The node stopped between two updates of the file, so assume the midpoint.
-        let stopped_at_ms =
-            ran_at_ms.saturating_add(limits::SAMPLE_INTERVAL.as_millis() as u64 / 2);
+        let stopped_at_ms = if last_run.is_planned_stop {
+            ran_at_ms
+        } else {
+            // The node stopped between two updates of the file, so assume the midpoint.
+            ran_at_ms.saturating_add(limits::SAMPLE_INTERVAL.as_millis() as u64 / 2)
+        };
         let written_at_ms = stored.iter().map(|it| it.written_at_ms);
         let stopped_at_ms = written_at_ms
             .fold(stopped_at_ms, u64::max)
@@ -106,8 +113,28 @@ impl Monitor {
         }
         Some(Restart {
             stopped_at_ms,
+            is_planned: last_run.is_planned_stop,
             without_quorum,
         })
+    }
+
+    fn last_run(&self, is_planned_stop: bool) -> LastRun {
+        LastRun {
+            node_id: self.sources.node,
+            observations: self.own_observations().into_values().collect(),
+            is_planned_stop,
+        }
+    }
+
+    /// Records that the node stops now because it was asked to. Blocks on the disk.
+    pub(crate) fn save_planned_stop(&self) {
+        if !self.incidents.has_read_last_run.load(Relaxed) {
+            return;
+        }
+        let contents = Some(self.last_run(true));
+        if let Err(error) = write(&self.sources.data_dir, contents, wall_clock_ms()) {
+            tracing::debug!(%error, "incidents will not show this stop as planned");
+        }
     }
 
     /// Keeps the file current. It has its own loop, because writes to `system` wait while there is no quorum.
@@ -117,10 +144,7 @@ impl Monitor {
             tokio::time::sleep(limits::SAMPLE_INTERVAL).await;
             self.incidents.queue_open();
             must_rewrite |= self.incidents.is_unsaved.swap(false, Relaxed);
-            let contents = must_rewrite.then(|| LastRun {
-                node_id: self.sources.node,
-                observations: self.own_observations().into_values().collect(),
-            });
+            let contents = must_rewrite.then(|| self.last_run(false));
             let dir = self.sources.data_dir.clone();
             let written = spawn_blocking(move || write(&dir, contents, wall_clock_ms())).await;
             must_rewrite = !matches!(written, Ok(Ok(())));
@@ -140,6 +164,7 @@ mod tests {
         let contents = LastRun {
             node_id: 7,
             observations: vec![Default::default()],
+            is_planned_stop: true,
         };
         write(dir, Some(contents.clone()), 1).unwrap();
         write(dir, None, 2).unwrap();

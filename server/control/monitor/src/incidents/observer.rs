@@ -3,9 +3,12 @@
 //! An outage begins when the leader, or the quorum, was last known to work. It ends when a linearizable read succeeds
 //! again, because such a read needs a leader that has committed an entry. So outages are measured even if no client
 //! writes. After its own restart or pause, a node measures the time until each of its keyspaces works.
+//!
+//! A leader also confirms each keyspace that a fault has not stopped, because a replica elsewhere may see it otherwise.
 
 use std::{
     collections::{BTreeMap, HashMap},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -79,7 +82,7 @@ fn leader_of(group: &Group) -> Option<NodeId> {
 impl Monitor {
     pub(crate) async fn observe_faults(&self, restart: Option<Restart>) {
         let mut suspicions = self.sources.suspicions.clone();
-        let mut probes = FuturesUnordered::new();
+        let (mut probes, mut confirmations) = (FuturesUnordered::new(), FuturesUnordered::new());
         let unmet_min = match restart {
             Some(_) => limits::UNMET_AFTER_RESTART_MIN,
             None => limits::UNMET_SILENCE_MIN,
@@ -98,6 +101,7 @@ impl Monitor {
                     self.end_probe(&stopped, measured);
                     continue;
                 }
+                Some(()) = confirmations.next() => continue,
             };
             let gap = std::mem::replace(&mut last_pass, Instant::now()).elapsed();
             // The pause began between two ticks, so assume the midpoint.
@@ -111,16 +115,16 @@ impl Monitor {
             if let Some(cause) = cause {
                 let pause = Restart {
                     stopped_at_ms: wall_clock_ms().saturating_sub(paused.as_millis() as u64),
+                    is_planned: false,
                     without_quorum: BTreeMap::new(),
                 };
                 let after_pause = self.add_downtime(cause, pause);
                 probes.extend(after_pause.into_iter().map(|it| self.probe(it)));
             }
-            probes.extend(
-                self.update_observation(&leaders, started, unmet_min)
-                    .into_iter()
-                    .map(|it| self.probe(it)),
-            );
+            if let Some(stopped) = self.update_observation(&leaders, started, unmet_min) {
+                probes.extend(stopped.into_iter().map(|it| self.probe(it)));
+                confirmations.extend(self.led_here().map(|it| self.confirm(it)));
+            }
             if is_tick {
                 let groups = self.sources.keyspaces.served();
                 let known = groups
@@ -152,6 +156,7 @@ impl Monitor {
             began_at_ms: stop.stopped_at_ms,
             noticed_at_ms: now_ms,
             ended_at_ms: now_ms,
+            is_planned: stop.is_planned,
             ..Default::default()
         };
         fault.set_ending(ending(&fault, &roster));
@@ -193,11 +198,11 @@ impl Monitor {
         let Some(episode) = &mut *self.incidents.open.lock() else {
             return;
         };
+        let resumed = measured.map(|(ms, leader)| {
+            let ago_ms = (stopped.since.elapsed().as_millis() as u64).saturating_sub(ms);
+            (wall_clock_ms().saturating_sub(ago_ms), leader)
+        });
         if let Some(downtime) = stopped.downtime {
-            let resumed = measured.map(|(ms, leader)| {
-                let ago_ms = (stopped.since.elapsed().as_millis() as u64).saturating_sub(ms);
-                (wall_clock_ms().saturating_sub(ago_ms), leader)
-            });
             episode.resume(
                 downtime,
                 &stopped.keyspace,
@@ -206,6 +211,10 @@ impl Monitor {
             );
         } else {
             episode.end_outage(&stopped.keyspace, measured);
+            // The episode keeps only the longest outage, and a slow replica's longest may be another one.
+            if let Some((at_ms, _)) = resumed.filter(|(_, leader)| *leader == self.sources.node) {
+                episode.confirm(&stopped.keyspace, at_ms);
+            }
         }
     }
 
@@ -224,7 +233,8 @@ impl Monitor {
         active_faults
     }
 
-    /// Updates the open observation with the current faults. Returns the keyspaces that have just become unavailable.
+    /// Updates the open observation with the current faults. If a peer has a new fault that can stop keyspaces, returns
+    /// those that have just become unavailable.
     ///
     /// `leaders` is from the previous tick, because an election can finish before this function runs.
     fn update_observation(
@@ -232,7 +242,7 @@ impl Monitor {
         leaders: &Leaders,
         started: Instant,
         unmet_min: Duration,
-    ) -> Vec<Stopped> {
+    ) -> Option<Vec<Stopped>> {
         let roster = self.sources.registry.members.now();
         let mut active_faults = self.active_faults(&roster, unmet_min);
         if started.elapsed() < limits::START_GRACE {
@@ -241,7 +251,7 @@ impl Monitor {
         }
         let (now, now_ms, me) = (Instant::now(), wall_clock_ms(), self.sources.node);
         let mut open = self.incidents.open.lock();
-        let mut stopped = Vec::new();
+        let mut stopped = None;
         for member in roster.nodes() {
             let Some(&(cause, age)) = active_faults.get(&member.id) else {
                 continue;
@@ -264,6 +274,7 @@ impl Monitor {
             if !is_new || cause < Cause::Stalled || member.id == me {
                 continue;
             }
+            let stopped = stopped.get_or_insert_with(Vec::new);
             if cause >= Cause::Silent {
                 episode.add_failed_node(self.peer_clients.of(member));
             }
@@ -319,6 +330,32 @@ impl Monitor {
         hit.collect()
     }
 
+    /// Returns the keyspaces that this node leads. A stalled leader has none, because it may confirm reads and still take
+    /// no write.
+    fn led_here(&self) -> impl Iterator<Item = Arc<Group>> {
+        let me = self.sources.node;
+        let works = self.sources.suspicions.borrow().stalled(me).is_none();
+        let groups = self.sources.keyspaces.served().into_iter();
+        groups.filter(move |it| works && it.id() != SYSTEM_GROUP && leader_of(it) == Some(me))
+    }
+
+    /// Records that a keyspace works, if one read succeeds.
+    async fn confirm(&self, group: Arc<Group>) {
+        // The quorum answers after this time. At the end of the read, it may have failed already.
+        let asked_at_ms = wall_clock_ms();
+        let is_read = group.linearizable(self.probe_deadline()).await.is_ok();
+        if is_read
+            && leader_of(&group) == Some(self.sources.node)
+            && let Some(episode) = &mut *self.incidents.open.lock()
+        {
+            episode.confirm(group.keyspace(), asked_at_ms);
+        }
+    }
+
+    fn probe_deadline(&self) -> Instant {
+        Instant::now() + self.sources.reporter.patience(limits::PROBE_WAIT_MAX)
+    }
+
     /// Waits until a keyspace is available again. Returns the duration of the outage and the new leader, or `None` if
     /// this node no longer has a replica.
     async fn probe(&self, stopped: Stopped) -> (Stopped, Option<(u64, NodeId)>) {
@@ -328,7 +365,7 @@ impl Monitor {
             let suspicions = &self.sources.suspicions;
             let works = |it: &NodeId| suspicions.borrow().stalled(*it).is_none();
             let is_read = leader_of(&group).is_none_or(|it| works(&it))
-                && group.linearizable(Instant::now() + longest).await.is_ok();
+                && group.linearizable(self.probe_deadline()).await.is_ok();
             let elapsed = stopped.since.elapsed();
             let leader = leader_of(&group).filter(|it| is_read && works(it));
             drop(group);

@@ -24,6 +24,8 @@ const LATEST_MS: u64 = 253_402_300_799_999;
 const NAMED_KEYSPACES: usize = 3;
 /// The cause of an incident that `holdfast recover` ended.
 const RECOVERED: &str = "quorum lost";
+/// The cause of a fault of a node that was asked to stop.
+const PLANNED: &str = "planned restart";
 /// How much earlier than its announcement a fault of a drill may seem to begin. Nodes estimate the time of a fault, and
 /// their clocks differ.
 const DRILL_SKEW_MS: u64 = 1_000;
@@ -44,6 +46,7 @@ pub(super) fn time_of(id: &str) -> Option<u64> {
 
 fn cause_in_words((fault, is_cut_off): &(Fault, bool)) -> &'static str {
     match fault.cause() {
+        Cause::Gone if fault.is_planned => PLANNED,
         Cause::Gone => "process gone",
         Cause::Silent if *is_cut_off => "cut off",
         Cause::Silent => "no answer",
@@ -53,6 +56,11 @@ fn cause_in_words((fault, is_cut_off): &(Fault, bool)) -> &'static str {
         Cause::ReplicaDiffers => "replica differs",
         Cause::Unspecified => "fault",
     }
+}
+
+/// Returns whether one of an incident's causes is a planned restart.
+pub(super) fn is_planned(cause: &str) -> bool {
+    cause.ends_with(PLANNED)
 }
 
 fn ending_in_words(fault: &Fault) -> Option<&'static str> {
@@ -182,7 +190,8 @@ fn healed_by(merged: &Merged) -> Vec<String> {
 /// Returns the nodes that stopped answering, with their clients if those are known.
 fn failed_nodes(merged: &Merged) -> Vec<NodeActivity> {
     let faults = merged.faults.iter().map(|(fault, _)| fault);
-    let failed = faults.filter(|it| it.cause() >= Cause::Silent);
+    // A node that stops as planned first answers its clients.
+    let failed = faults.filter(|it| it.cause() >= Cause::Silent && !it.is_planned);
     let failed: BTreeMap<_, _> = failed.map(|it| (it.node_id, it)).collect();
     let nodes = failed.into_iter().map(|(id, fault)| NodeActivity {
         member: Some(Member {

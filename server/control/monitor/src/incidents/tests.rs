@@ -9,6 +9,8 @@ use holdfast_proto::{
 
 use super::*;
 
+mod witnesses;
+
 const T: u64 = 1_769_860_800_000;
 
 /// Nodes 1 to 3 are alone in their zones, and nodes 4 and 5 share one.
@@ -48,6 +50,7 @@ fn seen(
         noticed_at_ms: T + at_ms + 200,
         ended_at_ms: T + at_ms + 5_000,
         ending: Ending::Recovered.into(),
+        is_planned: false,
     });
     let outages = outage.map(|(ms, leader)| Outage {
         keyspace: "orders".into(),
@@ -112,7 +115,7 @@ fn a_node_that_was_cut_off_does_not_set_the_rto() {
         seen(3, 0, Cause::Silent, &[1], Some((240, 2))),
     ]);
     assert_eq!(incident.causes, ["zone-1: cut off"]);
-    assert_eq!((incident.rto_ms, incident.objectives_missed), (240, 0));
+    assert_eq!((incident.rto_ms, incident.objectives_missed), (230, 0));
     assert_eq!(
         incident.healed_by[0],
         "Writes to orders resumed after an election."
@@ -374,6 +377,43 @@ fn a_drill_is_marked_and_does_not_recur_unless_another_node_failed_too() {
     assert_eq!(drills, ["lose-a-zone", "lose-a-zone", "", ""]);
     let [cause] = recurring(&incidents).try_into().unwrap();
     assert_eq!(cause.cause, "zone-3: process gone");
+}
+
+fn planned(mut observation: Observation) -> Observation {
+    observation.downtimes[0].fault.as_mut().unwrap().is_planned = true;
+    observation
+}
+
+#[test]
+fn a_planned_restart_is_named_so_and_does_not_recur() {
+    let restart = |at_ms| {
+        [
+            seen(2, at_ms, Cause::Gone, &[1], None),
+            planned(restarted(1, at_ms + 100, at_ms + 5_000)),
+        ]
+    };
+    let incidents = incidents(&[restart(0), restart(30_000)].concat());
+    assert_eq!(incidents.len(), 2);
+    for incident in &incidents {
+        assert_eq!(incident.causes, ["zone-1: planned restart"]);
+        assert!(incident.unknowns.is_empty(), "{incident:?}");
+    }
+    assert_eq!(recurring(&incidents), []);
+}
+
+#[test]
+fn a_restart_does_not_hide_the_fault_before_it() {
+    let incident = the_incident(&[
+        seen(2, 0, Cause::Silent, &[1], None),
+        planned(restarted(1, 3_000, 5_000)),
+    ]);
+    assert_eq!(incident.causes, ["zone-1: process gone"]);
+}
+
+#[test]
+fn a_planned_restart_of_a_quorum_is_still_an_outage() {
+    let both = [1, 2].map(|node| planned(restarted(node, 0, 4_000)));
+    assert_eq!(the_incident(&both).rto_ms, 4_100);
 }
 
 #[test]

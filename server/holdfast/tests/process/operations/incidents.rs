@@ -125,6 +125,25 @@ fn a_time_in_which_no_node_ran_is_an_outage() {
     });
 }
 
+#[test]
+fn a_restart_on_request_is_planned_and_a_kill_is_not() {
+    run(async |rng| {
+        let mut cluster = Cluster::start(rng).await;
+        let client = cluster.client(1).await;
+        for (node, signal, cause) in [
+            (2, libc::SIGTERM, "zone-b: planned restart"),
+            (3, libc::SIGKILL, "zone-c: process gone"),
+        ] {
+            until_saved(&cluster, node, "").await;
+            cluster.node(node).signal(signal);
+            cluster.node_mut(node).exit(PATIENCE).await;
+            cluster.node_mut(node).start();
+            let is_named = |it: &Incident| it.causes.iter().any(|it| it == cause);
+            until_incident(&client, |it| it.ended_at_ms > 0 && is_named(it)).await;
+        }
+    });
+}
+
 /// After a restart, a keyspace may work again before the node has applied the newest settings in `system`.
 #[test]
 fn an_outage_is_judged_by_an_objective_set_just_before_it() {
