@@ -9,6 +9,13 @@
 //!   partial effect.
 //! - **cut**: the work is split and continues in the next batch.
 //!
+//! A cluster must work with round trips of 700 ms and syncs of 3 s. So each time is one of these:
+//!
+//! - A wait for other nodes is "plus the distance": measured round trips are added (`Reporter::patience`).
+//! - A fixed wait for other nodes or for a sync says why it may be fixed.
+//! - Other times are fixed because no peer and no sync has to meet them: intervals, pauses, retention, and waits for
+//!   clients, for backup storage or for this process.
+//!
 //! A bound that operators can change is a setting of [`crate::config::Config`]. Its constant ends with `_DEFAULT`, and
 //! the accepted range is defined next to it.
 
@@ -35,7 +42,8 @@ pub const CONNECTIONS_PER_PEER_MAX: u64 = 12;
 /// Connections to the peer port from non-members, in addition to those reserved for members. At the bound: an
 /// unverified connection is closed, or else the new one. A call signed by a member verifies a connection.
 pub const PEER_PORT_UNVERIFIED_MAX: u64 = 16;
-/// How long new nodes wait to be contacted by a cluster that they belonged to, before they found a new cluster.
+/// How long new nodes wait to be contacted by a cluster that they belonged to, before they found a new cluster. It is
+/// fixed because no round trip to that cluster is known. A later contact shows as a conflict.
 pub const FOUNDERS_WAIT: Duration = Duration::from_secs(1);
 /// Time between two checks for a conflict with another cluster.
 pub const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -43,7 +51,8 @@ pub const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 /// Pause before a node asks for a member id again after a refusal that only an operator can resolve.
 pub const JOIN_REFUSED_INTERVAL: Duration = Duration::from_secs(3);
-/// How long a node with damaged files asks for a new member id. At the bound: it exits.
+/// How long a node with damaged files asks for a new member id. At the bound: it exits. It is fixed because the next
+/// start asks again.
 pub const REJOIN_AFTER_DAMAGE_MAX: Duration = Duration::from_secs(10);
 /// File descriptors reserved for the process itself: standard streams, listening sockets, the runtime's event queues,
 /// the lock of the data directory, and connections that are being closed.
@@ -63,17 +72,17 @@ pub const GROUPS_STARTING_MAX: usize = 16;
 /// Groups of a node that fetch a lost state from a peer at the same time. At the bound: wait.
 pub const GROUPS_RESTORING_MAX: usize = 4;
 /// How long a caller waits for a group to stop, or for a starting group to fetch its lost state. At the bound: the call
-/// fails, but a stop continues in the background.
+/// fails, but a stop continues in the background. It covers ten slow syncs.
 pub const GROUP_CHANGE_MAX: Duration = Duration::from_secs(30);
 /// How long a stopping group waits for its state machine to apply the committed entries. At the bound: the stop
-/// continues without them.
+/// continues without them. They are applied at the next start.
 pub const MACHINE_END_MAX: Duration = Duration::from_secs(5);
 /// Entries kept in the log of the system keyspace. The bound is low because they stay in memory and a snapshot of it is
 /// small.
 pub const SYSTEM_LOG_ENTRIES_MAX: u64 = 5_000;
 /// How long a peer may acknowledge no entries before the leader closes its append stream. An open stream prevents
 /// purging entries that its peer has not acknowledged. So a leader's log may exceed its bounds by the writes of this
-/// period.
+/// period. It covers three slow syncs, and grows while data still reaches the peer.
 pub const APPEND_SILENCE_MAX: Duration = Duration::from_secs(10);
 /// How long the receiver of a snapshot may be silent. At the bound: the transfer is interrupted and resumed. A receiver
 /// that makes progress with the installation does not count as silent.
@@ -112,19 +121,20 @@ pub const LOG_SUMMARY_BYTES_MAX: usize = 512;
 // ---- start --------------------------------------------------------------------------------------
 
 /// How long a starting node with data looks for a quorum before it takes clients. At the bound: it takes them, for
-/// serializable reads, status and snapshots.
+/// serializable reads, status and snapshots. It may be fixed because other requests then wait for the quorum.
 pub const START_QUORUM_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a starting node catches up with its quorum before it takes clients. At the bound: it takes them, and
-/// forwards their requests while it is far behind.
+/// forwards their requests while it is far behind. So it may be fixed.
 pub const START_CATCH_UP_MAX: Duration = Duration::from_secs(4);
 
 // ---- shutdown -----------------------------------------------------------------------------------
 
-/// How long a stopping node or group waits for requests in flight. At the bound: their outcome is unknown.
+/// How long a stopping node or group waits for requests in flight. At the bound: their outcome is unknown. It is fixed
+/// because a stop must end within [`STOP_MS_MAX`].
 pub const DRAIN_MAX: Duration = Duration::from_secs(2);
 /// How long the peer server waits at shutdown. It is short because peer streams never end by themselves, and the groups
 /// have already stopped.
 pub const PEER_DRAIN_MAX: Duration = Duration::from_millis(100);
 /// Longest duration of a shutdown, from the first signal. At the bound: the process exits with code 5. No data is lost,
-/// because the log has the writes after the last checkpoint.
+/// because the log has the writes after the last checkpoint. It is fixed because supervisors wait for a fixed time.
 pub const STOP_MS_MAX: u64 = 10_000;

@@ -191,6 +191,7 @@ impl Node {
             trust: Some(Arc::new(detector_trust)),
         };
         let detector = Detector::start(watched, stall_monitor.clone())?;
+        transport.follow_round_trips(detector.reporter());
         let backups = Backups::new(&config.backup, keyspaces.clone(), registry.clone())?;
         let here = LocalView::new(identity.node_id, keyspaces.clone(), detector.reporter());
         let here = Arc::new(here);

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-/// Longest time in which a connection must finish its handshake. At the bound: closed.
+/// Longest time in which a connection must finish its handshake. At the bound: closed. It covers many long round trips.
 pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 /// Connections that were evicted but are not closed yet. At the bound: a new connection is closed.
 pub const EVICTIONS_MAX: usize = 8;
 /// Interval between two HTTP/2 pings to a client that is silent.
 pub const CLIENT_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// Time in which a client must answer a ping. At the bound: its connection is closed.
+/// Time in which a client must answer a ping. At the bound: its connection is closed. It covers many long round trips.
 pub const CLIENT_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval at which the TLS files are checked for changes.
 pub const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(1);

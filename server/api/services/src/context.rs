@@ -304,7 +304,7 @@ impl ServiceContext {
         if self.does_not_run(name) {
             return Err(self.unknown_keyspace(name));
         }
-        let deadline = deadline.min(Instant::now() + limits::KEYSPACE_START_WAIT_MAX);
+        let deadline = deadline.min(self.reporter.deadline(limits::KEYSPACE_START_WAIT_MAX));
         let contents = self.registry.read(deadline).await.map_err(|e| {
             status::not_served(format_args!(
                 "keyspace {name:?} does not run on this node, and it is unknown whether it exists: {e}"
@@ -351,7 +351,7 @@ impl ServiceContext {
     /// elected, and a leader that has lost its quorum keeps its term. So this function waits for a linearizable
     /// read, unless the leader is known to be lost. That read asks the leader itself whenever it is in doubt.
     pub(super) async fn leader(&self, group: &Group) -> Option<u64> {
-        let deadline = Instant::now() + limits::LEADER_SILENCE_MAX;
+        let deadline = self.reporter.deadline(limits::LEADER_SILENCE_MAX);
         let proof = tokio::select! {
             proof = group.linearizable(deadline) => proof,
             () = group.leader_lost() => return None,

@@ -288,7 +288,7 @@ impl ServiceContext {
             }
             tokio::time::sleep_until(again.into()).await;
             // The replicas may have moved, so refresh the registry. If that fails, try the known replicas again.
-            let known_by = patience.min(Instant::now() + limits::LEADER_SILENCE_MAX);
+            let known_by = patience.min(self.reporter.deadline(limits::LEADER_SILENCE_MAX));
             if let Ok(contents) = self.registry.read(known_by).await
                 && !contents.keyspaces.contains_key(elsewhere.keyspace())
             {
@@ -404,7 +404,7 @@ impl ServiceContext {
     /// Returns this node's response header with the revision and term of a keyspace that has no replica here. If no
     /// replica answers soon, both are 0, which clients treat as unknown.
     pub(super) async fn header_if_known(&self, keyspace: &str) -> ResponseHeader {
-        let deadline = Instant::now() + limits::REMOTE_HEADER_WAIT_MAX;
+        let deadline = self.reporter.deadline(limits::REMOTE_HEADER_WAIT_MAX);
         let asked = self.header_elsewhere(keyspace, deadline);
         let reported = tokio::time::timeout_at(deadline.into(), asked).await;
         let reported = reported.ok().and_then(Result::ok).unwrap_or_default();

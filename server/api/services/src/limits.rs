@@ -58,7 +58,7 @@ pub const BODY_STALL_MAX: Duration = Duration::from_secs(30);
 /// How long before the client's deadline the node abandons a request and responds. For a short timeout, the margin is a
 /// twentieth of the timeout.
 pub const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(10);
-/// How long a request waits for an existing keyspace to start on this node. At the bound: refused.
+/// How long a request waits for an existing keyspace to start on this node, plus the distance. At the bound: refused.
 pub const KEYSPACE_START_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Bytes by which a restored key with its value may exceed the largest request. Beyond: the restore is refused.
 pub const RESTORE_RECORD_OVERHEAD_BYTES: u64 = 64;
@@ -66,7 +66,8 @@ pub const RESTORE_RECORD_OVERHEAD_BYTES: u64 = 64;
 pub const WHAT_IF_LOST_MAX: usize = 256;
 /// How long `Defragment` waits for the removal of compacted versions. At the bound: it succeeds all the same.
 pub const DEFRAGMENT_WAIT_MAX: Duration = Duration::from_secs(3);
-/// Longest time for a leadership transfer that a client requested. At the bound: the request fails.
+/// Longest time for a leadership transfer that a client requested. At the bound: the request fails. It covers seven
+/// long round trips. With slow syncs, the transfer can end after the request.
 pub const HAND_OVER_REQUEST_MAX: Duration = Duration::from_secs(5);
 
 // ---- HTTP and the JSON gateway ------------------------------------------------------------------
@@ -75,7 +76,8 @@ pub const HAND_OVER_REQUEST_MAX: Duration = Duration::from_secs(5);
 /// Go's client closes an idle connection. At the bound: closed.
 pub const HTTP_IDLE_MAX: Duration = Duration::from_secs(120);
 /// How long a connection or a write waits for a node that does not serve yet. At the bound: the connection is closed,
-/// or the write is handled as it would be without the wait.
+/// or the write is handled as it would be without the wait. It is fixed because it must end before the handshake times
+/// out.
 pub const HELD_MAX: Duration = Duration::from_secs(5);
 /// Connections to one of `--listen-metrics-urls`. At the bound: one that has sent no request is closed, or else the new
 /// one.
@@ -143,17 +145,20 @@ const _: () = assert!(
 pub const PASSED_BYTES_MAX: usize = 64 * MIB as usize;
 /// Delay before forwarding is retried after every replica has failed to answer.
 pub const PASSED_AGAIN_AFTER: Duration = Duration::from_millis(50);
-/// Time that a node without a replica waits for the term and revision of a keyspace, if it can answer without them.
+/// Time that a node without a replica waits for the term and revision of a keyspace, if it can answer without them. The
+/// distance is added.
 pub const REMOTE_HEADER_WAIT_MAX: Duration = Duration::from_secs(1);
 
 // ---- leader checks ------------------------------------------------------------------------------
 
-/// How long a node waits for a quorum to confirm the leader before it treats the leader as lost.
+/// How long a node waits for a quorum to confirm the leader before it treats the leader as lost. The distance is added.
 pub const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
 /// How long no quorum of the `system` keyspace must have answered before a node that sees no leader stops waiting to
-/// confirm its copy of the auth policy. It is longer than a failover.
+/// confirm its copy of the auth policy. It is longer than a failover. It may be fixed because the leader must count as
+/// lost too.
 pub const QUORUM_LOST_AFTER: Duration = Duration::from_secs(2);
-/// Maximum age of a read index that still proves to a `hasleader` request that a leader exists.
+/// Maximum age of a read index that still proves to a `hasleader` request that a leader exists. With an older one, the
+/// request waits for a new proof.
 pub const LEADER_PROOF_AGE_MAX: Duration = Duration::from_millis(160);
 /// How long a group must have no leader before a warning is logged.
 pub const LEADERLESS_LOGGED_AFTER: Duration = Duration::from_secs(5);

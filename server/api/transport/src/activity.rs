@@ -19,7 +19,8 @@ impl Peers for GrpcTransport {
     fn activity(&self, node: NodeId, query: ActivityQuery) -> BoxFuture<'_, Option<NodeActivity>> {
         Box::pin(async move {
             let mut client = ActivitiesClient::new(self.member(node).ok()?.calls.clone());
-            let answer = within(node, ACTIVITY_WAIT_MAX, client.report(query));
+            let patience = self.patience_with(node, ACTIVITY_WAIT_MAX);
+            let answer = within(node, patience, client.report(query));
             answer.await.ok()
         })
     }

@@ -82,7 +82,7 @@ impl Contact {
             let dialer = to_any_node(&tls.peers, url);
             dialer.ask_for_peer_url(host, socket).await
         };
-        let asked = tokio::time::timeout(limits::PEER_PROBE_MAX, asked).await;
+        let asked = tokio::time::timeout(limits::JOIN_CONNECT_MAX, asked).await;
         Some(asked.unwrap_or_else(|late| Err(late.into())))
     }
 
@@ -135,7 +135,11 @@ impl Contact {
 pub(crate) fn connect(url: &str, dialer: &Dialer) -> Result<Channel, Status> {
     let endpoint = Endpoint::from_shared(url.to_owned());
     let endpoint = endpoint.map_err(|error| Status::invalid_argument(error.to_string()))?;
-    let timeout = limits::JOIN_ANSWER_MAX + limits::PEER_PROBE_MAX;
-    let endpoint = endpoint.connect_timeout(limits::PEER_CONNECT_MAX);
-    Ok(dialer.channel(&endpoint.timeout(timeout)))
+    // The distance is not known yet. So the wait is long, and pings end it early if the node hangs.
+    let endpoint = endpoint
+        .connect_timeout(limits::JOIN_CONNECT_MAX)
+        .http2_keep_alive_interval(limits::JOIN_ANSWER_MAX)
+        .keep_alive_timeout(limits::PEER_KEEPALIVE_TIMEOUT)
+        .timeout(limits::JOIN_WAIT_MAX);
+    Ok(dialer.channel(&endpoint))
 }

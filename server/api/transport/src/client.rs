@@ -2,14 +2,18 @@
 //!
 //! Each peer has several, so large messages never delay urgent ones. They are opened on demand, also after a failure.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use futures_util::{FutureExt, StreamExt};
 use holdfast_consensus::raft::{
     NodeId, PeerTransport, TransportError,
     transport::{BoxFuture, BoxStream, Progress},
 };
-use holdfast_detector::PeerTrust;
+use holdfast_detector::{PeerTrust, Reporter};
 use holdfast_monitor::traces::Span;
 use holdfast_proto::peer::{self, forward::Request};
 use parking_lot::RwLock;
@@ -37,6 +41,14 @@ pub struct GrpcTransport {
     pub trust: Trust,
     /// When each peer last called this node. The peer port records it.
     pub(super) heard: Heard,
+    /// The source of the round trips. The failure detector starts after the transport.
+    reporter: Arc<OnceLock<Reporter>>,
+}
+
+fn patience_with(reporter: &OnceLock<Reporter>, peer: NodeId, near: Duration) -> Duration {
+    reporter
+        .get()
+        .map_or(near, |it| it.patience_with(peer, near))
 }
 
 impl GrpcTransport {
@@ -58,13 +70,30 @@ impl GrpcTransport {
             gate,
             trust,
             heard: Heard::default(),
+            reporter: Arc::default(),
         }
+    }
+
+    /// Makes the timeouts of calls follow the round trips that the failure detector measures.
+    pub fn follow_round_trips(&self, reporter: Reporter) {
+        self.reporter.get_or_init(|| reporter);
+    }
+
+    /// Returns the timeout of a call to `peer`, if `near` is enough without any distance.
+    pub(super) fn patience_with(&self, peer: NodeId, near: Duration) -> Duration {
+        patience_with(&self.reporter, peer, near)
+    }
+
+    /// Returns how long to wait for something that may need any peer, if `near` is enough without any distance.
+    pub(super) fn patience(&self, near: Duration) -> Duration {
+        self.reporter.get().map_or(near, |it| it.patience(near))
     }
 
     /// Replaces the set of peers. A peer with an unchanged address keeps its connections.
     pub fn set_peers(&self, addresses: Vec<PeerAddress>) -> Result<(), Error> {
         let mut peers = BTreeMap::new();
         for address in &addresses {
+            let (reporter, id, near) = (self.reporter.clone(), address.id, self.connect_timeout);
             let is_known = self.addresses.borrow().contains(address);
             let connection = match self.peer(address.id).ok().filter(|_| is_known) {
                 Some(known) => known,
@@ -73,6 +102,7 @@ impl GrpcTransport {
                     address,
                     &self.trust.dialer(address.id, &address.url),
                     self.connect_timeout,
+                    move || patience_with(&reporter, id, near),
                     self.forward_queue_max,
                 )?),
             };
@@ -110,7 +140,8 @@ impl GrpcTransport {
         let mut client = self.peer(to)?.client.clone();
         let nothing = futures_util::stream::empty::<peer::HeartbeatBatch>();
         let answer = client.heartbeat(nothing);
-        within(to, limits::PEER_PROBE_MAX, answer).await.map(drop)
+        let patience = self.patience_with(to, limits::PEER_PROBE_MAX);
+        within(to, patience, answer).await.map(drop)
     }
 
     /// Asks a peer which groups it leads. Returns `None` if the peer's version lacks this call.
@@ -126,7 +157,8 @@ impl GrpcTransport {
             Err(e) if e.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
             answer => answer.map(|response| response.map(Some)),
         });
-        let mut answer = within(to, limits::PEER_PROBE_MAX, answer).await?;
+        let patience = self.patience_with(to, limits::PEER_PROBE_MAX);
+        let mut answer = within(to, patience, answer).await?;
         let roster = self.trust.members.now();
         let zone = |node| roster.node(node).map(|member| &member.zone);
         let arrived = answer.as_ref().and_then(|answer| answer.arrived);

@@ -56,11 +56,14 @@ impl PeerConnection {
         sender: Sender,
         peer: &PeerAddress,
         dialer: &Dialer,
-        patience: Duration,
+        connect_timeout: Duration,
+        open_timeout: impl Fn() -> Duration + Clone + Send + 'static,
         forward_queue_max: usize,
     ) -> Result<Self, Error> {
+        // TLS needs a second round trip.
+        let round_trips = if dialer.is_secure() { 2 } else { 1 };
         let endpoint = Endpoint::from_shared(peer.url.clone())?
-            .connect_timeout(patience)
+            .connect_timeout(round_trips * connect_timeout)
             .tcp_nodelay(true)
             .tcp_keepalive(Some(limits::PEER_KEEPALIVE_INTERVAL))
             .http2_keep_alive_interval(limits::PEER_KEEPALIVE_INTERVAL)
@@ -86,14 +89,14 @@ impl PeerConnection {
                 Heartbeats(client.clone()),
                 limits::HEARTBEAT_QUEUE_MAX,
                 batch_bytes_max,
-                patience,
+                open_timeout.clone(),
             ),
             forwards: Link::new(
                 peer.id,
                 Forwards(client.clone().max_decoding_message_size(usize::MAX)),
                 forward_queue_max,
                 batch_bytes_max,
-                patience,
+                open_timeout,
             ),
             client,
             appends: connect(bulk::channel(dialer, &endpoint, append_progress.clone())),

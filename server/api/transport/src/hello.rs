@@ -179,9 +179,10 @@ impl Asking<'_> {
             let _ = tokio::time::timeout(ATTEMPT_EVERY, progress.changed()).await;
         }
         let peers = self.introduction.transport.peer_ids();
+        let grace = self.introduction.transport.patience(limits::HELLO_GRACE);
         tokio::select! {
             _ = progress.wait_for(|p| peers.iter().all(|id| p.tried.contains(id))) => {}
-            () = tokio::time::sleep_until(begun + limits::HELLO_GRACE) => {}
+            () = tokio::time::sleep_until(begun + grace) => {}
         }
         while !self.introduction.recognition.may_take_part() {
             tokio::time::sleep(CHECK_RIVALS_EVERY).await;
@@ -251,7 +252,11 @@ impl Asking<'_> {
                     ..self.request.clone()
                 },
             );
-            let answer = tokio::time::timeout(limits::HELLO_WAIT_MAX, hello).await;
+            // The peer may call this node back before it answers.
+            let transport = &self.introduction.transport;
+            let patience = transport.patience_with(member, limits::HELLO_WAIT_MAX);
+            let patience = transport.patience_with(member, patience);
+            let answer = tokio::time::timeout(patience, hello).await;
             self.progress.send_modify(|progress| {
                 progress.tried.insert(member);
             });

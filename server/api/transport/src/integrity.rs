@@ -24,7 +24,8 @@ impl IntegrityPeers for GrpcTransport {
         let client = self
             .member(node)
             .map(|p| IntegrityClient::new(p.calls.clone()));
-        Box::pin(async move { within(node, ANSWER_WAIT_MAX, { client? }.digest(request)).await })
+        let patience = self.patience_with(node, ANSWER_WAIT_MAX);
+        Box::pin(async move { within(node, patience, { client? }.digest(request)).await })
     }
 
     fn quarantine(
@@ -35,9 +36,10 @@ impl IntegrityPeers for GrpcTransport {
         let client = self
             .member(node)
             .map(|p| IntegrityClient::new(p.calls.clone()));
+        let patience = self.patience_with(node, ANSWER_WAIT_MAX);
         Box::pin(async move {
             let mut client = client?;
-            let answer = within(node, ANSWER_WAIT_MAX, client.quarantine(request));
+            let answer = within(node, patience, client.quarantine(request));
             answer.await.map(drop)
         })
     }
@@ -46,9 +48,10 @@ impl IntegrityPeers for GrpcTransport {
         let client = self
             .member(node)
             .map(|p| IntegrityClient::new(p.calls.clone()));
+        let patience = self.patience_with(node, ANSWER_WAIT_MAX);
         Box::pin(async move {
             let mut client = client?;
-            let answer = within(node, ANSWER_WAIT_MAX, client.clock(ClockRequest {}));
+            let answer = within(node, patience, client.clock(ClockRequest {}));
             Ok(answer.await?.unix_micros)
         })
     }

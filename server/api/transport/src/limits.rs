@@ -29,12 +29,13 @@ pub const FORWARDED_ANSWER_BYTES_MAX: u64 = 1024 * MIB;
 
 /// Interval between two HTTP/2 pings to a peer.
 pub const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-/// Time in which a peer must answer a ping. After it the connection is closed.
+/// Time in which a peer must answer a ping. After it the connection is closed. It may be fixed because a ping needs one
+/// round trip and no sync.
 pub const PEER_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between two checks of a connection for entries or snapshots.
 pub const BULK_CHECK_EVERY: Duration = Duration::from_millis(500);
 /// Most checks in a row at which a connection for entries or snapshots is silent and makes no progress. At the bound it
-/// is closed.
+/// is closed. It may be fixed because the answers to pings count as input.
 pub const BULK_SILENT_CHECKS_MAX: u32 = 6;
 /// Time for which a ping on a connection for entries or snapshots may wait behind data. After it the connection is
 /// closed.
@@ -43,11 +44,13 @@ pub const BULK_PING_WAIT_MAX: Duration = Duration::from_secs(3_600);
 pub const COMPRESSED_BYTES_MIN: usize = 512;
 /// Time between two reachability probes to a peer.
 pub const PEER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout of a reachability probe.
+/// Timeout of a reachability probe, plus the distance.
 pub const PEER_PROBE_MAX: Duration = Duration::from_secs(2);
-/// Time after which a silent peer is logged as unreachable.
+/// Time for which probes must fail before a peer is logged as unreachable. Plus the distance, it is also the age at
+/// which the proof of a leader on another node expires.
 pub const PEER_LOST_AFTER: Duration = Duration::from_secs(3);
-/// Longest wait for a connection to a peer, and for the first answer on a stream of requests to it.
+/// Longest wait for each round trip of a new connection to a peer. Plus the distance, it is also the longest wait for
+/// the first answer on a stream of requests.
 pub const PEER_CONNECT_MAX: Duration = Duration::from_secs(1);
 /// After a failed attempt to reach a peer, no group tries again for this long. This is also the longest extra delay in
 /// noticing that the peer is back.
@@ -63,17 +66,18 @@ pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 64 * PEER_STREAM_WINDOW_BYTES;
 /// into the connection's window, so a slow client blocks no other.
 pub const NARROW_WINDOW_BYTES: u32 = 128 * 1024;
 
-/// Timeout of the startup handshake with a peer. After it the handshake is sent again.
+/// Timeout of the startup handshake with a peer, plus the distance. After it the handshake is sent again.
 pub const HELLO_WAIT_MAX: Duration = Duration::from_secs(2);
 /// After a quorum has confirmed a starting node's data, the node waits for objections from the other members until this
-/// much time has passed since its startup handshakes began.
+/// much time has passed since its startup handshakes began. The distance is added.
 pub const HELLO_GRACE: Duration = Duration::from_millis(500);
-/// Timeout of the check for a duplicate process, which calls a member's recorded address. After it the address counts
-/// as unused, unless it has answered recently.
+/// Timeout of the check for a duplicate process, which calls a member's recorded address, plus the distance. After it
+/// the address counts as unused, unless it has answered recently.
 pub const CALL_BACK_MAX: Duration = Duration::from_secs(1);
 /// How long a reply from a member's address stays valid. It covers one roster exchange interval plus one timeout.
 pub const ANSWER_REMEMBERED_FOR: Duration = Duration::from_secs(4);
-/// How long an unverified node counts as running after its last message.
+/// How long an unverified node counts as running after its last message. It covers one roster exchange interval plus a
+/// long round trip.
 pub const STRANGER_REMEMBERED_FOR: Duration = Duration::from_secs(2);
 /// Terms of a group whose first index is remembered. At the bound, the oldest is forgotten.
 pub const TERMS_REMEMBERED_MAX: usize = 64;
@@ -84,8 +88,14 @@ pub const STRANGERS_REMEMBERED_MAX: usize = 64;
 pub const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two roster exchanges while the peer is not yet verified, or the cluster does not serve.
 pub const GOSSIP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest time that a node takes to answer a join request. After it the joining node must retry.
+/// Longest time that a node takes to answer a join request, plus the distance. After it the joining node must retry. A
+/// write that waits for slow syncs continues, and the retry finds its result.
 pub const JOIN_ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Longest wait of a joining node for a connection. No round trip is measured yet, so it covers three long ones.
+pub const JOIN_CONNECT_MAX: Duration = Duration::from_secs(3);
+/// Longest wait of a joining node for an answer from a node that answers pings. It covers [`JOIN_ANSWER_MAX`] at the
+/// longest distance.
+pub const JOIN_WAIT_MAX: Duration = Duration::from_secs(15);
 /// Interval at which each peer is asked which groups it leads. A new leader may be noticed this much later.
 pub const LEADERS_ASKED_EVERY: Duration = Duration::from_millis(500);
 

@@ -62,7 +62,7 @@ impl<C: Carried> Link<C> {
         carried: C,
         queue_max: usize,
         batch_bytes_max: usize,
-        open_timeout: Duration,
+        open_timeout: impl Fn() -> Duration + Send + 'static,
     ) -> Self {
         let (queue, arrivals) = mpsc::channel(queue_max);
         holdfast_host::task::spawn(run(to, carried, arrivals, batch_bytes_max, open_timeout));
@@ -104,13 +104,13 @@ async fn run<C: Carried>(
     carried: C,
     mut arrivals: mpsc::Receiver<Waiting<C>>,
     batch_bytes_max: usize,
-    open_timeout: Duration,
+    open_timeout: impl Fn() -> Duration,
 ) {
     let mut next_id = 1_u64;
     while let Some(first) = arrivals.recv().await {
         let (batches, stream) = mpsc::channel(limits::PEER_BATCHES_QUEUED_MAX);
         let opening = carried.open(Box::pin(ReceiverStream::new(stream)));
-        let replies = match tokio::time::timeout(open_timeout, opening).await {
+        let replies = match tokio::time::timeout(open_timeout(), opening).await {
             Ok(Ok(replies)) => replies,
             Ok(Err(status)) => {
                 refuse(to, &status.to_string(), first, &mut arrivals);
@@ -267,7 +267,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_queue_fails_at_once_as_overloaded() {
-        let link = Link::new(2, Silent, 1, 1, Duration::from_secs(3600));
+        let link = Link::new(2, Silent, 1, 1, || Duration::from_secs(3600));
         // The writer task takes the first request. The second one fills the queue.
         let _taken = link.send(peer::Forward::default());
         while link.queue.capacity() == 0 {

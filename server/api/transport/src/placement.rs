@@ -12,10 +12,11 @@ use crate::limits;
 impl PlacementPeers for GrpcTransport {
     fn placed(&self, node: NodeId) -> BoxFuture<Result<peer::PlacedResponse, TransportError>> {
         let client = self.member(node).map(|p| p.client.clone());
+        let patience = self.patience_with(node, limits::PLACED_WITHIN);
         Box::pin(async move {
             let mut client = client?;
             let answer = client.placed(peer::PlacedRequest {});
-            within(node, limits::PLACED_WITHIN, answer).await
+            within(node, patience, answer).await
         })
     }
 
@@ -29,7 +30,8 @@ impl PlacementPeers for GrpcTransport {
         request: peer::ChangeMembersRequest,
     ) -> BoxFuture<Result<peer::ChangeMembersResponse, TransportError>> {
         let client = self.member(node).map(|p| p.client.clone());
-        let patience = limits::MEMBERS_CHANGE_MAX + limits::PEER_PROBE_MAX;
+        let patience =
+            limits::MEMBERS_CHANGE_MAX + self.patience_with(node, limits::PEER_PROBE_MAX);
         Box::pin(async move { within(node, patience, { client? }.change_members(request)).await })
     }
 
@@ -40,7 +42,7 @@ impl PlacementPeers for GrpcTransport {
     ) -> BoxFuture<Result<peer::MembersResponse, TransportError>> {
         let client = self.member(node).map(|p| p.client.clone());
         let request = peer::MembersRequest { group_id };
-        let patience = limits::READ_INDEX_MAX + limits::PEER_PROBE_MAX;
+        let patience = self.patience(limits::READ_INDEX_MAX + limits::PEER_PROBE_MAX);
         Box::pin(async move { within(node, patience, { client? }.members(request)).await })
     }
 
@@ -51,7 +53,7 @@ impl PlacementPeers for GrpcTransport {
     ) -> BoxFuture<Result<peer::DroppedResponse, TransportError>> {
         let client = self.member(node).map(|p| p.client.clone());
         let request = peer::DroppedRequest { group_id };
-        let patience = limits::PLACED_WITHIN;
+        let patience = self.patience_with(node, limits::PLACED_WITHIN);
         Box::pin(async move { within(node, patience, { client? }.dropped(request)).await })
     }
 
@@ -61,7 +63,7 @@ impl PlacementPeers for GrpcTransport {
         request: peer::ExplainRequest,
     ) -> BoxFuture<Result<peer::ExplainResponse, TransportError>> {
         let client = self.member(node).map(|p| p.client.clone());
-        let patience = limits::PLACED_WITHIN;
+        let patience = self.patience_with(node, limits::PLACED_WITHIN);
         Box::pin(async move { within(node, patience, { client? }.explain(request)).await })
     }
 
@@ -71,7 +73,8 @@ impl PlacementPeers for GrpcTransport {
         request: peer::HandOverRequest,
     ) -> BoxFuture<Result<peer::HandOverResponse, TransportError>> {
         let client = self.member(node).map(|p| p.client.clone());
-        let patience = Duration::from_millis(limits::HANDOVER_MS_MAX) + limits::PEER_PROBE_MAX;
+        let transfer = self.patience(Duration::from_millis(limits::HANDOVER_MS_MAX));
+        let patience = transfer + self.patience_with(node, limits::PEER_PROBE_MAX);
         Box::pin(async move { within(node, patience, { client? }.hand_over(request)).await })
     }
 }

@@ -103,7 +103,8 @@ impl Gossip {
         // Until the peer has accepted this process, it may mistake it for a duplicate of the process before the
         // restart.
         let is_accepted = recognition.gate.lets(peer);
-        let news = within(peer, limits::PEER_PROBE_MAX, client.exchange(news)).await;
+        let patience = self.transport.patience_with(peer, limits::PEER_PROBE_MAX);
+        let news = within(peer, patience, client.exchange(news)).await;
         let news = news.inspect_err(|_| recognition.contacts.set_answer(peer, None))?;
         let answer = self.judge_answer(&news, known);
         // With TLS, the certificate is that of `peer`, which must not speak for another member.
@@ -364,7 +365,10 @@ impl Gossip {
         let process_id = request.former.as_ref().map_or(0, |it| it.process_id);
         let contacts = &self.recognition.contacts;
         let answers_for = |member| process_id == 0 || contacts.answers_for(process_id, member);
-        let deadline = Instant::now() + limits::JOIN_ANSWER_MAX;
+        // A join reads `system` and writes to it. Between these, it may ask all nodes for their groups.
+        let work = self.transport.patience(limits::JOIN_ANSWER_MAX);
+        let work = self.transport.patience(work);
+        let deadline = Instant::now() + work;
         let joined = self.membership.join(request, &answers_for, deadline).await;
         let mut response = joined.map_err(refusal)?;
         let sessions = self.recognition.data.last_sessions().into_iter();

@@ -39,7 +39,8 @@ pub const BACKUP_RETRY_AFTER: Duration = Duration::from_secs(2);
 pub const BACKUP_BASE_RETRY_AFTER: Duration = Duration::from_secs(30);
 /// Time by which a backup may be overdue. Beyond: a warning, which is repeated at this interval.
 pub const BACKUP_LAG_MAX: Duration = Duration::from_secs(60);
-/// Longest wait for all members to publish their backup settings. At the bound: the published settings are used.
+/// Longest wait for all members to publish their backup settings. At the bound: the published settings are used. It
+/// covers three slow syncs.
 pub const BACKUP_SETTINGS_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Latest archived revisions that a new leader compares with its replica, unless they are compacted.
 pub const BACKUP_COMPARED_REVISIONS_MIN: i64 = 1_000;

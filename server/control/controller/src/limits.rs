@@ -8,7 +8,7 @@ pub(crate) use holdfast_keyspace::limits::*;
 /// Old revisions that the system keyspace keeps. At the bound: it is compacted.
 pub const SYSTEM_REVISIONS_MAX: i64 = 1_000;
 
-/// Longest wait for a leaving node to stop its group. At the bound: the node is removed anyway.
+/// Longest wait for a leaving node to stop its group. At the bound: the node is removed anyway. So it may be fixed.
 pub const MEMBER_STOPS_WITHIN: Duration = Duration::from_secs(3);
 
 /// Longest pause of automatic actions. Beyond: the request is refused, because a forgotten pause leads to an outage.
@@ -18,10 +18,11 @@ pub const PAUSE_MAX: Duration = Duration::from_secs(7 * 24 * 3_600);
 pub const PLACEMENT_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between two passes of the placement controller while it is moving leaders or replicas.
 pub const PLACEMENT_BUSY_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest wait for a node to report which groups it leads. At the bound: placement decides without its report.
+/// Longest wait for a node to report which groups it leads, plus the distance. At the bound: placement decides without
+/// its report.
 pub const PLACED_WITHIN: Duration = Duration::from_millis(500);
-/// Longest time for leadership transfers, in milliseconds, on request or at shutdown. At the bound: a node that is
-/// shutting down stops without them.
+/// Longest time for leadership transfers, in milliseconds. The distance is added to a transfer on request. At shutdown
+/// it is fixed, and at the bound the node stops without them.
 pub const HANDOVER_MS_MAX: u64 = 2_000;
 
 /// Interval between two checks of whether a promoted member votes.
@@ -30,5 +31,5 @@ pub const PROMOTION_POLL: Duration = Duration::from_millis(100);
 /// How long the result of a readiness check is used again. This bounds the requests that probes cause at other nodes.
 pub const READINESS_AGE_MAX: Duration = Duration::from_millis(250);
 /// How long a ready node may lag in one keyspace, as it does after the keyspace's creation or an election. A probe
-/// waits meanwhile. At the bound: the node is not ready.
+/// waits meanwhile. At the bound: the node is not ready. The distance is added.
 pub const READINESS_LAG_MAX: Duration = Duration::from_secs(2);

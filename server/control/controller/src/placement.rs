@@ -124,7 +124,8 @@ pub async fn hand_over_here(
     let Some(group) = keyspaces.by_id(request.group_id) else {
         return refused(format!("group {} does not run here", request.group_id));
     };
-    let deadline = Instant::now() + Duration::from_millis(limits::HANDOVER_MS_MAX);
+    let near = Duration::from_millis(limits::HANDOVER_MS_MAX);
+    let deadline = Instant::now() + near + 4 * group.raft().round_trip();
     match group.hand_over(Some(request.to_node), deadline).await {
         Ok(leader) => peer::HandOverResponse {
             leader,
@@ -355,7 +356,7 @@ impl Controller {
             let (keyspaces, peers) = (self.keyspaces.clone(), self.peers.clone());
             let has_dropped = drop_query(self.node, keyspaces, peers, deletion.group);
             let is_member = |node| roster.node(node).is_some();
-            let soon = Instant::now() + limits::PLACED_WITHIN;
+            let soon = self.observer.reporter.deadline(limits::PLACED_WITHIN);
             if deletion
                 .until_over(is_member, has_dropped, soon)
                 .await

@@ -16,9 +16,10 @@ pub const RANGE_RECORDS_MAX: usize = 2048;
 /// The maximum size of one checked range. The last record may exceed it.
 pub const RANGE_BYTES_MAX: usize = 1 << 20;
 
-/// How long a replica waits to apply the requested index. After that, the check skips the replica.
+/// How long a replica waits to apply the requested index. After that, the check skips the replica. It may be fixed
+/// because the index is committed, and its entries have travelled as far as the request.
 pub const APPLY_WAIT_MAX: Duration = Duration::from_millis(500);
-/// How long the leader waits for a peer to answer a request of the check.
+/// How long the leader waits for a peer to answer a request of the check, plus the distance.
 pub const ANSWER_WAIT_MAX: Duration = Duration::from_secs(3);
 /// The check skips a replica that lags by more log entries, because waiting for it would delay all checks.
 pub const LAG_ENTRIES_MAX: u64 = 4096;
@@ -29,7 +30,7 @@ pub const PASS_PAUSE_MIN: Duration = Duration::from_secs(2);
 pub const PASS_PAUSE_MAX: Duration = Duration::from_secs(600);
 
 /// How long a rebuild waits for a linearizable read of whether the autopilot is paused. After that, it uses the local
-/// copy of the setting.
+/// copy of the setting. It covers many long round trips.
 pub const PAUSE_LOOKUP_WAIT_MAX: Duration = Duration::from_secs(10);
 /// The size at which the text dump of a quarantined replica is truncated.
 pub const COPY_BYTES_MAX: usize = 64 << 20;
@@ -38,5 +39,6 @@ pub const COPIES_MAX: usize = 4;
 
 /// The time between two comparisons of the wall clocks.
 pub const CLOCK_COMPARISON_INTERVAL: Duration = Duration::from_secs(5);
-/// A node logs a warning if its clock differs from those of most peers by more than this.
+/// A node logs a warning if its clock differs from those of most peers by more than this. The round trip does not
+/// count.
 pub const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(1);

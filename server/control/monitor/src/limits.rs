@@ -10,7 +10,8 @@ pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 pub const LOAD_WINDOW: Duration = Duration::from_secs(5);
 /// The shortest wait that counts as noticeable for clients. A request that its client cancels sooner is not a failure.
 pub const NOTICED_WAIT_MIN: Duration = Duration::from_millis(100);
-/// Longest wait for the load report of another node. At the bound: that node is shown as not answering.
+/// Longest wait for the load report of another node, plus the distance. At the bound: that node is shown as not
+/// answering.
 pub const ACTIVITY_WAIT_MAX: Duration = Duration::from_millis(700);
 /// How long the sizes of keyspaces are cached. At the bound: the next request reads the sizes again.
 pub const SIZE_AGE_MAX: Duration = Duration::from_secs(10);
@@ -66,7 +67,7 @@ pub const TALLY_RECORDS_MAX: usize = 1_000;
 
 // ---- incidents ----------------------------------------------------------------------------------
 
-/// Shortest stall that counts as a fault.
+/// Shortest stall that counts as a fault. It is fixed because a disk that is always this slow is a fault too.
 pub const STALL_MIN: Duration = Duration::from_millis(500);
 /// The time after a node's start in which it does not record stalls as faults, because starting nodes are busy.
 pub const START_GRACE: Duration = Duration::from_secs(3);
@@ -90,6 +91,7 @@ pub const FAULTS_MAX: usize = 100;
 /// Longest wait for the node's groups to start. At the bound: faults are observed without the missing groups.
 pub const GROUPS_START_WAIT_MAX: Duration = Duration::from_secs(60);
 /// How long such a peer may be silent after this node has restarted. It was a member before, so it should be running.
+/// The time begins when the failure detector suspects it.
 pub const UNMET_AFTER_RESTART_MIN: Duration = Duration::from_secs(2);
 /// Shortest pause of a node's own process that it reports as a failure instead of a stall. Each pause of at least
 /// [`STALL_MIN`] is a downtime.
@@ -111,7 +113,7 @@ pub const PROBE_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Shortest and longest pause between two probe reads of an unavailable keyspace.
 pub const PROBE_PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 /// Longest wait for the current objectives after a downtime of this node. At the bound: the outage is judged by those
-/// that the node knows.
+/// that the node knows. It covers seven long round trips.
 pub const OBJECTIVES_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Entries in the timeline of an incident. At the bound: the middle is left out.
 pub const TIMELINE_ENTRIES_MAX: usize = 200;
@@ -119,8 +121,8 @@ pub const TIMELINE_ENTRIES_MAX: usize = 200;
 pub const NOTES_MAX: usize = 1_000;
 /// Characters in a note on an incident. A longer note is refused.
 pub const NOTE_CHARACTERS_MAX: usize = 4_000;
-/// Longest wait for a background write of the monitor. At the bound: the write is retried.
-pub const WRITE_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for a background write of the monitor. At the bound: the write is retried. It covers three slow syncs.
+pub const WRITE_WAIT_MAX: Duration = Duration::from_secs(10);
 
 // ---- drills and traces --------------------------------------------------------------------------
 

@@ -5,9 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_client::proto::v1::KeyspaceSettings;
+use holdfast_client::proto::v1::{KeyspaceSettings, NodeHealth, PlacedKeyspace};
 use holdfast_links::{LinkFault, LinkState, carry};
 use holdfast_server::config::PeerRoute;
+use holdfast_testing::wait::holds_in;
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::net::TcpListener;
 
@@ -119,6 +120,29 @@ fn commands_and_entries_cross_zones_compressed() {
 
 mod slow {
     use super::*;
+
+    /// The round trip is longer than the whole wait for the report of a near node.
+    #[test]
+    #[ignore = "slow"]
+    fn far_voters_are_healthy() {
+        run(async |rng| {
+            let (cluster, _) = start(rng, [600; 3]).await;
+            let client = cluster.stock_client(1).await;
+            until("three healthy voters", PATIENCE, async || {
+                let overview = client.placement_overview().await;
+                let overview = overview.map_err(|it| it.to_string())?;
+                let mut health = overview.nodes.iter().map(|it| it.health());
+                let are_healthy = health.all(|it| it == NodeHealth::Healthy);
+                let is_replicated = |it: &PlacedKeyspace| it.leader != 0 && it.lags.len() >= 2;
+                let default = overview.keyspaces.iter().find(|it| it.name == "default");
+                holds_in(are_healthy && default.is_some_and(is_replicated), &overview)
+            })
+            .await;
+            let activity = client.activity().await.unwrap();
+            let answered = activity.nodes.iter().filter(|it| it.has_answered);
+            assert_eq!(answered.count(), 3, "{activity:?}");
+        });
+    }
 
     /// A large log entry is sent once, although its transfer outlasts the ping and acknowledgement timeouts.
     #[test]

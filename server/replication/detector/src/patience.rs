@@ -1,6 +1,6 @@
 //! Makes a wait that suits a near peer long enough for a far one.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::{NodeId, Reporter};
 
@@ -17,6 +17,11 @@ impl Reporter {
     /// Returns how long to wait for something that may need any peer, if `near` is enough without any distance.
     pub fn patience(&self, near: Duration) -> Duration {
         near + ROUND_TRIPS * self.distance(|_| true)
+    }
+
+    /// Returns the end of a wait of [`Self::patience`] that begins now.
+    pub fn deadline(&self, near: Duration) -> Instant {
+        Instant::now() + self.patience(near)
     }
 
     /// Returns the longest round trip to the chosen peers. Time in queues does not count, so a peer that was paused

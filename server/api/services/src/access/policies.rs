@@ -156,7 +156,8 @@ impl Policies {
         if !self.may_be_enabled() {
             return Ok(());
         }
-        let (system, deadline) = (self.system()?, Instant::now() + limits::LEADER_SILENCE_MAX);
+        let system = self.system()?;
+        let deadline = Instant::now() + system.leader_silence_max();
         let confirmed = Box::pin(async {
             tokio::select! {
                 biased;
@@ -249,7 +250,7 @@ impl Policies {
         let system = self.system()?;
         tokio::select! {
             biased;
-            caught_up = self.catch_up(Instant::now() + limits::LEADER_SILENCE_MAX) => caught_up,
+            caught_up = self.catch_up(Instant::now() + system.leader_silence_max()) => caught_up,
             () = self.quorum_lost(&system) => Err(status::no_leader()),
         }
     }

@@ -72,7 +72,8 @@ pub(crate) async fn report(mut reporter: HealthReporter, context: Arc<ServiceCon
             let is_stopped = context.keyspaces.is_stopped(&keyspace.name);
             if is_stopped || !keyspace.is_served_by(context.config.node.id) {
                 let leader = context.keyspaces.led.leader(keyspace.group_id);
-                let is_led = leader.is_some_and(|(_, age)| age <= limits::PEER_LOST_AFTER);
+                let age_max = context.reporter.patience(limits::PEER_LOST_AFTER);
+                let is_led = leader.is_some_and(|(_, age)| age <= age_max);
                 serving.entry(keyspace.name.as_str()).or_insert(is_led);
             }
         }

@@ -66,7 +66,11 @@ impl KeyspacesService {
         let (keyspaces, peers) = (keyspaces.clone(), placement.peers.clone());
         let has_dropped =
             holdfast_keyspace::drop_query(config.node.id, keyspaces, peers, ending.group);
-        let wait = before(deadline).min(Instant::now() + limits::KEYSPACE_START_WAIT_MAX);
+        let wait = before(deadline).min(
+            self.context
+                .reporter
+                .deadline(limits::KEYSPACE_START_WAIT_MAX),
+        );
         match ending.until_over(is_member, has_dropped, wait).await {
             Ok(()) => {
                 registry.free(name, ending, deadline).await?;

@@ -68,7 +68,7 @@ pub(super) async fn refresh(context: &ServiceContext, keyspace: &str) {
     let Some(id) = group_id(context, keyspace) else {
         return;
     };
-    let deadline = Instant::now() + limits::REMOTE_HEADER_WAIT_MAX;
+    let deadline = context.reporter.deadline(limits::REMOTE_HEADER_WAIT_MAX);
     let both = async { tokio::join!(context.registry.read(deadline), ask_leader(context, id)) };
     let _ = timeout_at(deadline.into(), both).await;
 }

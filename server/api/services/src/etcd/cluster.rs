@@ -6,7 +6,7 @@
 //! - A reader is always a learner, and an arbiter has no client URL. So clients that sync their endpoints use neither.
 //! - A removed member that runs is listed until it has lost its votes. Only then does the removal succeed.
 
-use std::{sync::Arc, time::Instant};
+use std::sync::Arc;
 
 use holdfast_consensus::group::GroupError;
 use holdfast_controller::membership::MembershipError;
@@ -114,7 +114,7 @@ impl Cluster for ClusterService {
             // The `system` keyspace has its own voters. If they have no quorum, the member list cannot have changed
             // recently, so ignore the error.
             let soon = context::deadline(request.metadata())
-                .min(Instant::now() + limits::LEADER_SILENCE_MAX);
+                .min(self.context.reporter.deadline(limits::LEADER_SILENCE_MAX));
             let _ = self.context.registry.read(soon).await;
         }
         Ok(Response::new(MemberListResponse {

@@ -83,7 +83,7 @@ impl MaintenanceService {
         let leader = self.context.registry.known().and_then(|registry| {
             let group = registry.keyspaces.get(keyspace)?.group_id;
             let (leader, age) = self.context.keyspaces.led.leader(group)?;
-            (age <= limits::PEER_LOST_AFTER).then_some(leader)
+            (age <= self.context.reporter.patience(limits::PEER_LOST_AFTER)).then_some(leader)
         });
         StatusResponse {
             header: Some(header),

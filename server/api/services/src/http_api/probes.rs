@@ -4,7 +4,7 @@
 //! applies to `system`. `/livez` never depends on another node, so a lost quorum does not make a supervisor restart
 //! this node. The check `caught_up_voter` is Holdfast's own, and applies to all keyspaces.
 
-use std::{fmt::Write, sync::Arc, time::Instant};
+use std::{fmt::Write, sync::Arc};
 
 use bytes::Bytes;
 use holdfast_consensus::group::Group;
@@ -237,7 +237,10 @@ impl<'a> Target<'a> {
 
     async fn confirm_leader(&self) -> Result<(), Status> {
         let name = self.name.clone()?;
-        let deadline = Instant::now() + limits::REMOTE_HEADER_WAIT_MAX;
+        let deadline = self
+            .context
+            .reporter
+            .deadline(limits::REMOTE_HEADER_WAIT_MAX);
         let found = match &self.group {
             Some(group) => Ok(group.clone()),
             None => {

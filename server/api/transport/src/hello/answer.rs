@@ -113,9 +113,10 @@ async fn original(
     }
     let has_answered = contacts.is_answering(member);
     let asked = gossip.exchange_with(member, u64::MAX);
-    let is_in_time = tokio::time::timeout(limits::CALL_BACK_MAX, asked)
-        .await
-        .is_ok();
+    let patience = gossip
+        .transport
+        .patience_with(member, limits::CALL_BACK_MAX);
+    let is_in_time = tokio::time::timeout(patience, asked).await.is_ok();
     let undecided = || Status::unavailable(format!("another process may run as member {member}"));
     match contacts.answer(member) {
         Some(answer) if answer.presence.process_id == sender.process_id => Ok(None),

@@ -47,7 +47,11 @@ impl Membership {
             }
             last => matches!(last, Some((Ok(()), _))),
         };
-        let until = Instant::now() + limits::READINESS_LAG_MAX;
+        let until = self
+            .placement
+            .observer
+            .reporter
+            .deadline(limits::READINESS_LAG_MAX);
         let mut problems = self.problems(state.was_ready).await;
         while is_ready && !problems.is_empty() && Instant::now() < until {
             tokio::time::sleep(limits::READINESS_AGE_MAX).await;

@@ -31,7 +31,6 @@ use super::{
     local_view::{LocalView, explanation, micros},
     observe::Observer,
 };
-use crate::limits;
 use holdfast_keyspace::{ChangeError, Registry, placement_spec};
 
 /// Why a placement report cannot be made.
@@ -48,8 +47,8 @@ pub enum ReportError {
     NoController,
     /// The node that runs the placement controller did not answer.
     #[error(
-        "node {node} runs the placement controller and did not answer within {} ms: {why}; ask again: another node \
-         takes over if it is down", limits::PLACED_WITHIN.as_millis()
+        "node {node} runs the placement controller and did not answer in time: {why}; ask again: another node \
+         takes over if it is down"
     )]
     Silent {
         /// The leader of the system group.

@@ -353,7 +353,7 @@ impl Monitor {
     }
 
     fn probe_deadline(&self) -> Instant {
-        Instant::now() + self.sources.reporter.patience(limits::PROBE_WAIT_MAX)
+        self.sources.reporter.deadline(limits::PROBE_WAIT_MAX)
     }
 
     /// Waits until a keyspace is available again. Returns the duration of the outage and the new leader, or `None` if

@@ -95,9 +95,14 @@ impl Group {
     /// leader is also unknown, suspected or cut off.
     pub fn leader_is_lost(&self) -> bool {
         let unconfirmed = self.confirmation.lock().unconfirmed(self.proof_age_max);
-        unconfirmed > self.leader_silence_max
+        unconfirmed > self.leader_silence_max()
             || (self.seems_leaderless()
                 && (unconfirmed > limits::LEADER_LOSS_SHOWN_AFTER || self.sees_no_quorum()))
+    }
+
+    /// Returns how long a quorum may take to confirm the leader. This node asks the leader, and the leader a quorum.
+    pub fn leader_silence_max(&self) -> Duration {
+        self.leader_silence_max + 2 * self.raft.round_trip()
     }
 
     /// Returns whether the voters that this node does not suspect are too few for a quorum.
@@ -173,7 +178,7 @@ impl Group {
             return None;
         }
         let confirmation = self.confirmation.lock();
-        let late = |at: Instant| at.elapsed() > self.leader_silence_max;
+        let late = |at: Instant| at.elapsed() > self.leader_silence_max();
         let serves = confirmation.given.is_some()
             && !confirmation.behind.is_some_and(|(_, since)| late(since));
         serves.then_some(leader)

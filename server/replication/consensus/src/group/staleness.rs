@@ -124,7 +124,7 @@ impl Group {
             }
             return Ok(staleness);
         }
-        let deadline = deadline.min(now + self.leader_silence_max);
+        let deadline = deadline.min(now + self.leader_silence_max());
         match self.linearizable(deadline).await {
             Ok(()) => Ok(Duration::ZERO),
             // Another read or a poll may have shown meanwhile that the state is fresh enough.

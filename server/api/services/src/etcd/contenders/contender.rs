@@ -201,7 +201,7 @@ impl Contender {
         if answer.succeeded {
             let kept_until = match purpose {
                 Purpose::Create => Some(Instant::now()),
-                Purpose::Wait => Some(Instant::now() + limits::LOCK_SHARED_KEPT_FOR),
+                Purpose::Wait => Some(context.reporter.deadline(limits::LOCK_SHARED_KEPT_FOR)),
                 Purpose::Hold => None,
             };
             self.written = kept_until.map(|time| (revision(&answer), time));

@@ -140,7 +140,7 @@ impl Keyspace {
             return true;
         }
         // No leader was confirmed recently, so ask a replica by sending it an empty batch.
-        let deadline = Instant::now() + limits::LEADER_SILENCE_MAX;
+        let deadline = self.context.reporter.deadline(limits::LEADER_SILENCE_MAX);
         self.renew_elsewhere(&[], true, deadline).await.is_ok()
     }
 

@@ -87,7 +87,7 @@ impl Relay {
             let policies = &context.access.policies;
             policies.sign(&Identity::Node, request.headers_mut());
             let call = context.forwarder.peers.relay_watch(node, request).boxed();
-            let patience = 2 * limits::LEADER_SILENCE_MAX;
+            let patience = context.reporter.patience(2 * limits::LEADER_SILENCE_MAX);
             let opened = tokio::select! {
                 opened = tokio::time::timeout(patience, call) => opened,
                 () = context.reporter.suspected(node) => continue,

@@ -285,7 +285,7 @@ fn default_is_led(context: &ServiceContext) -> Option<bool> {
     };
     let group = registry.keyspaces.get(DEFAULT)?.group_id;
     let leader = context.keyspaces.led.leader(group);
-    Some(leader.is_some_and(|(_, age)| age <= limits::PEER_LOST_AFTER))
+    Some(leader.is_some_and(|(_, age)| age <= context.reporter.patience(limits::PEER_LOST_AFTER)))
 }
 
 /// Adds the metrics of the log, the state store and the disk. All groups share these, so `group` can be any group.
