@@ -88,6 +88,7 @@ pub const HEALTHY: LinkFault = LinkFault {
     bytes_per_second: 0,
     loss: 0.0,
     reset: false,
+    packet_bytes_max: 0,
 };
 /// A link that passes no bytes. Its connections stay open.
 pub const CUT: LinkFault = LinkFault {

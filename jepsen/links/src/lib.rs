@@ -43,6 +43,10 @@ pub struct LinkFault {
     /// Resets all open connections at once. While the fault lasts, each new connection is reset after a random fraction
     /// of a second.
     pub reset: bool,
+    /// Larger packets are dropped, as after a wrong MTU. 0 means unlimited. A connection on which more bytes are sent at
+    /// once is stuck in that direction until the fault ends. Other connections are not affected.
+    #[serde(default)]
+    pub packet_bytes_max: usize,
 }
 
 impl LinkFault {

@@ -180,6 +180,12 @@ impl<'a> Pump<'a> {
                 return Ok(Ok(Wait::Until(entry.due)));
             }
             let bytes = match &mut entry.content {
+                // TCP sends the dropped packet again and again, and all later bytes wait for it.
+                Content::Bytes(bytes)
+                    if (1..bytes.len()).contains(&self.fault.packet_bytes_max) =>
+                {
+                    return Ok(Ok(Wait::Events));
+                }
                 Content::Bytes(bytes) => bytes,
                 Content::Closed => {
                     // This fails only if the sink is already closed.

@@ -1,11 +1,11 @@
-//! Tests of a link that has only latency. The fault-testing harness tests the other faults.
+//! Tests of latency and of dropped large packets. The fault-testing harness tests the other faults.
 
 #![allow(
     clippy::unwrap_used,
     reason = "clippy exempts test functions, but not their helpers"
 )]
 
-use std::time::Instant;
+use std::{sync::Arc, time::Instant};
 
 use rand::{SeedableRng, rngs::StdRng};
 use tokio::{
@@ -17,6 +17,11 @@ use super::*;
 
 /// Returns both ends of a connection over a link with the latency `one_way` in each direction.
 async fn far(one_way: Duration) -> (TcpStream, TcpStream) {
+    over(Arc::new(LinkState::new(LinkFault::distance(one_way)))).await
+}
+
+/// Returns both ends of a connection that uses `link` in each direction.
+async fn over(link: Arc<LinkState>) -> (TcpStream, TcpStream) {
     let behind = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let near = TcpStream::connect(front.local_addr().unwrap());
@@ -24,7 +29,6 @@ async fn far(one_way: Duration) -> (TcpStream, TcpStream) {
     let (opener, _) = front.accept().await.unwrap();
     let addr = behind.local_addr().unwrap();
     tokio::spawn(async move {
-        let link = LinkState::new(LinkFault::distance(one_way));
         carry(opener, addr, &link, &link, StdRng::seed_from_u64(1)).await;
     });
     (near, behind.accept().await.unwrap().0)
@@ -70,4 +74,26 @@ async fn distance_limits_no_rate() {
     drop(sent.await.unwrap());
     // Without pipelining, the transfer would take 512 reads times 40 ms.
     assert!(took >= one_way && took < 100 * one_way, "{took:?}");
+}
+
+#[tokio::test]
+async fn a_large_packet_blocks_only_its_own_connection_until_the_fault_ends() {
+    let link = Arc::new(LinkState::new(LinkFault {
+        packet_bytes_max: 100,
+        ..LinkFault::default()
+    }));
+    let (mut large_near, mut large_far) = over(link.clone()).await;
+    let (mut small_near, mut small_far) = over(link.clone()).await;
+    large_near.write_all(&[7; 101]).await.unwrap();
+    for _ in 0..20 {
+        small_near.write_all(&[7; 100]).await.unwrap();
+        small_far.read_exact(&mut [0; 100]).await.unwrap();
+    }
+    large_near.write_all(b"!").await.unwrap();
+    let mut seen = [0; 102];
+    let early = tokio::time::timeout(Duration::from_millis(50), large_far.read(&mut seen)).await;
+    assert!(early.is_err(), "{early:?}");
+    link.set(LinkFault::default());
+    large_far.read_exact(&mut seen).await.unwrap();
+    assert_eq!(seen[100..], [7, b'!']);
 }

@@ -11,10 +11,12 @@
 //! - Every new term counts as an election, even if the same node wins or no node wins.
 //! - [`may_depose`](crate::nemesis::radius::may_depose) defines which leaders a fault may depose. The fault does not
 //!   excuse the loss of any other leader.
+//! - `serving` checks that a majority takes writes while a fault lasts.
 //! - `unaffected` checks that the loss of a zone does not affect the keyspaces of other zones.
 //! - `incidents` compares the cluster's own record of an outage with the clients' measurement.
 
 mod incidents;
+mod serving;
 mod unaffected;
 
 pub use super::run::Expected;
@@ -112,11 +114,13 @@ impl Expected {
             summaries.push(summary);
             anomalies.extend(mismatch);
         }
-        if let Some(bound_ms) = self.unhurt_within_ms {
-            match unaffected::judge(run, &load, faults, bound_ms) {
-                Ok((summary, affected)) => {
+        let serving = (self.serves_within_ms).map(|ms| serving::judge(&load, faults, nodes, ms));
+        let unhurt = (self.unhurt_within_ms).map(|ms| unaffected::judge(run, &load, faults, ms));
+        for judged in serving.into_iter().chain(unhurt) {
+            match judged {
+                Ok((summary, found)) => {
                     summaries.push(summary);
-                    anomalies.extend(affected);
+                    anomalies.extend(found);
                 }
                 Err(why) if anomalies.is_empty() => return Some(Finding::unknown(NAME, 0, why)),
                 Err(why) => summaries.push(why),

@@ -69,6 +69,9 @@ pub struct Expected {
     /// After a fault that takes nodes down but leaves a majority, a new write must succeed within this time.
     #[serde(default)]
     pub replaced_within_ms: Option<u64>,
+    /// While a fault lasts and leaves a majority, no keyspace may go this long without a successful write.
+    #[serde(default)]
+    pub serves_within_ms: Option<u64>,
     /// Requests to a keyspace whose home zone and quorum are unaffected must succeed, and may take at most this much
     /// longer than before the first fault. Requires keyspaces with home zones.
     #[serde(default)]
@@ -80,6 +83,7 @@ pub struct Expected {
 
 /// The prefixes of the command-line pass conditions that take a duration, as in `replaced-within=3s`.
 const REPLACED_WITHIN: &str = "replaced-within=";
+const SERVES_WITHIN: &str = "serves-within=";
 const UNAFFECTED_WITHIN: &str = "unhurt-within=";
 
 impl fmt::Display for Expected {
@@ -90,6 +94,7 @@ impl fmt::Display for Expected {
         words.extend(self.true_incidents.then(|| "true-incidents".to_owned()));
         let bounds = [
             (REPLACED_WITHIN, self.replaced_within_ms),
+            (SERVES_WITHIN, self.serves_within_ms),
             (UNAFFECTED_WITHIN, self.unhurt_within_ms),
         ];
         let bounds = bounds
@@ -121,11 +126,12 @@ impl FromStr for Expected {
                     let ms = ms.filter(|ms| *ms > 0);
                     match (format!("{name}=").as_str(), ms) {
                         (REPLACED_WITHIN, Some(_)) => expected.replaced_within_ms = ms,
+                        (SERVES_WITHIN, Some(_)) => expected.serves_within_ms = ms,
                         (UNAFFECTED_WITHIN, Some(_)) => expected.unhurt_within_ms = ms,
                         _ => {
                             return Err(format!(
-                                "`{word}` must be nothing, steady, answered, true-incidents, {REPLACED_WITHIN}TIME or \
-                                 {UNAFFECTED_WITHIN}TIME, such as {REPLACED_WITHIN}2s"
+                                "`{word}` must be nothing, steady, answered, true-incidents, {REPLACED_WITHIN}TIME, \
+                                 {SERVES_WITHIN}TIME or {UNAFFECTED_WITHIN}TIME, such as {REPLACED_WITHIN}2s"
                             ));
                         }
                     }

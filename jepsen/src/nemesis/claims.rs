@@ -46,7 +46,7 @@ impl Claims {
             .links
             .values()
             .flatten()
-            .filter(|(_, fault)| fault.cut)
+            .filter(|(_, fault)| fault.cut || fault.packet_bytes_max > 0)
             .map(|(link, _)| *link)
             .collect();
         radius::taken(all, &gone.copied().collect(), |from, to| {
@@ -72,13 +72,17 @@ fn together(a: LinkFault, b: LinkFault) -> LinkFault {
         cut: a.cut || b.cut,
         delay: a.delay + b.delay,
         jitter: a.jitter + b.jitter,
-        bytes_per_second: match (a.bytes_per_second, b.bytes_per_second) {
-            (0, only) | (only, 0) => only,
-            (a, b) => a.min(b),
-        },
+        bytes_per_second: stricter(a.bytes_per_second, b.bytes_per_second),
         loss: 1.0 - (1.0 - a.loss) * (1.0 - b.loss),
         reset: a.reset || b.reset,
+        packet_bytes_max: stricter(a.packet_bytes_max, b.packet_bytes_max),
     }
+}
+
+/// Returns the lower of two limits, where 0 means unlimited.
+fn stricter<T: Default + Ord>(a: T, b: T) -> T {
+    let limits = [a, b].into_iter().filter(|limit| *limit != T::default());
+    limits.min().unwrap_or_default()
 }
 
 /// Releases one claim on `node`. Returns whether it was the last one.

@@ -118,6 +118,7 @@ impl Kind {
             | Fault::KillStaggered
             | Fault::KillLeaderLast
             | Fault::KillSilently
+            | Fault::SlowDisksFailover
             | Fault::LaggingCandidate
             | Fault::Power(_)
             | Fault::PowerStalled => Kind::Ends,
@@ -139,6 +140,7 @@ impl Kind {
             Fault::SlowLink
             | Fault::SlowBandwidth
             | Fault::Loss
+            | Fault::LargePackets(_)
             | Fault::Reset
             | Fault::ZoneSlow => Kind::Hidden("the harness does not measure links"),
             Fault::LoseAnswers => Kind::Hidden("the harness cannot see which responses are lost"),

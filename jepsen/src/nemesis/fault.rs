@@ -10,6 +10,8 @@ pub(crate) const LAGS: Duration = Duration::from_millis(1_600);
 /// In `lagging-candidate`, how long the other nodes have no leader before the minority resumes. It is longer than the
 /// leader's lease, and shorter than the shortest election timeout.
 pub(crate) const LEADERLESS: Duration = Duration::from_millis(2_600);
+/// In `large-packets`, the largest packet that passes. It is a little below Ethernet's MTU, as behind a tunnel.
+pub(super) const PACKET_BYTES_MAX: usize = 1_450;
 
 /// A kind of fault that a nemesis can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -44,12 +46,14 @@ pub enum Fault {
     SlowLink,
     SlowBandwidth,
     Loss,
+    LargePackets(Target),
     Reset,
     LoseAnswers,
     ClockJump,
     ClockSkew,
     FullDisk(Target),
     SlowFsync(Target),
+    SlowDisksFailover,
     FailFsync,
     StallDisk(Target),
     FullLog,
@@ -140,6 +144,7 @@ impl Fault {
             | Fault::KillStaggered
             | Fault::KillLeaderLast
             | Fault::KillSilently
+            | Fault::SlowDisksFailover
             | Fault::LaggingCandidate
             | Fault::Restart(_)
             | Fault::Power(_)
@@ -176,6 +181,7 @@ impl Fault {
             | Fault::SlowLink
             | Fault::SlowBandwidth
             | Fault::Loss
+            | Fault::LargePackets(_)
             | Fault::Reset
             | Fault::LoseAnswers
             | Fault::ClockJump
@@ -185,6 +191,14 @@ impl Fault {
             | Fault::Compact
             | Fault::MoveLeader
             | Fault::BusyMachine => SetsBack::NoNode,
+        }
+    }
+
+    /// Returns the size that the workload's values need, so that this fault hits them.
+    pub fn value_bytes_min(self) -> usize {
+        match self {
+            Fault::LargePackets(_) => 2 * PACKET_BYTES_MAX,
+            _ => 0,
         }
     }
 

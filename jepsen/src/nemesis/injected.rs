@@ -29,6 +29,8 @@ pub(super) enum Healing {
     TasksThenLinks,
     /// Heals the links of this fault, and then starts these nodes.
     LinksThenStart(Vec<NodeId>),
+    /// Clears the sync fault of these nodes, and then starts this one.
+    SyncsThenStart(Vec<NodeId>, NodeId),
 }
 
 /// An injected fault: the affected nodes, a description for the history, and the action that heals it.

@@ -39,6 +39,7 @@ pub(super) async fn inject(
         | Fault::SlowLink
         | Fault::SlowBandwidth
         | Fault::Loss
+        | Fault::LargePackets(_)
         | Fault::Reset => network::inject(fault, active, id, rng).await,
         Fault::ZoneCut => zones::cut(active, id, rng).await,
         Fault::ZoneSlow => zones::slow(active, id, rng).await,
@@ -47,6 +48,7 @@ pub(super) async fn inject(
         Fault::ClockJump | Fault::ClockSkew => disk::clock(fault, active, rng).await,
         Fault::FullDisk(target) => disk::full(active, target, rng).await,
         Fault::SlowFsync(target) => disk::slow_fsync(active, target, rng).await,
+        Fault::SlowDisksFailover => process::kill_leader_on_slow_disks(active, rng).await,
         Fault::FailFsync => disk::fail_fsync(active, rng).await,
         Fault::StallDisk(target) => disk::stall(active, target, rng).await,
         Fault::TearLog | Fault::TruncateLog | Fault::FlipBit | Fault::Wipe => {

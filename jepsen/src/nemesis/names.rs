@@ -191,6 +191,16 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     ),
     ("loss", Fault::Loss, "packet loss on the links of one node"),
     (
+        "large-packets-leader",
+        Fault::LargePackets(Target::Leader),
+        "the peer links of the leader drop large packets, and pass small ones",
+    ),
+    (
+        "large-packets-one",
+        Fault::LargePackets(Target::One),
+        "the peer links of one node drop large packets, and pass small ones",
+    ),
+    (
         "reset",
         Fault::Reset,
         "the connections of one node are reset repeatedly",
@@ -229,6 +239,11 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
         "slow-fsync-all",
         Fault::SlowFsync(Target::All),
         "fsync of all nodes is slow",
+    ),
+    (
+        "slow-disks-failover",
+        Fault::SlowDisksFailover,
+        "each fsync of all nodes takes two seconds, and the leader is killed meanwhile",
     ),
     (
         "stall-leader-disk",
@@ -375,6 +390,10 @@ pub const GROUPS: &[(&str, &[&str])] = &[
             "direction-from-leader",
             "direction-to-leader",
         ],
+    ),
+    (
+        "large-packets",
+        &["large-packets-leader", "large-packets-one"],
     ),
     ("zone-loss", &["zone-kill", "zone-pause", "zone-cut"]),
     (

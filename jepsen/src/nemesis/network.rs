@@ -10,6 +10,7 @@ use rand::{
 
 use super::{
     ActiveFaults, Fault,
+    fault::PACKET_BYTES_MAX,
     injected::{Healing, Injected, named},
     target::Target,
 };
@@ -46,6 +47,7 @@ pub(super) async fn inject(
         | Fault::DirectionFollowers
         | Fault::DirectionFromLeader
         | Fault::DirectionToLeader => Target::Leader,
+        Fault::LargePackets(target) => target,
         _ => Target::One,
     };
     let node = match fault {
@@ -143,6 +145,17 @@ pub(super) async fn inject(
                     "links of node {node}: {:.0} % of the packets lost",
                     fault.loss * 100.0
                 ),
+            )
+        }
+        Fault::LargePackets(_) => {
+            let fault = LinkFault {
+                packet_bytes_max: PACKET_BYTES_MAX,
+                ..Default::default()
+            };
+            (
+                vec![node],
+                links(node, &peers, Direction::Both, fault),
+                format!("peer links of node {node} drop packets above {PACKET_BYTES_MAX} bytes"),
             )
         }
         Fault::Reset => (

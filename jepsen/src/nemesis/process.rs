@@ -23,6 +23,8 @@ const FALL_BEHIND: Duration = Duration::from_millis(800);
 const DRAINS: Duration = Duration::from_millis(200);
 /// How long syncs stall before the power is cut.
 const STALL: Duration = Duration::from_millis(400);
+/// The time of each sync in `slow-disks-failover`.
+const SLOW_SYNC: Duration = Duration::from_secs(2);
 /// How long a restarted node may take to serve before the next one is restarted.
 const SERVES_WITHIN: Duration = Duration::from_secs(30);
 
@@ -229,7 +231,34 @@ pub(super) async fn cut_power_stalled(
     Ok(Injected::new(nodes.clone(), detail, Healing::Start(nodes)))
 }
 
-async fn set_syncs(
+/// Makes the syncs of all nodes slow, as overloaded shared storage does, and then kills the leader. The disks stay slow,
+/// so each vote of the election waits for them.
+pub(super) async fn kill_leader_on_slow_disks(
+    active: &ActiveFaults,
+    rng: &mut StdRng,
+) -> Result<Injected, FaultError> {
+    let nodes = active.ids();
+    let first_leader = active.choose(Target::Leader, rng).await?;
+    let killed = async {
+        set_syncs(active, &nodes, SyncFault::slow(SLOW_SYNC)).await?;
+        // The nodes see two slow syncs first. The leadership may move meanwhile, or be vacant.
+        tokio::time::sleep(2 * SLOW_SYNC).await;
+        let leader = active.choose(Target::Leader, rng).await;
+        let leader = leader.unwrap_or(first_leader)[0];
+        active.kill(&[leader]).await.map(|()| leader)
+    };
+    let killed = killed.await;
+    if killed.is_err() {
+        set_syncs(active, &nodes, SyncFault::default()).await?;
+    }
+    let leader = killed?;
+    let detail =
+        format!("fsync of all nodes takes {SLOW_SYNC:?}, then node {leader} (leader) killed");
+    let healing = Healing::SyncsThenStart(nodes, leader);
+    Ok(Injected::new(vec![leader], detail, healing))
+}
+
+pub(super) async fn set_syncs(
     active: &ActiveFaults,
     nodes: &[NodeId],
     fault: SyncFault,

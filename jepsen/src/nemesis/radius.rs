@@ -138,6 +138,7 @@ pub fn may_depose(name: &str, nodes: &[NodeId], count: u64, leader: Option<NodeI
         Fault::MoveLeader | Fault::MoveHome | Fault::ChangeVoters | Fault::Join | Fault::Remove => {
             return true;
         }
+        Fault::SlowDisksFailover => (1..=count).collect(),
         Fault::Restart(_) | Fault::SlowFsync(_) | Fault::StallDisk(_) | Fault::FullLog => {
             nodes.to_vec()
         }

@@ -54,13 +54,14 @@ fn fields(fault: Fault) -> Option<&'static [Field]> {
         // These faults need control of single links, and a cluster file can only isolate a whole node.
         KillSilently | LaggingCandidate | IsolateOne | PartitionOneWay | PartitionDirection
         | PartitionClients | DirectionFollowers | DirectionFromLeader | DirectionToLeader
-        | ZoneSlow | ZoneFlap | SlowLink | SlowBandwidth | Loss | Reset | LoseAnswers => {
+        | ZoneSlow | ZoneFlap | SlowLink | SlowBandwidth | Loss | Reset | LoseAnswers
+        | LargePackets(_) => {
             return None;
         }
         // These faults need nodes that the harness has started itself.
         Power(_) | PowerStalled | ClockJump | ClockSkew | FullDisk(_) | SlowFsync(_)
         | FailFsync | StallDisk(_) | FullLog | IdleConnections | HangDisk | SlowInstall | Join
-        | Remove => {
+        | Remove | SlowDisksFailover => {
             return None;
         }
     })

@@ -24,7 +24,7 @@ use super::{
     effect::Held,
     injected::{Healing, Injected, named},
     injection::inject,
-    names, scarcity,
+    names, process, scarcity,
 };
 use crate::{
     cluster::{ClockFault, FaultError, SyncFault},
@@ -235,11 +235,12 @@ pub(super) async fn heal(
         Healing::Resume(nodes) => active.resume(nodes).await?,
         Healing::Links => active.heal_links(id).await?,
         Healing::Syncs(nodes) => {
-            for node in nodes {
-                let whole = SyncFault::default();
-                active.cluster().set_syncs(*node, whole).await?;
-            }
+            process::set_syncs(active, nodes, SyncFault::default()).await?;
             return restarted(active, nodes).await;
+        }
+        Healing::SyncsThenStart(nodes, killed) => {
+            process::set_syncs(active, nodes, SyncFault::default()).await?;
+            active.start(&[*killed]).await?;
         }
         Healing::Clock(node) => {
             let whole = ClockFault::default();

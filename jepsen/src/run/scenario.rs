@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use crate::{
     cluster::target::Target,
     evidence::expected::Expected,
-    nemesis::{BlastRadius, Incident, Nemesis},
+    nemesis::{BlastRadius, Fault, Incident, Nemesis},
     workload::Workload,
 };
 
@@ -159,6 +159,8 @@ pub struct Scenario {
     ///
     /// `replaced-within=TIME`: a new write succeeds within TIME after a fault takes nodes down.
     ///
+    /// `serves-within=TIME`: while a fault lasts and leaves a majority, no keyspace goes TIME without a write.
+    ///
     /// `unhurt-within=TIME`: while a zone is down, requests to keyspaces with another home zone succeed and
     /// take at most TIME longer than before. Needs --keyspaces.
     #[arg(long, value_name = "WHAT", default_value_t = Expected::default())]
@@ -226,6 +228,13 @@ impl Scenario {
         let nemeses = self.nemeses();
         let mut faults = nemeses.iter().flat_map(|nemesis| &nemesis.faults);
         faults.any(|fault| fault.cuts_power())
+    }
+
+    /// Returns the minimum size of a value: `--value-bytes`, or more if a nemesis hits only large values.
+    pub fn value_bytes(&self) -> usize {
+        let faults = self.nemeses().into_iter().flat_map(|it| it.faults);
+        let needed = faults.map(Fault::value_bytes_min);
+        needed.fold(self.value_bytes, usize::max)
     }
 
     /// Returns the number of keys in use at a time: `--keys`, or the workload's default.

@@ -134,7 +134,7 @@ async fn observe(
             concurrency: scenario.concurrency,
             keys: scenario.keys(),
             operations_per_key: scenario.ops_per_key,
-            value_bytes: scenario.value_bytes,
+            value_bytes: scenario.value_bytes(),
             timeout: scenario.timeout,
         },
         beside: scenario.beside.clone(),

@@ -11,6 +11,7 @@
 
 mod answer;
 mod entry;
+mod padding;
 pub mod service;
 
 use std::sync::Arc;
@@ -220,7 +221,10 @@ impl Store {
         let mut text = number.to_string();
         if text.len() < self.value_bytes {
             text.push(' ');
-            text.extend(std::iter::repeat_n('.', self.value_bytes - text.len()));
+            while text.len() < self.value_bytes {
+                text.push_str(&padding::LETTERS);
+            }
+            text.truncate(self.value_bytes);
         }
         text.into()
     }

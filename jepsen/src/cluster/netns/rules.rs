@@ -6,7 +6,8 @@
 //! ```text
 //!   from ──▶ port of `from` ──▶ br0 ──▶ port of `to` ──▶ to
 //!            netdev, ingress    bridge, forward    tc, egress
-//!            reset              cut, loss, rate    delay, jitter
+//!            reset              cut, loss, rate,   delay, jitter
+//!                               packet size
 //! ```
 //!
 //! - Packets are dropped in transit. Unlike with a local firewall, the sender gets no error.
@@ -196,6 +197,9 @@ fn ruleset(faults: &Faults) -> String {
                 // nftables refuses comparisons that are always true.
                 drop("")
             }
+        }
+        if fault.packet_bytes_max > 0 {
+            drop(&format!("ip length > {} ", fault.packet_bytes_max));
         }
         if fault.bytes_per_second > 0 {
             let rate = fault.bytes_per_second;

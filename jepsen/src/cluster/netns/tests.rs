@@ -183,6 +183,24 @@ mod needs_netns {
 
     #[test]
     #[ignore = "needs root, ip and nft"]
+    fn only_large_packets_are_dropped() {
+        let net = network(2);
+        let (one, two) = (net.udp(N1), net.udp(N2));
+        two.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+        let fault = LinkFault {
+            packet_bytes_max: 1_000,
+            ..LinkFault::default()
+        };
+        net.set(N1, N2, fault).unwrap();
+        for bytes in [1_100, 900] {
+            let to = (topology::address(N2), PORT);
+            one.send_to(&vec![0; bytes], to).unwrap();
+        }
+        assert_eq!(two.recv(&mut [0; 2_000]).unwrap(), 900);
+    }
+
+    #[test]
+    #[ignore = "needs root, ip and nft"]
     fn a_share_of_the_packets_is_lost() {
         let net = network(2);
         let (one, two) = (net.udp(N1), net.udp(N2));

@@ -546,7 +546,7 @@ async fn faults_that_come_and_go_lose_nothing() {
             jitter,
             bytes_per_second: if rng.random() { 5_000_000 } else { 0 },
             loss: if rng.random() { 0.01 } else { 0.0 },
-            reset: false,
+            ..LinkFault::default()
         };
         rig.set(link, fault);
         sleep(Duration::from_millis(20)).await;

@@ -13,6 +13,7 @@ const STEADY: Expected = Expected {
     steady: true,
     answered: false,
     replaced_within_ms: None,
+    serves_within_ms: None,
     unhurt_within_ms: None,
     true_incidents: false,
 };
@@ -258,13 +259,38 @@ fn a_leader_must_be_replaced_in_time() {
 }
 
 #[test]
+fn a_majority_must_serve_for_as_long_as_a_fault_lasts() {
+    let serving = |until: f64, writes: &[(f64, f64)]| {
+        let mut history = History::default();
+        fault(&mut history, "large-packets-leader", &[1], (5.0, until));
+        for seconds in writes {
+            write(&mut history, *seconds, Kind::Ok, None);
+        }
+        write(&mut history, (12.0, 13.0), Kind::Info, Some("timeout"));
+        judged("serves-within=4s".parse().unwrap(), Vec::new(), history)
+    };
+    assert_eq!(serving(15.0, &[(8.0, 8.5), (11.0, 12.0)]), valid());
+    for stopped in [
+        // Only the repair helps.
+        &[(14.0, 15.1)][..],
+        // Writes resume, and stop again.
+        &[(8.0, 8.5), (9.0, 9.5)],
+        // The first write began before the fault.
+        &[(4.9, 8.5), (11.0, 12.0)],
+    ] {
+        assert_eq!(serving(15.0, stopped), invalid("not-serving"));
+    }
+    assert_eq!(serving(8.0, &[]), (Verdict::Unknown, Vec::new()));
+}
+
+#[test]
 fn expectations_round_trip_through_text() {
     for text in [
         "nothing",
         "steady",
         "steady,answered",
         "answered,replaced-within=2000ms",
-        "unhurt-within=300ms",
+        "serves-within=8000ms,unhurt-within=300ms",
     ] {
         assert_eq!(text.parse::<Expected>().unwrap().to_string(), text);
     }

@@ -36,6 +36,24 @@ fn with_short_timers_the_lagging_voter_campaigns_first_after_the_lease_ends() {
     assert!(LAGS + LEADERLESS > max + max);
 }
 
+/// A fault lasts at least half of `hold`. A shorter one could not show that the majority does not serve.
+#[test]
+fn faults_outlast_the_time_in_which_the_majority_must_serve() {
+    for suite in [Suite::Quick, Suite::Full] {
+        let mut checked = HashSet::new();
+        for Entry { name, scenario } in scenarios(suite, Target::Holdfast) {
+            if let Some(ms) = scenario.expected.serves_within_ms {
+                let shortest = scenario.hold / 2;
+                assert!(shortest > Duration::from_millis(ms), "{name}");
+                checked.insert(scenario.nemesis);
+            }
+        }
+        assert!(
+            checked.contains("large-packets-leader") && checked.contains("slow-disks-failover")
+        );
+    }
+}
+
 #[test]
 fn every_incident_is_in_one_suite() {
     let suites = [Suite::Smoke, Suite::Quick, Suite::Full, Suite::Healing];
