@@ -245,6 +245,13 @@ impl PeerTransport for Transport {
         })
     }
 
+    fn probe_link(&self, to: NodeId, bytes: usize, wait: Duration) -> BoxFuture<Answer<()>> {
+        let line = self.channels.connect(to, Channel::Snapshots);
+        let echo = move |_| -> Served<()> { Box::pin(ready((Ok(()), bytes))) };
+        let probe = async move { call(&*line.await?, bytes, echo).await };
+        Box::pin(timeout(wait, probe).map(move |it| it.map_err(|error| lost(to, error))?))
+    }
+
     fn transfer_leader(
         &self,
         to: NodeId,

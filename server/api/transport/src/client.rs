@@ -299,6 +299,28 @@ impl PeerTransport for GrpcTransport {
         })
     }
 
+    fn probe_link(
+        &self,
+        to: NodeId,
+        bytes: usize,
+        timeout: Duration,
+    ) -> BoxFuture<Result<(), TransportError>> {
+        // A probe that is stuck blocks its connection. Snapshots could not pass such a link anyway.
+        let client = self.peer(to).map(|p| p.snapshots.clone());
+        Box::pin(async move {
+            let mut client = client?;
+            // Random bytes, because a tunnel may compress.
+            let padding = rand::random_iter::<u8>().take(bytes).collect();
+            let asked = client.probe_link(peer::LinkProbe { padding });
+            let answer = asked.map(|answer| match answer {
+                // An older version cannot be probed, so its link counts as working.
+                Err(e) if e.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(())),
+                answer => answer.map(|response| response.map(drop)),
+            });
+            within(to, timeout, answer).await
+        })
+    }
+
     fn transfer_leader(
         &self,
         to: NodeId,

@@ -236,6 +236,11 @@ impl Peer for PeerServer {
         Ok(Response::new(self.failover.answer(from, request.get_ref())))
     }
 
+    async fn probe_link(&self, request: Request<peer::LinkProbe>) -> Reply<peer::LinkProbe> {
+        self.check_incarnation(&request)?;
+        Ok(Response::new(request.into_inner()))
+    }
+
     type AppendStream = Replies<peer::AppendResponse>;
 
     async fn append(

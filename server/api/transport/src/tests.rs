@@ -44,6 +44,10 @@ impl Peer for PartlyStalled {
         unused()
     }
 
+    async fn probe_link(&self, _: Request<peer::LinkProbe>) -> Reply<peer::LinkProbe> {
+        unused()
+    }
+
     async fn explain(&self, _: Request<peer::ExplainRequest>) -> Reply<peer::ExplainResponse> {
         unused()
     }

@@ -36,6 +36,7 @@ bugs! {
     AckBeforeFsync = "ack-before-fsync": "entries are acknowledged before they are synced",
     ApplySkippedOnRestart = "apply-skipped-on-restart":
         "the entry after the checkpoint is treated as applied after a restart",
+    ArbiterPassesBlindly = "arbiter-passes-blindly": "an arbiter passes its leadership to a node that reaches no quorum",
     AuthorityFallsBack = "authority-falls-back":
         "a host that names a keyspace which does not run on this node reaches `default`",
     BackupLosesDelete = "backup-loses-delete":
@@ -50,6 +51,7 @@ bugs! {
         "a write of unknown outcome is proposed again without a retry id",
     ElectionWithoutLogCheck = "election-without-log-check":
         "votes are granted to candidates that lack committed entries",
+    ElectionsIgnoreSyncTime = "elections-ignore-sync-time": "the times of an election assume fast disks",
     EntrySkipped = "entry-skipped": "applying leaves out an entry between two reads of the log, and does not notice",
     EventLostAtFailover = "event-lost-at-failover": "the first events after an election are not sent to one watch",
     EventRepeatedOnResume = "event-repeated-on-resume": "a watch from a revision starts one revision early",
@@ -57,6 +59,8 @@ bugs! {
     FollowerCommitsBeforeSync = "follower-commits-before-sync":
         "a follower counts itself for a commit before it has synced the entry",
     FollowerCommitsOldTerm = "follower-commits-old-term": "a follower commits an earlier leader's entry by counting copies",
+    LeaderIgnoresStalledCommits = "leader-ignores-stalled-commits":
+        "a leader stays as long as its heartbeats pass, even if its entries do not",
     LeaderReturnedLagging = "leader-returned-lagging":
         "leadership returns at once to a home node that lacks entries, and its log counts as complete",
     LearnerCommits = "learner-commits": "learners count for the commit of a follower",

@@ -108,6 +108,9 @@ pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
         short_of_space: running
             .first()
             .is_some_and(|group| group.raft().disk_space().is_short()),
+        blocked: running
+            .first()
+            .map_or_else(Vec::new, |group| group.blocked_peers()),
         ..Default::default()
     }
 }

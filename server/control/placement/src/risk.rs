@@ -47,8 +47,21 @@ pub(crate) fn risks_of(
     let answering = working_voters(index, observation);
     let needed = majority(voters.len());
     let mut risks = Vec::from_iter(observation.writes_refused.map(|why| why.to_string()));
+    let is_replica = |node| voters.contains(node) || observation.learners.contains(node);
+    for (one, other) in &index.cluster.blocked_links {
+        if is_replica(one) && is_replica(other) {
+            risks.push(format!(
+                "the link between nodes {one} and {other} drops large packets; check its MTU"
+            ));
+        }
+    }
+    let is_blocked = |node| {
+        observation
+            .leader
+            .is_some_and(|it| index.cluster.is_blocked(it, node))
+    };
     let missing = voters.difference(&answering);
-    for node in missing.filter(|node| index.state(**node).votes()) {
+    for node in missing.filter(|node| index.state(**node).votes() && !is_blocked(**node)) {
         risks.push(match observation.lag_of(*node) {
             Some(_) => format!("voter {node} is far behind the leader"),
             None => format!("replication to voter {node} does not work; check its peer address"),

@@ -99,6 +99,8 @@ pub struct Cluster {
     pub must_vote: BTreeSet<NodeId>,
     /// The measured network round trips between the zones.
     pub round_trips: RoundTrips,
+    /// The links that carry heartbeats, but no large messages. The lower node id comes first.
+    pub blocked_links: BTreeSet<(NodeId, NodeId)>,
 }
 
 impl Cluster {
@@ -111,6 +113,12 @@ impl Cluster {
                 self.now.saturating_sub(since) >= self.policy.dead_after && !self.waits_for_a_zone()
             }
         }
+    }
+
+    /// Returns whether the link between two nodes drops large messages.
+    pub fn is_blocked(&self, one: NodeId, other: NodeId) -> bool {
+        self.blocked_links
+            .contains(&(one.min(other), one.max(other)))
     }
 
     /// Returns whether a node is a member and answers heartbeats.

@@ -29,6 +29,7 @@ mod failover;
 mod founding;
 mod full_disk;
 mod full_disk_recovery;
+mod grey_failures;
 mod groups;
 mod healing;
 mod http;

@@ -26,6 +26,7 @@ mod housekeeping;
 mod leader_poll;
 mod leader_retry;
 mod leases;
+mod links;
 mod log_budget;
 mod own_write;
 mod propose;
@@ -175,6 +176,8 @@ pub struct Group {
     election_order: RwLock<Arc<[NodeId]>>,
     /// The members that vote, but do not keep a leadership.
     arbiters: RwLock<Vec<NodeId>>,
+    /// The links that drop large messages. The lock is held only to copy or replace the set.
+    blocked_links: RwLock<links::Blocked>,
     raising: Raising,
     admission: Admission,
     quota: Quota,
@@ -200,7 +203,8 @@ crate::thread_safe! {
     Group {
         keyspace, node_id, raft, log, transport, suspicions, powerless, writes, election_order, raising, admission,
         quota, leases, read_confirmation, index_batcher, read_batcher, confirmation, freshness, leader_silence_max,
-        proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed, own_retry_ids, arbiters
+        proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed, own_retry_ids, arbiters,
+        blocked_links
     }
 }
 
@@ -245,6 +249,7 @@ impl Group {
                 writes: AtomicU64::new(0),
                 election_order: RwLock::new(Arc::from([])),
                 arbiters: RwLock::default(),
+                blocked_links: RwLock::default(),
                 raising,
                 admission: Admission::new(
                     limits.proposals_in_flight_max,

@@ -16,6 +16,7 @@ mod acked;
 mod acks;
 mod append_stream;
 mod awaited;
+mod backlog;
 mod barrier;
 mod codec;
 mod commit_linger;
@@ -25,10 +26,12 @@ mod election;
 mod follower_commit;
 mod install;
 mod lease_observer;
+mod log_search;
 mod log_store;
 mod messages;
 mod network;
 pub mod offline;
+mod pace;
 mod propose;
 mod purge;
 mod read_index;
@@ -43,6 +46,7 @@ mod state_machine;
 mod status;
 mod stop;
 mod synced;
+mod timing;
 pub mod transport;
 mod type_config;
 mod voters;
@@ -89,6 +93,7 @@ pub use self::{
     committed::CommittedLog,
     config_change::MemberChange,
     messages::MessageError,
+    pace::Pace,
     reconcile::purge_applied,
     snapshot_rate::SnapshotRate,
     snapshot_receiver::{ReceiveError, restore_state},
@@ -99,11 +104,13 @@ pub use self::{
 };
 pub(crate) use self::{
     config_change::MembersError,
-    election::{Ballot, ElectionState, Surroundings, settles_within},
+    election::{ElectionState, Surroundings},
     lease_observer::LeaseChange,
+    pace::SyncTime,
     propose::ProposeError,
     read_index::{ReadClaim, ReadIndexAck},
     state_machine::{Published, SharedState},
+    timing::Ballot,
 };
 use holdfast_host::{StallMonitor, disk_space::DiskSpace};
 use holdfast_store::state::StateStore;
@@ -185,7 +192,10 @@ pub struct RaftGroup {
     acks: Arc<acks::Acks>,
     synced: Arc<synced::Synced>,
     acked_states: Arc<AckedStates>,
-    timing: Arc<election::Timing>,
+    log: GroupLog,
+    flushed: Arc<log_store::Flushed>,
+    sync_timer: Arc<pace::SyncTimer>,
+    timing: Arc<timing::Timing>,
     /// Closes when the state machine is dropped.
     machine: watch::Receiver<()>,
     /// Set when this instance of the group may no longer read the log.
@@ -195,7 +205,8 @@ pub struct RaftGroup {
 crate::thread_safe! {
     RaftGroup {
         id, node_id, raft, shared, leadership, sharing, disk_space, incoming_dir, receiving, spooled_at, installing,
-        switching, snapshot_stall_max, snapshot_rate, sending, acks, synced, acked_states, timing, machine, log_left
+        switching, snapshot_stall_max, snapshot_rate, sending, acks, synced, acked_states, timing, machine, log_left,
+        log, flushed, sync_timer
     }
 }
 
@@ -244,12 +255,16 @@ impl RaftGroup {
             } = parts;
             let millis = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
             runtime::set_heartbeat(tuning.heartbeat_interval);
+            // The configured election timers run in `timing.rs`. Those of openraft are only a last resort.
+            let timeout_min = tuning
+                .election_timeout_min
+                .max(crate::limits::VOTE_WAIT_MAX);
+            let timeout_max = 2 * timeout_min.max(tuning.election_timeout_max);
             let config = openraft::Config {
                 cluster_name: format!("group-{group_id}"),
                 heartbeat_interval: millis(tuning.heartbeat_interval),
-                election_timeout_min: millis(tuning.election_timeout_min),
-                election_timeout_max: millis(tuning.election_timeout_max),
-                quorum_loss_probe_interval: Some(millis(tuning.quorum_loss_probe_interval)),
+                election_timeout_min: millis(timeout_min),
+                election_timeout_max: millis(timeout_max),
                 enable_pre_vote: Some(true),
                 // A restarted leader holds an election: its state may be behind what it acknowledged, and it has
                 // forgotten the notices by which followers may have committed.
@@ -271,24 +286,25 @@ impl RaftGroup {
                 GroupStateMachine::open(group_id, store, version_cache)?.watched_by(stall_monitor);
             #[cfg(feature = "planted-bugs")]
             let machine = crate::planted::state::opened(machine, &log, node_id);
-            let (heartbeat, lease) = (tuning.heartbeat_interval, tuning.election_timeout_max);
-            let timing = election::Timing::new(log.clone(), heartbeat, lease);
+            let timing = Arc::new(timing::Timing::new(tuning.clone()));
             // Use the end of the log: replaying entries at a start does not show that a partly received snapshot is
             // obsolete.
             let applied = log.state().last.map_or(0, |last| last.index);
             let synced = Arc::new(synced::Synced::new(node_id));
-            let log = LogStore::new(log).reporting_to(synced.clone());
+            let log_store = LogStore::new(log.clone()).reporting_to(synced.clone());
+            let (flushed, sync_timer) = (log_store.flushed(), log_store.sync_timer());
             let observer = Observer {
                 group_id,
                 acked_states: acked_states.clone(),
-                flushed: log.flushed(),
+                flushed: flushed.clone(),
+                log: log.clone(),
                 sending: Arc::default(),
                 acks: Arc::default(),
             };
             let (sending, acks) = (observer.sending.clone(), observer.acks.clone());
             let network = NetworkFactory::new(observer, transport, disk_space.clone(), &tuning);
-            let (shared, life, log_left) = (machine.shared(), machine.life(), log.left());
-            let raft = Raft::new(node_id, config, network, log, machine)
+            let (shared, life, log_left) = (machine.shared(), machine.life(), log_store.left());
+            let raft = Raft::new(node_id, config, network, log_store, machine)
                 .await
                 .map_err(|e| StartError::Raft(e.to_string()))?;
             let leadership = election::follow_leadership(&raft, timing.clone());
@@ -311,6 +327,9 @@ impl RaftGroup {
                 acks,
                 synced,
                 acked_states,
+                log,
+                flushed,
+                sync_timer,
                 timing,
                 machine: life,
                 log_left,

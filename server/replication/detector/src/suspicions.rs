@@ -108,6 +108,15 @@ impl Suspicions {
         self
     }
 
+    /// Removes the stall that `node` reports.
+    #[must_use]
+    pub fn without_stall(mut self, node: NodeId) -> Self {
+        if let Some(reported) = self.reports.get_mut(&node) {
+            reported.stall = None;
+        }
+        self
+    }
+
     /// Returns the id of the node whose view this is.
     pub fn me(&self) -> NodeId {
         self.me
@@ -153,7 +162,6 @@ impl Suspicions {
     }
 
     /// Returns whether this node currently receives heartbeats from `node`.
-    #[cfg(test)]
     pub fn hears(&self, node: NodeId) -> bool {
         self.reports.contains_key(&node)
     }

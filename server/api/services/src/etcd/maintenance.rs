@@ -120,9 +120,9 @@ pub(crate) async fn hand_over(
     group.hand_over(to, deadline).await.map_err(|e| match e {
         HandOverError::NotLeader(_) => status::not_leader(),
         HandOverError::NotAVoter(_) | HandOverError::Arbiter(_) => status::bad_transferee(),
-        HandOverError::NoVoterReady(_) | HandOverError::TimedOut => {
-            Status::unavailable(format!("holdfast: {e}"))
-        }
+        HandOverError::NoVoterReady(_)
+        | HandOverError::BrokenLink(..)
+        | HandOverError::TimedOut => Status::unavailable(format!("holdfast: {e}")),
     })
 }
 

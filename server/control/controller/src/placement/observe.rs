@@ -88,6 +88,7 @@ impl Observer {
         topology::agree_on_outages(&mut cluster, reports);
         measure(&mut cluster, reports);
         mark_full_disks(&mut cluster, reports);
+        mark_blocked_links(&mut cluster, reports);
         combine_reports(wanted, cluster, reports)
     }
 }
@@ -118,6 +119,17 @@ fn mark_full_disks(cluster: &mut Cluster, reports: &BTreeMap<NodeId, peer::Place
         if is_short && node.health == Health::Healthy {
             node.health = Health::Sick;
         }
+    }
+}
+
+/// Adds the links that drop large messages, as either of their ends reports them.
+fn mark_blocked_links(cluster: &mut Cluster, reports: &NodeReports) {
+    for (node, placed) in reports {
+        let links = placed
+            .blocked
+            .iter()
+            .map(|peer| (*node.min(peer), *node.max(peer)));
+        cluster.blocked_links.extend(links);
     }
 }
 
@@ -183,10 +195,10 @@ fn observation(
     seen.learners = group.learners.iter().copied().collect();
     seen.changing = group.changing;
     seen.writes_refused = group.over_quota.then_some(WritesRefused::OverQuota);
-    // The lag is out of date if the node does not run the group or does not hear the leader.
-    let runs = reports
-        .iter()
-        .filter(|(_, group)| !group.elsewhere && !group.leader_is_silent);
+    // The lag is out of date if the node does not run the group, does not hear the leader, or gets no large entries.
+    let runs = reports.iter().filter(|(node, group)| {
+        !group.elsewhere && !group.leader_is_silent && !cluster.is_blocked(*leader, *node)
+    });
     let runs: BTreeSet<NodeId> = runs.map(|(node, _)| *node).collect();
     let is_member = |node: &NodeId| seen.voters.contains(node) || seen.learners.contains(node);
     let lags = group.lags.iter().map(|lag| (lag.node_id, lag.entries));

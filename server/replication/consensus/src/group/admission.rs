@@ -1,5 +1,7 @@
 //! Bounds the proposals in flight, by number and by bytes.
 
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use tokio::sync::Semaphore;
 
 /// Limits the proposals in flight. A proposal holds a permit until it is answered or abandoned.
@@ -8,12 +10,20 @@ pub(super) struct Admission {
     places_max: usize,
     bytes: Semaphore,
     bytes_max: usize,
+    ended: AtomicU64,
 }
 
 /// The permit of one proposal. Dropping it frees the capacity.
 pub(super) struct Place<'a> {
     _place: tokio::sync::SemaphorePermit<'a>,
     _bytes: tokio::sync::SemaphorePermit<'a>,
+    ended: &'a AtomicU64,
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        self.ended.fetch_add(1, Ordering::Relaxed);
+    }
 }
 
 impl Admission {
@@ -23,12 +33,18 @@ impl Admission {
             places_max: places.min(Semaphore::MAX_PERMITS),
             bytes: Semaphore::new(bytes.min(Semaphore::MAX_PERMITS)),
             bytes_max: bytes.min(Semaphore::MAX_PERMITS),
+            ended: AtomicU64::new(0),
         }
     }
 
     /// Returns the number of proposals that hold a permit.
     pub(super) fn in_flight(&self) -> usize {
         self.places_max - self.places.available_permits()
+    }
+
+    /// Returns the number of proposals that have been answered or abandoned.
+    pub(super) fn ended(&self) -> u64 {
+        self.ended.load(Ordering::Relaxed)
     }
 
     /// Returns a permit for a proposal of `bytes` without waiting, or `None` at the limit. A proposal that exceeds the
@@ -38,6 +54,7 @@ impl Admission {
         Some(Place {
             _place: self.places.try_acquire().ok()?,
             _bytes: self.bytes.try_acquire_many(bytes).ok()?,
+            ended: &self.ended,
         })
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! A replica is degraded if it has stopped, if its disk or its state machine stalls, or if it is far behind its leader.
 //! A quorum of the other voters must be healthy, because otherwise no other node would do better.
+//!
+//! It is also degraded if it reaches its leader only through another voter. Mostly that voter then gets the leadership.
+//! But an arbiter does not, and no leader moves for a reader.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +13,7 @@ use holdfast_host::Part;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Group, health::is_well};
+use super::{Group, health::is_well, links::Links};
 use crate::{limits, raft::Voters};
 
 /// Tracks whether the local replica is degraded: stopped, stalled, or far behind its leader.
@@ -47,7 +50,9 @@ impl Group {
     ) -> bool {
         let was_degraded = self.is_degraded();
         let mut symptom_at = self.degraded.symptom_at.lock();
-        if !voters.is_quorum(|voter| voter != self.node_id && is_well(suspicions, voter)) {
+        if self.needs_detour(suspicions, voters, now) {
+            *symptom_at = Some(now);
+        } else if !voters.is_quorum(|voter| voter != self.node_id && is_well(suspicions, voter)) {
             // No healthy quorum could take over. Without this rule, a stall of a shared disk would degrade all replicas
             // at once.
             *symptom_at = None;
@@ -59,6 +64,22 @@ impl Group {
             self.degraded.is_degraded.send_replace(is_degraded);
         }
         is_degraded
+    }
+
+    /// Returns whether this node reaches no leader, while a voter that it reaches may.
+    fn needs_detour(&self, suspicions: &Suspicions, voters: &Voters, now: Instant) -> bool {
+        let leader = self.leadership().borrow().leader;
+        if leader.is_some_and(|leader| suspicions.suspicion(self.node_id, leader).is_none()) {
+            return false;
+        }
+        // When a node dies, the others notice that at slightly different times.
+        let steady = limits::DETOUR_AFTER + 2 * self.raft.round_trip();
+        let mut cut_off = suspicions
+            .suspicions()
+            .filter(|(_, it)| now >= it.since + steady);
+        let blocked = self.blocked_links();
+        let links = Links::new(suspicions, &blocked, voters);
+        cut_off.any(|(node, _)| links.has_detour(node))
     }
 
     /// Returns whether the replica is stopped, stalled or lagging. The thresholds are lower for a replica that is
@@ -83,6 +104,6 @@ impl Group {
             || (follows
                 && self
                     .behind_since()
-                    .is_some_and(|since| now >= since + lag_max))
+                    .is_some_and(|since| now >= since + lag_max + self.raft.pace().two_steps()))
     }
 }

@@ -119,7 +119,7 @@ impl Group {
             return;
         };
         let deadline = Instant::now() + limits::DISK_FULL_HAND_OVER_EVERY / 2;
-        match self.hand_over(Some(target), deadline).await {
+        match self.give_up_leadership(Some(target), deadline).await {
             Ok(leader) => tracing::info!(
                 group = self.id(),
                 leader,

@@ -11,30 +11,39 @@
 //!                                            campaign, without waiting for leases
 //! ```
 //!
-//! The timers of openraft are long and only a fallback. This module elects within milliseconds. A voter that suspects
-//! its leader polls the other voters. One round trip later, each knows whether the group has a leader and which voter
-//! has the longest log. Only the best candidate campaigns.
+//! The [election timeout](election_timeout) is long and only a fallback. This module elects within milliseconds. A voter
+//! that suspects its leader polls the other voters. One round trip later, each knows whether the group has a leader and
+//! which voter has the longest log. Only the best candidate campaigns.
 //!
-//! - A leader is replaced only if a majority of the voters suspects it, if it reports that it does not lead or hears
-//!   no quorum, or if its process is known to have restarted. One broken link deposes no leader.
+//! - A leader is replaced only if a majority of the voters suspects it, if it reaches no quorum, if it reports that it
+//!   does not lead, or if its process is known to have restarted. One broken link deposes no leader.
+//! - Health is progress. When work [stands still](standstill), the link is [probed](link_probe) with a large message. A
+//!   leader that commits nothing gives way.
+//! - Every time follows the round trips and the [disks](conditions) of the voters.
 //! - Votes compare logs, and reads depend on no lease. So a mistake costs only an election.
 //! - Everything in flight is bounded: one message per peer and poll, and a fixed number of campaigns.
 //!
-//! A leader that hears no quorum also refuses requests instead of letting them wait ([`Group::is_powerless`]). A
-//! leader whose disk hangs transfers its leadership ([`degraded`]), and so does an [`arbiter`].
+//! A leader that hears no quorum also refuses requests instead of letting them wait ([`Group::is_powerless`]). A leader
+//! transfers its leadership if its disk hangs ([`degraded`]), if it is an arbiter, or if another voter reaches more
+//! voters ([`succession`]).
 
-mod arbiter;
+mod conditions;
 mod decision;
 mod degraded;
+mod election_timeout;
+mod link_probe;
+mod peers;
 mod poll;
+mod standstill;
+mod succession;
 mod suspicion;
 #[cfg(test)]
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{Arc, Weak, atomic::AtomicBool},
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use futures_util::future::BoxFuture;
@@ -44,13 +53,18 @@ use tokio::sync::{Notify, Semaphore, watch};
 use holdfast_detector::{RoundTripTimes, Suspicions};
 
 use self::{
+    conditions::Conditions,
+    election_timeout::ElectionTimeout,
+    peers::Peer,
     poll::Asked,
-    suspicion::{Action, Cause, Known, LeaderSuspicion, Pace},
+    standstill::Standstills,
+    succession::Succession,
+    suspicion::{Action, Cause, Known, LeaderSuspicion},
 };
-use super::{Group, health};
+use super::{Group, health, links::Links};
 use crate::{
     limits,
-    raft::{ElectionState, GroupId, NodeId, PeerTransport, Surroundings, Voters},
+    raft::{ElectionState, GroupId, NodeId, Pace, PeerTransport, Surroundings, Voters},
 };
 
 /// Returns the recent round-trip time to each peer, as measured by the failure detector.
@@ -66,6 +80,8 @@ pub struct Failover {
     groups: Mutex<BTreeMap<GroupId, Watched>>,
     /// Lock order: `groups` first, then `peers`.
     peers: Mutex<BTreeMap<NodeId, Peer>>,
+    /// The disks and links of all nodes, as of the last check. The lock is held only to copy or replace the value.
+    conditions: Mutex<Arc<Conditions>>,
     /// This lock is never held together with another lock.
     recent_stalls: Mutex<degraded::RecentStalls>,
     /// Whether a replica on this node was degraded at the last check.
@@ -77,41 +93,57 @@ pub struct Failover {
 }
 
 /// The failover state of one monitored group.
+#[derive(Default)]
 struct Watched {
     group: Weak<Group>,
     suspicion: LeaderSuspicion,
     /// The election states that peers have sent in their own polls about a suspected leader, since this node's last
     /// such poll.
     peer_states: BTreeMap<NodeId, ElectionState>,
-    /// The term in which the leader reported that it no longer leads, and the time of that report.
-    resigned: Option<(u64, Instant)>,
+    /// The term in which the leader has reported that it no longer leads. Its heartbeats do not take that back, but its
+    /// answer to a poll can.
+    resigned: Option<u64>,
     /// Since when this node, as the leader, has suspected so many voters that the rest is not a quorum.
     unheard_since: Option<Instant>,
     /// When this node last tried to transfer its leadership because of a stall.
     handed_over_at: Option<Instant>,
-    /// The last leadership transfer that this node has started because it is an arbiter, which must not stay leader.
-    passing_on: Option<tokio::task::JoinHandle<()>>,
+    standstills: Standstills,
+    succession: Succession,
+    election_timeout: ElectionTimeout,
 }
 
-/// What failover tracks about a peer: its restarts and its response times.
-#[derive(Default)]
-struct Peer {
-    session: Option<u64>,
-    /// When this node noticed the peer's latest restart.
-    restarted_at: Option<Instant>,
-    /// The recent round-trip time to the peer, as measured by the failure detector.
-    round_trip: RoundTripTimes,
-    /// How long the peer took to answer the last poll about a suspected leader.
-    answered_after: Duration,
-    /// The number of consecutive polls about a suspected leader that the peer did not answer in time.
-    missed: u32,
-    suspected: bool,
+/// What this node knows about the voters of one group at one moment.
+struct View {
+    /// The failure detector's reports, without the stalls of disks that are no slower than a quorum's.
+    suspicions: Arc<Suspicions>,
+    conditions: Arc<Conditions>,
+    voters: Voters,
+    pace: Pace,
+    now: Instant,
 }
 
-impl Peer {
-    /// Returns how long the peer is expected to take to answer a poll.
-    fn answers_after(&self) -> Duration {
-        self.round_trip.mean.max(self.answered_after)
+impl View {
+    fn links(&self) -> Links<'_> {
+        Links::new(&self.suspicions, &self.conditions.blocked, &self.voters)
+    }
+
+    /// Returns whether `node` is healthy and reaches a quorum.
+    fn can_lead(&self, node: NodeId) -> bool {
+        health::is_well(&self.suspicions, node) && self.links().reaches_quorum(node)
+    }
+
+    /// Returns whether `node` answers, but cannot lead: it reaches no quorum, or it has stalled for too long without
+    /// transferring its leadership.
+    fn is_unfit(&self, node: NodeId) -> bool {
+        health::is_overdue(&self.suspicions, node, &self.voters)
+            || health::hears_no_quorum(&self.suspicions, node, &self.voters)
+            || (self.links().is_blocked_off(node) && self.can_lead(self.suspicions.me()))
+    }
+
+    /// Returns whether other voters may campaign against `node`.
+    fn is_dead(&self, node: NodeId) -> bool {
+        node != self.suspicions.me()
+            && (self.suspicions.is_suspected(node, &self.voters) || self.is_unfit(node))
     }
 }
 
@@ -130,6 +162,7 @@ impl Failover {
             round_trips,
             groups: Mutex::default(),
             peers: Mutex::default(),
+            conditions: Mutex::default(),
             recent_stalls: Mutex::default(),
             was_degraded: AtomicBool::new(false),
             wake: Notify::new(),
@@ -142,12 +175,7 @@ impl Failover {
     pub fn watch(self: &Arc<Self>, group: &Arc<Group>) {
         let watched = Watched {
             group: Arc::downgrade(group),
-            suspicion: LeaderSuspicion::default(),
-            peer_states: BTreeMap::new(),
-            resigned: None,
-            unheard_since: None,
-            handed_over_at: None,
-            passing_on: None,
+            ..Watched::default()
         };
         self.groups.lock().insert(group.id(), watched);
         self.wake.notify_one();
@@ -178,7 +206,7 @@ impl Failover {
                         if changed.is_err() {
                             tracing::error!(
                                 "the failure detector of this node has stopped: until the node is restarted, \
-                                 only Raft's election timeouts detect a failed leader, which takes several seconds"
+                                 it needs minutes to replace a failed leader"
                             );
                             return;
                         }
@@ -198,36 +226,13 @@ impl Failover {
         })
     }
 
-    /// Handles an update from the failure detector: notes the peers that have restarted or are reachable again.
+    /// Handles an update from the failure detector.
     fn suspicions_changed(self: &Arc<Self>) {
-        let suspicions = self.suspicions.borrow().clone();
         let now = Instant::now();
-        let mut returned = false;
-        {
-            let mut groups = self.groups.lock();
-            for watched in groups.values_mut() {
-                watched.suspicion.poll_now(now);
-            }
-            let mut peers = self.peers.lock();
-            let suspected: BTreeSet<NodeId> =
-                suspicions.suspicions().map(|(node, _)| node).collect();
-            for node in &suspected {
-                peers.entry(*node).or_default().suspected = true;
-            }
-            for (node, peer) in peers.iter_mut() {
-                returned |= peer.suspected && !suspected.contains(node);
-                peer.suspected = suspected.contains(node);
-            }
-            for node in suspicions.heard() {
-                let peer = peers.entry(node).or_default();
-                let session = suspicions.session(node);
-                if peer.session.is_some() && peer.session != session {
-                    peer.restarted_at = Some(now);
-                }
-                peer.session = session;
-            }
+        for watched in self.groups.lock().values_mut() {
+            watched.suspicion.poll_now(now);
         }
-        if returned {
+        if self.note_restarts_and_returns(now) {
             // A peer is reachable again. After a heartbeat, it follows this leader or reports a newer one.
             self.beat_all();
         }
@@ -246,13 +251,26 @@ impl Failover {
         running.filter(led).collect()
     }
 
-    /// Updates the round-trip times to the peers.
-    fn measure(&self) {
-        let round_trips = (self.round_trips)();
-        let mut peers = self.peers.lock();
-        for (node, round_trip) in round_trips {
-            peers.entry(node).or_default().round_trip = round_trip;
+    /// Returns what this node knows about `voters`, from the failure detector's reports and the nodes' conditions.
+    fn view(&self, suspicions: &Arc<Suspicions>, voters: Voters, now: Instant) -> View {
+        let conditions = self.conditions.lock().clone();
+        let pace = Pace {
+            round_trip: self.longest_round_trip(&voters),
+            sync: conditions.sync_of_quorum(suspicions, &voters),
+        };
+        View {
+            suspicions: conditions.relative_stalls(suspicions, &voters, pace.sync, now),
+            conditions,
+            voters,
+            pace,
+            now,
         }
+    }
+
+    /// Like [`Self::view`], with the latest reports.
+    fn view_now(&self, voters: Voters) -> View {
+        let suspicions = self.suspicions.borrow().clone();
+        self.view(&suspicions, voters, Instant::now())
     }
 
     /// Checks every group, and polls the voters of the groups whose leader is suspected. Returns the time of the next
@@ -260,67 +278,67 @@ impl Failover {
     fn check(self: &Arc<Self>) -> Instant {
         let now = Instant::now();
         let suspicions = self.suspicions_with_recent_stalls(now);
-        let mut next = now + limits::FAILOVER_CHECK_EVERY;
+        self.measure_round_trips();
+        let probes_due = self.probe_links(&suspicions, now);
+        self.share_conditions(&suspicions, now);
+
+        let stalls_due = degraded::next_check(&suspicions, now);
+        let mut due = Vec::from_iter(probes_due.into_iter().chain(stalls_due));
         let mut degraded_replicas = 0;
         let mut asked = Vec::new();
-        self.measure();
-        {
-            let mut groups = self.groups.lock();
-            groups.retain(|_, watched| watched.group.strong_count() > 0);
-            for (id, watched) in groups.iter_mut() {
-                let Some(group) = watched.group.upgrade() else {
-                    continue;
-                };
-                let (election, surroundings) = group.raft().election_state();
-                let pace = self.pace(&surroundings.voters);
-                group.raft().set_round_trip(pace.round_trip);
-                group
-                    .raft()
-                    .set_distant(self.is_any_distant(&surroundings.voters));
-                let known = Known {
-                    me: self.me,
-                    election: &election,
-                    surroundings: &surroundings,
-                    is_dead: &|node| is_dead(&suspicions, node, &surroundings.voters, self.me),
-                    resigned: self.has_resigned(watched, &election, &surroundings, now),
-                };
-                match watched.suspicion.check(&known, now) {
-                    Action::Settled => {}
-                    Action::Wait(until) => next = next.min(until),
-                    Action::Ask(cause) => {
-                        watched.peer_states.clear();
-                        asked.push(Asked {
-                            id: *id,
-                            group: group.clone(),
-                            election,
-                            voters: surroundings.voters.clone(),
-                            cause,
-                        });
-                    }
-                }
-                let due = self.check_power(watched, &group, &suspicions, &surroundings, now);
-                next = next.min(due.unwrap_or(next));
-                self.hand_over_if_sick(watched, &group, &suspicions, now);
-                if self.pass_on_if_arbiter(watched, &group, &suspicions) {
-                    next = next.min(now + limits::ARBITER_CHECK_EVERY);
-                }
-                if group.judge_degraded(&suspicions, &surroundings.voters, now) {
-                    degraded_replicas += 1;
-                    next = next.min(now + limits::DEGRADED_HOLD / 2);
+        let mut groups = self.groups.lock();
+        groups.retain(|_, watched| watched.group.strong_count() > 0);
+        for watched in groups.values_mut() {
+            let Some(group) = watched.group.upgrade() else {
+                continue;
+            };
+            let view = self.view(&suspicions, group.raft().voters(), now);
+            group.raft().set_pace(view.pace);
+            group.raft().set_distant(self.is_any_distant(&view.voters));
+            group.set_blocked_links(&view.conditions.blocked);
+            due.extend(self.check_progress(watched, &group, &view));
+
+            let (election, surroundings) = group.raft().election_state();
+            let known = Known {
+                me: self.me,
+                election: &election,
+                surroundings: &surroundings,
+                is_dead: &|node| view.is_dead(node),
+                resigned: self.has_resigned(watched, &election, &surroundings, now),
+            };
+            match watched.suspicion.check(&known, now) {
+                Action::Settled => {}
+                Action::Wait(until) => due.push(until),
+                Action::Ask(cause) => {
+                    watched.peer_states.clear();
+                    asked.push(Asked {
+                        id: group.id(),
+                        group: group.clone(),
+                        election,
+                        voters: view.voters.clone(),
+                        cause,
+                    });
                 }
             }
+            due.extend(self.check_election_timeout(watched, &group, &known, now));
+            due.extend(self.check_power(watched, &group, &view, &surroundings));
+            self.hand_over_if_sick(watched, &group, &view);
+            due.extend(self.pass_on_to_better_leader(watched, &group, &view));
+            if group.judge_degraded(&view.suspicions, &view.voters, now) {
+                degraded_replicas += 1;
+                due.push(now + limits::DEGRADED_HOLD / 2);
+            }
         }
+        drop(groups);
         self.log_degraded(degraded_replicas);
-        if let Some(at) = degraded::next_check(&suspicions, now) {
-            next = next.min(at);
-        }
         if !asked.is_empty() {
             holdfast_host::task::spawn(self.clone().poll(asked));
         }
-        next
+        let regular = now + limits::FAILOVER_CHECK_EVERY;
+        due.into_iter().fold(regular, Instant::min)
     }
 
-    /// Returns whether the leader has restarted or has reported that it no longer leads, since its last Raft message.
+    /// Returns whether the leader has reported that it no longer leads, or has restarted since its last Raft message.
     fn has_resigned(
         &self,
         watched: &Watched,
@@ -331,72 +349,36 @@ impl Failover {
         let Some(heard_at) = surroundings.heard_age.and_then(|age| now.checked_sub(age)) else {
             return false;
         };
-        let term = election.ballot.term;
-        let reported = watched
-            .resigned
-            .is_some_and(|(resigned_in, at)| resigned_in == term && at > heard_at);
-        reported || self.restarted_since(election.ballot.node, heard_at)
+        watched.resigned == Some(election.ballot.term)
+            || self.restarted_since(election.ballot.node, heard_at)
     }
 
-    fn restarted_since(&self, node: NodeId, at: Instant) -> bool {
-        let peers = self.peers.lock();
-        let restarted_at = peers.get(&node).and_then(|peer| peer.restarted_at);
-        restarted_at.is_some_and(|restarted| restarted > at)
-    }
-
-    /// Marks a leader as powerless if neither the failure detector nor Raft reaches a quorum. Such a leader refuses
-    /// requests instead of letting them wait. Returns the time of the next check.
+    /// Marks a leader as powerless if its lease has ended, or if neither the failure detector nor Raft reaches a quorum.
+    /// Such a leader refuses requests instead of letting them wait. Returns the time of the next check.
     fn check_power(
         &self,
         watched: &mut Watched,
         group: &Arc<Group>,
-        suspicions: &Suspicions,
+        view: &View,
         surroundings: &Surroundings,
-        now: Instant,
     ) -> Option<Instant> {
-        let voters = &surroundings.voters;
-        let reached = |node| suspicions.suspicion(self.me, node).is_none();
-        let visible = voters.is_quorum(reached);
+        group.raft().set_silent(surroundings.is_silent);
+        let has_no_lease = surroundings.quorum_age.is_some() && surroundings.unled_for.is_some();
+        let reached = |node| view.suspicions.suspicion(self.me, node).is_none();
+        let visible = view.voters.is_quorum(reached);
         let quorum_age = surroundings.quorum_age.filter(|_| !visible);
         let Some(quorum_age) = quorum_age else {
             watched.unheard_since = None;
-            group.set_powerless(false);
-            return None;
+            group.set_powerless(has_no_lease);
+            return has_no_lease.then(|| view.now + limits::POWERLESS_AFTER / 2);
         };
-        let since = *watched.unheard_since.get_or_insert(now);
-        let silent = now.duration_since(since).min(quorum_age);
-        let powerless = silent >= limits::POWERLESS_AFTER;
+        let since = *watched.unheard_since.get_or_insert(view.now);
+        let silent = view.now.duration_since(since).min(quorum_age);
+        let powerless = has_no_lease || silent >= limits::POWERLESS_AFTER + view.pace.two_steps();
         group.set_powerless(powerless);
         // Send a heartbeat: Raft's connections may still work while those of the failure detector are cut.
         let probed = group.clone();
         holdfast_host::task::spawn(async move { probed.raft().beat().await });
-        (!powerless).then(|| now + limits::POWERLESS_AFTER / 2)
+        (!powerless).then(|| view.now + limits::POWERLESS_AFTER / 2)
     }
-
-    fn is_any_distant(&self, voters: &[NodeId]) -> bool {
-        let peers = self.peers.lock();
-        let mut of_voters = voters.iter().filter_map(|voter| peers.get(voter));
-        of_voters.any(|peer| peer.round_trip.floor >= limits::DISTANT_ROUND_TRIP_MIN)
-    }
-
-    fn pace(&self, voters: &[NodeId]) -> Pace {
-        let peers = self.peers.lock();
-        let of_voters = voters.iter().filter_map(|voter| peers.get(voter));
-        Pace {
-            round_trip: of_voters
-                .filter(|peer| !peer.suspected)
-                .map(Peer::answers_after)
-                .max()
-                .unwrap_or_default(),
-        }
-    }
-}
-
-/// Returns whether other voters may campaign against `node`. They may if a majority suspects it, if it reports that it
-/// reaches no quorum, or if it has stalled for too long without transferring its leadership.
-fn is_dead(suspicions: &Suspicions, node: NodeId, voters: &Voters, me: NodeId) -> bool {
-    node != me
-        && (suspicions.is_suspected(node, voters)
-            || health::is_overdue(suspicions, node, voters)
-            || health::hears_no_quorum(suspicions, node, voters))
 }

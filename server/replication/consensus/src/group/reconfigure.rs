@@ -122,7 +122,7 @@ impl Group {
         deadline: Instant,
     ) -> Option<NodeId> {
         for successor in successors {
-            if let Ok(leader) = self.hand_over(Some(*successor), deadline).await {
+            if let Ok(leader) = self.give_up_leadership(Some(*successor), deadline).await {
                 return Some(leader);
             }
         }

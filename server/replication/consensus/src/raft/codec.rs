@@ -242,6 +242,7 @@ pub(super) fn append_result_to_wire(
     peer::AppendResponse {
         result: Some(wire),
         short_of_space,
+        log_end: None,
     }
 }
 

@@ -7,35 +7,21 @@
 //! campaign against a live leader costs only an election. `group/failover.rs` decides which voter campaigns.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-    time::{Duration, Instant},
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 
 use holdfast_proto::peer;
-use holdfast_wal::GroupLog;
 use openraft::{Instant as _, async_runtime::WatchReceiver, raft::TransferLeaderRequest};
-use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
     DecodeError, Leadership, ProposeError, Raft, RaftGroup, Voters, codec,
+    pace::{Pace, SyncTime},
+    timing::{Ballot, Timing},
     type_config::{GroupId, Membership, NodeId, Vote},
 };
 use crate::limits;
-
-/// A node's Raft vote: the highest term that it has seen, and the node that it voted for in that term.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ballot {
-    /// The highest term that the voter has seen.
-    pub term: u64,
-    /// The candidate or leader that got the vote.
-    pub node: NodeId,
-    /// A quorum has voted for `node`, so it is or was the leader of the term.
-    pub committed: bool,
-}
 
 /// The position of the last log entry. A voter grants its vote only to a candidate whose log ends at least as late.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,6 +32,13 @@ pub struct LogEnd {
     pub index: u64,
 }
 
+impl LogEnd {
+    fn from_wire(wire: Option<peer::LogId>) -> Self {
+        let peer::LogId { term, index } = wire.unwrap_or_default();
+        Self { term, index }
+    }
+}
+
 /// A node's vote, log position and role in a group. Voters exchange it when they suspect their leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ElectionState {
@@ -53,7 +46,8 @@ pub struct ElectionState {
     pub ballot: Ballot,
     /// The position of the node's last log entry.
     pub log_end: LogEnd,
-    /// The node is the leader in the term of its vote, and a quorum has followed it within the leader lease.
+    /// The node is the leader in the term of its vote, a quorum has followed it within the leader lease, and it does not
+    /// want to be replaced.
     pub leads: bool,
     /// An election may be running: the node has just voted for a candidate, or is about to campaign.
     pub settling: bool,
@@ -75,170 +69,10 @@ pub struct Surroundings {
     pub heard_age_max: Duration,
     /// The time that a successful election is expected to take.
     pub settles_within: Duration,
-}
-
-/// Returns the time that a successful election is expected to take. The votes take one round trip, and the leader's
-/// first message takes half of one.
-pub fn settles_within(round_trip: Duration) -> Duration {
-    limits::ELECTION_SETTLES_WITHIN + 2 * round_trip
-}
-
-/// Records when a group last voted, heard its leader, campaigned and began a leadership transfer.
-///
-/// - Times are nanoseconds since `epoch`.
-pub(super) struct Timing {
-    epoch: Instant,
-    log: GroupLog,
-    lease: Duration,
-    heard_age_max: Duration,
-    /// The longest measured round-trip time to a voter.
-    round_trip: AtomicU64,
-    /// The highest term of a leader that has sent a message, plus one. 0 before the first message.
-    heard_term: AtomicU64,
-    heard_at: AtomicU64,
-    /// This node's latest vote, and when it was first observed.
-    cast: Mutex<Option<Cast>>,
-    /// The term in which this leader began a leadership transfer, and when.
-    handing_over: Mutex<Option<(u64, Instant)>>,
-    /// The last campaign of this node.
-    campaign: Mutex<Option<Campaign>>,
-}
-
-/// A vote, and when it was first observed. The time is 0 for a vote that was read from disk.
-#[derive(Clone, Copy)]
-struct Cast {
-    term: u64,
-    committed: bool,
-    at: u64,
-}
-
-/// A campaign of this node that has been decided, but whose vote for itself is not visible yet.
-#[derive(Clone, Copy)]
-struct Campaign {
-    /// The node's term before the campaign.
-    out_of: u64,
-    /// True while the campaign waits for other campaigns on this node. False while its vote is being written to disk.
-    queued: bool,
-    since: Instant,
-}
-
-impl Timing {
-    pub(super) fn new(log: GroupLog, heartbeat_interval: Duration, lease: Duration) -> Arc<Self> {
-        Arc::new(Self {
-            epoch: Instant::now(),
-            log,
-            lease,
-            heard_age_max: heartbeat_interval * limits::HEARTBEATS_MISSED_MAX
-                + limits::HEARTBEAT_DELAY_MAX,
-            round_trip: AtomicU64::new(0),
-            heard_term: AtomicU64::new(0),
-            heard_at: AtomicU64::new(0),
-            cast: Mutex::new(None),
-            handing_over: Mutex::new(None),
-            campaign: Mutex::new(None),
-        })
-    }
-
-    fn time(&self) -> u64 {
-        u64::try_from(self.epoch.elapsed().as_nanos()).unwrap_or(u64::MAX)
-    }
-
-    fn age(&self, at: u64) -> Duration {
-        Duration::from_nanos(self.time().saturating_sub(at))
-    }
-
-    fn round_trip(&self) -> Duration {
-        Duration::from_nanos(self.round_trip.load(Ordering::Relaxed))
-    }
-
-    /// Returns the age of the current vote. The first call that sees a new vote records its time, because a caller may
-    /// see it before the task that follows the votes does.
-    fn ballot_age(&self, ballot: Ballot) -> Duration {
-        let mut cast = self.cast.lock();
-        let known = Cast::seen(*cast, ballot, self.time());
-        *cast = Some(known);
-        self.age(known.at)
-    }
-
-    /// Records that a message from a leader has arrived.
-    pub(super) fn heard(&self, vote: Option<&peer::Vote>) {
-        let Some(vote) = vote.filter(|vote| vote.committed) else {
-            return;
-        };
-        let term = vote.term.saturating_add(1);
-        // Ignore a leader of an earlier term, whose messages Raft rejects.
-        if self.heard_term.fetch_max(term, Ordering::Relaxed) <= term {
-            self.heard_at.store(self.time(), Ordering::Relaxed);
-        }
-    }
-
-    fn heard_age(&self, term: u64) -> Option<Duration> {
-        let heard = self.heard_term.load(Ordering::Relaxed) == term.saturating_add(1);
-        heard.then(|| self.age(self.heard_at.load(Ordering::Relaxed)))
-    }
-
-    pub(super) fn hands_over(&self, term: u64) {
-        let mut handing_over = self.handing_over.lock();
-        if handing_over.is_none_or(|(began_in, _)| began_in != term) {
-            *handing_over = Some((term, Instant::now()));
-        }
-    }
-
-    fn campaign(&self, out_of: u64, queued: bool) {
-        *self.campaign.lock() = Some(Campaign {
-            out_of,
-            queued,
-            since: Instant::now(),
-        });
-    }
-
-    fn ends_campaign(&self) {
-        *self.campaign.lock() = None;
-    }
-
-    /// Returns whether this node is about to vote for itself.
-    fn campaigns(&self, term: u64) -> bool {
-        let campaign = *self.campaign.lock();
-        campaign.is_some_and(|campaign| {
-            let age_max = if campaign.queued {
-                limits::CAMPAIGN_QUEUED_MAX
-            } else {
-                limits::CAMPAIGN_SYNC_MAX
-            };
-            campaign.out_of == term && campaign.since.elapsed() < age_max
-        })
-    }
-
-    /// Returns whether a leadership transfer in this term has taken too long. The old leader accepts no writes until
-    /// another node is elected.
-    fn is_stuck(&self, term: u64) -> bool {
-        let handing_over = *self.handing_over.lock();
-        handing_over.is_some_and(|(began_in, at)| {
-            began_in == term && at.elapsed() > limits::HAND_OVER_STUCK_AFTER
-        })
-    }
-}
-
-impl Cast {
-    fn seen(known: Option<Self>, ballot: Ballot, now: u64) -> Self {
-        let Ballot {
-            term, committed, ..
-        } = ballot;
-        match known {
-            // Keep the known vote. An older one comes from outdated metrics.
-            Some(known) if (known.term, known.committed) >= (term, committed) => known,
-            Some(_) => Self {
-                term,
-                committed,
-                at: now,
-            },
-            None => Self {
-                term,
-                committed,
-                at: 0,
-            },
-        }
-    }
+    /// The time since the leader lease ended, or since this node voted for a candidate. `None` while the lease holds.
+    pub unled_for: Option<Duration>,
+    /// This node is a leader without a quorum, and must send no heartbeats for now.
+    pub is_silent: bool,
 }
 
 fn ballot(vote: &Vote) -> Ballot {
@@ -268,16 +102,38 @@ impl ElectionState {
         }
     }
 
+    /// Returns the Pre-Vote request for a campaign of `me` in the next term.
+    pub fn pre_vote(self, group_id: GroupId, me: NodeId) -> peer::VoteRequest {
+        peer::VoteRequest {
+            group_id,
+            vote: Some(peer::Vote {
+                term: self.ballot.term + 1,
+                voted_for: me,
+                committed: false,
+            }),
+            last_log_id: self.to_wire(group_id).last_log_id,
+            pre_vote: true,
+            leadership_transfer: false,
+        }
+    }
+
+    /// Answers a Pre-Vote request, for a voter that has no leader. Only the logs count: a candidate whose term is too
+    /// low learns that from its campaign.
+    pub(super) fn answer_pre_vote(self, their_end: Option<peer::LogId>) -> peer::VoteResponse {
+        let mine = self.to_wire(GroupId::default());
+        peer::VoteResponse {
+            vote: mine.vote,
+            granted: LogEnd::from_wire(their_end) >= self.log_end,
+            last_log_id: mine.last_log_id,
+        }
+    }
+
     /// Decodes the election state that a peer has sent.
     pub fn from_wire(wire: &peer::Standing) -> Result<Self, DecodeError> {
         let vote = codec::vote_from_wire(wire.vote)?;
-        let end = wire.last_log_id.unwrap_or_default();
         Ok(Self {
             ballot: ballot(&vote),
-            log_end: LogEnd {
-                term: end.term,
-                index: end.index,
-            },
+            log_end: LogEnd::from_wire(wire.last_log_id),
             leads: wire.leads,
             settling: wire.settling,
         })
@@ -296,13 +152,13 @@ impl RaftGroup {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let timing = &self.timing;
-        let log = timing.log.state();
+        let log = self.log.state();
         let end = log.last.max(log.purged);
         let membership = metrics.membership_config.membership();
         let voters = super::voters::voters_of(membership);
         let ballot = ballot(&metrics.vote);
         let ballot_age = timing.ballot_age(ballot);
-        let settles_within = settles_within(timing.round_trip());
+        let settles_within = timing.pace().settles_within();
         let quorum_age = metrics.state.is_leader().then(|| {
             let acked = metrics.last_quorum_acked.as_ref();
             let acked = acked.map(|at| at.into_inner().elapsed());
@@ -311,37 +167,72 @@ impl RaftGroup {
                 _ => acked.unwrap_or(Duration::MAX).min(ballot_age),
             }
         });
+        let heard_age = timing.heard_age(ballot.term);
+        let lease = if ballot.committed {
+            timing.lease()
+        } else {
+            Duration::ZERO
+        };
+        let contact_age = quorum_age.or(heard_age).unwrap_or(ballot_age);
+        let unled_for = contact_age.checked_sub(lease);
+        let wants_to_lead =
+            !timing.is_stuck(ballot.term) && !timing.gives_way.load(Ordering::Relaxed);
         let election = ElectionState {
             ballot,
             log_end: LogEnd {
                 term: end.map_or(0, |end| end.term),
                 index: end.map_or(0, |end| end.index),
             },
-            leads: quorum_age.is_some_and(|age| age < timing.lease)
-                && !timing.is_stuck(ballot.term),
+            leads: quorum_age.is_some() && unled_for.is_none() && wants_to_lead,
             settling: timing.campaigns(ballot.term)
                 || (!ballot.committed && ballot.term > 0 && ballot_age < settles_within),
         };
         let surroundings = Surroundings {
             voters,
             ballot_age,
-            heard_age: timing.heard_age(ballot.term),
+            heard_age,
             quorum_age,
-            heard_age_max: timing.heard_age_max,
+            heard_age_max: timing.heard_age_max(),
             settles_within,
+            unled_for,
+            is_silent: quorum_age.is_some_and(|age| timing.is_silent(age)),
         };
         (election, surroundings)
     }
 
-    /// Sets the longest round-trip time to a voter. The time allowed for an election grows with it.
-    pub fn set_round_trip(&self, round_trip: Duration) {
-        let nanos = u64::try_from(round_trip.as_nanos()).unwrap_or(u64::MAX);
-        self.timing.round_trip.store(nanos, Ordering::Relaxed);
+    /// Sets the measured speed of the voters. The times of elections and transfers grow with it.
+    pub(crate) fn set_pace(&self, pace: Pace) {
+        self.timing.set_pace(pace);
+    }
+
+    /// Returns the speed of the voters, as last measured.
+    pub fn pace(&self) -> Pace {
+        self.timing.pace()
     }
 
     /// Returns the longest round-trip time to a voter, as last measured.
     pub fn round_trip(&self) -> Duration {
-        self.timing.round_trip()
+        self.pace().round_trip
+    }
+
+    /// Returns how long this group's writes wait for the disk of this node.
+    pub(crate) fn sync_time(&self) -> SyncTime {
+        self.sync_timer.read()
+    }
+
+    /// Returns a random time that a voter lets pass after the end of the lease, before it campaigns.
+    pub(crate) fn election_timeout(&self) -> Duration {
+        self.timing.election_timeout()
+    }
+
+    /// Sets whether this leader reports that it does not lead, so that the other voters replace it.
+    pub(crate) fn set_gives_way(&self, gives_way: bool) {
+        self.timing.gives_way.store(gives_way, Ordering::Relaxed);
+    }
+
+    /// Stops or resumes the regular heartbeats.
+    pub(crate) fn set_silent(&self, is_silent: bool) {
+        self.raft.runtime_config().heartbeat(!is_silent);
     }
 
     /// Returns the age of the last request of this leader that a quorum acknowledged. Returns `None` if this node is
@@ -405,7 +296,8 @@ impl RaftGroup {
         self.timing.campaign(seen.term, false);
         let request = TransferLeaderRequest::new(vote, self.node_id, None);
         let transfer = self.raft.handle_transfer_leader(request);
-        let begun = tokio::time::timeout(limits::CAMPAIGN_BEGINS_WITHIN, transfer).await;
+        let wait = limits::CAMPAIGN_BEGINS_WITHIN + self.pace().two_steps();
+        let begun = tokio::time::timeout(wait, transfer).await;
         if !matches!(begun, Ok(Ok(Ok(())))) {
             self.abandon_campaign();
         }
@@ -424,8 +316,11 @@ impl RaftGroup {
         done.map_err(|e| ProposeError::Stopped(e.to_string()))
     }
 
-    /// Sends a heartbeat at once, if this node leads.
+    /// Sends a heartbeat at once, if this node leads and is not silent.
     pub async fn beat(&self) {
+        if self.election_state().1.is_silent {
+            return;
+        }
         // Ignore the error: a stopped group needs no heartbeat.
         let _ = self.raft.trigger().heartbeat().await;
     }
@@ -471,28 +366,4 @@ pub(super) fn follow_leadership(raft: &Raft, timing: Arc<Timing>) -> watch::Rece
         }
     });
     rx
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_age_of_a_vote_counts_from_its_first_observation() {
-        let ballot = |term, committed| Ballot {
-            term,
-            node: 1,
-            committed,
-        };
-        let found = Cast::seen(None, ballot(4, true), 100);
-        assert_eq!(found.at, 0, "it was on the disk");
-        let cast = Cast::seen(Some(found), ballot(5, false), 200);
-        assert_eq!(cast.at, 200);
-        let again = Cast::seen(Some(cast), ballot(5, false), 300);
-        assert_eq!(again.at, 200);
-        let stale = Cast::seen(Some(again), ballot(4, true), 400);
-        assert_eq!((stale.term, stale.at), (5, 200));
-        let led = Cast::seen(Some(stale), ballot(5, true), 500);
-        assert_eq!((led.committed, led.at), (true, 500));
-    }
 }

@@ -35,6 +35,7 @@ use super::{
         entry_from_log, entry_to_log, log_id, log_id_from_bytes, log_id_to_bytes, vote_from_bytes,
         vote_to_bytes,
     },
+    pace::SyncTimer,
     synced::{Position, Synced},
     type_config::{Entry, LogId, TypeConfig, Vote},
 };
@@ -80,6 +81,7 @@ pub struct LogStore {
     flushed: Arc<Flushed>,
     left: Arc<AtomicBool>,
     synced: Arc<Synced>,
+    sync_timer: Arc<SyncTimer>,
     /// The last saved vote. openraft saves a leader's vote before it appends that leader's entries.
     vote: Option<Vote>,
 }
@@ -115,6 +117,7 @@ impl LogStore {
             flushed,
             left: Arc::default(),
             synced: Arc::default(),
+            sync_timer: Arc::default(),
             vote,
         }
     }
@@ -126,6 +129,10 @@ impl LogStore {
 
     pub(super) fn flushed(&self) -> Arc<Flushed> {
         self.flushed.clone()
+    }
+
+    pub(super) fn sync_timer(&self) -> Arc<SyncTimer> {
+        self.sync_timer.clone()
     }
 
     /// Returns the flag that is set when the group has stopped. Reads then fail, because a restarted instance of the
@@ -298,10 +305,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.vote = Some(*vote);
+        let before = self.vote.replace(*vote);
         planted!(VoteNotPersisted => return Ok(()));
         let (done, flushed) = completion();
         self.log.save_vote(vote_to_bytes(vote), done).await?;
+        // This vote is already on disk, and only the news that it has won is added. Raft does not need that to be
+        // durable, and the log writes it before any entry of the winner. Not waiting saves two syncs of an election.
+        if before.is_some_and(|it| !it.committed && it.leader_id == vote.leader_id) {
+            return Ok(());
+        }
+        let _syncing = self.sync_timer.begin();
         flushed.await
     }
 
@@ -355,7 +368,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .is_some_and(|it| it.leader_id.voted_for == self.synced.me);
         planted!(NoticeBeforeSync => if leads { record_sync() });
         planted!(FollowerCommitsBeforeSync => if !leads { record_sync() });
+        let syncing = self.sync_timer.begin();
         let done = move |result: io::Result<()>| {
+            drop(syncing);
             if result.is_ok() {
                 flushed.appended(last);
                 record_sync();

@@ -10,7 +10,7 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use super::{
     RaftGroup,
     codec::{self, DecodeError},
-    snapshot,
+    log_search, snapshot,
 };
 
 /// Why a message of a peer was not answered.
@@ -47,6 +47,14 @@ impl RaftGroup {
             rpc.last_log_id = Some(codec::log_id(u64::MAX, u64::MAX));
         });
         self.check_running()?;
+        // openraft holds on to a leader for much longer than the configured lease, so that lease is applied here.
+        let (mine, surroundings) = self.election_state();
+        if surroundings.unled_for.is_some() {
+            if request.pre_vote {
+                return Ok(mine.answer_pre_vote(request.last_log_id));
+            }
+            rpc.leadership_transfer = true;
+        }
         let answer = if request.pre_vote {
             self.raft.pre_vote(rpc).await
         } else {
@@ -90,13 +98,15 @@ impl RaftGroup {
                 }
             });
         let disk_space = self.disk_space.clone();
-        let answers = self
-            .raft
-            .stream_append(requests)
-            .map(move |answer| match answer {
-                Ok(result) => Ok(codec::append_result_to_wire(&result, disk_space.is_short())),
-                Err(e) => Err(MessageError::Stopped(e.to_string())),
-            });
+        let mut log_for_first_answer = Some((self.log.clone(), self.flushed.clone()));
+        let answers = self.raft.stream_append(requests).map(move |answer| {
+            let result = answer.map_err(|e| MessageError::Stopped(e.to_string()))?;
+            let mut answer = codec::append_result_to_wire(&result, disk_space.is_short());
+            if let Some((log, flushed)) = log_for_first_answer.take() {
+                answer.log_end = log_search::synced_end(&log, flushed.get());
+            }
+            Ok(answer)
+        });
         futures_util::stream::iter(running.err().map(Err)).chain(answers)
     }
 

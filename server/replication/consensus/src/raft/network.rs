@@ -19,6 +19,7 @@ use std::{
 use futures_util::{Stream, StreamExt, stream};
 use holdfast_host::disk_space::DiskSpace;
 use holdfast_proto::peer;
+use holdfast_wal::GroupLog;
 use openraft::{
     OptionalSend, RaftNetworkFactory,
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
@@ -40,6 +41,7 @@ use super::{
         append_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
     },
     commit_linger,
+    log_search::{Search, Step},
     log_store::Flushed,
     snapshot::{self, SnapshotData},
     snapshot_rate::SnapshotRate,
@@ -75,6 +77,7 @@ pub(super) struct Observer {
     /// The snapshots that are being sent to followers.
     pub(super) sending: Arc<Sending>,
     pub(super) acks: Arc<Acks>,
+    pub(super) log: GroupLog,
 }
 
 /// The term and the send time of an append request. They are needed to interpret its answer.
@@ -141,6 +144,7 @@ impl NetworkFactory {
     }
 
     fn client(&self, target: NodeId, purpose: Purpose) -> Network {
+        let search = Search::new(self.observer.log.clone(), self.observer.sending.clone());
         Network {
             group_id: self.group_id,
             target,
@@ -149,6 +153,7 @@ impl NetworkFactory {
             disk_space: self.disk_space.clone(),
             backoff: self.backoff,
             silences: Silences::new(self.group_id, target, self.append_silence_max),
+            search: Arc::new(search),
             pace: snapshot::Pace {
                 pause: self.backoff.0,
                 pause_max: self.backoff.1,
@@ -187,6 +192,7 @@ pub struct Network {
     disk_space: Arc<DiskSpace>,
     backoff: (Duration, Duration),
     silences: Silences,
+    search: Arc<Search>,
     pace: snapshot::Pace,
     observer: Observer,
 }
@@ -308,7 +314,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
             }
             // Wait for the first request before connecting. openraft's backoff after a failure happens inside its
             // stream of requests, which would never be read if the connection failed first.
-            let Some(first) = input.next().await else {
+            let Some(mut first) = input.next().await else {
                 return Ok(stream::empty().boxed());
             };
             if first.entries.is_empty() {
@@ -316,17 +322,30 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 // would hold the log twice as long. Heartbeats carry the commit too.
                 self.silences.check_none().map_err(Self::rpc_error)?;
             }
+            let term = first.vote.leader_id.term;
+            let is_confirmed = observer.sent(target, &first).confirmed;
+            let asks = match self.search.step(&first, is_confirmed) {
+                Step::Answer(answer) => return Ok(stream::iter([Ok(answer)]).boxed()),
+                Step::Ask => true,
+                Step::Send => false,
+            };
+            if asks {
+                first.entries.clear();
+            }
             let input = commit_linger::merge_into_next(input, |it| it.entries.is_empty());
+            let input = input.take(if asks { 0 } else { usize::MAX });
             // Answers come in the order of the requests.
             let under_way: Arc<Mutex<VecDeque<Sent>>> = Arc::default();
             let requests = stream::once(std::future::ready(first)).chain(input).map({
                 let (observer, under_way) = (observer.clone(), under_way.clone());
+                let search = self.search.clone();
                 move |request| {
+                    search.sends(&request);
                     under_way.lock().push_back(observer.sent(target, &request));
                     append_to_wire(group_id, request, observer.flushed.get())
                 }
             });
-            let transport = self.transport.as_ref();
+            let (transport, search) = (self.transport.as_ref(), self.search.clone());
             let sending = self.observer.sending.clone();
             let answers = append_stream::open(
                 transport,
@@ -336,6 +355,11 @@ impl RaftNetworkV2<TypeConfig> for Network {
             )
             .await;
             let answers = answers.map_err(Self::rpc_error)?.map(move |answer| {
+                if let Ok(answer) = &answer
+                    && asks
+                {
+                    search.answered(term, answer.log_end);
+                }
                 let answer = Self::result(&disk_space, target, answer);
                 if let Some(sent) = under_way.lock().pop_front() {
                     observer.answered(target, sent, &answer);

@@ -68,6 +68,11 @@ pub(crate) trait Script: Send + Sync + 'static {
         Box::pin(std::future::pending())
     }
 
+    /// By default, a link carries every probe.
+    fn probe_link(&self, _to: NodeId) -> Eventual<()> {
+        Box::pin(std::future::ready(Ok(())))
+    }
+
     /// Observes a leadership transfer. The request gets no answer.
     fn transfer_leader(&self, _to: NodeId, _request: &peer::TransferLeaderRequest) {}
 }
@@ -102,6 +107,10 @@ impl<S: Script> PeerTransport for S {
                 }),
             }
         })
+    }
+
+    fn probe_link(&self, to: NodeId, _: usize, _: Duration) -> Eventual<()> {
+        Script::probe_link(self, to)
     }
 
     fn transfer_leader(

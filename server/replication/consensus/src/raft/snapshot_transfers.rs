@@ -31,6 +31,9 @@ pub(super) struct Sending {
     leaves_behind: AtomicU64,
     /// The index up to which openraft was asked to purge. It sends a snapshot only to a follower that is below it.
     purges_to: AtomicU64,
+    /// The number of chunks that followers have stored.
+    chunks_stored: AtomicU64,
+    begun: AtomicU64,
 }
 
 struct Sent {
@@ -55,6 +58,7 @@ impl Sending {
             ended: None,
         };
         self.snapshots.lock().insert(to, sent);
+        self.begun.fetch_add(1, Ordering::Relaxed);
         Transfer {
             sending: self.clone(),
             to,
@@ -70,6 +74,16 @@ impl Sending {
                 .is_none_or(|at| at.elapsed() < STARTS_WITHIN)
         };
         sent.values().filter(is_moving).map(|sent| sent.index).min()
+    }
+
+    /// Returns the number of transfers that have begun since the group started.
+    pub(super) fn begun(&self) -> u64 {
+        self.begun.load(Ordering::Relaxed)
+    }
+
+    /// Returns the number of chunks that followers have stored since the group started.
+    pub(super) fn chunks_stored(&self) -> u64 {
+        self.chunks_stored.load(Ordering::Relaxed)
     }
 
     /// Makes followers that still need entries up to `index` get a snapshot instead.
@@ -93,6 +107,7 @@ impl Sending {
 impl Transfer {
     /// Records that the follower has stored a chunk.
     pub(super) fn progressed(&self) {
+        self.sending.chunks_stored.fetch_add(1, Ordering::Relaxed);
         if let Some(sent) = self.sending.snapshots.lock().get_mut(&self.to) {
             sent.waits_since = None;
         }

@@ -67,6 +67,11 @@ impl Progress {
         }
     }
 
+    /// Returns the peer's latest count of the bytes that have arrived. It restarts with the peer's process.
+    pub fn bytes(&self) -> u64 {
+        self.0.lock().0
+    }
+
     /// Returns when the count last changed.
     pub fn latest(&self) -> Option<Instant> {
         self.0.lock().1
@@ -90,6 +95,14 @@ pub trait PeerTransport: Send + Sync + 'static {
         request: peer::SurveyMessage,
         timeout: Duration,
     ) -> BoxFuture<Result<peer::SurveyMessage, TransportError>>;
+
+    /// Sends `bytes` to a node and waits for as many to come back. This must not delay any small message.
+    fn probe_link(
+        &self,
+        to: NodeId,
+        bytes: usize,
+        timeout: Duration,
+    ) -> BoxFuture<Result<(), TransportError>>;
 
     /// Asks a node to take over the leadership (Raft's TimeoutNow).
     fn transfer_leader(

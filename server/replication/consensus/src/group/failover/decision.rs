@@ -44,7 +44,7 @@ pub(super) struct Answers<'a> {
     pub(super) elections: &'a BTreeMap<NodeId, ElectionState>,
     /// Returns whether the given leader of the given term has failed, so that its leader lease can be ignored.
     pub(super) is_dead: &'a dyn Fn(NodeId, u64) -> bool,
-    /// Returns whether a node is stalled or suspected, so that other nodes should lead.
+    /// Returns whether a node is stalled, is suspected or reaches no quorum, so that other nodes should lead.
     pub(super) is_sick: &'a dyn Fn(NodeId) -> bool,
 }
 

@@ -16,9 +16,9 @@ use std::{
 use holdfast_detector::{Stall, Suspicions};
 use holdfast_host::Part;
 
-use super::{Failover, Watched};
+use super::{Failover, View, Watched};
 use crate::{
-    group::{Group, HandOverError, health::is_well},
+    group::{Group, HandOverError},
     limits,
     raft::NodeId,
 };
@@ -92,12 +92,12 @@ impl Failover {
         self: &Arc<Self>,
         watched: &mut Watched,
         group: &Arc<Group>,
-        suspicions: &Suspicions,
-        now: Instant,
+        view: &View,
     ) {
+        let now = view.now;
         let tried = watched.handed_over_at.map(|at| now.duration_since(at));
         let is_due = tried.is_none_or(|age| age >= limits::SICK_HAND_OVER_EVERY);
-        if !is_due || self.needed_transfer(group, suspicions, now).is_none() {
+        if !is_due || self.needed_transfer(group, view).is_none() {
             return;
         }
         watched.handed_over_at = Some(now);
@@ -110,28 +110,29 @@ impl Failover {
             // ended, or the target may have stalled too.
             let now = Instant::now();
             let suspicions = failover.suspicions_with_recent_stalls(now);
-            let Some((part, target)) = failover.needed_transfer(&group, &suspicions, now) else {
+            let view = failover.view(&suspicions, group.raft().voters(), now);
+            let Some((part, target)) = failover.needed_transfer(&group, &view) else {
                 return;
             };
-            let deadline = now + limits::SICK_OVERDUE_AFTER - limits::SICK_AFTER;
-            log_transfer(&group, part, group.hand_over(Some(target), deadline).await);
+            let deadline =
+                now + limits::SICK_OVERDUE_AFTER - limits::SICK_AFTER + view.pace.two_steps();
+            log_transfer(
+                &group,
+                part,
+                group.give_up_leadership(Some(target), deadline).await,
+            );
         });
     }
 
     /// Returns the stalled component of this node and the healthy voter that should take over, if a transfer is needed.
-    fn needed_transfer(
-        &self,
-        group: &Group,
-        suspicions: &Suspicions,
-        now: Instant,
-    ) -> Option<(Part, NodeId)> {
-        let stalled = suspicions.stalled(self.me)?;
-        let is_sick = now.duration_since(stalled.since) >= limits::SICK_AFTER;
+    fn needed_transfer(&self, group: &Group, view: &View) -> Option<(Part, NodeId)> {
+        let stalled = view.suspicions.stalled(self.me)?;
+        let is_sick = view.now.duration_since(stalled.since) >= limits::SICK_AFTER;
         if !is_sick || group.leadership().borrow().leader != Some(self.me) {
             return None;
         }
         let status = group.status();
-        let well = |node: NodeId| status.voters.contains(&node) && is_well(suspicions, node);
+        let well = |node: NodeId| status.voters.contains(&node) && view.can_lead(node);
         let (&target, _) = (status.matched.iter())
             .filter(|(node, _)| **node != self.me && well(**node) && !group.is_arbiter(**node))
             .max_by_key(|(_, matched)| **matched)?;

@@ -14,14 +14,13 @@ use holdfast_detector::Suspicions;
 use holdfast_proto::peer;
 
 use super::{
-    Cause, Failover,
+    Cause, Failover, View,
     decision::{self, Decision},
-    is_dead,
 };
 use crate::{
-    group::{Group, health},
+    group::Group,
     limits,
-    raft::{ElectionState, GroupId, NodeId, Voters, settles_within},
+    raft::{ElectionState, GroupId, NodeId, Voters},
 };
 
 /// A group whose leader is suspected.
@@ -46,7 +45,7 @@ struct PollAnswers {
 impl Failover {
     /// Answers a peer's poll with this node's election state in each requested group that runs on this node.
     pub fn answer(&self, from: NodeId, request: &peer::SurveyMessage) -> peer::SurveyMessage {
-        let suspicions = self.suspicions.borrow().clone();
+        self.note_condition(from, request);
         let mut elections = Vec::new();
         {
             let mut groups = self.groups.lock();
@@ -65,16 +64,23 @@ impl Failover {
                 watched.peer_states.insert(from, theirs);
                 let follows = mine.ballot.committed && mine.ballot.node == from;
                 if follows && !theirs.leads && theirs.ballot.term >= mine.ballot.term {
-                    watched.resigned = Some((mine.ballot.term, Instant::now()));
+                    watched.resigned = Some(mine.ballot.term);
                 }
             }
         }
         // The peer suspects a leader. Check at once whether this node should suspect it too.
         self.wake.notify_one();
+        self.message(elections)
+    }
+
+    /// Returns a poll or an answer with these election states.
+    pub(super) fn message(&self, standings: Vec<peer::Standing>) -> peer::SurveyMessage {
+        let suspects = suspects(&self.suspicions.borrow());
         peer::SurveyMessage {
-            standings: elections,
-            suspects: suspects(&suspicions),
+            standings,
+            suspects,
             stays_out: false,
+            condition: Some(self.conditions.lock().own.clone()),
         }
     }
 
@@ -89,10 +95,9 @@ impl Failover {
                 peers.entry(*node).or_default().push(election);
             }
         }
-        let suspects = suspects(&suspicions);
         let answers = peers.into_iter().map(|(node, elections)| {
-            let (failover, suspects) = (&self, &suspects);
-            async move { (node, failover.ask(node, elections, suspects).await) }
+            let failover = &self;
+            async move { (node, failover.ask(node, elections).await) }
         });
         let answers = join_all(answers).await;
         let mut polled = PollAnswers::default();
@@ -121,47 +126,40 @@ impl Failover {
     }
 
     /// Polls one peer about all suspected groups in which it votes.
-    async fn ask(
-        &self,
-        node: NodeId,
-        elections: Vec<peer::Standing>,
-        suspects: &[NodeId],
-    ) -> Vec<peer::SurveyMessage> {
+    async fn ask(&self, node: NodeId, elections: Vec<peer::Standing>) -> Vec<peer::SurveyMessage> {
         let timeout = {
             let peers = self.peers.lock();
             let peer = peers.get(&node);
             let (round_trip, missed) =
                 peer.map_or((Duration::ZERO, 0), |p| (p.answers_after(), p.missed));
-            let timeout = limits::POLL_WAIT_MIN + 4 * round_trip;
-            (timeout * 2_u32.pow(missed.min(6))).min(limits::POLL_WAIT_MAX)
+            let backoff = limits::POLL_WAIT_MIN * 2_u32.pow(missed.min(6));
+            backoff.min(limits::POLL_WAIT_MAX) + 4 * round_trip
         };
         let begun = Instant::now();
         let parts = elections.chunks(limits::POLL_GROUPS_MAX).map(|part| {
-            let message = peer::SurveyMessage {
-                standings: part.to_vec(),
-                suspects: suspects.to_vec(),
-                stays_out: false,
-            };
+            let message = self.message(part.to_vec());
             self.transport.survey(node, message, timeout)
         });
         let answers: Vec<_> = join_all(parts).await.into_iter().flatten().collect();
+        for answer in &answers {
+            self.note_condition(node, answer);
+        }
         let mut peers = self.peers.lock();
         let peer = peers.entry(node).or_default();
         if answers.is_empty() {
             peer.missed = peer.missed.saturating_add(1);
         } else {
             peer.missed = 0;
-            peer.answered_after = begun.elapsed();
+            peer.answered_after = begun.elapsed().min(limits::POLL_WAIT_MAX);
         }
         answers
     }
 
     /// Decides for each group from the voters' answers. Returns the groups in which this node must campaign now.
     fn conclude(&self, asked: Vec<Asked>, polled: &mut PollAnswers) -> Vec<Asked> {
-        let suspicions = self.suspicions.borrow().clone();
-        let now = Instant::now();
         let mut election = Vec::new();
         for group in asked {
+            let view = self.view_now(group.voters.clone());
             let mut elections = polled.elections.remove(&group.id).unwrap_or_default();
             if let Some(watched) = self.groups.lock().get_mut(&group.id) {
                 // If a peer did not answer, use the state that it sent in its own poll.
@@ -172,8 +170,7 @@ impl Failover {
             elections.insert(self.me, group.election);
             let is_dead = |node, term| {
                 let suspects = Some(&polled.suspects);
-                polled.out.contains(&node)
-                    || self.is_void(&suspicions, &group, node, term, suspects)
+                polled.out.contains(&node) || self.is_void(&view, &group, node, term, suspects)
             };
             let answers = decision::Answers {
                 group: group.id,
@@ -182,7 +179,7 @@ impl Failover {
                 order: &group.group.election_order(),
                 elections: &elections,
                 is_dead: &is_dead,
-                is_sick: &|node| !health::is_well(&suspicions, node),
+                is_sick: &|node| !view.can_lead(node),
             };
             let decision = match (group.cause, answers.decision()) {
                 // openraft does not let a leader campaign, even after a failed transfer. The poll has informed the
@@ -190,7 +187,6 @@ impl Failover {
                 (Cause::Powerless, Decision::Stand { .. }) => Decision::NoQuorum,
                 (_, decision) => decision,
             };
-            let pace = self.pace(&group.voters);
             tracing::debug!(
                 group = group.id,
                 cause = ?group.cause,
@@ -202,9 +198,12 @@ impl Failover {
             let Some(watched) = groups.get_mut(&group.id) else {
                 continue;
             };
+            if matches!(decision, Decision::Led(_)) {
+                watched.resigned = None;
+            }
             if watched
                 .suspicion
-                .judge(group.election.ballot, decision, pace, now)
+                .judge(group.election.ballot, decision, view.pace, view.now)
             {
                 group.group.raft().queue_campaign(&group.election);
                 drop(groups);
@@ -217,7 +216,7 @@ impl Failover {
     /// Returns whether `node` has failed as the leader of `term`, so that voters may ignore its leader lease.
     fn is_void(
         &self,
-        suspicions: &Suspicions,
+        view: &View,
         group: &Asked,
         node: NodeId,
         term: u64,
@@ -234,22 +233,20 @@ impl Failover {
         if term <= election.ballot.term && heard.is_some_and(|at| self.restarted_since(node, at)) {
             return true;
         }
-        if health::is_overdue(suspicions, node, &group.voters)
-            || health::hears_no_quorum(suspicions, node, &group.voters)
-        {
+        if view.is_unfit(node) {
             return true;
         }
         // The voters must confirm the suspicion in this poll, because the failure detector's reports may be older.
         let agree = |suspects: &BTreeMap<NodeId, BTreeSet<NodeId>>| {
             group.voters.is_quorum(|voter| {
                 if voter == self.me {
-                    return suspicions.suspicion(self.me, node).is_some();
+                    return view.suspicions.suspicion(self.me, node).is_some();
                 }
                 let theirs = suspects.get(&voter);
                 voter != node && theirs.is_some_and(|theirs| theirs.contains(&node))
             })
         };
-        is_dead(suspicions, node, &group.voters, self.me) && suspects.is_none_or(agree)
+        view.is_dead(node) && suspects.is_none_or(agree)
     }
 
     /// Campaigns in a group, unless its leader has recovered meanwhile.
@@ -258,7 +255,7 @@ impl Failover {
             return;
         };
         self.campaign(&group).await;
-        let pace = self.pace(&group.voters);
+        let pace = group.group.raft().pace();
         if let Some(watched) = self.groups.lock().get_mut(&group.id) {
             let ballot = group.election.ballot;
             watched.suspicion.campaigned(ballot, pace, Instant::now());
@@ -270,8 +267,8 @@ impl Failover {
         let (raft, election) = (asked.group.raft(), &asked.election);
         let (group, term) = (asked.id, election.ballot.term);
         if let Cause::Dead(leader) = asked.cause {
-            let suspicions = self.suspicions.borrow().clone();
-            if !self.is_void(&suspicions, asked, leader, term, None) {
+            let view = self.view_now(asked.voters.clone());
+            if !self.is_void(&view, asked, leader, term, None) {
                 raft.abandon_campaign();
                 return;
             }
@@ -286,7 +283,7 @@ impl Failover {
         // The caller holds a campaign permit until the election is decided. That limits concurrent campaigns.
         let decided = leadership.wait_for(|now| now.leader.is_some() && now.term > term);
         // A timeout needs no handling: the next failover check sees that there is no leader.
-        let timeout = settles_within(self.pace(&asked.voters).round_trip);
+        let timeout = raft.pace().settles_within();
         let _ = tokio::time::timeout(timeout, decided).await;
     }
 }

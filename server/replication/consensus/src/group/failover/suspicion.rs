@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use super::decision::Decision;
 use crate::{
     limits,
-    raft::{Ballot, ElectionState, NodeId, Surroundings, settles_within},
+    raft::{Ballot, ElectionState, NodeId, Pace, Surroundings},
 };
 
 /// Why the leader of a group is suspected.
@@ -108,25 +108,17 @@ pub(super) enum Action {
     Ask(Cause),
 }
 
-/// The network latency between the voters of a group. The timeouts of failover grow with it.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Pace {
-    /// The longest recent round-trip time to a voter.
-    pub(super) round_trip: Duration,
+/// Returns how long a better candidate has to begin its campaign before the next candidate does. Disks do not matter
+/// here, because a poll shows a campaign before its vote is synced.
+fn turn(pace: Pace, campaigns: u32) -> Duration {
+    let turn = limits::CAMPAIGN_TURN_MIN * 2_u32.pow(campaigns.min(8));
+    turn.min(limits::CAMPAIGN_TURN_MAX) + 4 * pace.round_trip
 }
 
-impl Pace {
-    /// Returns how long a better candidate has to win before the next candidate campaigns.
-    fn turn(self, campaigns: u32) -> Duration {
-        let turn = limits::CAMPAIGN_TURN_MIN * 2_u32.pow(campaigns.min(8));
-        turn.min(limits::CAMPAIGN_TURN_MAX) + 4 * self.round_trip
-    }
-
-    /// Returns the pause before the next poll of the voters. It doubles with each poll.
-    fn pause(self, asked: u32) -> Duration {
-        let pause = limits::POLL_PAUSE_MIN + self.round_trip;
-        (pause * 2_u32.pow(asked.min(8))).min(limits::POLL_PAUSE_MAX)
-    }
+/// Returns the pause before the next poll of the voters. It doubles with each poll.
+fn pause(pace: Pace, asked: u32) -> Duration {
+    let pause = limits::POLL_PAUSE_MIN + pace.round_trip;
+    (pause * 2_u32.pow(asked.min(8))).min(limits::POLL_PAUSE_MAX)
 }
 
 /// Decides when this node polls the voters of one group and when it campaigns.
@@ -163,7 +155,7 @@ impl LeaderSuspicion {
                 ballot,
                 asking: false,
                 asked: 0,
-                ask_at: now + wait,
+                ask_at: now + wait.min(limits::POLL_PAUSE_MAX),
                 eligible_since: None,
             });
         }
@@ -209,19 +201,19 @@ impl LeaderSuspicion {
             episode.ask_at = now
                 + match decision {
                     Decision::Led(_) => limits::POLL_PAUSE_MAX,
-                    Decision::ElectionUnderWay => settles_within(pace.round_trip),
-                    _ => pace.pause(episode.asked),
+                    Decision::ElectionUnderWay => pace.settles_within().min(limits::POLL_PAUSE_MAX),
+                    _ => pause(pace, episode.asked),
                 };
             return false;
         };
         let since = *episode.eligible_since.get_or_insert(now);
         let rank = u32::try_from(rank).unwrap_or(u32::MAX);
         let turns = rank.saturating_add(campaigns.min(1));
-        let due = since + pace.turn(campaigns) * turns.min(limits::CAMPAIGN_TURNS_MAX);
+        let due = since + turn(pace, campaigns) * turns.min(limits::CAMPAIGN_TURNS_MAX);
         if now < due {
             // Poll again before the turn: entries in flight can still extend logs, and so change the order of the
             // candidates.
-            episode.ask_at = due.min(now + pace.pause(episode.asked));
+            episode.ask_at = due.min(now + pause(pace, episode.asked));
             return false;
         }
         self.campaigns += 1;
@@ -235,8 +227,8 @@ impl LeaderSuspicion {
         // A campaign changes the vote, which starts a new episode. If the vote stays the same, poll and campaign again.
         if let Some(episode) = self.episode.as_mut().filter(|e| e.ballot == ballot) {
             episode.asking = false;
-            let turn = pace.turn(self.campaigns.saturating_sub(1));
-            episode.ask_at = now + settles_within(pace.round_trip) + turn;
+            let turn = turn(pace, self.campaigns.saturating_sub(1));
+            episode.ask_at = now + pace.settles_within().min(limits::POLL_PAUSE_MAX) + turn;
         }
     }
 }

@@ -1,6 +1,8 @@
 //! Tests failover on one real group, with scripted peers and scripted reports of the failure detector. Raft's own
 //! timeouts are set to hours, so every election in these tests is started by failover.
 
+mod grey_failures;
+
 use std::{
     collections::BTreeMap,
     sync::{
@@ -10,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::StreamExt;
 use holdfast_detector::{Evidence, Stall, Suspicion};
 use holdfast_host::Part;
 use holdfast_proto::peer;
@@ -40,6 +43,10 @@ struct Others {
     say: Mutex<BTreeMap<NodeId, peer::SurveyMessage>>,
     /// If set, the peers answer no heartbeats.
     deaf: AtomicBool,
+    /// If set, the peers answer no probe of a link.
+    drop_probes: AtomicBool,
+    /// If set, the peers answer no entries.
+    drop_entries: Arc<AtomicBool>,
     transfers: Mutex<Vec<NodeId>>,
     /// The number of requests that were forwarded to the peers. They never answer them.
     forwarded: AtomicUsize,
@@ -61,7 +68,16 @@ impl Script for Others {
     }
 
     fn append(&self, _: NodeId, requests: AppendRequests) -> Eventual<AppendAnswers> {
-        scripted::answered(requests, scripted::confirm)
+        let drops = self.drop_entries.clone();
+        let passed = requests.filter(move |_| std::future::ready(!drops.load(Ordering::Relaxed)));
+        scripted::answered(Box::pin(passed), scripted::confirm)
+    }
+
+    fn probe_link(&self, _: NodeId) -> Eventual<()> {
+        if self.drop_probes.load(Ordering::Relaxed) {
+            return Box::pin(std::future::pending());
+        }
+        Box::pin(std::future::ready(Ok(())))
     }
 
     fn heartbeat(&self, _: NodeId, request: peer::AppendRequest) -> Eventual<peer::AppendResponse> {
@@ -117,7 +133,7 @@ fn says(leads: bool, suspects: &[NodeId]) -> peer::SurveyMessage {
             settling: false,
         }],
         suspects: suspects.to_vec(),
-        stays_out: false,
+        ..Default::default()
     }
 }
 
@@ -449,6 +465,17 @@ async fn the_last_node_to_recover_from_a_shared_stall_is_degraded_only_if_its_st
     scripted::until("recovery", || !world.group.is_degraded()).await;
 }
 
+fn is_dead(suspicions: &Suspicions, node: NodeId, voters: &Voters) -> bool {
+    let view = View {
+        suspicions: Arc::new(suspicions.clone()),
+        conditions: Arc::default(),
+        voters: voters.clone(),
+        pace: Pace::default(),
+        now: Instant::now(),
+    };
+    view.is_dead(node)
+}
+
 /// The leader can send but not receive. Its heartbeats prevent elections, but it can commit nothing.
 #[test]
 fn a_leader_that_says_that_it_hears_no_majority_counts_as_dead() {
@@ -460,12 +487,12 @@ fn a_leader_that_says_that_it_hears_no_majority_counts_as_dead() {
     let one = Suspicions::new(ME)
         .with_report(THIRD, 3)
         .with_suspicion(LEADER, THIRD, old());
-    assert!(!is_dead(&one, LEADER, &voters, ME));
+    assert!(!is_dead(&one, LEADER, &voters));
     let young = one.clone().with_suspicion(LEADER, ME, suspicion());
-    assert!(!is_dead(&young, LEADER, &voters, ME));
+    assert!(!is_dead(&young, LEADER, &voters));
     let none = one.with_suspicion(LEADER, ME, old());
-    assert!(is_dead(&none, LEADER, &voters, ME));
-    assert!(!is_dead(&none, THIRD, &voters, ME));
+    assert!(is_dead(&none, LEADER, &voters));
+    assert!(!is_dead(&none, THIRD, &voters));
 }
 
 #[test]
@@ -476,17 +503,14 @@ fn a_sick_leader_that_did_not_hand_over_counts_as_dead_to_a_majority_that_is_wel
     let sick = Suspicions::new(ME)
         .with_report(THIRD, 3)
         .with_stall(LEADER, stall(overdue));
-    assert!(is_dead(&sick, LEADER, &voters, ME));
+    assert!(is_dead(&sick, LEADER, &voters));
     let soon = Suspicions::new(ME)
         .with_report(THIRD, 3)
         .with_stall(LEADER, stall(limits::SICK_AFTER));
-    assert!(
-        !is_dead(&soon, LEADER, &voters, ME),
-        "it has time to hand over"
-    );
+    assert!(!is_dead(&soon, LEADER, &voters), "it has time to hand over");
     let both = sick.with_stall(THIRD, stall(overdue));
     assert!(
-        !is_dead(&both, LEADER, &voters, ME),
+        !is_dead(&both, LEADER, &voters),
         "a shared disk has stalled"
     );
     assert!(NEVER > overdue);

@@ -51,7 +51,7 @@ fn fuzz_other_messages_of_peers() {
             term: 2,
             index: 8,
         })),
-        short_of_space: false,
+        ..Default::default()
     };
     let forward = peer::Forward {
         id: 1,

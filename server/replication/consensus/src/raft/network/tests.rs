@@ -1,4 +1,6 @@
-//! Tests that a leader detects a follower that has lost acknowledged entries.
+//! Tests what a leader learns about the logs of its followers.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_testing::{until, within_a_minute};
 
@@ -86,4 +88,54 @@ async fn only_a_follower_that_lost_acknowledged_entries_raises_an_alarm() {
         conflict: last,
     };
     assert_eq!(raft.lost_acks(), [found]);
+}
+
+/// Followers that have the leader's entries up to `end`. They count the requests that bring them nothing new.
+struct Informed {
+    end: Mutex<Option<peer::LogId>>,
+    searches: Arc<AtomicUsize>,
+}
+
+impl Script for Informed {
+    fn append(&self, _: NodeId, requests: AppendRequests) -> Eventual<AppendAnswers> {
+        let (end, searches) = (*self.end.lock(), self.searches.clone());
+        answered(requests, move |request| {
+            let before = request.prev_log_id.map_or(0, |id| id.index);
+            if end.is_some_and(|end| before + 16 < end.index) && before > 0 {
+                searches.fetch_add(1, Ordering::Relaxed);
+            }
+            peer::AppendResponse {
+                log_end: end,
+                ..confirm(request)
+            }
+        })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_leader_asks_each_follower_once_for_the_end_of_its_log() {
+    let followers = Arc::new(Informed {
+        end: Mutex::default(),
+        searches: Arc::default(),
+    });
+    let (raft, log, _dir) = scripted::leader(followers.clone(), scripted::quiet()).await;
+    for _ in 0..400 {
+        raft.propose(put()).await.unwrap();
+    }
+    let holdfast_wal::LogPos { term, index } = log.state().last.unwrap();
+    *followers.end.lock() = Some(peer::LogId { term, index });
+    let of_other_leader = peer::AppendRequest {
+        vote: Some(scripted::vote(2, term + 1)),
+        ..Default::default()
+    };
+    raft.handle_heartbeat(of_other_leader).await.unwrap();
+    scripted::until_led(&raft, term + 1).await;
+
+    raft.campaign(&raft.election_state().0).await.unwrap();
+    until("the first entry of the new term on all nodes", || {
+        let matched = raft.status().matched;
+        matched.len() == 3 && matched.values().all(|at| *at > Some(index))
+    })
+    .await;
+    assert_eq!(followers.searches.load(Ordering::Relaxed), 2);
 }

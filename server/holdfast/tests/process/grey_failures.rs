@@ -1,0 +1,104 @@
+//! Tests of links that fail while every node runs. A majority is connected, so its clients must be served.
+
+use std::sync::Arc;
+
+use holdfast_client::Client;
+use holdfast_links::{LinkFault, LinkState};
+use holdfast_server::config::Role;
+use rand::{Rng, rngs::StdRng};
+
+use crate::{
+    distance::route_through,
+    harness::{Cluster, PATIENCE, run, until},
+};
+
+/// Starts three nodes that node 1 leads. Returns its links to the nodes 2 and 3.
+async fn start(rng: &mut StdRng, role_of_third: Role) -> (Cluster, [Arc<LinkState>; 2]) {
+    let (mut cluster, links) = (Cluster::down(rng, |_| {}), <[Arc<LinkState>; 2]>::default());
+    cluster
+        .node_mut(3)
+        .configure(|it| it.node.role = role_of_third);
+    for (other, link) in (2..).zip(&links) {
+        route_through(&mut cluster, 1, other, link).await;
+    }
+    cluster.start_all_and_wait().await;
+    cluster.make_leader(1).await;
+    (cluster, links)
+}
+
+async fn until_written(client: &Client, value: &[u8]) {
+    until("a write", PATIENCE, async || {
+        let put = client.put("key", value.to_vec()).await;
+        put.map_err(|error| error.to_string())
+    })
+    .await;
+}
+
+fn cut() -> LinkFault {
+    LinkFault {
+        cut: true,
+        ..Default::default()
+    }
+}
+
+#[test]
+fn a_leader_that_drops_large_packets_is_replaced_and_status_names_its_links() {
+    run(async |rng| {
+        let (cluster, links) = start(rng, Role::Keep).await;
+        let client = cluster.stock_client(2).await;
+        for link in &links {
+            link.set(LinkFault {
+                packet_bytes_max: 4_000,
+                ..Default::default()
+            });
+        }
+        let mut value = vec![0; 8_000];
+        rng.fill_bytes(&mut value);
+        until_written(&client, &value).await;
+
+        let names_link = async || {
+            let overview = client.placement_overview().await;
+            let keyspaces = overview.map_err(|error| error.to_string())?.keyspaces;
+            let mut risks = keyspaces.iter().flat_map(|keyspace| &keyspace.risks);
+            Ok::<_, String>(risks.any(|risk| risk.contains("nodes 1 and 2 drops large packets")))
+        };
+        for (is_broken, what) in [(true, "the risk"), (false, "the end of the risk")] {
+            until(what, PATIENCE, async || {
+                let is_right = names_link().await? == is_broken;
+                is_right.then_some(()).ok_or("not yet".to_owned())
+            })
+            .await;
+            links.iter().for_each(|link| link.set(LinkFault::default()));
+        }
+    });
+}
+
+#[test]
+fn the_node_that_reaches_all_takes_over_when_one_link_is_down() {
+    run(async |rng| {
+        let (cluster, links) = start(rng, Role::Keep).await;
+        let client = cluster.stock_client(2).await;
+        links[0].set(cut());
+        until_written(&client, b"through node 2").await;
+        until("node 3 as the leader", PATIENCE, async || {
+            let leader = cluster.node(3).default_group().await.leader;
+            (leader == 3)
+                .then_some(())
+                .ok_or(format!("node {leader} leads"))
+        })
+        .await;
+    });
+}
+
+#[test]
+fn both_sites_serve_while_only_the_arbiter_connects_them() {
+    run(async |rng| {
+        let (cluster, links) = start(rng, Role::Arbiter).await;
+        let clients = [cluster.stock_client(1).await, cluster.stock_client(2).await];
+        links[0].set(cut());
+        for client in &clients {
+            until_written(client, b"through the arbiter").await;
+            assert_eq!(client.get("key").await.unwrap().kvs.len(), 1);
+        }
+    });
+}

@@ -1,0 +1,258 @@
+//! Finds links that carry heartbeats, but no large messages, as after a wrong MTU.
+//!
+//! ```text
+//!   trusted ── work for the peer stands still ──▶ doubted ── no answer in time ──▶ blocked
+//!      ▲                                             │ probe                          │ probe, for as long as it takes
+//!      └───────────────── a probe is answered ◀──────┴────────────────────────────────┘
+//! ```
+//!
+//! A probe is larger than any packet and needs no disk. So it tells a bad link from a slow peer. A link on which nothing
+//! waits is never probed.
+
+use std::{
+    sync::{Arc, Weak},
+    time::{Duration, Instant},
+};
+
+use holdfast_detector::Suspicions;
+use holdfast_host::Part;
+
+use super::Failover;
+use crate::{
+    limits,
+    raft::{NodeId, TransportError},
+};
+
+/// The state of the link to one peer.
+#[derive(Debug, Default)]
+pub(super) struct LinkProbe {
+    doubt: Option<Doubt>,
+    is_in_flight: bool,
+    /// When the last probe was answered, and how long it had taken.
+    answered: Option<(Instant, Duration)>,
+}
+
+#[derive(Debug)]
+struct Doubt {
+    /// The time in which the peer could have answered a probe.
+    waited: Duration,
+    counted_until: Instant,
+    sent_at: Option<Instant>,
+    /// The peer's count of arrived bytes when the wait began.
+    arrived: Option<u64>,
+    is_blocked: bool,
+}
+
+/// What is known about a peer at one check.
+#[derive(Clone, Copy, Debug)]
+struct Observed {
+    /// The failure detector hears the peer, and the event loops of both nodes run.
+    can_answer: bool,
+    round_trip: Duration,
+    /// The bytes of appends that have reached the peer.
+    arrived: u64,
+}
+
+impl LinkProbe {
+    pub(super) fn is_blocked(&self) -> bool {
+        self.doubt.as_ref().is_some_and(|doubt| doubt.is_blocked)
+    }
+
+    /// Begins to probe the link, unless it has just carried a probe. Returns whether the doubt is new.
+    pub(super) fn doubt(&mut self, now: Instant) -> bool {
+        let is_proven = |(at, _)| now < at + limits::LINK_PROVEN_FOR;
+        let is_new = self.doubt.is_none() && !self.answered.is_some_and(is_proven);
+        if is_new {
+            self.doubt = Some(Doubt {
+                waited: Duration::ZERO,
+                counted_until: now,
+                sent_at: None,
+                arrived: None,
+                is_blocked: false,
+            });
+        }
+        is_new
+    }
+
+    /// Judges a doubted link. Returns whether to send a probe now.
+    fn check(&mut self, observed: Observed, now: Instant) -> bool {
+        let Some(doubt) = &mut self.doubt else {
+            return false;
+        };
+        // A longer step is a pause of this node.
+        let step = now.duration_since(doubt.counted_until);
+        let step = step.min(limits::STANDSTILL_CHECK_EVERY);
+        doubt.counted_until = now;
+        if !observed.can_answer {
+            return false;
+        }
+        doubt.waited += step;
+        // On a thin link, a probe waits behind the entries. Bytes that move are as good as an answer.
+        let moved = |before: u64| observed.arrived.abs_diff(before);
+        let probe_bytes = limits::LINK_PROBE_BYTES as u64;
+        if doubt.arrived.is_none_or(|it| moved(it) >= probe_bytes) {
+            doubt.arrived = Some(observed.arrived);
+            doubt.waited = Duration::ZERO;
+        }
+        // A new connection takes a round trip each for TCP, TLS, the probe and TCP's slow start.
+        let usual = self.answered.map_or(Duration::ZERO, |(_, took)| took);
+        doubt.is_blocked |=
+            doubt.waited >= limits::LINK_PROBE_WAIT_MIN + 4 * observed.round_trip + 2 * usual;
+
+        let is_due = |at| now >= at + limits::STANDSTILL_CHECK_EVERY;
+        let sends = !self.is_in_flight && doubt.sent_at.is_none_or(is_due);
+        if sends {
+            doubt.sent_at = Some(now);
+            self.is_in_flight = true;
+        }
+        sends
+    }
+
+    /// Records the end of the probe in flight.
+    fn ended(&mut self, is_answered: bool, now: Instant) {
+        self.is_in_flight = false;
+        if is_answered && let Some(doubt) = self.doubt.take() {
+            let took = doubt.sent_at.map_or(Duration::ZERO, |at| now - at);
+            // An answer after a long time shows the end of a fault, and not the speed of the link.
+            self.answered = Some((now, took.min(limits::LINK_PROBE_WAIT_MIN)));
+        }
+    }
+}
+
+impl Failover {
+    /// Probes the doubted links. Returns the time of the next check, if a verdict is open.
+    pub(super) fn probe_links(
+        self: &Arc<Self>,
+        suspicions: &Suspicions,
+        now: Instant,
+    ) -> Option<Instant> {
+        let runs = |node| {
+            suspicions
+                .stalled(node)
+                .is_none_or(|it| it.part != Part::EventLoop)
+        };
+        let mut is_open = false;
+        for (&node, peer) in self.peers.lock().iter_mut() {
+            let link = &mut peer.link;
+            let was_blocked = link.is_blocked();
+            // A peer that is not heard needs no second verdict. A known fault is kept for its return.
+            let is_suspected = suspicions.suspicion(self.me, node).is_some();
+            let may_return = was_blocked && is_suspected;
+            if !suspicions.hears(node) && !may_return {
+                link.doubt = None;
+            }
+            if link.doubt.is_none() {
+                continue;
+            }
+            let observed = Observed {
+                can_answer: !is_suspected && runs(node) && runs(self.me),
+                round_trip: peer.round_trip.mean,
+                arrived: self.transport.append_progress(node).bytes(),
+            };
+            if link.check(observed, now) {
+                let timeout = limits::LINK_PROBE_WAIT_MAX;
+                let answer = self
+                    .transport
+                    .probe_link(node, limits::LINK_PROBE_BYTES, timeout);
+                holdfast_host::task::spawn(await_probe(Arc::downgrade(self), node, answer));
+            }
+            if link.is_blocked() && !was_blocked {
+                tracing::warn!(
+                    peer = node,
+                    "the link to a peer carries heartbeats, but no large messages: check the MTU on its path"
+                );
+            }
+            is_open |= !link.is_blocked();
+        }
+        is_open.then(|| now + limits::STANDSTILL_CHECK_EVERY)
+    }
+}
+
+async fn await_probe(
+    failover: Weak<Failover>,
+    node: NodeId,
+    answer: impl Future<Output = Result<(), TransportError>>,
+) {
+    // A refusal has another cause than the link, and is reported elsewhere.
+    let is_answered = matches!(answer.await, Ok(()) | Err(TransportError::Refused { .. }));
+    let Some(failover) = failover.upgrade() else {
+        return;
+    };
+    let mut peers = failover.peers.lock();
+    let link = &mut peers.entry(node).or_default().link;
+    if is_answered && link.is_blocked() {
+        tracing::info!(
+            peer = node,
+            "the link to a peer carries large messages again"
+        );
+        failover.wake.notify_one();
+    }
+    link.ended(is_answered, Instant::now());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NEAR: Observed = Observed {
+        can_answer: true,
+        round_trip: Duration::ZERO,
+        arrived: 0,
+    };
+
+    /// Returns the milliseconds until a link that answers no probe counts as blocked, if it does within a minute.
+    fn blocked_after(observed: impl Fn(u32) -> Observed) -> Option<u128> {
+        let (mut link, start) = (LinkProbe::default(), Instant::now());
+        link.doubt(start);
+        let is_blocked = |check: &u32| {
+            link.check(
+                observed(*check),
+                start + limits::STANDSTILL_CHECK_EVERY * *check,
+            );
+            link.is_blocked()
+        };
+        let check = (0..240).find(is_blocked)?;
+        Some((limits::STANDSTILL_CHECK_EVERY * check).as_millis())
+    }
+
+    #[test]
+    fn the_wait_for_a_probe_follows_the_distance() {
+        assert_eq!(blocked_after(|_| NEAR), Some(1_000));
+        let round_trip = Duration::from_millis(500);
+        assert_eq!(
+            blocked_after(|_| Observed { round_trip, ..NEAR }),
+            Some(3_000)
+        );
+    }
+
+    #[test]
+    fn a_link_is_not_blamed_for_a_stalled_node_or_for_being_thin() {
+        let can_answer = false;
+        assert_eq!(blocked_after(|_| Observed { can_answer, ..NEAR }), None);
+        let moving = |bytes_per_check: u64| {
+            blocked_after(|check| Observed {
+                arrived: u64::from(check) * bytes_per_check,
+                ..NEAR
+            })
+        };
+        assert_eq!(moving(5_000), None);
+        assert_eq!(moving(50), Some(1_000), "small messages prove nothing");
+    }
+
+    #[test]
+    fn a_blocked_link_is_probed_until_it_answers() {
+        let (mut link, start) = (LinkProbe::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        assert!(!link.check(NEAR, at(0)), "nothing waits for the link");
+        link.doubt(at(0));
+        for second in 0..9 {
+            assert!(link.check(NEAR, at(second)));
+            assert!(!link.check(NEAR, at(second)), "a probe is in flight");
+            link.ended(false, at(second));
+        }
+        assert!(link.check(NEAR, at(9)) && link.is_blocked());
+        link.ended(true, at(9));
+        link.doubt(at(10));
+        assert!(!link.check(NEAR, at(10)) && !link.is_blocked());
+    }
+}

@@ -1,0 +1,107 @@
+//! Tests failures that the failure detector does not see, or that only some voters see.
+
+use super::*;
+use crate::group::HandOverError;
+
+/// Returns the detector's view when the link between two nodes has been down for a minute.
+fn link_down(one: NodeId, other: NodeId) -> Suspicions {
+    let old = Suspicion {
+        since: Instant::now() - Duration::from_secs(60),
+        ..suspicion()
+    };
+    all_well()
+        .with_suspicion(one, other, old)
+        .with_suspicion(other, one, old)
+}
+
+fn write_in_background(world: &World) {
+    let group = world.group.clone();
+    tokio::spawn(async move {
+        group
+            .propose(group_tests::put(""), group_tests::late())
+            .await
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_whose_links_drop_large_messages_is_replaced_despite_its_heartbeats() {
+    let world = World::following().await;
+    world.report(all_well());
+    world.say(LEADER, says(true, &[]));
+    world.others.drop_probes.store(true, Ordering::Relaxed);
+    write_in_background(&world);
+    scripted::until("verdict on the link", || {
+        world.group.blocked_peers() == [LEADER]
+    })
+    .await;
+    assert_eq!(world.term(), 1, "the leader still reaches a quorum");
+
+    world.others.drop_probes.store(false, Ordering::Relaxed);
+    let condition = Some(peer::Condition {
+        blocked: vec![LEADER],
+        ..Default::default()
+    });
+    let of_third = peer::SurveyMessage {
+        condition,
+        ..says(false, &[])
+    };
+    world.say(THIRD, of_third);
+    world.until_led_by(ME).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_commits_nothing_gives_way() {
+    let world = World::leading().await;
+    world.report(all_well());
+    world.write().await;
+    world.others.drop_entries.store(true, Ordering::Relaxed);
+    write_in_background(&world);
+    scripted::until("resignation", || {
+        !world.group.raft().election_state().0.leads
+    })
+    .await;
+    assert_eq!(world.group.blocked_peers(), [], "the links carry probes");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leadership_goes_to_the_voter_that_reaches_all() {
+    let world = World::leading().await;
+    world.write().await;
+    world.report(link_down(ME, LEADER));
+    scripted::until("transfer", || !world.others.transfers.lock().is_empty()).await;
+    assert_eq!(*world.others.transfers.lock(), [THIRD]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_transfer_begins_to_a_voter_with_a_broken_link_or_without_the_last_entry() {
+    let world = World::leading().await;
+    world.write().await;
+    let soon = || Instant::now() + Duration::from_millis(100);
+    world.report(link_down(LEADER, THIRD));
+    let refused = world.group.hand_over(Some(THIRD), soon()).await;
+    assert!(
+        matches!(refused, Err(HandOverError::BrokenLink(THIRD, LEADER))),
+        "{refused:?}"
+    );
+
+    world.report(all_well());
+    world.others.drop_entries.store(true, Ordering::Relaxed);
+    let last = world.group.status().last_log_index;
+    write_in_background(&world);
+    scripted::until("entry", || world.group.status().last_log_index > last).await;
+    let refused = world.group.hand_over(Some(THIRD), soon()).await;
+    assert!(
+        matches!(refused, Err(HandOverError::NoVoterReady(_))),
+        "{refused:?}"
+    );
+    assert!(world.others.transfers.lock().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_reaches_its_leader_only_through_another_voter_is_degraded() {
+    let world = World::following().await;
+    world.report(link_down(ME, LEADER));
+    scripted::until("detour", || world.group.is_degraded()).await;
+    world.report(link_down(ME, LEADER).with_suspicion(THIRD, LEADER, suspicion()));
+    scripted::until("end of the detour", || !world.group.is_degraded()).await;
+}

@@ -1,0 +1,120 @@
+//! How fast a quorum of a group works. The times of elections and leadership transfers follow it.
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_planted::planted;
+use parking_lot::Mutex;
+
+use crate::limits;
+
+/// The measured speed of the links and disks of a group's voters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pace {
+    /// The longest recent round trip to a voter.
+    pub round_trip: Duration,
+    /// The time in which a quorum of the voters syncs a write to its logs.
+    pub sync: Duration,
+}
+
+impl Pace {
+    /// Returns the time for two steps in a row, each of which sends a message, syncs it and answers. A step may wait
+    /// for the one before it, so every timeout allows for two.
+    pub fn two_steps(self) -> Duration {
+        planted!(ElectionsIgnoreSyncTime => return 2 * self.round_trip);
+        2 * (self.round_trip + self.sync.min(limits::SYNC_COUNTED_MAX))
+    }
+
+    /// Returns the time from a vote until its winner is expected to have announced itself.
+    pub fn settles_within(self) -> Duration {
+        limits::ELECTION_SETTLES_WITHIN + self.two_steps()
+    }
+}
+
+/// How long the writes of one group or node wait for the disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SyncTime {
+    /// When the latest write reached the disk, and how long it had waited.
+    latest: Option<(Instant, Duration)>,
+    /// How long the oldest write that is not on disk has waited so far.
+    waiting: Duration,
+}
+
+impl SyncTime {
+    /// Combines the measurements of two groups that share a disk.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        Self {
+            latest: self.latest.max(other.latest),
+            waiting: self.waiting.max(other.waiting),
+        }
+    }
+
+    /// Returns the time that a write is expected to wait. An idle disk keeps its last value, because it cannot show
+    /// that it has changed.
+    pub fn expected(self) -> Duration {
+        let took = self.latest.map_or(Duration::ZERO, |(_, took)| took);
+        took.max(self.waiting)
+    }
+}
+
+/// Measures the writes of one group to its log. They reach the disk in the order in which they began.
+#[derive(Debug, Default)]
+pub(super) struct SyncTimer(Mutex<Writes>);
+
+#[derive(Debug, Default)]
+struct Writes {
+    began: VecDeque<Instant>,
+    latest: Option<(Instant, Duration)>,
+}
+
+/// A write that waits for the disk until this guard is dropped.
+pub(super) struct Syncing(Arc<SyncTimer>);
+
+impl SyncTimer {
+    pub(super) fn begin(self: &Arc<Self>) -> Syncing {
+        self.0.lock().began.push_back(Instant::now());
+        Syncing(self.clone())
+    }
+
+    pub(super) fn read(&self) -> SyncTime {
+        let writes = self.0.lock();
+        let oldest = writes.began.front();
+        SyncTime {
+            latest: writes.latest,
+            waiting: oldest.map_or(Duration::ZERO, Instant::elapsed),
+        }
+    }
+}
+
+impl Drop for Syncing {
+    fn drop(&mut self) {
+        let now = Instant::now();
+        let mut writes = self.0.0.lock();
+        let began = writes.began.pop_front().expect("each guard has its entry");
+        writes.latest = Some((now, now.duration_since(began)));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_latest_sync_of_any_group_counts_unless_a_write_has_waited_longer() {
+        let (start, seconds) = (Instant::now(), Duration::from_secs);
+        let synced = |at, took| SyncTime {
+            latest: Some((start + seconds(at), seconds(took))),
+            waiting: Duration::ZERO,
+        };
+        assert_eq!(synced(9, 1).merge(synced(5, 4)).expected(), seconds(1));
+        let hanging = SyncTime {
+            waiting: seconds(7),
+            ..SyncTime::default()
+        };
+        assert_eq!(synced(9, 1).merge(hanging).expected(), seconds(7));
+    }
+}
