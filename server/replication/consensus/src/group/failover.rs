@@ -279,11 +279,9 @@ impl Failover {
         let now = Instant::now();
         let suspicions = self.suspicions_with_recent_stalls(now);
         self.measure_round_trips();
-        let probes_due = self.probe_links(&suspicions, now);
         self.share_conditions(&suspicions, now);
 
-        let stalls_due = degraded::next_check(&suspicions, now);
-        let mut due = Vec::from_iter(probes_due.into_iter().chain(stalls_due));
+        let mut due = Vec::from_iter(degraded::next_check(&suspicions, now));
         let mut degraded_replicas = 0;
         let mut asked = Vec::new();
         let mut groups = self.groups.lock();
@@ -330,6 +328,7 @@ impl Failover {
             }
         }
         drop(groups);
+        due.extend(self.probe_links(&suspicions, now));
         self.log_degraded(degraded_replicas);
         if !asked.is_empty() {
             holdfast_host::task::spawn(self.clone().poll(asked));

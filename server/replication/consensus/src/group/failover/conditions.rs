@@ -150,9 +150,7 @@ impl Failover {
         // One bad interface blocks all links of its node, so check this node's links to both ends too.
         for (one, other) in conditions.blocked.difference(&before.blocked) {
             for end in [one, other].into_iter().filter(|end| **end != self.me) {
-                if peers.entry(*end).or_default().link.doubt(now) {
-                    self.wake.notify_one();
-                }
+                peers.entry(*end).or_default().link.doubt(now);
             }
         }
         drop(peers);

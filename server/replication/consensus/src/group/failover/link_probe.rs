@@ -58,11 +58,10 @@ impl LinkProbe {
         self.doubt.as_ref().is_some_and(|doubt| doubt.is_blocked)
     }
 
-    /// Begins to probe the link, unless it has just carried a probe. Returns whether the doubt is new.
-    pub(super) fn doubt(&mut self, now: Instant) -> bool {
+    /// Begins to probe the link, unless it has just carried a probe.
+    pub(super) fn doubt(&mut self, now: Instant) {
         let is_proven = |(at, _)| now < at + limits::LINK_PROVEN_FOR;
-        let is_new = self.doubt.is_none() && !self.answered.is_some_and(is_proven);
-        if is_new {
+        if self.doubt.is_none() && !self.answered.is_some_and(is_proven) {
             self.doubt = Some(Doubt {
                 waited: Duration::ZERO,
                 counted_until: now,
@@ -71,7 +70,6 @@ impl LinkProbe {
                 is_blocked: false,
             });
         }
-        is_new
     }
 
     /// Judges a doubted link. Returns whether to send a probe now.
@@ -161,6 +159,7 @@ impl Failover {
                     peer = node,
                     "the link to a peer carries heartbeats, but no large messages: check the MTU on its path"
                 );
+                self.wake.notify_one();
             }
             is_open |= !link.is_blocked();
         }

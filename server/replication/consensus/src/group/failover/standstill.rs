@@ -63,17 +63,11 @@ impl Failover {
         let waiting = self.waiting_work(group, view);
         watched.standstills.update(&waiting, view.now);
 
-        for &(node, _) in waiting.iter().filter(|(node, _)| *node != self.me) {
-            if watched.standstills.of(node) >= limits::STANDSTILL_CHECK_EVERY + view.pace.round_trip
-                && self
-                    .peers
-                    .lock()
-                    .entry(node)
-                    .or_default()
-                    .link
-                    .doubt(view.now)
-            {
-                self.wake.notify_one();
+        let doubted_after = limits::STANDSTILL_CHECK_EVERY + view.pace.round_trip;
+        for &(node, _) in &waiting {
+            if node != self.me && watched.standstills.of(node) >= doubted_after {
+                let mut peers = self.peers.lock();
+                peers.entry(node).or_default().link.doubt(view.now);
             }
         }
         let patience = limits::COMMIT_STANDSTILL_MAX + 2 * view.pace.two_steps();
