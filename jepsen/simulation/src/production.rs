@@ -14,3 +14,4 @@ pub const BULK_CHECK_EVERY: Duration = Duration::from_millis(500);
 pub const BULK_SILENT_CHECKS_MAX: u32 = 6;
 pub const LEADERS_ASKED_EVERY: Duration = Duration::from_millis(500);
 pub const PEER_PROBE_MAX: Duration = Duration::from_secs(2);
+pub const LARGE_FORWARD_BYTES_MIN: usize = 16 * 1024;

@@ -39,8 +39,9 @@ pub type Answer<T> = Result<T, TransportError>;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Channel {
-    /// Votes, polls, heartbeats and all that a group forwards, including writes.
+    /// Votes, polls, heartbeats and all that a group forwards, except large writes.
     Urgent,
+    LargeWrites,
     Appends,
     Snapshots,
     /// The requests of clients that a degraded node passes on.
@@ -164,7 +165,7 @@ pub async fn ping(socket: &Socket) {
 async fn keep_alive(socket: Socket, channel: Channel, progress: Arc<Progress>) {
     let until_dead = async {
         match channel {
-            Channel::Urgent | Channel::Calls => loop {
+            Channel::Urgent | Channel::LargeWrites | Channel::Calls => loop {
                 until_idle(&socket).await;
                 if timeout(PEER_KEEPALIVE_TIMEOUT, ping(&socket))
                     .await

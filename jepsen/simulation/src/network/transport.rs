@@ -20,7 +20,10 @@ use super::{
     Network, Process, ProcessId,
     channels::{Answer, Channel, Channels, Line, lost, ping, send_counted, unreachable},
 };
-use crate::{production::PEER_CONNECT_MAX, timeline::Campaign};
+use crate::{
+    production::{LARGE_FORWARD_BYTES_MIN, PEER_CONNECT_MAX},
+    timeline::Campaign,
+};
 
 /// The connections of one process.
 pub struct Transport {
@@ -86,10 +89,11 @@ impl Transport {
         Box::pin(timeout(wait, asked).map(move |it| it.map_err(|error| lost(to, error))?))
     }
 
-    /// Sends a request on a long-lived stream of the urgent connection. Opening that stream takes a round trip.
+    /// Sends a request on a long-lived stream of a connection. Opening that stream takes a round trip.
     fn ask_on_stream<Q, T, F>(
         &self,
         to: NodeId,
+        channel: Channel,
         stream: fn(&Line) -> &OnceCell<()>,
         request: Q,
         serve: impl FnOnce(Process, Q) -> F + Send + 'static,
@@ -99,7 +103,7 @@ impl Transport {
         T: Message + 'static,
         F: Future<Output = anyhow::Result<T>> + Send + 'static,
     {
-        let line = self.channels.connect(to, Channel::Urgent);
+        let line = self.channels.connect(to, channel);
         let open = async move {
             let line = line.await?;
             if !stream(&line).initialized() {
@@ -292,7 +296,7 @@ impl PeerTransport for Transport {
         let serve = |it: Process, request| async move {
             Ok(it.group.raft().handle_heartbeat(request).await?)
         };
-        self.ask_on_stream(to, |line| &line.heartbeats, request, serve)
+        self.ask_on_stream(to, Channel::Urgent, |line| &line.heartbeats, request, serve)
     }
 
     fn snapshot(
@@ -315,6 +319,15 @@ impl PeerTransport for Transport {
     fn forward(&self, to: NodeId, request: peer::Forward) -> BoxFuture<Answer<peer::ForwardReply>> {
         let serve =
             |it: Process, request| async move { Ok(it.group.handle_forward(request).await) };
-        self.ask_on_stream(to, |line| &line.forwards, request, serve)
+        let is_large = matches!(
+            &request.request,
+            Some(peer::forward::Request::BoundCommand(it)) if it.command.len() >= LARGE_FORWARD_BYTES_MIN
+        );
+        let channel = if is_large {
+            Channel::LargeWrites
+        } else {
+            Channel::Urgent
+        };
+        self.ask_on_stream(to, channel, |line| &line.forwards, request, serve)
     }
 }

@@ -12,24 +12,26 @@
 //! - There is one hop. The receiving node answers from its own replica, or refuses the request.
 //! - A write that may have arrived is sent again only if it has a retry id, and it is marked as a retry. Unless the
 //!   state machine answers the retry, the outcome is reported as unknown: the earlier attempt may have taken effect.
+//!   This node adds a retry id if the client sent none (`repeat.rs`).
+//! - A replica that hangs is left as soon as this node suspects it.
 //! - The replicas come from this node's copy of the registry. The current registry is read from the cluster only after
 //!   all these replicas have failed.
 //! - The forwarded request carries the time that remains until the client's deadline.
 
+mod body;
 pub(crate) mod connections;
 pub(crate) mod degraded;
 pub(crate) mod no_replica;
+mod own_calls;
+mod repeat;
 mod size;
 
 use std::{
     cmp::Reverse,
-    pin::Pin,
-    task::{Context, Poll},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
-use holdfast_access::Identity;
 use holdfast_consensus::{
     group::GroupError,
     raft::{NodeId, TransportError},
@@ -37,17 +39,19 @@ use holdfast_consensus::{
 use holdfast_detector::{Evidence, Report, State};
 use holdfast_mvcc as mvcc;
 use holdfast_proto::{
-    etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, TxnRequest},
-    framing::{PREFIX_BYTES, framed},
+    etcdserverpb::{RangeRequest, TxnRequest},
+    framing::PREFIX_BYTES,
     metadata::{CLIENT_ID, OUTCOME, RETRY, TIMEOUT, outcome},
 };
-use http::{HeaderMap, HeaderValue, Request, Response, header};
-use http_body::{Frame, SizeHint};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Full, Limited};
 use prost::Message;
 use tonic::{Code, Status, body::Body};
 
-use self::{connections::Place, no_replica::Elsewhere};
+use self::{
+    body::{Beginning, ForwardedBody},
+    no_replica::Elsewhere,
+};
 use super::{
     access::AnsweredByPeer,
     context::{ServiceContext, wants_leader},
@@ -69,6 +73,7 @@ const SIZES: &str = "/holdfast.v1.Monitor/Sizes";
 const LIST_KEYS: &str = "/holdfast.v1.Reports/ListKeys";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const REGISTER: &str = "/holdfast.v1.Sessions/Register";
+const OBSERVE: &str = "/v3electionpb.Election/Observe";
 const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
 const LEASE_LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
 /// The keep-alive method. The Lease service forwards this stream itself, in batches.
@@ -78,14 +83,25 @@ pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 /// describe the node that receives them.
 pub(super) fn is_forwarded(path: &str) -> bool {
     path.starts_with("/etcdserverpb.KV/")
-        || path.starts_with("/v3lockpb.Lock/")
-        || path.starts_with("/v3electionpb.Election/")
+        || (path.starts_with("/v3lockpb.Lock/") && !is_forwarded_as_txn(path))
+        || (path.starts_with("/v3electionpb.Election/") && !is_forwarded_as_txn(path))
         || matches!(
             path,
             REGISTER | HASH | HASH_KV | SNAPSHOT | BEGIN_RESTORE | LOAD | SIZES
         )
         || matches!(path, RESTORE | RAISE_REVISION | LIST_KEYS)
         || (path.starts_with("/etcdserverpb.Lease/") && path != KEEP_ALIVE)
+}
+
+/// Returns whether the service of this method forwards the one transaction that it stands for. Unlike the method
+/// itself, a transaction takes a retry id on replicas of every version.
+pub(super) fn is_forwarded_as_txn(path: &str) -> bool {
+    matches!(
+        path,
+        "/v3lockpb.Lock/Unlock"
+            | "/v3electionpb.Election/Proclaim"
+            | "/v3electionpb.Election/Resign"
+    )
 }
 
 /// The class of a forwarded request, which decides its target and whether it may be retried.
@@ -169,6 +185,18 @@ fn proves_outcome(answer: &Response<Body>) -> bool {
     refusal(answer).is_none_or(|(_, said)| said.is_some_and(|said| said == outcome::REFUSED))
 }
 
+/// Returns whether a node has ended a call because it stops.
+fn has_stopped(answer: &Response<Body>) -> bool {
+    let status = Status::from_header_map(answer.headers());
+    status.is_some_and(|status| status.message() == status::SERVER_STOPPED)
+}
+
+/// Returns until when a node may look for a replica, from now on.
+fn patience(deadline: Option<Instant>) -> Instant {
+    let patience = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
+    deadline.map_or(patience, |deadline| deadline.min(patience))
+}
+
 impl ServiceContext {
     /// Reads the whole body of a call with one request message, including the gRPC prefix.
     pub(super) async fn whole_frame(
@@ -213,7 +241,14 @@ impl ServiceContext {
         frame: Bytes,
         deadline: Option<Instant>,
     ) -> Response<Body> {
-        let forwarded = self.try_forward(path, elsewhere, frame, deadline).await;
+        let lacks_id = repeat::takes_retry_id(path)
+            && !elsewhere.headers().contains_key(CLIENT_ID)
+            && Kind::of(path, &frame) == Kind::Write;
+        let forwarded = if lacks_id {
+            Box::pin(self.forward_with_own_id(path, elsewhere, frame, deadline)).await
+        } else {
+            self.try_forward(path, elsewhere, frame, deadline).await
+        };
         forwarded.unwrap_or_else(Status::into_http)
     }
 
@@ -236,9 +271,9 @@ impl ServiceContext {
             self.count_forwarded(elsewhere.keyspace());
         }
         let mut headers = elsewhere.forwarded_headers();
-        let may_repeat = kind != Kind::Write || headers.contains_key(CLIENT_ID);
-        let patience = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
-        let patience = deadline.map_or(patience, |deadline| deadline.min(patience));
+        let is_contender = repeat::is_repeatable_contender(path, &frame);
+        let may_repeat = kind != Kind::Write || is_contender || headers.contains_key(CLIENT_ID);
+        let mut give_up_at = patience(deadline);
         let unknown = || status::group(&GroupError::LeaderLost);
         let mut outcome_unknown = false;
         loop {
@@ -247,22 +282,32 @@ impl ServiceContext {
                 let answered = tokio::select! {
                     // Prefer a response that has already arrived, even if the node is now suspected.
                     biased;
-                    answered = self.forwarder.peers.forward_call(node, call) => answered,
+                    answered = self.ask(node, path, call) => answered,
                     () = self.given_up(node, may_repeat) => Err(TransportError::Lost {
                         to: node,
                         why: "it is suspected of having failed".into(),
                     }),
                 };
                 match answered {
-                    Ok(answer) if is_for_others(&answer) => {}
-                    Ok(answer) if outcome_unknown && !proves_outcome(&answer) => {
+                    Ok((answer, _)) if is_for_others(&answer) => {}
+                    // A contender can wait for hours before it loses its replica, so the search begins again.
+                    Ok((answer, _)) if is_contender && has_stopped(&answer) => {
+                        give_up_at = patience(deadline);
+                    }
+                    Err(TransportError::Lost { .. }) if is_contender => {
+                        (outcome_unknown, give_up_at) = (true, patience(deadline));
+                    }
+                    Ok((answer, _))
+                        if outcome_unknown && !is_contender && !proves_outcome(&answer) =>
+                    {
                         return Err(unknown());
                     }
-                    Ok(mut answer) => {
+                    Ok((mut answer, beginning)) => {
                         answer.extensions_mut().insert(AnsweredByPeer);
-                        let body = |body| {
+                        let body = |rest| {
                             Body::new(ForwardedBody {
-                                body,
+                                beginning,
+                                rest,
                                 _place: place,
                             })
                         };
@@ -279,7 +324,7 @@ impl ServiceContext {
                 }
             }
             let again = Instant::now() + limits::PASSED_AGAIN_AFTER;
-            if again >= patience || wants_leader(&headers) {
+            if again >= give_up_at || wants_leader(&headers) {
                 return Err(if outcome_unknown {
                     unknown()
                 } else {
@@ -288,7 +333,7 @@ impl ServiceContext {
             }
             tokio::time::sleep_until(again.into()).await;
             // The replicas may have moved, so refresh the registry. If that fails, try the known replicas again.
-            let known_by = patience.min(self.reporter.deadline(limits::LEADER_SILENCE_MAX));
+            let known_by = give_up_at.min(self.reporter.deadline(limits::LEADER_SILENCE_MAX));
             if let Ok(contents) = self.registry.read(known_by).await
                 && !contents.keyspaces.contains_key(elsewhere.keyspace())
             {
@@ -299,6 +344,26 @@ impl ServiceContext {
                 });
             }
         }
+    }
+
+    /// Sends a call to `node` once. Returns its response, and the frames that were already read from the body.
+    async fn ask(
+        &self,
+        node: NodeId,
+        path: &str,
+        call: Request<Body>,
+    ) -> Result<(Response<Body>, Beginning), TransportError> {
+        let mut answer = self.forwarder.peers.forward_call(node, call).await?;
+        // The next message of these streams can take long.
+        if matches!(path, OBSERVE | RANGE_STREAM | SNAPSHOT) {
+            return Ok((answer, Beginning::new()));
+        }
+        let beginning = body::read_ahead(answer.body_mut()).await;
+        let beginning = beginning.map_err(|status| TransportError::Lost {
+            to: node,
+            why: status.to_string(),
+        })?;
+        Ok((answer, beginning))
     }
 
     /// Waits until the answer of `node` is no longer worth waiting for.
@@ -356,60 +421,6 @@ impl ServiceContext {
     pub(super) fn nearest_replicas(&self, keyspace: &str) -> Vec<NodeId> {
         self.candidates(keyspace, Kind::Near)
     }
-
-    /// Fetches the current revision of a keyspace that has no replica on this node.
-    pub(super) async fn revision_elsewhere(
-        &self,
-        keyspace: &str,
-        deadline: Instant,
-    ) -> Result<i64, Status> {
-        Ok(self.header_elsewhere(keyspace, deadline).await?.revision)
-    }
-
-    /// Forwards a linearizable read to a node with a replica of the keyspace, and returns its response header.
-    pub(super) async fn header_elsewhere(
-        &self,
-        keyspace: &str,
-        deadline: Instant,
-    ) -> Result<ResponseHeader, Status> {
-        let anything = RangeRequest {
-            key: Bytes::from_static(b"\0"),
-            ..Default::default()
-        };
-        let mut headers = HeaderMap::new();
-        headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        let grpc = HeaderValue::from_static("application/grpc");
-        headers.insert(header::CONTENT_TYPE, grpc);
-        self.access.policies.sign(&Identity::Node, &mut headers);
-        let elsewhere = Elsewhere::new(keyspace, headers);
-        let frame = framed(&anything).expect("it is small");
-        let answer = self.try_forward(RANGE, &elsewhere, frame, Some(deadline));
-        let (head, body) = answer.await?.into_parts();
-        if let Some(status) = Status::from_header_map(&head.headers) {
-            return Err(status);
-        }
-        let answer = body.collect().await?;
-        if let Some(status) = answer.trailers().and_then(Status::from_header_map)
-            && status.code() != Code::Ok
-        {
-            return Err(status);
-        }
-        let answer = answer.to_bytes();
-        let message = answer.get(PREFIX_BYTES..).unwrap_or_default();
-        let answer = RangeResponse::decode(message);
-        let answer = answer.map_err(|e| Status::internal(format!("holdfast: {e}")))?;
-        Ok(answer.header.unwrap_or_default())
-    }
-
-    /// Returns this node's response header with the revision and term of a keyspace that has no replica here. If no
-    /// replica answers soon, both are 0, which clients treat as unknown.
-    pub(super) async fn header_if_known(&self, keyspace: &str) -> ResponseHeader {
-        let deadline = self.reporter.deadline(limits::REMOTE_HEADER_WAIT_MAX);
-        let asked = self.header_elsewhere(keyspace, deadline);
-        let reported = tokio::time::timeout_at(deadline.into(), asked).await;
-        let reported = reported.ok().and_then(Result::ok).unwrap_or_default();
-        self.header(reported.revision, reported.raft_term)
-    }
 }
 
 /// Builds the HTTP/2 request that is forwarded to a peer.
@@ -440,43 +451,6 @@ fn timeout(left: Duration) -> HeaderValue {
         _ => format!("{}S", left.as_secs().min(DIGITS_END as u64 - 1)),
     };
     HeaderValue::try_from(text).expect("digits and a letter")
-}
-
-/// The body of a peer's response to a forwarded request. If the peer connection breaks, the body ends with an
-/// `Unavailable` status.
-struct ForwardedBody {
-    body: Body,
-    /// Counts the request against the limit on forwarded requests until the whole response is sent.
-    _place: Place,
-}
-
-impl http_body::Body for ForwardedBody {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        Pin::new(&mut self.body).poll_frame(cx).map(|frame| {
-            Some(frame?.or_else(|error| {
-                tracing::debug!(%error, "the response to a forwarded request was interrupted");
-                self.body = Body::empty();
-                let mut trailers = HeaderMap::new();
-                let lost = status::group(&GroupError::LeaderLost);
-                lost.add_header(&mut trailers)?;
-                Ok(Frame::trailers(trailers))
-            }))
-        })
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
 }
 
 #[cfg(test)]

@@ -143,6 +143,12 @@ const _: () = assert!(
 );
 /// Total bytes of forwarded requests that have no response yet. At the bound: refused at once.
 pub const PASSED_BYTES_MAX: usize = 64 * MIB as usize;
+/// Bytes of a forwarded response that a node reads before it answers its client. If the replica fails within them,
+/// another one is asked. At the bound: the rest is passed on as it arrives.
+pub const PASSED_READ_AHEAD_BYTES: usize = 8 * 1024;
+/// Retry ids that a node tries for one forwarded write, while the keyspace has forgotten each. At the bound: the write is
+/// sent once without an id.
+pub const PASSED_REGISTRATIONS_MAX: usize = 3;
 /// Delay before forwarding is retried after every replica has failed to answer.
 pub const PASSED_AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// Time that a node without a replica waits for the term and revision of a keyspace, if it can answer without them. The

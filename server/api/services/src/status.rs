@@ -23,13 +23,16 @@ use holdfast_proto::{
     metadata::{MAX_STALENESS, OUTCOME, REASON, outcome},
 };
 use http::HeaderMap;
-use tonic::{Code, Status, metadata::MetadataValue};
+use tonic::{Code, Status, body::Body, metadata::MetadataValue};
 
 /// The result of a gRPC method.
 pub(crate) type Reply<T> = Result<tonic::Response<T>, Status>;
 
 /// The metadata key that tells a client how many milliseconds to wait before a retry (gRPC's retry design, A6).
 const RETRY_PUSHBACK: &str = "grpc-retry-pushback-ms";
+
+/// The message for a call that ends because its node or its replica stops.
+pub(super) const SERVER_STOPPED: &str = "etcdserver: server stopped";
 
 /// The names of the gRPC status codes in Go, indexed by code.
 pub(super) const CODES: [&str; 17] = [
@@ -106,6 +109,22 @@ pub(super) fn write_failed(error: &GroupError, has_retry_id: bool) -> Status {
         }
         error => group(error),
     }
+}
+
+/// Undoes the difference that a retry id makes in [`write_failed`], for a client that has sent none.
+pub(super) fn without_retry_id(answer: http::Response<Body>) -> http::Response<Body> {
+    let Some(status) = Status::from_header_map(answer.headers()) else {
+        return answer;
+    };
+    let rest = status.message().strip_prefix(no_space().message());
+    let Some(why) = rest.and_then(|rest| rest.strip_prefix(": ")) else {
+        return answer;
+    };
+    let mut plain = group(&GroupError::Full(why.to_owned())).into_http();
+    plain
+        .extensions_mut()
+        .extend(answer.into_parts().0.extensions);
+    plain
 }
 
 pub(super) fn unknown_keyspace(name: &str) -> Status {
@@ -229,7 +248,7 @@ pub(super) fn group(error: &GroupError) -> Status {
         GroupError::Unsupported(_) => {
             not_appended(Status::unimplemented(format!("holdfast: {error}")))
         }
-        GroupError::Stopped(_) => not_appended(Status::unavailable("etcdserver: server stopped")),
+        GroupError::Stopped(_) => not_appended(Status::unavailable(SERVER_STOPPED)),
     }
 }
 

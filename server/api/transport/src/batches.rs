@@ -71,7 +71,12 @@ pub(super) async fn answer_forward(
     if !lets
         && matches!(
             request.request,
-            Some(Forwarded::Vouch(_) | Forwarded::ReadIndex(_) | Forwarded::Synced(_))
+            Some(
+                Forwarded::Vouch(_)
+                    | Forwarded::ReadIndex(_)
+                    | Forwarded::Synced(_)
+                    | Forwarded::BoundCommand(_)
+            )
         )
     {
         return refused(Kind::Stopped, UNSURE);

@@ -80,7 +80,8 @@ impl Carried for Forwards {
         match &request.request {
             Some(
                 peer::forward::Request::Command(command)
-                | peer::forward::Request::Lz4Command(command),
+                | peer::forward::Request::Lz4Command(command)
+                | peer::forward::Request::BoundCommand(peer::BoundCommand { command, .. }),
             ) => command.len(),
             Some(peer::forward::Request::Leases(query)) => size_of_val(&query.ids[..]),
             _ => 0,

@@ -404,15 +404,20 @@ impl PeerTransport for GrpcTransport {
         to: NodeId,
         mut request: peer::Forward,
     ) -> BoxFuture<Result<peer::ForwardReply, TransportError>> {
-        // Requests that carry log positions or count for a quorum go only to a peer that has confirmed this node's
+        // Requests that exchange log positions or count for a quorum go only to a peer that has confirmed this node's
         // data. Another peer's log may have other entries at the same positions.
         let peer = match request.request {
-            Some(Request::ReadIndex(_) | Request::Vouch(_) | Request::Synced(_)) => self.member(to),
+            Some(
+                Request::ReadIndex(_)
+                | Request::Vouch(_)
+                | Request::Synced(_)
+                | Request::BoundCommand(_),
+            ) => self.member(to),
             _ => self.peer(to),
         };
         let span = Span::of_call_to(to);
         request.traceparent = (span.as_ref().map(Span::traceparent).unwrap_or_default()).into();
-        let sent = peer.map(|p| p.forwards.send(p.compressor()(request)));
+        let sent = peer.map(|p| p.forward(request));
         Box::pin(async move {
             let _span = span;
             sent?.await

@@ -84,6 +84,10 @@ impl Compressible for peer::Forward {
             && let Some(command) = compress(command)
         {
             self.request = Some(Request::Lz4Command(command));
+        } else if let Some(Request::BoundCommand(bound)) = &mut self.request
+            && let Some(command) = compress(&bound.command)
+        {
+            (bound.is_lz4, bound.command) = (true, command);
         }
         self
     }
@@ -93,6 +97,11 @@ impl Compressible for peer::Forward {
             && let Some(command) = decompress(command, &mut 0)
         {
             self.request = Some(Request::Command(command));
+        } else if let Some(Request::BoundCommand(bound)) = &mut self.request
+            && bound.is_lz4
+            && let Some(command) = decompress(&bound.command, &mut 0)
+        {
+            (bound.is_lz4, bound.command) = (false, command);
         }
         self
     }
@@ -129,6 +138,14 @@ mod tests {
             check(append(1, &[&data, b"short"]));
             check(peer::Forward {
                 request: Some(Request::Command(data.clone())),
+                ..Default::default()
+            });
+            check(peer::Forward {
+                request: Some(Request::BoundCommand(peer::BoundCommand {
+                    term: 7,
+                    command: data.clone(),
+                    is_lz4: false,
+                })),
                 ..Default::default()
             });
             check(peer::SnapshotChunk {

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use holdfast_consensus::raft::{NodeId, transport::Progress};
+use holdfast_consensus::raft::{NodeId, TransportError, transport::Progress};
 use holdfast_proto::peer::{self, peer_client::PeerClient};
 use holdfast_tls::Dialer;
 use tonic::transport::{Endpoint, Error};
@@ -19,7 +19,7 @@ use crate::{
     carried::{Client, Forwards, Heartbeats},
     compression::Compressible,
     limits,
-    link::Link,
+    link::{Carried, Link},
     signature::{Calls, Sender, Signature},
     traffic::{Counted, Traffic},
 };
@@ -40,7 +40,9 @@ pub(super) struct PeerConnection {
     pub(super) unreached: Arc<Unreached>,
     pub(super) snapshots: Client,
     pub(super) heartbeats: Link<Heartbeats>,
-    pub(super) forwards: Link<Forwards>,
+    forwards: Link<Forwards>,
+    /// Has its own connection, so that reads, keep-alives and heartbeats do not wait for the bandwidth of large writes.
+    large_forwards: Link<Forwards>,
     pub(super) calls: Calls,
     pub(super) narrow_calls: Calls,
     pub(super) watches: Calls,
@@ -83,6 +85,16 @@ impl PeerConnection {
         let [append_progress, snapshot_progress] = <[Arc<Progress>; 2]>::default();
         let narrow = (endpoint.clone()).initial_stream_window_size(limits::NARROW_WINDOW_BYTES);
         let batch_bytes_max = limits::FORWARD_BATCH_BYTES_MAX as usize;
+        let forwards = |client: Client| {
+            let carried = Forwards(client.max_decoding_message_size(usize::MAX));
+            Link::new(
+                peer.id,
+                carried,
+                forward_queue_max,
+                batch_bytes_max,
+                open_timeout.clone(),
+            )
+        };
         Ok(Self {
             heartbeats: Link::new(
                 peer.id,
@@ -91,13 +103,8 @@ impl PeerConnection {
                 batch_bytes_max,
                 open_timeout.clone(),
             ),
-            forwards: Link::new(
-                peer.id,
-                Forwards(client.clone().max_decoding_message_size(usize::MAX)),
-                forward_queue_max,
-                batch_bytes_max,
-                open_timeout,
-            ),
+            forwards: forwards(client.clone()),
+            large_forwards: forwards(connect(dialer.channel(&endpoint))),
             client,
             appends: connect(bulk::channel(dialer, &endpoint, append_progress.clone())),
             unreached: Arc::default(),
@@ -110,6 +117,20 @@ impl PeerConnection {
             snapshot_progress,
             compresses: Arc::default(),
         })
+    }
+
+    /// Queues a request for another replica of its group. The future waits for the reply.
+    pub(super) fn forward(
+        &self,
+        request: peer::Forward,
+    ) -> impl Future<Output = Result<peer::ForwardReply, TransportError>> + Send + use<> {
+        let request = self.compressor()(request);
+        let is_write = !matches!(request.request, Some(peer::forward::Request::Leases(_)));
+        if is_write && Forwards::bytes(&request) >= limits::LARGE_FORWARD_BYTES_MIN {
+            self.large_forwards.send(request)
+        } else {
+            self.forwards.send(request)
+        }
     }
 
     /// Records the peer's periodic report of the bytes that it has received, and decides whether to compress for it. An

@@ -13,6 +13,8 @@ const MIB: u64 = 1024 * 1024;
 pub const FORWARD_BATCH_REQUESTS_MAX: usize = 256;
 /// Bytes in one batch to a peer, unless a single request is larger. Further requests go into the next batch.
 pub const FORWARD_BATCH_BYTES_MAX: u64 = 2 * MIB;
+/// A forwarded write of at least this many bytes uses a separate connection, where it delays no read.
+pub const LARGE_FORWARD_BYTES_MIN: usize = 16 * 1024;
 /// Batches that wait for the send buffer of one peer stream. At the bound the writer waits, so later batches become
 /// larger.
 pub const PEER_BATCHES_QUEUED_MAX: usize = 4;

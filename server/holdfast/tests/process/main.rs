@@ -45,6 +45,7 @@ mod log_lines;
 mod lost_memory;
 mod mistakes;
 mod moving_replicas;
+mod no_failed_call;
 mod old_copies;
 mod old_directories;
 mod operations;

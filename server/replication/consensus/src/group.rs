@@ -10,7 +10,7 @@
 //!   API ─ no_staler_than() ─▶ local state if it is known to be fresh enough, or else as linearizable()
 //! ```
 //!
-//! - A request is proposed at most once, unless it carries a retry id. After [`GroupError::LeaderLost`] or
+//! - A request takes effect at most once, however often the leader changes. After [`GroupError::LeaderLost`] or
 //!   [`GroupError::TimedOut`], the caller must find out whether it took effect.
 //! - Linearizable reads that arrive during a read-index round share the next round, never the running one.
 //! - Everything in flight is bounded. At the bound, a request is refused at once.
@@ -28,6 +28,7 @@ mod leader_retry;
 mod leases;
 mod links;
 mod log_budget;
+mod offer;
 mod own_write;
 mod propose;
 mod quorum_read;
@@ -36,6 +37,7 @@ mod read;
 mod read_batcher;
 mod read_confirmation;
 mod reconfigure;
+mod retry_ids;
 mod staleness;
 mod sync_notices;
 mod versions;
@@ -67,6 +69,7 @@ pub use self::{
     log_budget::keep_log_within,
     own_write::OwnWrite,
     quota::{KeyspaceLimits, RaisedAlarms},
+    retry_ids::{RetryId, RetryIds},
     staleness::TooStale,
     versions::{MemberVersions, Raising},
 };
@@ -181,7 +184,9 @@ pub struct Group {
     raising: Raising,
     admission: Admission,
     quota: Quota,
-    own_retry_ids: own_write::RetryIds,
+    own_retry_ids: RetryIds,
+    /// The last term whose leader could not bind a command to its term, because it runs an older version.
+    old_leader_term: AtomicU64,
     leases: leases::Leases,
     read_confirmation: ReadConfirmation,
     /// On the leader: confirms the leadership with a quorum, once for all waiting reads.
@@ -204,7 +209,7 @@ crate::thread_safe! {
         keyspace, node_id, raft, log, transport, suspicions, powerless, writes, election_order, raising, admission,
         quota, leases, read_confirmation, index_batcher, read_batcher, confirmation, freshness, leader_silence_max,
         proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed, own_retry_ids, arbiters,
-        blocked_links
+        blocked_links, old_leader_term
     }
 }
 
@@ -225,7 +230,7 @@ impl Group {
         retention: Retention,
         raising: Raising,
     ) -> Arc<Self> {
-        let read_confirmation = ReadConfirmation::new(raft.clone(), transport.clone());
+        let read_confirmation = ReadConfirmation::new(node_id, raft.clone(), transport.clone());
         let index_batcher = {
             let read_confirmation = read_confirmation.clone();
             ReadBatcher::new(limits.reads_waiting_max, move || {
@@ -239,6 +244,7 @@ impl Group {
                 keyspace,
                 renamed: Default::default(),
                 own_retry_ids: Default::default(),
+                old_leader_term: AtomicU64::new(0),
                 node_id,
                 raft,
                 log,

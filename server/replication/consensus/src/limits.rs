@@ -20,21 +20,26 @@ const MIB: u64 = 1024 * KIB;
 // ---- requests and reads -------------------------------------------------------------------------
 
 /// Timeout of a request whose client set no deadline, and longest wait of any request for a leader. etcd allows 5 s
-/// plus twice its election timeout. At the bound: refused with etcd's `request timed out`.
+/// plus twice its election timeout. At the bound: refused with etcd's `request timed out`. It is fixed,
+/// because clients choose their own timeouts by it.
 pub const REQUEST_TIMEOUT_DEFAULT: Duration = Duration::from_secs(7);
-/// How long a write that cannot be repeated waits for the answer of a node that has announced its stop. The announcement
-/// has its own connection, and can overtake the answer. At the bound: the outcome is unknown.
+/// How long a write without a retry id waits for the answer of a node that has announced its stop. The announcement has
+/// its own connection, and can overtake the answer. Both take the same path, so the time does not depend on distance. At
+/// the bound: only the local log can tell the outcome.
 pub const LAST_ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Time without a confirmed quorum after which the leader counts as lost, if it is also unknown, suspected or cut off.
+/// The expected time of an election is added.
 pub const LEADER_LOSS_SHOWN_AFTER: Duration = Duration::from_millis(200);
-/// Interval at which a waiting request checks whether the leader is lost.
+/// Interval at which a waiting request checks whether the leader is lost. The check is local, so it may be fixed.
 pub const LEADER_LOSS_CHECK_EVERY: Duration = Duration::from_millis(20);
-/// Interval at which a leader asks a quorum again to confirm a read, plus two round trips.
+/// Interval at which a leader asks a quorum again to confirm a read, plus two round trips. Also the time after which it
+/// tries a second way to confirm one. That time may be fixed, because the first way goes on.
 pub const READ_BEAT_EVERY: Duration = Duration::from_millis(50);
-/// Longest wait of a leader for a quorum to confirm a read index. At the bound: the read looks for the leader again.
+/// Longest wait of a leader for a quorum to confirm a read index, plus four round trips. At the bound: the read looks for
+/// the leader again, and loses nothing by that.
 pub const READ_INDEX_MAX: Duration = Duration::from_secs(2);
-/// Longest duration of a read-index round. At the bound: all its callers have given up, and it ends with `etcdserver:
-/// no leader`.
+/// Longest duration of a read-index round or of a keep-alive on the leader, with all waits for disks. At the bound: all
+/// its callers have given up, and it ends with `etcdserver: no leader`.
 pub const READ_ROUND_MAX: Duration = REQUEST_TIMEOUT_DEFAULT;
 /// Shortest interval between two scans that count the bytes of a keyspace that is over its quota.
 pub const KEYSPACE_COUNTED_EVERY: Duration = Duration::from_secs(1);
@@ -44,11 +49,16 @@ pub const KEYSPACE_COUNTED_EVERY: Duration = Duration::from_secs(1);
 /// From this round trip to a voter on, followers commit by themselves and read from the nearest quorum. Below it, the
 /// further messages would cost more time than they save.
 pub const DISTANT_ROUND_TRIP_MIN: Duration = Duration::from_millis(1);
-/// Longest wait for a connection to tell a voter how far this node has synced its log. At the bound: it is dropped.
+/// Longest wait for a connection to tell a voter how far this node has synced its log. At the bound: the notice is
+/// dropped. It may be fixed, because notices only save time.
 pub const NOTICE_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Most bytes of uncommitted entries that a leader announces to followers. A read may have to wait until they have crossed
+/// a link. At the bound: followers learn of commits from the leader, a round trip later.
+pub const ANNOUNCED_BYTES_MAX: u64 = 256 * KIB;
 /// Longest wait of a read for the nearest quorum, plus two round trips. At the bound: it asks the leader.
 pub const QUORUM_READ_WAIT_MAX: Duration = Duration::from_millis(50);
-/// After the nearest quorum has failed to confirm a read, reads go straight to the leader for this long.
+/// After the nearest quorum has failed to confirm a read, reads go straight to the leader for this long. It may be fixed,
+/// because the leader confirms them too.
 pub const QUORUM_READ_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Replaces [`ENTRY_LINGER_IN_FLIGHT_MIN`] between distant voters, where even a light load keeps many commands in flight.
 pub const ENTRY_LINGER_DISTANT_IN_FLIGHT_MIN: usize = 128;
@@ -61,7 +71,8 @@ pub const ENTRY_COMMANDS_MAX: usize = 128;
 pub const ENTRY_SHARED_BYTES_MAX: u64 = 64 * KIB;
 /// With at least this many commands in flight, new commands wait briefly so that more of them share a log entry.
 pub const ENTRY_LINGER_IN_FLIGHT_MIN: usize = 8;
-/// Longest time that commands wait to share a log entry. At the bound: the entry is proposed as it is.
+/// Longest time that commands wait to share a log entry. At the bound: the entry is proposed as it is. It may be fixed,
+/// because it waits for local clients, and for no peer or disk.
 pub const ENTRY_LINGER_MAX: Duration = Duration::from_millis(4);
 /// Most entries that are applied before their answers are sent. At the bound: the rest follows in the next chunk.
 pub const APPLY_CHUNK_ENTRIES_MAX: usize = 256;
@@ -111,7 +122,8 @@ pub const APPEND_BYTES_MAX: u64 = 4 * MIB;
 pub const APPEND_SILENCES_DOUBLED_MAX: u32 = 3;
 /// The most timeouts that are added to the wait for an acknowledgement while data still reaches the peer.
 pub const APPEND_SILENCES_WITH_PROGRESS_MAX: u32 = 8;
-/// Longest time that the news of a commit waits for the next entries. At the bound: it is sent alone.
+/// Longest time that the news of a commit waits for the next entries. At the bound: it is sent alone. It may be fixed,
+/// because it waits for local entries, and for no peer or disk.
 pub const COMMIT_LINGER_MAX: Duration = Duration::from_millis(1);
 /// Commits wait only after this many in a row were followed by entries within [`COMMIT_LINGER_MAX`].
 pub const COMMIT_LINGER_STREAK_MIN: u32 = 16;

@@ -14,6 +14,7 @@
 
 mod acked;
 mod acks;
+mod announced;
 mod append_stream;
 mod awaited;
 mod backlog;
@@ -103,6 +104,8 @@ pub use self::{
     type_config::{GroupId, NodeId, Voter},
 };
 pub(crate) use self::{
+    announced::Announced,
+    awaited::{Committed, Fate, Wait},
     config_change::MembersError,
     election::{ElectionState, Surroundings},
     lease_observer::LeaseChange,

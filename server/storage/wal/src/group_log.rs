@@ -52,6 +52,11 @@ impl GroupLog {
         self.group.view.lock().term_of(index)
     }
 
+    /// Returns whether the entries in `range` take at most `bytes_max` bytes on disk. It reads no entry.
+    pub fn is_within(&self, range: Range<u64>, bytes_max: u64) -> bool {
+        self.group.view.lock().is_within(range, bytes_max)
+    }
+
     /// Returns the last purged position, followed by the first stored entry of each term, in ascending order.
     pub fn term_starts(&self) -> Vec<LogPos> {
         self.group.view.lock().term_starts()

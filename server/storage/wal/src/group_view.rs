@@ -121,6 +121,17 @@ impl GroupView {
         self.live_bytes
     }
 
+    /// Returns whether the entries in `range` take at most `bytes_max` bytes on disk.
+    pub fn is_within(&self, range: Range<u64>, bytes_max: u64) -> bool {
+        let live = self.range();
+        let mut indexes = range.start.max(live.start)..range.end.min(live.end);
+        let mut bytes = 0;
+        indexes.all(|index| {
+            bytes += u64::from(self.slots[(index - self.first) as usize].len);
+            bytes <= bytes_max
+        })
+    }
+
     /// Returns the index range of the entries that are neither purged nor truncated.
     pub fn range(&self) -> Range<u64> {
         self.first..self.first + self.slots.len() as u64

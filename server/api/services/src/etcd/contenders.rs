@@ -27,13 +27,19 @@ use holdfast_proto::{
     metadata::KEYSPACE,
     mvccpb::{Event, KeyValue},
 };
+use holdfast_transport::Forwarded;
 use prost::Message;
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Status};
 
 use self::contender::Contender;
 use super::{kv::KvService, lease::LeaseService, watch::replica_lost};
-use crate::{access::Caller, context::ServiceContext, limits, status};
+use crate::{
+    access::Caller,
+    context::{self, ServiceContext},
+    forward::no_replica::Elsewhere,
+    limits, status,
+};
 
 /// The TTL of the lease that is granted to a lock or election request without a lease, as in etcd.
 const OWN_LEASE_TTL_SECONDS: i64 = 60;
@@ -122,6 +128,40 @@ fn as_in_etcd(status: Status) -> Status {
     status
 }
 
+fn txn_of(
+    condition: Option<Compare>,
+    operations: impl IntoIterator<Item = Operation>,
+) -> TxnRequest {
+    let operations = operations.into_iter().map(Some);
+    TxnRequest {
+        compare: condition.into_iter().collect(),
+        success: operations.map(|request| RequestOp { request }).collect(),
+        failure: Vec::new(),
+    }
+}
+
+/// Runs the one write that a call stands for, if the condition holds. It is a transaction with the metadata of the
+/// call. So it has the call's deadline and retry id, and it is forwarded if this node has no usable replica.
+pub(crate) async fn write<T>(
+    context: &Arc<ServiceContext>,
+    request: Request<T>,
+    condition: Option<Compare>,
+    operation: Operation,
+) -> Result<TxnResponse, Status> {
+    let txn = txn_of(condition, [operation]);
+    let deadline = context::deadline(request.metadata());
+    let may_forward = request.extensions().get::<Forwarded>().is_none();
+    let kv = KvService::new(context.clone(), context.reads.clone());
+    let answer = match kv.answer_txn(request.map(|_| txn.clone())).await {
+        Ok(answer) => Ok(answer.into_inner()),
+        Err(refusal) => match Elsewhere::of(&refusal).filter(|_| may_forward) {
+            Some(elsewhere) => context.txn_elsewhere(elsewhere, &txn, deadline).await,
+            None => Err(refusal),
+        },
+    };
+    answer.map_err(as_in_etcd)
+}
+
 impl Queues {
     /// Opens the lock and election queues of the keyspace that a request names.
     pub async fn of<T: Sync>(
@@ -153,12 +193,7 @@ impl Queues {
         condition: Option<Compare>,
         operations: impl IntoIterator<Item = Operation>,
     ) -> Result<TxnResponse, Status> {
-        let operations = operations.into_iter().map(Some);
-        let txn = TxnRequest {
-            compare: condition.into_iter().collect(),
-            success: operations.map(|request| RequestOp { request }).collect(),
-            failure: Vec::new(),
-        };
+        let txn = txn_of(condition, operations);
         // The call may have waited long for the lock, so check that the auth policy is still fresh.
         self.context.access.policies.confirm().await?;
         let kv = KvService::new(self.context.clone(), self.context.reads.clone());
@@ -267,6 +302,6 @@ impl Queues {
     /// Waits until this node no longer serves the keyspace. Returns a status that makes the client try another node.
     pub async fn lost(&self) -> Status {
         replica_lost(self.context.clone(), self.group.clone()).await;
-        Status::unavailable("etcdserver: server stopped")
+        Status::unavailable(status::SERVER_STOPPED)
     }
 }

@@ -99,8 +99,7 @@ impl Election for ElectionService {
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Reply<ProclaimResponse> {
-        let queues = Queues::of(&self.0, &request).await?;
-        let ProclaimRequest { leader, value } = request.into_inner();
+        let ProclaimRequest { leader, value } = request.get_ref().clone();
         let leader = required(leader)?;
         let leads = created_at(&leader.key, leader.rev);
         let put = Operation::RequestPut(PutRequest {
@@ -109,7 +108,7 @@ impl Election for ElectionService {
             lease: leader.lease,
             ..Default::default()
         });
-        let answer = queues.txn(Some(leads), [put]).await?;
+        let answer = contenders::write(&self.0, request, Some(leads), put).await?;
         if !answer.succeeded {
             return Err(Status::unknown("election: not leader"));
         }
@@ -149,11 +148,11 @@ impl Election for ElectionService {
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Reply<ResignResponse> {
-        let queues = Queues::of(&self.0, &request).await?;
-        let leader = required(request.into_inner().leader)?;
+        let leader = required(request.get_ref().leader.clone())?;
         let leads = created_at(&leader.key, leader.rev);
         let delete = contenders::delete(&leader.key);
-        let header = queues.txn(Some(leads), [delete]).await?.header;
+        let answer = contenders::write(&self.0, request, Some(leads), delete).await?;
+        let header = answer.header;
         Ok(Response::new(ResignResponse { header }))
     }
 }

@@ -24,9 +24,10 @@ impl Lock for LockService {
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Reply<UnlockResponse> {
-        let queues = Queues::of(&self.0, &request).await?;
         let delete = contenders::delete(&request.get_ref().key);
-        let header = queues.txn(None, [delete]).await?.header;
+        let header = contenders::write(&self.0, request, None, delete)
+            .await?
+            .header;
         Ok(Response::new(UnlockResponse { header }))
     }
 }

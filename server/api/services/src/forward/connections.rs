@@ -5,9 +5,11 @@
 //! The response to a slow client stays in the flow control window of its stream. So reads that can be large get only a
 //! part of the requests, and a part of the window of the connection. They never block another request.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
+use holdfast_consensus::{group::RetryIds, raft::GroupId};
 use holdfast_transport::{GrpcTransport, Narrow};
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::limits;
@@ -36,6 +38,8 @@ pub struct Forwarder {
     reads: Arc<Semaphore>,
     wide_reads: Arc<Semaphore>,
     bytes: Arc<Semaphore>,
+    /// The retry ids of this node, for each keyspace whose writes it has forwarded.
+    pub(super) retry_ids: Mutex<BTreeMap<GroupId, Arc<RetryIds>>>,
 }
 
 impl Forwarder {
@@ -47,6 +51,7 @@ impl Forwarder {
             reads: Arc::new(Semaphore::new(limits::PASSED_READS_MAX)),
             wide_reads: Arc::new(Semaphore::new(limits::PASSED_WIDE_READS_MAX)),
             bytes: Arc::new(Semaphore::new(limits::PASSED_BYTES_MAX)),
+            retry_ids: Mutex::default(),
         }
     }
 

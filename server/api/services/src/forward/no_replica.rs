@@ -36,6 +36,11 @@ impl Elsewhere {
         &self.keyspace
     }
 
+    /// Returns the metadata of the original request.
+    pub(super) fn headers(&self) -> &HeaderMap {
+        &self.headers
+    }
+
     /// Returns the forwarding marker of an error status, if it has one.
     pub(crate) fn of(status: &Status) -> Option<&Self> {
         std::error::Error::source(status)?.downcast_ref()

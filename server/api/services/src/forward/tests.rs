@@ -1,7 +1,10 @@
 use holdfast_detector::Evidence;
 use holdfast_proto::{
     etcdserverpb::{PutRequest, RequestOp, request_op::Request as Operation},
+    framing::framed,
     metadata::KEYSPACE,
+    v3electionpb::CampaignRequest,
+    v3lockpb::LockRequest,
 };
 
 use super::*;
@@ -134,4 +137,36 @@ fn the_remaining_time_of_a_deadline_round_trips() {
         let read = crate::port::deadline::parse_timeout(text).expect("it is one");
         assert!(read == left || left == Duration::MAX);
     }
+}
+
+#[test]
+fn a_contender_is_repeated_only_with_a_lease() {
+    let repeats =
+        |path, frame: Option<Bytes>| repeat::is_repeatable_contender(path, &frame.unwrap());
+    for lease in [0, 7] {
+        let (name, value) = (Bytes::from("name"), Bytes::from("value"));
+        let lock = framed(&LockRequest {
+            name: name.clone(),
+            lease,
+        });
+        assert_eq!(repeats("/v3lockpb.Lock/Lock", lock), lease != 0);
+        let campaign = framed(&CampaignRequest { name, lease, value });
+        assert_eq!(
+            repeats("/v3electionpb.Election/Campaign", campaign),
+            lease != 0
+        );
+    }
+    assert!(!repeats("/v3lockpb.Lock/Lock", Some(Bytes::new())));
+    assert!(!repeats(TXN, framed(&TxnRequest::default())));
+}
+
+#[test]
+fn a_retry_id_of_this_node_does_not_change_the_error_of_a_full_keyspace() {
+    let full = GroupError::Full("the quota is 1 MiB".into());
+    let with_id = status::write_failed(&full, true).into_http();
+    let without_id = status::write_failed(&full, false).into_http::<Body>();
+    assert_eq!(
+        status::without_retry_id(with_id).headers(),
+        without_id.headers()
+    );
 }

@@ -111,7 +111,8 @@ where
 /// requests are refused at once, so that their clients ask another node.
 fn hold_time<B>(request: &Request<B>) -> Option<Duration> {
     let (path, headers) = (request.uri().path(), request.headers());
-    let is_write = forward::is_forwarded(path) && Kind::of(path, &Bytes::new()) == Kind::Write;
+    let is_write = forward::is_forwarded_as_txn(path)
+        || (forward::is_forwarded(path) && Kind::of(path, &Bytes::new()) == Kind::Write);
     // Wait at most half of the client's timeout. The rest is for the write, or for a refusal that gives the reason.
     let half = deadline::timeout(headers).map_or(Duration::MAX, |timeout| timeout / 2);
     (is_write && !headers.contains_key(CLIENT_ID)).then(|| half.min(limits::HELD_MAX))

@@ -4,7 +4,10 @@ use holdfast_mvcc as mvcc;
 use holdfast_proto::peer::{self, forward, forward_error::Kind, forward_reply::Reply};
 use prost::Message;
 
-use super::{Group, GroupError, propose::Attempt};
+use super::{
+    Group, GroupError,
+    offer::{Attempt, Offer, UNKNOWN_REQUEST},
+};
 use crate::raft::ReadIndexError;
 
 impl Group {
@@ -12,7 +15,11 @@ impl Group {
     pub async fn handle_forward(&self, request: peer::Forward) -> peer::ForwardReply {
         let id = request.id;
         let reply = match request.request {
-            Some(forward::Request::Command(command)) => self.forwarded_command(command).await,
+            Some(forward::Request::Command(command)) => self.forwarded_command(command, None).await,
+            Some(forward::Request::BoundCommand(bound)) if !bound.is_lz4 => {
+                self.forwarded_command(bound.command, Some(bound.term))
+                    .await
+            }
             Some(forward::Request::ReadIndex(question)) => match self.index_for(question).await {
                 Ok(index) => Reply::ReadIndex(peer::ReadIndexReply { index }),
                 Err(error) => unconfirmed(error),
@@ -31,8 +38,8 @@ impl Group {
                 return peer::ForwardReply { id, reply: None };
             }
             // The transport has decompressed every command that is intact.
-            None | Some(forward::Request::Lz4Command(_)) => {
-                error(Kind::Stopped, None, "the request names no operation")
+            None | Some(forward::Request::Lz4Command(_) | forward::Request::BoundCommand(_)) => {
+                error(Kind::Stopped, None, UNKNOWN_REQUEST)
             }
         };
         peer::ForwardReply {
@@ -41,7 +48,7 @@ impl Group {
         }
     }
 
-    async fn forwarded_command(&self, command: bytes::Bytes) -> Reply {
+    async fn forwarded_command(&self, command: bytes::Bytes, term: Option<u64>) -> Reply {
         // Reject an unknown command from a newer node. Once in the log, it would stop the group on this node.
         let may_share = match mvcc::decode(command.clone()) {
             Ok(command) => command.op.as_ref().is_some_and(mvcc::should_share),
@@ -50,13 +57,18 @@ impl Group {
         let Some(_place) = self.admission.enter(command.len()) else {
             return error(Kind::Overloaded, None, "");
         };
-        match self.offer_here(command, may_share).await {
+        match self.offer_here(&Offer { command, may_share }, term).await {
             Attempt::Done(done) => Reply::Applied(peer::Applied {
                 term: done.term,
-                index: 0,
+                index: done.index,
                 answer: done.answer.encode_to_vec().into(),
             }),
-            Attempt::NotAppended(other) => error(Kind::NotLeader, other, ""),
+            Attempt::NotAppended(other) => Reply::Error(peer::ForwardError {
+                kind: Kind::NotLeader.into(),
+                leader: other.map_or(0, |it| it.node),
+                message: String::new(),
+                term: other.map_or(0, |it| it.term),
+            }),
             Attempt::Unknown => error(Kind::UnknownOutcome, None, ""),
             Attempt::Failed(GroupError::NoSpace) => error(Kind::NoSpace, None, ""),
             Attempt::Failed(GroupError::Full(why)) => error(Kind::KeyspaceFull, None, &why),
@@ -82,5 +94,6 @@ pub fn error(kind: Kind, leader: Option<u64>, message: &str) -> Reply {
         kind: kind.into(),
         leader: leader.unwrap_or(0),
         message: message.to_string(),
+        term: 0,
     })
 }

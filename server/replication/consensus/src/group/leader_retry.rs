@@ -21,10 +21,18 @@ use crate::{
     raft::{Leadership, NodeId},
 };
 
-/// How long a request that is safe to retry still waits for the answer of a replaced leader that is alive.
+/// How long a request that is safe to retry still waits for the answer of a replaced leader that is alive. It may be
+/// fixed: a later answer only costs a retry.
 const GRACE: Duration = Duration::from_millis(50);
 /// The pause before a failed attempt is retried. The node that was asked may not know the new leader yet.
 const PAUSE: Duration = Duration::from_millis(10);
+
+/// The node that is presumed to lead, and its presumed term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Presumed {
+    pub node: NodeId,
+    pub term: u64,
+}
 
 /// The retry state of one request that must reach the leader.
 pub(super) struct LeaderRetry<'a> {
@@ -32,7 +40,7 @@ pub(super) struct LeaderRetry<'a> {
     /// The leadership as it was when the last attempt began.
     leadership: watch::Receiver<Leadership>,
     /// The leader that was named in the last answer.
-    hint: Option<NodeId>,
+    hint: Option<Presumed>,
     /// The previous redirect was followed without a pause.
     followed: bool,
     deadline: Instant,
@@ -82,20 +90,31 @@ impl LeaderRetry<'_> {
         &mut self,
         ask: impl FnOnce(NodeId) -> F,
     ) -> Asked<F::Output> {
-        let (known, stopped) = {
-            let now = self.leadership.borrow_and_update();
-            (now.leader, now.stopped.clone())
-        };
-        if let Some(why) = stopped {
-            return Asked::Stopped(why);
+        match self.presumed() {
+            Ok(Some(leader)) => self.answer_of(leader.node, ask(leader.node)).await,
+            Ok(None) => Asked::NoLeader,
+            Err(why) => Asked::Stopped(why),
         }
-        let Some(leader) = self.hint.take().or(known) else {
-            return Asked::NoLeader;
-        };
+    }
+
+    /// Begins an attempt, and returns the leader to ask, if one is known. The error says why the group has stopped.
+    pub(super) fn presumed(&mut self) -> Result<Option<Presumed>, String> {
+        let known = self.leadership.borrow_and_update();
+        if let Some(why) = &known.stopped {
+            return Err(why.clone());
+        }
+        let hint = self.hint.take();
+        let term = hint.map_or(known.term, |hint| hint.term.max(known.term));
+        let node = hint.map(|hint| hint.node).or(known.leader);
+        Ok(node.map(|node| Presumed { node, term }))
+    }
+
+    /// Waits for the `answer` of `leader`, until that node is replaced or the deadline passes.
+    pub(super) async fn answer_of<F: Future>(&self, leader: NodeId, answer: F) -> Asked<F::Output> {
         tokio::select! {
             // Prefer an answer that has arrived, even if the deadline has passed too.
             biased;
-            answer = ask(leader) => Asked::Answered(answer),
+            answer = answer => Asked::Answered(answer),
             () = self.deposed(leader) => Asked::Deposed,
             () = tokio::time::sleep(left(self.deadline)) => Asked::OutOfTime,
         }
@@ -103,6 +122,11 @@ impl LeaderRetry<'_> {
 
     /// Sets the node to ask next: the leader that the last answer named, if any.
     pub(super) fn hint(&mut self, other: Option<NodeId>) {
+        self.hint_with_term(other.map(|node| Presumed { node, term: 0 }));
+    }
+
+    /// Like [`Self::hint`], for an answer that also names a term.
+    pub(super) fn hint_with_term(&mut self, other: Option<Presumed>) {
         self.hint = other;
     }
 

@@ -62,7 +62,11 @@ use prost::Message;
 use tokio::sync::{Notify, RwLock, watch};
 
 use self::deadlines::Deadlines;
-use super::{Group, GroupError, leader_retry::Asked, propose::Attempt};
+use super::{
+    Group, GroupError,
+    leader_retry::Asked,
+    offer::{Attempt, Offer},
+};
 use crate::{
     limits,
     raft::{NodeId, ReadIndexError},
@@ -214,7 +218,8 @@ impl Group {
                 term: leases.term,
             })
         };
-        let answer = tokio::time::timeout(limits::READ_INDEX_MAX, answer).await;
+        // The answer can need a commit, which takes as long as the disks do.
+        let answer = tokio::time::timeout(limits::READ_ROUND_MAX, answer).await;
         answer.unwrap_or(Err(ReadIndexError::NoQuorum))
     }
 
@@ -279,8 +284,9 @@ impl Group {
             op: Some(op),
             ..Default::default()
         };
-        let attempt = self.offer_here(command.encode_to_vec().into(), may_share);
-        matches!(attempt.await, Attempt::Done(_))
+        let command = command.encode_to_vec().into();
+        let attempt = self.offer_here(&Offer { command, may_share }, None).await;
+        matches!(attempt, Attempt::Done(_))
     }
 }
 

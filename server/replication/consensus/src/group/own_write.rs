@@ -1,52 +1,28 @@
-//! Writes that a node makes for a client, and whose outcome the node itself must learn.
+//! Writes that a node makes for a client, and whose outcome the node itself must learn, even after a deadline.
 //!
-//! The node registers as a client of the retry table. Each write in flight has one slot of such a client to itself, so
-//! it can be proposed again until it has an answer, and takes effect at most once.
+//! Each has a retry id of this node, so it can be proposed again until it has an answer.
 
-use std::{sync::Arc, time::Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
-use holdfast_mvcc::{REGISTRATION, SLOTS_PER_CLIENT};
+use holdfast_mvcc::REGISTRATION;
 use holdfast_proto::command::{
     Command, Register, answer::Result as Outcome, command::Op, error::Kind,
 };
-use parking_lot::Mutex;
 
-use super::{Group, GroupError, Proposed};
+use super::{Group, GroupError, Proposed, retry_ids::RetryId};
 
-/// Pairs of a client id and the next sequence number of one of its slots.
-type FreeSlots = Arc<Mutex<Vec<(Bytes, u64)>>>;
-
-/// The retry ids that this node has registered in a group.
-#[derive(Default)]
-pub(super) struct RetryIds {
-    /// The retry ids that no write uses, one for each idle slot in the retry table. There are never many more than
-    /// writes were in flight at once.
-    free: FreeSlots,
-    /// Lets one registration serve all writes that wait for a retry id. Lock it before the list of free ids.
-    registering: tokio::sync::Mutex<()>,
-}
-
-/// A write with a retry id of this node. Dropping it frees its slot.
+/// A write with a retry id of this node.
 pub struct OwnWrite {
     command: Command,
-    free: FreeSlots,
+    /// `None` before the first attempt.
+    id: Option<RetryId>,
 }
 
 impl OwnWrite {
     /// Returns whether an attempt has ended without an answer, so that the write may take effect or have taken it.
     pub fn may_be_applied(&self) -> bool {
         self.command.retried
-    }
-}
-
-impl Drop for OwnWrite {
-    fn drop(&mut self) {
-        let client_id = std::mem::take(&mut self.command.client_id);
-        if !client_id.is_empty() {
-            let next = self.command.request_seq + SLOTS_PER_CLIENT;
-            self.free.lock().push((client_id, next));
-        }
     }
 }
 
@@ -58,7 +34,7 @@ impl Group {
                 op: Some(op),
                 ..Default::default()
             },
-            free: self.own_retry_ids.free.clone(),
+            id: None,
         }
     }
 
@@ -70,8 +46,11 @@ impl Group {
     ) -> Result<Proposed, GroupError> {
         let command = &mut write.command;
         loop {
-            if command.client_id.is_empty() {
-                (command.client_id, command.request_seq) = self.free_slot(deadline).await?;
+            if write.id.is_none() {
+                let register = self.register(deadline);
+                let id = self.own_retry_ids.take(deadline, register).await?;
+                (command.client_id, command.request_seq) = (id.client_id.clone(), id.seq);
+                write.id = Some(id);
             }
             let proposed = self.propose(command.clone(), deadline).await;
             let proposed =
@@ -80,21 +59,15 @@ impl Group {
                 &proposed.answer.result,
                 Some(Outcome::Error(error)) if error.kind() == Kind::ClientUnknown
             );
-            if !is_evicted || command.retried {
-                return Ok(proposed);
+            match write.id.take_if(|_| is_evicted && !command.retried) {
+                Some(id) => id.evicted(),
+                None => return Ok(proposed),
             }
-            let evicted = std::mem::take(&mut command.client_id);
-            write.free.lock().retain(|(id, _)| *id != evicted);
         }
     }
 
-    async fn free_slot(&self, deadline: Instant) -> Result<(Bytes, u64), GroupError> {
-        let RetryIds { free, registering } = &self.own_retry_ids;
-        let turn = tokio::time::timeout_at(deadline.into(), registering.lock()).await;
-        let _turn = turn.map_err(|_| GroupError::NoLeader)?;
-        if let Some(slot) = free.lock().pop() {
-            return Ok(slot);
-        }
+    /// Registers this node as a client of the retry table, and returns its client id.
+    async fn register(&self, deadline: Instant) -> Result<Bytes, GroupError> {
         if self.version() < REGISTRATION {
             // The state's version seems too old for registration, but this replica may only be lagging.
             self.linearizable(deadline).await?;
@@ -106,22 +79,19 @@ impl Group {
             op: Some(Op::Register(Register { nonce })),
             ..Default::default()
         };
-        let id = loop {
+        loop {
             // A registration is safe to repeat, because an unused client id is eventually evicted.
             match self.propose(register.clone(), deadline).await {
                 Err(GroupError::LeaderLost) if Instant::now() < deadline => {}
-                proposed => match proposed?.answer.result {
-                    Some(Outcome::Register(registered)) => break registered.client_id,
-                    other => {
-                        return Err(GroupError::Unsupported(format!(
+                proposed => {
+                    return match proposed?.answer.result {
+                        Some(Outcome::Register(registered)) => Ok(registered.client_id),
+                        other => Err(GroupError::Unsupported(format!(
                             "a registration was answered with {other:?}"
-                        )));
-                    }
-                },
+                        ))),
+                    };
+                }
             }
-        };
-        let others = (2..=SLOTS_PER_CLIENT).map(|seq| (id.clone(), seq));
-        free.lock().extend(others);
-        Ok((id, 1))
+        }
     }
 }

@@ -1,33 +1,46 @@
-//! Proposes one command and awaits its answer: locally if this node leads, otherwise through the leader.
+//! Proposes one command until its outcome is known, through any change of the leader.
 //!
-//! A distant follower applies its command before the leader's answer can arrive, and then takes its own answer.
+//! ```text
+//!   command, ticket ─▶ the leader of term T ─┬─ applied ───▶ wait until this replica has it too ─▶ answer
+//!        ▲                                   ├─ refused ───▶ again, with the next leader
+//!        │                                   └─ no answer ─▶ this replica's log decides:
+//!        │                                                     the ticket ─────▶ answer
+//!        └──────────────────────────────────────────────────── a term after T
+//! ```
+//!
+//! - The leader appends the command in term T or not at all. So the log proves that an attempt is lost
+//!   (`raft/awaited.rs`), and a command takes effect at most once without a retry id.
+//! - The log does not wait for the leader's answer. So a leader that hangs delays a write only until its successor has
+//!   committed, and a distant follower answers before the leader could.
+//! - The outcome stays unknown at the deadline, after a snapshot, and if an older version has lost the command.
+//! - A command with a retry id needs no proof. It is sent again as soon as an attempt has no answer.
 
 use std::time::Instant;
 
-use bytes::Bytes;
-use futures_util::future::{BoxFuture, Either};
+use futures_util::{FutureExt, future::Either};
 use holdfast_mvcc as mvcc;
 use holdfast_planted::planted;
-use holdfast_proto::{
-    command::{Answer, Command, answer, command::Op, error},
-    peer::{self, forward, forward_error::Kind, forward_reply},
-};
+use holdfast_proto::command::{Answer, Command, answer, command::Op, error};
 use prost::Message;
+use tokio::time::sleep_until;
 
-use super::{Group, GroupError, Proposed, leader_retry::Asked};
-use crate::raft::{NodeId, ProposeError, TransportError};
+use super::{
+    Group, GroupError, Proposed,
+    leader_retry::{Asked, LeaderRetry, Presumed},
+    offer::{Attempt, Offer},
+};
+use crate::raft::{Committed, Fate, Leadership, Wait};
 
-/// The outcome of one attempt to propose a command.
-pub(super) enum Attempt {
-    Done(Proposed),
-    /// The command was not appended to the log. Holds the current leader, if one is known.
-    NotAppended(Option<NodeId>),
-    /// The command may have been appended to the log.
-    Unknown,
-    Failed(GroupError),
+/// A command on its way to the log.
+struct Write<'a> {
+    offer: Offer,
+    has_retry_id: bool,
+    wait: Wait<'a>,
+    retry: LeaderRetry<'a>,
+    deadline: Instant,
 }
 
-/// Returns whether a command has a retry id. Only such a command may be proposed again after an unknown outcome.
+/// Returns whether a command has a retry id. Only such a command may be proposed again while its outcome is unknown.
 fn takes_effect_once(command: &Command) -> bool {
     planted!(DuplicateOnForwardTimeout => return true);
     !command.client_id.is_empty()
@@ -48,22 +61,18 @@ fn is_forgotten(answer: &Answer) -> bool {
 impl Group {
     /// Proposes a command and waits for its answer, until `deadline`.
     ///
-    /// A command that was not appended is retried with every new leader. After an unknown outcome, it is retried only
-    /// if it carries a retry id. The retry table then ensures that it takes effect at most once.
+    /// The command takes effect at most once. After a success, readers on this node can see it, unless the replica is
+    /// degraded.
     pub fn propose(
         &self,
         mut command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<Proposed, GroupError>> + Send + '_ {
         // Every request in flight has this future. As an `async fn`, it would hold the command twice.
-        let rare: BoxFuture<'_, _> = match self.require_version(&mut command) {
-            Err(error) => Box::pin(std::future::ready(Err(error))),
-            Ok(()) if self.raft.is_distant() => {
-                Box::pin(self.propose_with_ticket(command, deadline))
-            }
-            Ok(()) => return Either::Left(self.propose_to_leader(command, deadline)),
-        };
-        Either::Right(rare)
+        match self.require_version(&mut command) {
+            Ok(()) => Either::Left(self.propose_to_leader(command, deadline)),
+            Err(error) => Either::Right(std::future::ready(Err(error))),
+        }
     }
 
     /// Marks a command with the version of the state machine that it needs. Fails if the keyspace is at a lower one.
@@ -82,76 +91,54 @@ impl Group {
         Ok(())
     }
 
-    /// Proposes a command, and returns the answer of the local replica or of the leader, whichever comes first.
-    async fn propose_with_ticket(
-        &self,
-        mut command: Command,
-        deadline: Instant,
-    ) -> Result<Proposed, GroupError> {
-        let mut wait = self.raft.shared().awaited.wait();
-        command.ticket = Some(wait.ticket);
-        // The meaning of a refusal by the retry table depends on earlier attempts, so ignore it here and wait for the
-        // leader's answer.
-        let local = async {
-            (&mut wait.answer)
-                .await
-                .ok()
-                .filter(|(it, _)| !is_forgotten(it))
-        };
-        tokio::select! {
-            biased;
-            Some((answer, term)) = local => Ok(Proposed { answer, term }),
-            proposed = self.propose_to_leader(command, deadline) => proposed,
-        }
-    }
-
     async fn propose_to_leader(
         &self,
         mut command: Command,
         deadline: Instant,
     ) -> Result<Proposed, GroupError> {
-        let may_share = command.op.as_ref().is_some_and(mvcc::should_share);
-        let mut encoded = Bytes::from(command.encode_to_vec());
-        let Some(_place) = self.admission.enter(encoded.len()) else {
+        let wait = self.raft.shared().awaited.wait();
+        command.ticket = Some(wait.ticket);
+        let has_retry_id = takes_effect_once(&command);
+        let mut write = Write {
+            offer: Offer::of(&command),
+            has_retry_id,
+            wait,
+            retry: self.leader_retry(deadline).asking_once(!has_retry_id),
+            deadline,
+        };
+        let Some(_place) = self.admission.enter(write.offer.command.len()) else {
             return Err(GroupError::Overloaded);
         };
-        let mut retry = self
-            .leader_retry(deadline)
-            .asking_once(!takes_effect_once(&command));
         let mut may_be_applied = false;
         loop {
-            let offer = |leader| self.offer(leader, encoded.clone(), may_share);
-            let attempt = match retry.ask(offer).await {
-                Asked::Answered(attempt) => attempt,
-                Asked::Deposed => Attempt::Unknown,
-                Asked::NoLeader => Attempt::NotAppended(None),
-                Asked::OutOfTime => return Err(GroupError::TimedOut),
-                Asked::Stopped(_) if may_be_applied => return Err(GroupError::LeaderLost),
-                Asked::Stopped(why) => return Err(GroupError::Stopped(why)),
+            let attempt = match write.retry.presumed() {
+                Ok(Some(leader)) => self.attempt(&mut write, leader).await?,
+                Ok(None) => Attempt::NotAppended(None),
+                Err(why) => Attempt::Failed(GroupError::Stopped(why)),
             };
             match attempt {
                 // This attempt was refused, but an earlier one may have taken effect. The caller sent the request only
                 // once, so it must see an unknown outcome instead of a refusal.
-                Attempt::Done(proposed) if may_be_applied && is_forgotten(&proposed.answer) => {
+                Attempt::Done(done) if may_be_applied && is_forgotten(&done.answer) => {
                     return Err(GroupError::LeaderLost);
                 }
-                Attempt::Done(proposed) => return Ok(proposed),
+                Attempt::Done(Committed { answer, term, .. }) => {
+                    return Ok(Proposed { answer, term });
+                }
                 // This attempt failed, but an earlier one may still take effect.
                 Attempt::Failed(_) if may_be_applied => return Err(GroupError::LeaderLost),
                 Attempt::Failed(error) => return Err(error),
-                Attempt::NotAppended(other) => retry.hint(other),
-                Attempt::Unknown if !takes_effect_once(&command) => {
-                    return Err(GroupError::LeaderLost);
-                }
+                Attempt::NotAppended(other) => write.retry.hint_with_term(other),
+                Attempt::Unknown if !has_retry_id => return Err(GroupError::LeaderLost),
                 Attempt::Unknown => {
                     may_be_applied = true;
                     if !command.retried {
                         command.retried = true;
-                        encoded = command.encode_to_vec().into();
+                        write.offer.command = command.encode_to_vec().into();
                     }
                 }
             }
-            if !retry.again().await {
+            if !write.retry.again().await {
                 return Err(if may_be_applied {
                     GroupError::TimedOut
                 } else {
@@ -161,94 +148,78 @@ impl Group {
         }
     }
 
-    async fn offer(&self, leader: NodeId, command: Bytes, may_share: bool) -> Attempt {
-        if self.leads(leader) {
-            self.offer_here(command, may_share).await
-        } else {
-            self.offer_there(leader, command).await
-        }
-    }
-
-    /// Proposes a command to the local Raft instance. If `may_share`, the command may be batched with others in one
-    /// entry.
-    pub(super) async fn offer_here(&self, command: Bytes, may_share: bool) -> Attempt {
-        if self.is_powerless() {
-            return Attempt::NotAppended(None);
-        }
-        if let Err(error) = self.admit_growth(&command) {
-            return Attempt::Failed(error);
-        }
-        let proposed = if may_share {
-            self.raft.propose_shared(command).await
-        } else {
-            // Boxed, so that this rare and large future does not enlarge the future of every proposal.
-            Box::pin(self.raft.propose(command)).await
+    /// Sends a write to `leader` once. Returns what that node or the local log tells about it. Fails at the deadline.
+    async fn attempt(
+        &self,
+        write: &mut Write<'_>,
+        leader: Presumed,
+    ) -> Result<Attempt, GroupError> {
+        let term = self.binding_term(leader);
+        let proof = |fate: Option<Fate>| match fate? {
+            Fate::Applied(done) => Some(Attempt::Done(done)),
+            Fate::Lost if term.is_some() => Some(Attempt::NotAppended(None)),
+            // A leader of an older version can still append the command in a later term.
+            Fate::Lost => None,
         };
-        match proposed {
-            Ok(done) => Attempt::Done(Proposed {
-                answer: done.answer,
-                term: done.term,
-            }),
-            Err(ProposeError::NotLeader(other)) => {
-                Attempt::NotAppended(other.filter(|node| !self.leads(*node)))
+        write.wait.attempt(leader.term);
+        let asked = tokio::select! {
+            biased;
+            Some(proven) = write.wait.fate().map(proof) => return Ok(proven),
+            asked = write.retry.answer_of(leader.node, self.offer(leader, &write.offer, term)) => asked,
+        };
+        let attempt = match asked {
+            Asked::Answered(attempt) => attempt,
+            Asked::Deposed => Attempt::Unknown,
+            Asked::NoLeader | Asked::Stopped(_) => Attempt::NotAppended(None),
+            Asked::OutOfTime => return Err(GroupError::TimedOut),
+        };
+        match attempt {
+            Attempt::Done(done) if !self.leads(leader.node) && !is_forgotten(&done.answer) => {
+                if term.is_some() {
+                    self.raft
+                        .commit_answered(leader.node, done.term, done.index);
+                }
+                self.until_visible(write, done.index).await?;
+                Ok(Attempt::Done(done))
             }
-            Err(ProposeError::Unknown | ProposeError::Stopped(_)) => Attempt::Unknown,
+            Attempt::Unknown if !write.has_retry_id => {
+                planted!(WriteRepeatedTooEarly => return Ok(tokio::select! {
+                    Some(proven) = write.wait.fate().map(proof) => proven,
+                    () = self.until_leadership(|now| now.term > leader.term) => Attempt::NotAppended(None),
+                    () = sleep_until(write.deadline.into()) => Attempt::Unknown,
+                }));
+                Ok(tokio::select! {
+                    biased;
+                    proven = write.wait.fate().map(proof) => proven.unwrap_or(Attempt::Unknown),
+                    () = self.until_leadership(|now| now.stopped.is_some()) => Attempt::Unknown,
+                    () = sleep_until(write.deadline.into()) => Attempt::Unknown,
+                })
+            }
+            attempt => Ok(attempt),
         }
     }
 
-    async fn offer_there(&self, leader: NodeId, command: Bytes) -> Attempt {
-        if self.is_dead(leader) {
-            return Attempt::NotAppended(None);
-        }
-        let reply = self
-            .transport
-            .forward(
-                leader,
-                peer::Forward {
-                    // The transport numbers the requests of a connection.
-                    id: 0,
-                    group_id: self.id(),
-                    request: Some(forward::Request::Command(command)),
-                    ..Default::default()
-                },
-            )
-            .await;
-        match reply {
-            Ok(peer::ForwardReply {
-                reply: Some(forward_reply::Reply::Applied(applied)),
-                ..
-            }) => match Answer::decode(applied.answer) {
-                Ok(answer) => Attempt::Done(Proposed {
-                    answer,
-                    term: applied.term,
-                }),
-                Err(e) => {
-                    tracing::error!(leader, error = %e, "cannot decode an answer of the leader");
-                    Attempt::Unknown
-                }
-            },
-            Ok(peer::ForwardReply {
-                reply: Some(forward_reply::Reply::Error(error)),
-                ..
-            }) => match error.kind() {
-                Kind::NotLeader => {
-                    let other = Some(error.leader).filter(|node| *node != 0 && *node != leader);
-                    Attempt::NotAppended(other)
-                }
-                Kind::Overloaded => Attempt::Failed(GroupError::Overloaded),
-                Kind::NoSpace => Attempt::Failed(GroupError::NoSpace),
-                Kind::KeyspaceFull => Attempt::Failed(GroupError::Full(error.message)),
-                Kind::Corrupt => Attempt::Failed(GroupError::Corrupt),
-                Kind::Stopped => Attempt::NotAppended(None),
-                Kind::Unsupported => Attempt::Failed(GroupError::Unsupported(error.message)),
-                Kind::UnknownOutcome | Kind::Unspecified => Attempt::Unknown,
-            },
-            Ok(_) => Attempt::Unknown,
-            Err(TransportError::Unreachable { .. } | TransportError::Refused { .. }) => {
-                Attempt::NotAppended(None)
+    /// Waits until readers on this node can see a write that the leader has applied at `index`. A replica that is
+    /// degraded or has stopped may never get there, so the wait then ends.
+    async fn until_visible(&self, write: &mut Write<'_>, index: u64) -> Result<(), GroupError> {
+        let applied = async {
+            if !matches!(write.wait.fate().await, Some(Fate::Applied(_))) {
+                let mut published = self.raft.shared().watch();
+                // The wait cannot fail, because the sender lives as long as the group's state.
+                let _ = published.until(|now| now.index >= Some(index)).await;
             }
-            Err(TransportError::Overloaded { .. }) => Attempt::Failed(GroupError::Overloaded),
-            Err(TransportError::Lost { .. }) => Attempt::Unknown,
+        };
+        tokio::select! {
+            biased;
+            () = applied => Ok(()),
+            () = self.until_degraded() => Ok(()),
+            () = self.until_leadership(|now| now.stopped.is_some()) => Ok(()),
+            () = sleep_until(write.deadline.into()) => Err(GroupError::TimedOut),
         }
+    }
+
+    /// Waits until the leadership satisfies `wanted`, or the group is gone.
+    async fn until_leadership(&self, wanted: impl FnMut(&Leadership) -> bool) {
+        let _ = self.leadership().wait_for(wanted).await;
     }
 }

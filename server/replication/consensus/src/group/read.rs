@@ -97,7 +97,12 @@ impl Group {
         let unconfirmed = self.confirmation.lock().unconfirmed(self.proof_age_max);
         unconfirmed > self.leader_silence_max()
             || (self.seems_leaderless()
-                && (unconfirmed > limits::LEADER_LOSS_SHOWN_AFTER || self.sees_no_quorum()))
+                && (unconfirmed > self.failover_time() || self.sees_no_quorum()))
+    }
+
+    /// Returns how long an ordinary failover leaves reads unconfirmed. No request should fail within it.
+    fn failover_time(&self) -> Duration {
+        limits::LEADER_LOSS_SHOWN_AFTER + self.raft.pace().settles_within()
     }
 
     /// Returns how long a quorum may take to confirm the leader. This node asks the leader, and the leader a quorum.

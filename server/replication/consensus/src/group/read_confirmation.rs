@@ -6,6 +6,8 @@
 //!                                                 └─ more voters: the others are asked as well
 //! ```
 //!
+//! The index also covers what distant followers can have committed by themselves (`raft/announced.rs`).
+//!
 //! If a voter's version lacks the confirmation request, or the voter answers slowly, its answers to heartbeats confirm
 //! the leader instead.
 
@@ -18,19 +20,24 @@ use holdfast_proto::peer::{self, forward, forward_reply::Reply};
 use super::{Group, read_batcher::JoinError};
 use crate::{
     limits,
-    raft::{NodeId, PeerTransport, RaftGroup, ReadClaim, ReadIndexAck, ReadIndexError},
+    raft::{Announced, NodeId, PeerTransport, RaftGroup, ReadClaim, ReadIndexAck, ReadIndexError},
 };
 
 /// Confirms a read index by asking the voters of a group for their terms.
 #[derive(Clone)]
 pub(super) struct ReadConfirmation {
+    me: NodeId,
     raft: RaftGroup,
     transport: Arc<dyn PeerTransport>,
 }
 
 impl ReadConfirmation {
-    pub(super) fn new(raft: RaftGroup, transport: Arc<dyn PeerTransport>) -> Self {
-        Self { raft, transport }
+    pub(super) fn new(me: NodeId, raft: RaftGroup, transport: Arc<dyn PeerTransport>) -> Self {
+        Self {
+            me,
+            raft,
+            transport,
+        }
     }
 
     /// Returns a confirmed read index, if this node is the leader. It is valid for reads that arrived before this call
@@ -40,7 +47,39 @@ impl ReadConfirmation {
         ack: Option<ReadIndexAck>,
     ) -> Result<u64, ReadIndexError> {
         planted!(DeposedLeaderReads => return self.raft.read_index().await);
-        self.raft.covering_notices(self.commit_index(ack)).await
+        // Take the notices first. If a later term drops them, the commit index is of that term and covers them.
+        let announced = self.raft.announced();
+        let index = self.commit_index(ack).await?;
+        let Some(announced) = announced.filter(|it| it.bound() > index) else {
+            return Ok(index);
+        };
+        let covered = Box::pin(self.cover(announced, index));
+        let covered = tokio::time::timeout(limits::READ_ROUND_MAX, covered).await;
+        covered.ok().flatten().ok_or(ReadIndexError::NoQuorum)
+    }
+
+    /// Raises `index`, so that it covers all that followers can have committed. Returns `None` if the group has stopped.
+    ///
+    /// Usually the leader commits those entries a moment later. If not, they may be waiting for a link. The voters are
+    /// then asked where their logs end, so that the read need not wait for entries that have not arrived.
+    async fn cover(&self, mut announced: Announced, index: u64) -> Option<u64> {
+        let ask = |voter| async move {
+            tokio::time::sleep(limits::READ_BEAT_EVERY).await;
+            Some((voter, self.request_report(voter).await?.log_end?.index))
+        };
+        let others = announced.voters().into_iter().filter(|it| *it != self.me);
+        let mut reports: FuturesUnordered<_> = others.map(ask).collect();
+        while announced.bound() > index {
+            let report = tokio::select! {
+                biased;
+                covered = self.raft.commit_covering(&announced) => return Some(index.max(covered?)),
+                Some(report) = reports.next() => report,
+            };
+            if let Some((voter, log_end)) = report {
+                announced.log_ends_at(voter, log_end);
+            }
+        }
+        Some(index)
     }
 
     /// Returns this leader's commit index, once a quorum has confirmed its term.

@@ -16,7 +16,14 @@ pub(super) fn spawn(group: &Arc<Group>) {
             && group.leadership().borrow().stopped.is_none()
         {
             let send = |to, notice| group.send_notice(to, notice);
-            group.raft.act_on_syncs(send).await;
+            let is_up = |node| {
+                group
+                    .suspicions
+                    .borrow()
+                    .suspicion(group.node_id, node)
+                    .is_none()
+            };
+            group.raft.act_on_syncs(&group.log, is_up, send).await;
         }
     });
 }
@@ -25,14 +32,6 @@ impl Group {
     /// Tells a voter once how far this node has synced. If that is lost, the receiver learns of the commit from the
     /// leader.
     fn send_notice(&self, to: NodeId, notice: peer::Synced) {
-        if self
-            .suspicions
-            .borrow()
-            .suspicion(self.node_id, to)
-            .is_some()
-        {
-            return;
-        }
         let request = peer::Forward {
             group_id: self.id(),
             request: Some(Request::Synced(notice)),

@@ -1,9 +1,11 @@
 //! Tests the results that callers get from a group with real Raft and a scripted network.
 
+mod lost_leader;
 mod old_peers;
 mod read_index_ack;
 mod space;
 mod staleness;
+mod thin_link;
 
 use std::{
     collections::{BTreeMap, VecDeque},

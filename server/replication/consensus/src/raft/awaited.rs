@@ -1,7 +1,13 @@
-//! Gives a node the answers to its forwarded commands when its own replica applies them.
+//! Tells a node from its own log what became of the commands that it has proposed.
 //!
-//! The node puts a ticket into the command, and the state machine hands the answer to the holder of that ticket. Every
-//! replica computes the same answer, so it equals the one that the leader sends later.
+//! The node puts a ticket into the command, and names the only term in which a leader may append it. Its replica then
+//! applies one of these first:
+//!
+//! ```text
+//!   the entry with the ticket ──▶ applied: every replica computes the same answer
+//!   an entry of a later term ───▶ lost: terms in a log never fall, so the command can never commit
+//!   a snapshot ─────────────────▶ unknown: the snapshot may contain the command
+//! ```
 
 use std::{
     collections::BTreeMap,
@@ -12,24 +18,54 @@ use holdfast_proto::command::{Answer, Ticket};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Receives the answer to a command, and the term of its entry.
-pub(super) type Waiter = oneshot::Sender<(Answer, u64)>;
+/// A proposal that was committed and applied.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Committed {
+    /// Term of the entry.
+    pub term: u64,
+    /// Index of the entry.
+    pub index: u64,
+    /// The result of applying the command.
+    pub answer: Answer,
+}
 
-/// The commands whose answers this replica awaits. Admission control bounds their number.
+/// What the applied log proves about one attempt to propose a command.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Fate {
+    /// Readers on this node can see the command's effect.
+    Applied(Committed),
+    /// The command is in no committed entry of the attempt's term, and never will be.
+    Lost,
+}
+
+/// The commands whose fate this replica awaits. Admission control bounds their number.
 pub struct Awaited {
     /// Random for each start of the replica, so that no command of another node or of an earlier start matches.
     issuer: u64,
     issued: AtomicU64,
-    waiters: Mutex<BTreeMap<u64, Waiter>>,
+    attempts: Mutex<Attempts>,
 }
 
-/// The wait for one answer. Dropping it ends the wait.
+/// - No waiter has a term below `applied_term`.
+#[derive(Default)]
+struct Attempts {
+    /// By the number of the ticket.
+    waiters: BTreeMap<u64, Waiter>,
+    applied_term: u64,
+}
+
+struct Waiter {
+    term: u64,
+    fate: oneshot::Sender<Fate>,
+}
+
+/// The wait for the fate of one command. Dropping it ends the wait.
 pub struct Wait<'a> {
     awaited: &'a Awaited,
     /// The ticket that the command must carry.
     pub ticket: Ticket,
-    /// Resolves with the answer and the term of its entry. It stays pending if a snapshot skips that entry.
-    pub answer: oneshot::Receiver<(Answer, u64)>,
+    /// `None` before the first attempt, and after the fate of the last one was returned.
+    fate: Option<oneshot::Receiver<Fate>>,
 }
 
 impl Awaited {
@@ -37,31 +73,126 @@ impl Awaited {
         Self {
             issuer: rand::random(),
             issued: AtomicU64::new(0),
-            waiters: Mutex::default(),
+            attempts: Mutex::default(),
         }
     }
 
-    /// Issues a ticket, and starts to wait for the first command that carries it.
+    /// Issues a ticket for a command.
     pub fn wait(&self) -> Wait<'_> {
         let (issuer, number) = (self.issuer, self.issued.fetch_add(1, Ordering::Relaxed));
-        let (waiter, answer) = oneshot::channel();
-        self.waiters.lock().insert(number, waiter);
         Wait {
             awaited: self,
             ticket: Ticket { issuer, number },
-            answer,
+            fate: None,
         }
     }
 
-    /// Removes and returns the waiter for a ticket, if this replica has issued it.
-    pub(super) fn take(&self, ticket: Option<Ticket>) -> Option<Waiter> {
+    /// Removes and returns the waiter for a ticket, if this replica has issued it. The state machine must call this for
+    /// every command that it applies. Otherwise the command would later count as lost.
+    pub(super) fn take(&self, ticket: Option<Ticket>) -> Option<oneshot::Sender<Fate>> {
         let ticket = ticket.filter(|ticket| ticket.issuer == self.issuer)?;
-        self.waiters.lock().remove(&ticket.number)
+        let waiter = self.attempts.lock().waiters.remove(&ticket.number)?;
+        Some(waiter.fate)
+    }
+
+    /// Records that the log is applied up to an entry of `term`. The remaining attempts of earlier terms are lost.
+    pub(super) fn applied(&self, term: u64) {
+        let mut attempts = self.attempts.lock();
+        if term <= attempts.applied_term {
+            return;
+        }
+        attempts.applied_term = term;
+        for (number, waiter) in std::mem::take(&mut attempts.waiters) {
+            if waiter.term < term {
+                // The proposer may just have given up.
+                let _ = waiter.fate.send(Fate::Lost);
+            } else {
+                attempts.waiters.insert(number, waiter);
+            }
+        }
+    }
+
+    /// Records that a snapshot has replaced the state. The log can no longer tell the fate of the present attempts.
+    pub(super) fn skipped(&self) {
+        self.attempts.lock().waiters.clear();
+    }
+}
+
+impl Wait<'_> {
+    /// Starts to wait for an attempt in `term`, instead of any earlier attempt. Call this before the command is sent.
+    pub fn attempt(&mut self, term: u64) {
+        let (fate, receiver) = oneshot::channel();
+        self.fate = Some(receiver);
+        let mut attempts = self.awaited.attempts.lock();
+        if term < attempts.applied_term {
+            fate.send(Fate::Lost).expect("this wait holds the receiver");
+        } else {
+            let waiter = Waiter { term, fate };
+            attempts.waiters.insert(self.ticket.number, waiter);
+        }
+    }
+
+    /// Waits for the fate of the last attempt. Returns `None` if the log cannot tell it, or has told it already. It is
+    /// safe to cancel.
+    pub async fn fate(&mut self) -> Option<Fate> {
+        let fate = self.fate.as_mut()?.await;
+        self.fate = None;
+        fate.ok()
     }
 }
 
 impl Drop for Wait<'_> {
     fn drop(&mut self) {
         self.awaited.take(Some(self.ticket));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn attempt(awaited: &Awaited, term: u64) -> Wait<'_> {
+        let mut wait = awaited.wait();
+        wait.attempt(term);
+        wait
+    }
+
+    #[test]
+    fn an_attempt_is_lost_when_a_later_term_is_applied_before_its_ticket() {
+        let awaited = Awaited::new();
+        let [mut met, mut lost, mut later] = [5, 5, 6].map(|term| attempt(&awaited, term));
+        awaited.applied(5);
+        assert_eq!(lost.fate().now_or_never(), None, "its term goes on");
+
+        let waiter = awaited.take(Some(met.ticket)).unwrap();
+        awaited.applied(6);
+        assert_eq!(lost.fate().now_or_never(), Some(Some(Fate::Lost)));
+        assert_eq!(later.fate().now_or_never(), None);
+        assert_eq!(met.fate().now_or_never(), None, "its answer is on its way");
+        drop(waiter);
+
+        lost.attempt(5);
+        assert_eq!(lost.fate().now_or_never(), Some(Some(Fate::Lost)));
+        lost.attempt(6);
+        assert_eq!(lost.fate().now_or_never(), None);
+    }
+
+    #[test]
+    fn an_attempt_that_a_snapshot_may_contain_is_never_lost() {
+        let awaited = Awaited::new();
+        let mut wait = attempt(&awaited, 5);
+        awaited.skipped();
+        awaited.applied(6);
+        assert_eq!(wait.fate().now_or_never(), Some(None));
+    }
+
+    #[test]
+    fn the_ticket_of_another_replica_matches_no_attempt() {
+        let (awaited, other) = (Awaited::new(), Awaited::new());
+        let (own, foreign) = (attempt(&awaited, 5), attempt(&other, 5));
+        assert_eq!(own.ticket.number, foreign.ticket.number);
+        assert!(awaited.take(Some(foreign.ticket)).is_none());
     }
 }

@@ -5,7 +5,8 @@
 //! commit index or a later one, so it can replace such a request.
 //!
 //! Watches and reads on the follower need the commit. So it waits only after many commits in a row were soon followed
-//! by entries, and only until one wait runs out.
+//! by entries, and only until one wait runs out. The follower's own writes never wait: the leader's answer tells it of
+//! their commit.
 
 use std::pin::Pin;
 

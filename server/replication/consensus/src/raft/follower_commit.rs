@@ -11,8 +11,8 @@
 //! 2. The follower counts itself only for entries that it has accepted from this leader, and has synced.
 //! 3. Only an entry of the leader's term commits. Earlier ones commit with it (Raft paper, figure 8).
 //! 4. The membership is committed and not joint. Learners never count.
-//! 5. The follower commits nothing beyond the leader's notice. The leader's read indexes cover all its notices, because
-//!    a client may have its answer before the leader knows of the commit.
+//! 5. The follower commits nothing beyond the leader's notice. The leader's read indexes cover all that a follower can
+//!    have committed (`announced.rs`), because a client may have its answer before the leader knows of the commit.
 //!
 //! A leader of an older version sends no notices. So its followers wait for it, and its read indexes stay valid.
 
@@ -23,11 +23,12 @@ use std::{
 
 use holdfast_planted::planted;
 use holdfast_proto::peer;
+use holdfast_wal::GroupLog;
 use openraft::{RaftState, async_runtime::WatchReceiver};
 use tokio::sync::watch;
 
 use super::{
-    NodeId, RaftGroup, Reach, ReadIndexError, Voters, codec,
+    Announced, NodeId, RaftGroup, Reach, Voters, codec,
     synced::{Position, Positions},
     type_config::{LogId, Membership, StoredMembership, TypeConfig, Vote},
     voters::{settled_membership, voters_of},
@@ -91,6 +92,13 @@ fn recipients(me: NodeId, leader: NodeId, membership: &Membership) -> Vec<NodeId
     followers.filter(|to| me == leader || helps(*to)).collect()
 }
 
+/// Returns whether so little data waits for its commit, up to `entry`, that a read may wait for it too.
+fn commits_soon(log: &GroupLog, committed: Option<LogId>, entry: LogId) -> bool {
+    planted!(ReadIndexCoversAllSynced => return true);
+    let first = committed.map_or(0, |it| it.index + 1);
+    log.is_within(first..entry.index + 1, limits::ANNOUNCED_BYTES_MAX)
+}
+
 impl RaftGroup {
     /// Sets whether some voter is far away. Only then does this node send notices, and read from the nearest quorum.
     /// The setting affects only speed, so nodes need not agree on it.
@@ -121,8 +129,14 @@ impl RaftGroup {
         self.synced.changed.subscribe()
     }
 
-    /// Sends the notices of this node's last sync through `send`. On a follower, also commits what a quorum has synced.
-    pub(crate) async fn act_on_syncs(&self, send: impl Fn(NodeId, peer::Synced)) {
+    /// Sends the notices of this node's last sync through `send`, to voters that are up. On a follower, also commits what
+    /// a quorum has synced.
+    pub(crate) async fn act_on_syncs(
+        &self,
+        log: &GroupLog,
+        is_up: impl Fn(NodeId) -> bool,
+        send: impl Fn(NodeId, peer::Synced),
+    ) {
         // Copy the synced log positions first. The membership is then at least as new as every entry that this node has
         // synced.
         let (me, positions) = (self.node_id, self.synced.positions.lock().clone());
@@ -135,15 +149,23 @@ impl RaftGroup {
             return;
         };
         if self.is_distant() && self.synced.sent.lock().replace(*own) != Some(*own) {
+            let mut recipients = recipients(me, leader, membership);
+            recipients.retain(|node| is_up(*node));
             if me == leader {
-                *self.synced.announced.lock() = Some(own.entry);
+                if !commits_soon(log, facts.committed, own.entry) {
+                    return;
+                }
+                let (mut announced, voters) = (self.synced.announced.lock(), voters_of(membership));
+                let all =
+                    Announced::record(announced.take(), term, voters, &recipients, own.entry.index);
+                *announced = Some(all);
             }
             let notice = peer::Synced {
                 voter: me,
                 term,
                 entry: Some(codec::log_id_to_wire(&own.entry)),
             };
-            for to in recipients(me, leader, membership) {
+            for to in recipients {
                 send(to, notice);
             }
         }
@@ -158,38 +180,49 @@ impl RaftGroup {
         }
     }
 
-    /// Returns the last entry that followers may have committed because of this node's notices as the leader.
-    pub(super) fn announced(&self) -> Option<LogId> {
-        planted!(ReadIndexMissesNotices => return None);
-        *self.synced.announced.lock()
+    /// Commits the log up to an entry for which the leader of its term has answered. The leader's own news of that
+    /// commit can wait for more entries (`commit_linger.rs`), which a client that waits for this one does not send.
+    pub(crate) fn commit_answered(&self, leader: NodeId, term: u64, index: u64) {
+        // Many answers share an entry, and one message to openraft serves them all.
+        let is_news = self.synced.answered.fetch_max(index, Ordering::Relaxed) < index;
+        if !is_news || self.committed_index() >= index {
+            return;
+        }
+        let (group, vote) = (self.clone(), Vote::new_committed(term, leader));
+        holdfast_host::task::spawn(async move {
+            // If the entry has not arrived yet, openraft commits it on arrival. This fails only if the group has stopped.
+            let entry = codec::log_id(term, index);
+            let _ = group.commit_from_log(vote, Some(entry)).await;
+        });
     }
 
-    /// Raises the result of `read_index`, so that it covers all that followers had committed before this call.
+    /// Returns the index of the last sync for which this node has considered a notice.
+    #[cfg(test)]
+    pub(crate) fn last_notice(&self) -> Option<u64> {
+        self.synced.sent.lock().map(|it| it.entry.index)
+    }
+
+    /// Returns the notices that this node has sent as the leader. Followers may have committed by them.
+    pub(crate) fn announced(&self) -> Option<Announced> {
+        planted!(ReadIndexMissesNotices => return None);
+        self.synced.announced.lock().clone()
+    }
+
+    /// Waits until this node has committed all that followers can have committed by these notices, and returns an index
+    /// that covers it. Returns `None` if the group has stopped.
     ///
-    /// It waits until the higher index is committed here. Otherwise a read could wait for an entry that a later leader
-    /// discards.
-    pub(crate) async fn covering_notices(
-        &self,
-        read_index: impl Future<Output = Result<u64, ReadIndexError>>,
-    ) -> Result<u64, ReadIndexError> {
-        let announced = self.announced();
-        let index = read_index.await?;
-        let Some(announced) = announced.filter(|it| it.index > index) else {
-            return Ok(index);
-        };
+    /// A read must not simply wait for the bound, because a later leader may discard that entry.
+    pub(crate) async fn commit_covering(&self, announced: &Announced) -> Option<u64> {
+        let bound = codec::log_id(announced.term(), announced.bound());
         let mut metrics = self.raft.data_metrics();
-        let covered = async {
-            loop {
-                let committed = metrics.borrow_and_update().local_committed;
-                // Log ids compare by term first, so the commit of a later leader also ends the wait.
-                if let Some(committed) = committed.filter(|it| *it >= announced) {
-                    return Some(index.max(announced.index.min(committed.index)));
-                }
-                metrics.changed().await.ok()?;
+        loop {
+            let committed = metrics.borrow_and_update().local_committed;
+            // Log ids compare by term first, so the commit of a later leader also ends the wait.
+            if let Some(committed) = committed.filter(|it| *it >= bound) {
+                return Some(bound.index.min(committed.index));
             }
-        };
-        let covered = tokio::time::timeout(limits::READ_INDEX_MAX, covered).await;
-        covered.ok().flatten().ok_or(ReadIndexError::NoQuorum)
+            metrics.changed().await.ok()?;
+        }
     }
 }
 

@@ -11,6 +11,9 @@
 //!        └─────────────── its own answer ◀── answers ◀── entry ─ them as one entry
 //! ```
 //!
+//! A command can be bound to a term: it is then appended in that term or not at all. It shares an entry only with
+//! commands of the same term.
+//!
 //! A single command becomes an entry unchanged. A batch needs a state that has been raised to [`mvcc::BATCHES`].
 
 use bytes::Bytes;
@@ -22,21 +25,10 @@ use tokio::sync::{Notify, oneshot};
 
 use super::{
     RaftGroup,
+    awaited::Committed,
     type_config::{NodeId, Outcome, Proposal},
 };
 use crate::limits;
-
-/// A proposal that was committed and applied.
-#[derive(Debug)]
-pub struct Committed {
-    /// Term of the entry.
-    pub term: u64,
-    /// Index of the entry.
-    #[allow(dead_code, reason = "tests compare it with what the log holds")]
-    pub index: u64,
-    /// The result of applying the command.
-    pub answer: Answer,
-}
 
 /// Why a proposal failed, or why its outcome is unknown.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -111,6 +103,8 @@ impl Sharing {
 
 struct Waiting {
     command: Bytes,
+    /// The only term in which the command may be appended.
+    term: Option<u64>,
     answer: oneshot::Sender<Result<Committed, ProposeError>>,
 }
 
@@ -122,13 +116,24 @@ struct Applied {
 }
 
 impl RaftGroup {
-    /// Proposes an encoded command in an entry of its own. Dropping the future does not cancel the proposal.
+    /// Proposes an encoded command in an entry of its own, in any term.
+    #[cfg(test)]
     pub async fn propose(&self, command: Bytes) -> Result<Committed, ProposeError> {
+        self.propose_alone(command, None).await
+    }
+
+    /// Proposes an encoded command in an entry of its own, and only in `term` if one is given. Dropping the future does
+    /// not cancel the proposal.
+    pub async fn propose_alone(
+        &self,
+        command: Bytes,
+        term: Option<u64>,
+    ) -> Result<Committed, ProposeError> {
         let Applied {
             term,
             index,
             answers,
-        } = self.append(command).await?.await?;
+        } = self.append(command, term).await?.await?;
         let [answer] = <[Answer; 1]>::try_from(answers)
             .expect("the state machine answers each command of an entry");
         Ok(Committed {
@@ -138,13 +143,21 @@ impl RaftGroup {
         })
     }
 
-    /// Proposes an encoded command that [may share](mvcc::should_share) an entry with others. Dropping the future
-    /// cancels the proposal only while it still waits for its batch.
-    pub async fn propose_shared(&self, command: Bytes) -> Result<Committed, ProposeError> {
+    /// Like [`Self::propose_alone`], for a command that [may share](mvcc::should_share) an entry with others. Dropping
+    /// the future cancels the proposal only while it still waits for its batch.
+    pub async fn propose_shared(
+        &self,
+        command: Bytes,
+        term: Option<u64>,
+    ) -> Result<Committed, ProposeError> {
         let (answer, answered) = oneshot::channel();
         let is_first = self.sharing.change(|batch| {
             batch.is_distant = self.is_distant();
-            batch.waiting.push(Waiting { command, answer });
+            batch.waiting.push(Waiting {
+                command,
+                term,
+                answer,
+            });
             batch.waiting.len() == 1
         });
         if is_first {
@@ -160,12 +173,12 @@ impl RaftGroup {
         let commands = waiting.len();
         let may_share = self.shared.version() >= mvcc::BATCHES;
         let mut appended = Vec::new();
-        for (commands, callers) in entries(waiting, may_share) {
+        for (commands, callers, term) in entries(waiting, may_share) {
             let entry = match <[Bytes; 1]>::try_from(commands) {
                 Ok([command]) => command,
                 Err(commands) => mvcc::encode_entry(commands),
             };
-            appended.push((self.append(entry).await, callers));
+            appended.push((self.append(entry, term).await, callers));
         }
         for (entry, callers) in appended {
             let applied = match entry {
@@ -181,14 +194,18 @@ impl RaftGroup {
     async fn append(
         &self,
         entry: Bytes,
+        term: Option<u64>,
     ) -> Result<impl Future<Output = Result<Applied, ProposeError>> + '_, ProposeError> {
         if self.stopped().is_some() {
             // The caller only needs to know that nothing was appended. `leadership()` shows why the group has stopped.
             return Err(ProposeError::NotLeader(None));
         }
         let (responder, answer) = ProgressResponder::complete_only();
-        self.raft
-            .client_write_ff(Proposal(entry), Some(responder))
+        let mut write = self.raft.write(Proposal(entry)).responder(responder);
+        if let Some(term) = term {
+            write = write.with_leader(term);
+        }
+        write
             .await
             .map_err(|e| ProposeError::Stopped(e.to_string()))?;
         Ok(async move {
@@ -222,11 +239,11 @@ impl RaftGroup {
 
 type Caller = oneshot::Sender<Result<Committed, ProposeError>>;
 
-/// Divides commands among entries, in order. Skips the commands of cancelled callers.
+/// Divides commands among entries, in order, and gives the term to which each entry is bound. Skips the commands of cancelled callers.
 fn entries(
     waiting: Vec<Waiting>,
     may_share: bool,
-) -> impl Iterator<Item = (Vec<Bytes>, Vec<Caller>)> {
+) -> impl Iterator<Item = (Vec<Bytes>, Vec<Caller>, Option<u64>)> {
     let mut waiting = waiting
         .into_iter()
         .filter(|waiting| !waiting.answer.is_closed())
@@ -238,14 +255,15 @@ fn entries(
         while may_share
             && commands.len() < limits::ENTRY_COMMANDS_MAX
             && let Some(next) = waiting.next_if(|next| {
-                bytes + next.command.len() <= limits::ENTRY_SHARED_BYTES_MAX as usize
+                next.term == first.term
+                    && bytes + next.command.len() <= limits::ENTRY_SHARED_BYTES_MAX as usize
             })
         {
             bytes += next.command.len();
             commands.push(next.command);
             callers.push(next.answer);
         }
-        Some((commands, callers))
+        Some((commands, callers, first.term))
     })
 }
 

@@ -103,7 +103,7 @@ impl RaftGroup {
             return Err(ReadIndexError::Stopped(why));
         }
         let mut confirmed = std::pin::pin!(self.confirmed_read_index());
-        let deadline = tokio::time::Instant::now() + limits::READ_INDEX_MAX;
+        let deadline = tokio::time::Instant::now() + limits::READ_INDEX_MAX + 4 * self.round_trip();
         // openraft asks the voters once per read, and retries only with the next heartbeat, so retry sooner. But not
         // too soon: it has one request in flight per voter, and a needless one would delay the next read by a round
         // trip.
@@ -241,11 +241,11 @@ impl RaftGroup {
         };
         // The metrics can lag behind the writes that this node has acknowledged. The applied index cannot.
         let applied = self.shared.applied_index().unwrap_or(0);
-        let announced = self.announced().filter(|it| it.leader_id.term >= term);
+        let announced = self.announced().filter(|it| it.term() >= term);
         Some(PastReadIndex {
             index: committed
                 .max(applied)
-                .max(announced.map_or(0, |it| it.index)),
+                .max(announced.map_or(0, |it| it.bound())),
             age,
         })
     }

@@ -130,6 +130,7 @@ impl GroupStateMachine {
         self.gc = None;
         self.collected_to = -1;
         self.version_cache.clear();
+        self.shared.awaited.skipped();
     }
 
     /// Returns the id of the last applied entry.

@@ -2,13 +2,16 @@
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::type_config::{LogId, NodeId};
+use super::{
+    announced::Announced,
+    type_config::{LogId, NodeId},
+};
 
 /// How far a node has synced its log. The node has accepted the log of the leader of `term` up to `entry`, before any
 /// later vote, and has synced it.
@@ -30,10 +33,12 @@ pub(super) struct Synced {
     pub changed: watch::Sender<()>,
     /// Some voter is far enough away that notices of syncs save more time than they cost.
     pub is_distant: AtomicBool,
-    /// The last synced log position that this node has reported to other voters.
+    /// The last synced log position for which this node has sent its notices, or has withheld them.
     pub sent: Mutex<Option<Position>>,
-    /// The last entry that this node, as the leader, has reported as synced. Followers may have committed it.
-    pub announced: Mutex<Option<LogId>>,
+    /// What this node, as the leader, has reported as synced. Followers may have committed it.
+    pub announced: Mutex<Option<Announced>>,
+    /// The highest index that a leader's answer to a write has shown to be committed.
+    pub answered: AtomicU64,
 }
 
 impl Synced {

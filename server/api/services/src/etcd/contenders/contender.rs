@@ -12,7 +12,6 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use holdfast_access::Identity;
 use holdfast_consensus::{
     group::OwnWrite,
     watch::{KeyRange, Watch},
@@ -28,7 +27,6 @@ use holdfast_proto::{
     framing::framed,
     mvccpb::KeyValue,
 };
-use http::{HeaderMap, HeaderValue, header};
 use tokio::{
     sync::oneshot,
     time::{sleep, sleep_until},
@@ -311,14 +309,7 @@ impl Contender {
             return here.id() != group.id()
                 || here.propose(command, request_deadline()).await.is_ok();
         }
-        let mut headers = HeaderMap::new();
-        headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        headers.insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("application/grpc"),
-        );
-        context.access.policies.sign(&Identity::Node, &mut headers);
-        let elsewhere = Elsewhere::new(group.keyspace(), headers);
+        let elsewhere = Elsewhere::new(group.keyspace(), context.own_headers());
         let frame = framed(txn).expect("a key is far below 4 GiB");
         let answer = context.forward(
             "/etcdserverpb.KV/Txn",

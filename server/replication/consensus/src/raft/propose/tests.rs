@@ -25,14 +25,21 @@ fn waiting(
     let each = sizes.iter().map(|size| {
         let (answer, answered) = oneshot::channel();
         let command = vec![0; *size].into();
-        (Waiting { command, answer }, answered)
+        (
+            Waiting {
+                command,
+                term: None,
+                answer,
+            },
+            answered,
+        )
     });
     each.unzip()
 }
 
 fn sizes(waiting: Vec<Waiting>, may_share: bool) -> Vec<Vec<usize>> {
     entries(waiting, may_share)
-        .map(|(commands, callers)| {
+        .map(|(commands, callers, _)| {
             assert_eq!(commands.len(), callers.len());
             commands.iter().map(Bytes::len).collect()
         })
@@ -57,6 +64,19 @@ fn commands_are_batched_in_order_within_the_bounds_and_cancelled_ones_are_skippe
     let (commands, mut callers) = waiting(&[1, 2, 3]);
     callers.remove(1);
     assert_eq!(sizes(commands, true), [vec![1, 3]]);
+}
+
+#[test]
+fn commands_of_different_terms_share_no_entry() {
+    let (mut commands, _callers) = waiting(&[1, 2, 3, 4]);
+    for (command, term) in commands.iter_mut().zip([4, 5, 5]) {
+        command.term = Some(term);
+    }
+    let terms = entries(commands, true).map(|(commands, _, term)| (commands.len(), term));
+    assert_eq!(
+        Vec::from_iter(terms),
+        [(1, Some(4)), (2, Some(5)), (1, None)]
+    );
 }
 
 #[test]
@@ -152,7 +172,7 @@ async fn concurrent_commands_share_an_entry_but_are_answered_and_deduplicated_se
     let untracked = Bytes::new();
     let together = |from: usize, client: &Bytes| {
         let commands = (from..from + TOGETHER).map(|i| put(&format!("k{i}"), client, i as u64));
-        let proposed = commands.map(|command| raft.propose_shared(command));
+        let proposed = commands.map(|command| raft.propose_shared(command, None));
         within_a_minute("answers", join_all(proposed.collect::<Vec<_>>()))
     };
     let each = |answers: Vec<Result<Committed, ProposeError>>| -> Vec<Committed> {

@@ -17,6 +17,7 @@ use super::{
 use crate::{
     limits,
     raft::{
+        awaited::{Committed, Fate},
         codec::membership_to_bytes,
         log_store::check_next,
         type_config::{Entry, LogId, Outcome, StoredMembership, TypeConfig},
@@ -59,13 +60,19 @@ impl GroupStateMachine {
                         answer.map_err(|e| self.stops(id, e))?
                     }
                 };
-                // An answer can be large. It is kept only if a proposer waits for it.
+                let waiter = self.shared.awaited.take(ticket);
+                // An answer can be large. It is kept only if a proposer waits for it, and is sent only one way.
                 if responder.is_some() {
                     self.chunk_bytes += answer.encoded_len() as u64;
                     answers.push(answer);
-                } else if let Some(waiter) = self.shared.awaited.take(ticket) {
+                } else if let Some(waiter) = waiter {
                     self.chunk_bytes += answer.encoded_len() as u64;
-                    awaited.push((waiter, (answer, id.leader_id.term)));
+                    let committed = Committed {
+                        term: id.leader_id.term,
+                        index: id.index,
+                        answer,
+                    };
+                    awaited.push((waiter, committed));
                 }
             }
             self.applied = Some(id);
@@ -74,13 +81,14 @@ impl GroupStateMachine {
         if let Some(applied) = self.applied {
             self.mark_applied().map_err(|e| self.stops(applied, e))?;
             self.publish();
+            self.shared.awaited.applied(applied.leader_id.term);
         }
         for (responder, answers) in responses {
             responder.send(Outcome(answers));
         }
-        for (waiter, answer) in awaited {
-            // The leader's answer may have come first.
-            let _ = waiter.send(answer);
+        for (waiter, committed) in awaited {
+            // The proposer may just have given up.
+            let _ = waiter.send(Fate::Applied(committed));
         }
         Ok(())
     }

@@ -83,7 +83,7 @@ pub struct SharedState {
     pub(super) snapshots_installed: AtomicU64,
     /// Reports granted and ended leases to the lease table while this node is the leader.
     pub leases: LeaseObserver,
-    /// The forwarded commands whose answers this node takes from its own replica.
+    /// The commands whose outcome this node learns from its own replica.
     pub(crate) awaited: Awaited,
     /// The revision at which a restore from a backup ends. Clients may not read the state before it. 0 once reached.
     restored_revision: AtomicI64,

@@ -1,0 +1,131 @@
+//! Makes forwarded writes safe to repeat, so that the loss of a replica fails no call.
+//!
+//! A stock client sends no retry id, and this node has no log that could tell it the outcome. So it registers with the
+//! keyspace as a client, and adds a retry id of its own. The client sees nothing of that.
+
+use std::{sync::Arc, time::Instant};
+
+use bytes::Bytes;
+use holdfast_access::Identity;
+use holdfast_consensus::group::{GroupError, RetryId, RetryIds};
+use holdfast_proto::{
+    framing::{PREFIX_BYTES, framed},
+    metadata::{CALLER, CLIENT_ID, HAS_LEADER, REQUEST_SEQ, RETRY, outcome},
+    v1::{RegisterRequest, RegisterResponse},
+    v3electionpb::CampaignRequest,
+    v3lockpb::LockRequest,
+};
+use http::{HeaderValue, Response};
+use prost::Message;
+use tonic::{Status, body::Body};
+
+use super::{OBSERVE, REGISTER, no_replica::Elsewhere, own_calls::decoded, patience, refusal};
+use crate::{context::ServiceContext, limits, status};
+
+/// Returns whether the replica passes the retry id of such a call to the retry table. Every version with registrations
+/// does so.
+pub(super) fn takes_retry_id(path: &str) -> bool {
+    path.starts_with("/etcdserverpb.KV/")
+        || matches!(
+            path,
+            "/etcdserverpb.Lease/LeaseGrant" | "/etcdserverpb.Lease/LeaseRevoke"
+        )
+}
+
+/// Returns whether a call of a lock or an election is safe to repeat as it is. Calls with the same lease share one place
+/// in the queue. Without a lease, each call would get its own. A compressed message is not decoded.
+pub(super) fn is_repeatable_contender(path: &str, frame: &Bytes) -> bool {
+    let message = frame.get(PREFIX_BYTES..).filter(|_| frame[0] == 0);
+    let lease = match path {
+        "/v3electionpb.Election/Leader" | OBSERVE => return true,
+        "/v3lockpb.Lock/Lock" => message.and_then(|it| Some(LockRequest::decode(it).ok()?.lease)),
+        "/v3electionpb.Election/Campaign" => {
+            message.and_then(|it| Some(CampaignRequest::decode(it).ok()?.lease))
+        }
+        _ => None,
+    };
+    lease.is_some_and(|lease| lease != 0)
+}
+
+/// Returns whether the retry table has refused a write because it does not know the client.
+fn is_client_unknown(answer: &Response<Body>) -> bool {
+    refusal(answer).is_some_and(|(_, said)| said.is_some_and(|it| it == outcome::CLIENT_UNKNOWN))
+}
+
+impl ServiceContext {
+    /// Forwards a write that has no retry id with one of this node. If this node gets none, as from a keyspace of an
+    /// older version, the write is sent only once.
+    pub(super) async fn forward_with_own_id(
+        &self,
+        path: &str,
+        elsewhere: &Elsewhere,
+        frame: Bytes,
+        deadline: Option<Instant>,
+    ) -> Result<Response<Body>, Status> {
+        for _ in 0..limits::PASSED_REGISTRATIONS_MAX {
+            let Some(id) = self.take_retry_id(elsewhere, patience(deadline)).await else {
+                break;
+            };
+            let Some(marked) = self.marked_with(&id, elsewhere) else {
+                break;
+            };
+            let answer = self.try_forward(path, &marked, frame.clone(), deadline);
+            let answer = answer.await?;
+            // If an attempt had got no answer, this refusal would have become an unknown outcome.
+            if !is_client_unknown(&answer) {
+                return Ok(status::without_retry_id(answer));
+            }
+            id.evicted();
+        }
+        self.try_forward(path, elsewhere, frame, deadline).await
+    }
+
+    /// Returns a retry id that no other write uses. Registers with the keyspace if necessary.
+    async fn take_retry_id(&self, elsewhere: &Elsewhere, deadline: Instant) -> Option<RetryId> {
+        let ids = self.retry_ids_of(elsewhere.keyspace())?;
+        let register = async {
+            let mut headers = self.own_headers();
+            if let Some(wants_leader) = elsewhere.headers().get(HAS_LEADER) {
+                headers.insert(HAS_LEADER, wants_leader.clone());
+            }
+            let own = Elsewhere::new(elsewhere.keyspace(), headers);
+            let frame = framed(&RegisterRequest::default()).expect("it is small");
+            let answer = self.try_forward(REGISTER, &own, frame, Some(deadline));
+            let registered: RegisterResponse = decoded(answer.await?).await?;
+            Ok(Bytes::from(registered.client_id))
+        };
+        let register = async {
+            // Boxed, so that this rare and large future does not enlarge the future of every write.
+            let registered: Result<_, Status> = Box::pin(register).await;
+            registered.map_err(|status| GroupError::Unsupported(status.to_string()))
+        };
+        let id = ids.take(deadline, register).await;
+        id.inspect_err(|error| tracing::debug!(%error, "forwarding a write without a retry id"))
+            .ok()
+    }
+
+    fn retry_ids_of(&self, keyspace: &str) -> Option<Arc<RetryIds>> {
+        let contents = self.registry.known()?;
+        let group_id = contents.keyspaces.get(keyspace)?.group_id;
+        let mut all = self.forwarder.retry_ids.lock();
+        if !all.contains_key(&group_id) {
+            all.retain(|id, _| !contents.dropped.contains(*id));
+        }
+        Some(all.entry(group_id).or_default().clone())
+    }
+
+    /// Adds a retry id to the metadata of a request. The replica accepts a client id only from the user who owns it, so
+    /// this node signs it for the caller.
+    fn marked_with(&self, id: &RetryId, elsewhere: &Elsewhere) -> Option<Elsewhere> {
+        let (mut headers, policy) = (elsewhere.headers().clone(), self.access.policies.known());
+        let caller = headers
+            .get(CALLER)
+            .map(|it| policy.verify_caller(it.as_bytes()));
+        let client_id = str::from_utf8(&id.client_id).ok()?;
+        let client_id = policy.sign_client_id(client_id, &caller.unwrap_or(Identity::Anonymous));
+        headers.insert(CLIENT_ID, HeaderValue::try_from(client_id).ok()?);
+        headers.insert(REQUEST_SEQ, id.seq.into());
+        headers.remove(RETRY);
+        Some(Elsewhere::new(elsewhere.keyspace(), headers))
+    }
+}

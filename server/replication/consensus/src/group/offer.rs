@@ -1,0 +1,158 @@
+//! Offers a command to a leader once: to the local Raft instance, or to another node. `propose.rs` decides what follows.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use holdfast_mvcc as mvcc;
+use holdfast_proto::{
+    command::{Answer, Command},
+    peer::{self, forward::Request, forward_error::Kind, forward_reply::Reply},
+};
+use prost::Message;
+
+use super::{Group, GroupError, leader_retry::Presumed};
+use crate::raft::{Committed, ProposeError, TransportError};
+
+/// The message with which every version refuses a request of a later version. It must never change.
+pub(super) const UNKNOWN_REQUEST: &str = "the request names no operation";
+
+/// An encoded command.
+pub(super) struct Offer {
+    pub command: Bytes,
+    /// The command may be batched with others in one entry.
+    pub may_share: bool,
+}
+
+impl Offer {
+    pub(super) fn of(command: &Command) -> Self {
+        Self {
+            command: command.encode_to_vec().into(),
+            may_share: command.op.as_ref().is_some_and(mvcc::should_share),
+        }
+    }
+}
+
+/// The outcome of one attempt to propose a command.
+pub(super) enum Attempt {
+    Done(Committed),
+    /// The command is in no entry that can commit. Holds the current leader, if one is known.
+    NotAppended(Option<Presumed>),
+    /// The command may have been appended to the log.
+    Unknown,
+    Failed(GroupError),
+}
+
+impl Group {
+    /// Returns the term to which a command for `leader` is bound. Returns `None` if that node has shown that its
+    /// version cannot bind commands.
+    pub(super) fn binding_term(&self, leader: Presumed) -> Option<u64> {
+        let is_old = self.old_leader_term.load(Ordering::Relaxed) == leader.term;
+        (self.leads(leader.node) || !is_old).then_some(leader.term)
+    }
+
+    /// Offers a command to `leader`, which appends it only in `term` if one is given.
+    pub(super) async fn offer(
+        &self,
+        leader: Presumed,
+        offer: &Offer,
+        term: Option<u64>,
+    ) -> Attempt {
+        let attempt = if self.leads(leader.node) {
+            self.offer_here(offer, term).await
+        } else {
+            self.offer_there(leader, offer.command.clone(), term).await
+        };
+        let is_news = |other: &Presumed| other.node != leader.node || other.term > leader.term;
+        match attempt {
+            Attempt::NotAppended(other) => Attempt::NotAppended(other.filter(is_news)),
+            attempt => attempt,
+        }
+    }
+
+    /// Offers a command to the local Raft instance, which appends it only in `term` if one is given.
+    pub(super) async fn offer_here(&self, offer: &Offer, term: Option<u64>) -> Attempt {
+        if self.is_powerless() {
+            return Attempt::NotAppended(None);
+        }
+        if let Err(error) = self.admit_growth(&offer.command) {
+            return Attempt::Failed(error);
+        }
+        let command = offer.command.clone();
+        let proposed = if offer.may_share {
+            self.raft.propose_shared(command, term).await
+        } else {
+            // Boxed, so that this rare and large future does not enlarge the future of every proposal.
+            Box::pin(self.raft.propose_alone(command, term)).await
+        };
+        match proposed {
+            Ok(done) => Attempt::Done(done),
+            Err(ProposeError::NotLeader(other)) => {
+                let term = self.leadership().borrow().term;
+                Attempt::NotAppended(other.map(|node| Presumed { node, term }))
+            }
+            Err(ProposeError::Unknown | ProposeError::Stopped(_)) => Attempt::Unknown,
+        }
+    }
+
+    async fn offer_there(&self, leader: Presumed, command: Bytes, term: Option<u64>) -> Attempt {
+        if self.is_dead(leader.node) {
+            return Attempt::NotAppended(None);
+        }
+        let request = match term {
+            Some(term) => Request::BoundCommand(peer::BoundCommand {
+                term,
+                command,
+                is_lz4: false,
+            }),
+            None => Request::Command(command),
+        };
+        let request = peer::Forward {
+            // The transport numbers the requests of a connection.
+            id: 0,
+            group_id: self.id(),
+            request: Some(request),
+            ..Default::default()
+        };
+        let reply = self.transport.forward(leader.node, request).await;
+        match reply.map(|it| it.reply) {
+            Ok(Some(Reply::Applied(applied))) => match Answer::decode(applied.answer) {
+                Ok(answer) => Attempt::Done(Committed {
+                    term: applied.term,
+                    index: applied.index,
+                    answer,
+                }),
+                Err(error) => {
+                    tracing::error!(leader = leader.node, %error, "cannot decode an answer of the leader");
+                    Attempt::Unknown
+                }
+            },
+            Ok(Some(Reply::Error(error))) => {
+                if error.message == UNKNOWN_REQUEST {
+                    self.old_leader_term.store(leader.term, Ordering::Relaxed);
+                }
+                refused(error)
+            }
+            Ok(_) | Err(TransportError::Lost { .. }) => Attempt::Unknown,
+            Err(TransportError::Unreachable { .. } | TransportError::Refused { .. }) => {
+                Attempt::NotAppended(None)
+            }
+            Err(TransportError::Overloaded { .. }) => Attempt::Failed(GroupError::Overloaded),
+        }
+    }
+}
+
+fn refused(error: peer::ForwardError) -> Attempt {
+    match error.kind() {
+        Kind::NotLeader => {
+            let (node, term) = (error.leader, error.term);
+            Attempt::NotAppended((node != 0).then_some(Presumed { node, term }))
+        }
+        Kind::Overloaded => Attempt::Failed(GroupError::Overloaded),
+        Kind::NoSpace => Attempt::Failed(GroupError::NoSpace),
+        Kind::KeyspaceFull => Attempt::Failed(GroupError::Full(error.message)),
+        Kind::Corrupt => Attempt::Failed(GroupError::Corrupt),
+        Kind::Stopped => Attempt::NotAppended(None),
+        Kind::Unsupported => Attempt::Failed(GroupError::Unsupported(error.message)),
+        Kind::UnknownOutcome | Kind::Unspecified => Attempt::Unknown,
+    }
+}

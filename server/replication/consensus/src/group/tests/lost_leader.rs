@@ -1,0 +1,217 @@
+//! Tests what a follower does with a write without a retry id, whose leader answers late or never.
+
+use holdfast_proto::peer::forward::Request;
+use tokio::{
+    sync::{mpsc, oneshot},
+    task::JoinHandle,
+};
+
+use super::*;
+use crate::group::offer::UNKNOWN_REQUEST;
+
+/// The node that leads after `OTHER`.
+const NEXT: NodeId = 3;
+/// The time in which a wrong step would be taken. On a slow machine, a test can only miss it.
+const MOMENT: Duration = Duration::from_millis(150);
+
+/// A forwarded command. Dropping it breaks its connection.
+struct Sent {
+    to: NodeId,
+    term: Option<u64>,
+    command: Bytes,
+    reply: oneshot::Sender<Reply>,
+}
+
+/// Leaders that pass each forwarded command to the test.
+struct Leaders(mpsc::UnboundedSender<Sent>);
+
+impl Script for Leaders {
+    fn forward(&self, to: NodeId, request: peer::Forward) -> Eventual<peer::ForwardReply> {
+        let (term, command) = match request.request {
+            Some(Request::BoundCommand(bound)) => (Some(bound.term), bound.command),
+            Some(Request::Command(command)) => (None, command),
+            other => panic!("{other:?}"),
+        };
+        let (reply, replied) = oneshot::channel();
+        let _ = self.0.send(Sent {
+            to,
+            term,
+            command,
+            reply,
+        });
+        Box::pin(async move {
+            let why = "cut".into();
+            let reply = Some(
+                replied
+                    .await
+                    .map_err(|_| TransportError::Lost { to, why })?,
+            );
+            Ok(peer::ForwardReply { id: 0, reply })
+        })
+    }
+}
+
+/// A follower of `OTHER` in term 1, with one write in flight.
+struct Follower {
+    group: Arc<Group>,
+    sent: mpsc::UnboundedReceiver<Sent>,
+    write: JoinHandle<Result<Proposed, GroupError>>,
+    log_end: peer::LogId,
+    _dir: TempDir,
+}
+
+impl Follower {
+    async fn start() -> Self {
+        let (dir, (leaders, sent)) = (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
+        let group = among(Arc::new(Leaders(leaders)), no_suspicions(), dir.path()).await;
+        group.raft().handle_heartbeat(first_append()).await.unwrap();
+        let writer = group.clone();
+        Self {
+            group,
+            sent,
+            write: tokio::spawn(async move { writer.propose(put(""), late()).await }),
+            log_end: peer::LogId::default(),
+            _dir: dir,
+        }
+    }
+
+    async fn next_sent(&mut self) -> Sent {
+        now(self.sent.recv()).await.unwrap()
+    }
+
+    /// Appends one entry of a leader: a command, or else the blank entry that begins a term.
+    async fn append(&mut self, leader: NodeId, term: u64, command: Option<&Bytes>) {
+        let index = self.log_end.index + 1;
+        let request = peer::AppendRequest {
+            prev_log_id: Some(self.log_end),
+            entries: vec![peer::Entry {
+                term,
+                index,
+                kind: u32::from(command.is_some()),
+                payload: command.cloned().unwrap_or_default(),
+            }],
+            vote: Some(scripted::vote(leader, term)),
+            ..heartbeat()
+        };
+        self.group.raft().handle_heartbeat(request).await.unwrap();
+        self.log_end = peer::LogId { term, index };
+    }
+
+    async fn commit(&self, leader: NodeId) {
+        let request = peer::AppendRequest {
+            prev_log_id: Some(self.log_end),
+            leader_commit: Some(self.log_end),
+            vote: Some(scripted::vote(leader, self.log_end.term)),
+            ..heartbeat()
+        };
+        self.group.raft().handle_heartbeat(request).await.unwrap();
+    }
+
+    async fn assert_waits(&mut self) {
+        tokio::time::sleep(MOMENT).await;
+        assert!(!self.write.is_finished(), "the write has ended");
+        assert!(self.sent.is_empty(), "the write was sent again");
+    }
+
+    /// Returns the term in which the write took effect, after checking that it did so once and is visible.
+    async fn written_in(self) -> u64 {
+        let proposed = now(self.write).await.unwrap().unwrap();
+        assert_eq!(self.group.read().0.revisions.current, 2);
+        assert!(self.sent.is_empty(), "the write was sent again");
+        proposed.term
+    }
+}
+
+fn applied(term: u64, index: u64) -> Reply {
+    let answer = Bytes::new();
+    Reply::Applied(peer::Applied {
+        term,
+        index,
+        answer,
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_the_next_leader_commits_is_answered_from_the_log() {
+    for hangs in [false, true] {
+        let mut follower = Follower::start().await;
+        let first = follower.next_sent().await;
+        let _connection = hangs.then_some(first.reply);
+        follower.append(OTHER, 1, Some(&first.command)).await;
+        follower.append(NEXT, 2, None).await;
+        follower.assert_waits().await;
+        follower.commit(NEXT).await;
+        assert_eq!(follower.written_in().await, 1);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_is_sent_again_when_a_later_term_is_applied_without_it() {
+    for hangs in [false, true] {
+        let mut follower = Follower::start().await;
+        let first = follower.next_sent().await;
+        assert_eq!((first.to, first.term), (OTHER, Some(1)));
+        let _connection = hangs.then_some(first.reply);
+        follower.append(NEXT, 2, None).await;
+        follower.assert_waits().await;
+
+        follower.commit(NEXT).await;
+        let second = follower.next_sent().await;
+        assert_eq!((second.to, second.term), (NEXT, Some(2)));
+        follower.append(NEXT, 2, Some(&second.command)).await;
+        follower.commit(NEXT).await;
+        assert_eq!(follower.written_in().await, 2);
+    }
+}
+
+/// Such a leader could be elected again, and append the command then.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_a_leader_of_an_older_version_has_lost_is_not_sent_again() {
+    let mut follower = Follower::start().await;
+    let refusal = forward_error(Kind::Stopped, None, UNKNOWN_REQUEST);
+    follower.next_sent().await.reply.send(refusal).unwrap();
+    assert_eq!(follower.next_sent().await.term, None);
+    follower.append(NEXT, 2, None).await;
+    follower.commit(NEXT).await;
+    let lost = now(follower.write).await.unwrap();
+    assert!(matches!(lost, Err(GroupError::LeaderLost)), "{lost:?}");
+    assert!(follower.sent.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_answered_write_waits_for_its_entry_but_not_for_the_news_of_its_commit() {
+    let mut follower = Follower::start().await;
+    let sent = follower.next_sent().await;
+    sent.reply.send(applied(1, 1)).unwrap();
+    follower.assert_waits().await;
+    follower.append(OTHER, 1, Some(&sent.command)).await;
+    assert_eq!(follower.written_in().await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_appends_a_bound_command_only_in_its_term() {
+    let dir = tempfile::tempdir().unwrap();
+    let group = alone(1, &scripted::open_log(&dir.path().join("log")), dir.path()).await;
+    let term = now(group.propose(put(""), late())).await.unwrap().term;
+    let forward = async |term| {
+        let request = Some(Request::BoundCommand(peer::BoundCommand {
+            term,
+            command: put("").encode_to_vec().into(),
+            is_lz4: false,
+        }));
+        let forward = peer::Forward {
+            request,
+            ..Default::default()
+        };
+        now(group.handle_forward(forward)).await.reply
+    };
+    for other in [term - 1, term + 1] {
+        let Some(Reply::Error(error)) = forward(other).await else {
+            panic!("a command for term {other} was appended in term {term}");
+        };
+        let refusal = (error.kind(), error.leader, error.term);
+        assert_eq!(refusal, (Kind::NotLeader, 1, term));
+    }
+    assert!(matches!(forward(term).await, Some(Reply::Applied(_))));
+    assert_eq!(group.read().0.revisions.current, 3);
+}
