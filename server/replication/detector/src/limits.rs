@@ -1,6 +1,9 @@
 //! Bounds of the failure detector.
 //!
 //! The comment of each bound says what happens when it is reached.
+//!
+//! The timeout for a peer follows its measured round trip, and no time here waits for a disk. The times to connect are
+//! fixed, because no round trip is known before the first connection. They allow for round trips below 1 s.
 
 use std::time::Duration;
 
@@ -29,10 +32,11 @@ pub const OWN_DELAY_MIN: Duration = Duration::from_millis(30);
 /// itself is subtracted, so that a permanently overloaded machine still suspects a dead peer.
 pub const SILENCE_RESTARTS_MAX: u32 = 3;
 /// Shortest timeout for a peer that answers on this node's connections, but is silent on the connections that it
-/// dialed. Such a peer is suspected because it could not lead.
+/// dialed. Such a peer is suspected because it could not lead. Four times the usual timeout counts, if that is longer.
 pub const ONE_WAY_SILENCE_MIN: Duration = Duration::from_secs(1);
 /// Grace period after a detector's start, in which a peer that was never heard is not suspected for silence. A
-/// suspicion of this age also applies to any later session of the peer.
+/// suspicion of this age also applies to any later session of the peer. A far peer that needs longer is cleared by its
+/// first answer.
 pub const MEETING_GRACE: Duration = Duration::from_secs(2);
 
 // ---- messages -----------------------------------------------------------------------------------
@@ -44,9 +48,9 @@ pub const STALL_REPORTED_MIN: Duration = Duration::from_millis(200);
 
 // ---- outgoing connections -----------------------------------------------------------------------
 
-/// Longest time to establish a connection. At the bound: the attempt is abandoned.
+/// Longest time to establish a TCP connection, which takes one round trip. At the bound: the attempt is abandoned.
 pub const DIAL_MAX: Duration = Duration::from_secs(1);
-/// Longest wait for the first answer on a new connection. At the bound: it is closed.
+/// Longest wait for the first answer on a new connection, which takes two round trips with TLS. At the bound: it is closed.
 pub const DIAL_ANSWER_MAX: Duration = Duration::from_secs(3);
 /// If a connection lasted this long, the detector dials again without a pause when it ends.
 pub const DIAL_LASTS_MIN: Duration = Duration::from_secs(1);
@@ -68,7 +72,7 @@ pub const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
 pub const DETECTOR_INCOMING_PER_PEER_MAX: usize = 4;
 /// Connections that have not yet sent a greeting. At the bound: the new one is closed.
 pub const DETECTOR_UNVERIFIED_MAX: usize = 16;
-/// Longest wait for the greeting of a connection. At the bound: it is closed.
+/// Longest wait for the greeting of a connection, which takes one round trip with TLS. At the bound: it is closed.
 pub const DETECTOR_GREETING_MAX: Duration = Duration::from_secs(2);
 
 // ---- the thread ---------------------------------------------------------------------------------

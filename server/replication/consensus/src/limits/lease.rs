@@ -20,7 +20,7 @@ pub const TICK: Duration = Duration::from_millis(200);
 /// Shortest pause between two checks for expired leases while none is due. Leases that expire within it share a batch.
 pub const TICK_MIN: Duration = Duration::from_millis(20);
 /// How far the clock of the leases runs after a quorum has confirmed the leader. At the bound: it stops until the next
-/// confirmation.
+/// confirmation. So between far voters a lease can end late, but never early.
 pub const CLOCK_STEP_MAX: Duration = Duration::from_millis(500);
 /// The leader writes the remaining TTL of a lease to the log if the lease was not renewed for this long, and at least
 /// as much time remains.

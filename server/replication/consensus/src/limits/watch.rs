@@ -1,4 +1,4 @@
-//! Bounds of watches.
+//! Bounds of watches. Their times concern the memory and the CPU of this node, so they may be fixed.
 
 use std::time::Duration;
 
