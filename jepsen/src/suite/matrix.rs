@@ -84,7 +84,7 @@ const QUICK: &[Line] = &[
     line(Register, "old-copy-leader").holdfast_only(),
     line(Register, "full-log,idle-connections").few_descriptors(),
     line(Register, "large-packets-leader").despite_large_packets(24),
-    line(Register, "slow-disks-failover").despite_slow_disks(44),
+    line(Register, "slow-disks-failover").despite_slow_disks(48),
     line(Register, "zone").held(30, 2).resting(7).unaffected(),
     line(Append, "zone-loss")
         .nodes(5, "5-nodes")

@@ -217,7 +217,7 @@ impl Line {
     pub const fn despite_slow_disks(mut self, seconds: u64) -> Self {
         self.expected.serves_within_ms = Some(SLOW_DISKS_SERVED_WITHIN_MS);
         self.timeout = Some(10);
-        self.held(seconds, 70).resting(15).holdfast_only()
+        self.held(seconds, 70).resting(30).holdfast_only()
     }
 
     /// Uses as many clients as a busy node has. Requires that no request fails and that leaders are stable.
