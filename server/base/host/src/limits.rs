@@ -16,9 +16,10 @@ pub const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// State machines whose progress is monitored at the same time. At the bound: further ones are not monitored.
 pub const APPLIES_WATCHED_MAX: usize = 64;
-/// A leader transfers its leadership when a component of its node has been stalled for this long.
+/// A leader transfers its leadership when a component of its node has been stalled for this long. It may be fixed
+/// because the leadership moves only to a voter without a stall, so none moves if all disks are slow.
 pub const SICK_AFTER: Duration = Duration::from_millis(800);
-/// A sync of the log that takes this long is slow.
+/// A sync of the log that takes this long is slow. It is fixed so that a disk that is always slow is reported.
 pub const SLOW_SYNC_MIN: Duration = Duration::from_millis(300);
 /// Slow syncs in a row after which the disk counts as stalled.
 pub const SLOW_SYNCS_MIN: u64 = 4;
