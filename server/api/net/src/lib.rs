@@ -1,9 +1,11 @@
-//! Code that the client port and the peer port share: listening, TLS, the connection limit and shutdown.
+//! Code that the client port, the peer port and the proxy share: listening, TLS, the connection limit and shutdown.
 
+pub mod authority_fixup;
 pub mod http2;
 pub mod limits;
 pub mod listener;
 mod serving;
+pub mod timeout;
 pub mod tls;
 mod writes;
 

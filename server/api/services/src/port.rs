@@ -8,7 +8,6 @@
 //! `phase` says whether the node takes clients. While it does not, `held` keeps their connections waiting.
 //! `metrics_port` serves probes and metrics at further addresses.
 
-pub(crate) mod authority_fixup;
 pub(crate) mod bodies;
 pub(crate) mod connections;
 pub(crate) mod deadline;

@@ -10,7 +10,9 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_access::Identity;
 use holdfast_net::{
-    ServeError, Serving, bind,
+    ServeError, Serving,
+    authority_fixup::AuthorityStream,
+    bind,
     listener::{self, Opened, VerifiedBy},
     run,
 };
@@ -72,7 +74,6 @@ use crate::{
     },
     forward::{self, no_replica::AnsweredHere},
     port::{
-        authority_fixup::AuthorityStream,
         connections,
         dispatch::ClientPort,
         phase::Phase,

@@ -16,10 +16,7 @@ const LONGER: &[(&str, usize)] = &[];
 
 /// Constants that are named like bounds but are not in `limits.rs`. They belong to a format, a protocol or a test.
 const BOUNDS_ELSEWHERE: &[(&str, &str)] = &[
-    (
-        "server/api/services/src/port/authority_fixup.rs",
-        "FRAME_BYTES_MAX",
-    ),
+    ("server/api/net/src/authority_fixup.rs", "FRAME_BYTES_MAX"),
     ("server/api/transport/src/carried.rs", "BATCH_MAX"),
     ("server/api/transport/src/link.rs", "BATCH_MAX"),
     (

@@ -16,6 +16,7 @@ use std::{
 };
 
 use bytes::Bytes;
+pub(crate) use holdfast_net::timeout::parse_timeout;
 use holdfast_proto::metadata::TIMEOUT;
 use http::{HeaderMap, HeaderValue, Request, Response, header::USER_AGENT};
 use http_body::{Frame, SizeHint};
@@ -32,24 +33,6 @@ static UNAVAILABLE: HeaderValue = HeaderValue::from_static("14");
 /// Returns the request's `grpc-timeout`, if it has a valid one.
 pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     parse_timeout(headers.get(TIMEOUT)?.to_str().ok()?)
-}
-
-/// Parses a `grpc-timeout` value: up to eight digits and a unit.
-pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
-    let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    if digits.len() > 8 {
-        return None;
-    }
-    let amount: u64 = digits.parse().ok()?;
-    Some(match unit {
-        "H" => Duration::from_secs(amount * 3600),
-        "M" => Duration::from_secs(amount * 60),
-        "S" => Duration::from_secs(amount),
-        "m" => Duration::from_millis(amount),
-        "u" => Duration::from_micros(amount),
-        "n" => Duration::from_nanos(amount),
-        _ => return None,
-    })
 }
 
 /// Returns the client's deadline minus a small margin, if the request has a timeout.

@@ -1,5 +1,5 @@
 use super::*;
-use holdfast_net::http2::{SETTINGS, frame};
+use crate::http2::{SETTINGS, frame};
 
 /// RFC 7541, C.3.1 and C.4.1: the same request, plain and Huffman-coded.
 const PLAIN: &[u8] = b"\x82\x86\x84\x41\x0fwww.example.com";

@@ -30,7 +30,7 @@ use std::{
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, ReadBuf};
 
-use holdfast_net::http2::{FRAME_HEADER, HEADERS, PREFACE};
+use crate::http2::{FRAME_HEADER, HEADERS, PREFACE};
 
 #[cfg(test)]
 mod fuzz;
@@ -233,7 +233,7 @@ fn replacement(value: &[u8]) -> Option<Vec<u8>> {
 
 /// A client socket that replaces invalid `:authority` values in the bytes that it reads.
 #[derive(Debug)]
-pub(crate) struct AuthorityStream<S> {
+pub struct AuthorityStream<S> {
     socket: S,
     rewriter: AuthorityRewriter,
     /// Processed bytes that the HTTP/2 library has not read yet.
@@ -241,7 +241,8 @@ pub(crate) struct AuthorityStream<S> {
 }
 
 impl<S> AuthorityStream<S> {
-    pub(crate) fn new(socket: S) -> Self {
+    /// Wraps a connection from which nothing has been read yet.
+    pub fn new(socket: S) -> Self {
         AuthorityStream {
             socket,
             rewriter: AuthorityRewriter::new(),
@@ -284,7 +285,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for AuthorityStream<S> {
     }
 }
 
-holdfast_net::delegate_writes!(AuthorityStream);
+crate::delegate_writes!(AuthorityStream);
 
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 use holdfast_testing::fuzz;
 
 use super::*;
-use holdfast_net::http2::frame;
+use crate::http2::frame;
 
 #[test]
 fn fuzz_connections() {
