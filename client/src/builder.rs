@@ -12,8 +12,11 @@ use crate::{
     call::{Core, Limits, Policy},
     channel::Login,
     cluster::{Cluster, Settings},
-    endpoint::{ServerKind, Transport, normalize},
+    endpoint::{
+        CONNECTION_WINDOW_BYTES, ServerKind, Transport, WATCH_CONNECTION_WINDOW_BYTES, normalize,
+    },
     error::{Effect, Error, ErrorKind, Result},
+    relay::Relay,
 };
 
 /// Endpoint that is used when none is given.
@@ -82,6 +85,7 @@ impl Transport {
     pub(crate) fn single() -> Self {
         Self {
             connections_per_endpoint: 1,
+            window_bytes: CONNECTION_WINDOW_BYTES,
             keepalive_interval: Duration::from_millis(500),
             keepalive_timeout: Duration::from_secs(1),
             authority: None,
@@ -277,7 +281,30 @@ impl ClientBuilder {
 
     /// Creates the client without waiting for the cluster. Must be called within a tokio runtime. Until an endpoint has
     /// answered, writes with an unknown outcome are not retried.
-    pub fn connect_lazy(mut self) -> Result<Client> {
+    pub fn connect_lazy(self) -> Result<Client> {
+        let limits = Limits {
+            timeout: self.timeout,
+            hedge_after: self.hedge_after,
+            retry_until: None,
+        };
+        let keyspace = self.keyspace.clone();
+        let client = Client::new(self.start(false)?, limits);
+        match keyspace {
+            Some(name) => client.keyspace(&name),
+            None => Ok(client),
+        }
+    }
+
+    /// Creates a [`Relay`] for the calls of other clients, without waiting for the cluster. Must be called within a tokio
+    /// runtime. The user, the keyspace and the timeout come with each call, so those settings have no effect.
+    pub fn relay(mut self) -> Result<Relay> {
+        self.transport.login = None;
+        // A caller that does not read its large response must not use up the window of the other callers.
+        self.transport.window_bytes = WATCH_CONNECTION_WINDOW_BYTES;
+        Ok(Relay::new(self.start(true)?))
+    }
+
+    fn start(mut self, is_relay: bool) -> Result<Core> {
         let is_https = |url: &String| url.trim().to_ascii_lowercase().starts_with("https://");
         let has_https = self.endpoints.iter().any(is_https);
         if let Some(files) = self.tls.or(has_https.then(Files::default)) {
@@ -301,24 +328,16 @@ impl ClientBuilder {
             refresh_interval: self.refresh_interval,
             hang_after: self.hang_after,
             earlier_seeds_timeout: self.connect_timeout / 4,
+            is_relay,
         };
         let cluster = Cluster::start(settings, &seeds)?;
-        let core = Core {
+        Ok(Core {
             cluster,
             policy: self.policy,
             budget: Mutex::new(Budget::new(Instant::now())),
             scopes: Mutex::default(),
             repeats: Default::default(),
-        };
-        let limits = Limits {
-            timeout: self.timeout,
-            hedge_after: self.hedge_after,
-        };
-        let client = Client::new(core, limits);
-        match self.keyspace {
-            Some(name) => client.keyspace(&name),
-            None => Ok(client),
-        }
+        })
     }
 
     /// Creates the client and waits until an endpoint has answered.

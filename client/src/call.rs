@@ -45,6 +45,7 @@ use rand::RngExt;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{
     Request, Response, Status,
+    codegen::http::HeaderValue,
     metadata::{Ascii, MetadataValue},
 };
 
@@ -57,7 +58,7 @@ use crate::{
     leader::Leader,
     rpc::{Class, Rpc},
     sessions::{Claim, Opening, Sessions, Ticket},
-    verdict::{Fault, Verdict, judge, pushback},
+    verdict::{Fault, Verdict, judge, judge_relayed, pushback},
 };
 
 /// The backoff before the n-th retry is random between 0 and `min(BACKOFF_MAX_MS, BACKOFF_MS * 2^n)` milliseconds.
@@ -86,6 +87,8 @@ pub(crate) struct Limits {
     pub(crate) timeout: Duration,
     /// A read that takes longer is sent to a second endpoint as well.
     pub(crate) hedge_after: Option<Duration>,
+    /// A failure after this time is final, even if the timeout is not over.
+    pub(crate) retry_until: Option<Instant>,
 }
 
 /// The state that all clones of one client share.
@@ -103,6 +106,8 @@ pub(crate) struct Core {
 pub(crate) struct Scope {
     /// The keyspace name for the gRPC metadata. `None` for the default keyspace.
     pub(crate) keyspace: Option<MetadataValue<Ascii>>,
+    /// The token of a relay's caller. Retry ids belong to the user who registered them.
+    pub(crate) token: Option<HeaderValue>,
     pub(crate) sessions: Arc<Sessions>,
     /// The budget for retries after the keyspace's rate limit was exceeded. It is separate, so that other keyspaces are
     /// not affected.
@@ -114,6 +119,7 @@ impl Scope {
     pub(crate) fn new(keyspace: Option<MetadataValue<Ascii>>) -> Self {
         Self {
             keyspace,
+            token: None,
             sessions: Sessions::new(),
             budget: Mutex::new(Budget::new(Instant::now())),
             leader: Arc::default(),
@@ -128,6 +134,7 @@ struct Call<'a, R> {
     scope: &'a Scope,
     ticket: Option<Ticket<'a>>,
     deadline: Instant,
+    retry_until: Option<Instant>,
     /// The time after which a read is also sent to a second endpoint. Always `None` for writes.
     hedge_after: Option<Duration>,
     attempts: u32,
@@ -146,31 +153,30 @@ impl Core {
         self: &Arc<Self>,
         request: R,
         scope: &Arc<Scope>,
-        Limits {
-            timeout,
-            hedge_after,
-        }: Limits,
+        limits: Limits,
     ) -> Result<R::Response> {
-        let now = Instant::now();
+        let (now, timeout) = (Instant::now(), limits.timeout);
         self.budget.lock().deposit(now);
         scope.budget.lock().deposit(now);
-        let limit = (now + timeout, timeout);
+        let deadline = now + timeout;
         if self.cluster.id().is_none() {
             // Box this rarely needed future, so that the future of every request stays small.
-            let chosen = Box::pin(timeout_at(limit.0, self.cluster.wait_for_choice())).await;
+            let chosen = Box::pin(timeout_at(deadline, self.cluster.wait_for_choice())).await;
             chosen.map_err(|_| Error::deadline(timeout, None, Effect::None, 0))?;
         }
         let class = request.class();
         let mut attempts = 0;
         loop {
             let ticket = match class {
-                Class::Write => self.ticket(scope, limit).await?,
-                Class::Read | Class::Once | Class::Idempotent => None,
+                Class::Write if !request.has_retry_id() => {
+                    self.ticket(scope, deadline, limits).await?
+                }
+                _ => None,
             };
             let session = ticket.as_ref().map(|ticket| ticket.session().clone());
             let request = request.clone();
-            let mut call = Call::new(self, request, scope, ticket, limit.0, attempts);
-            call.hedge_after = hedge_after.filter(|_| class == Class::Read);
+            let mut call = Call::new(self, request, scope, ticket, deadline, limits, attempts);
+            call.hedge_after = limits.hedge_after.filter(|_| class == Class::Read);
             let error = match call.run(class, timeout).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => error,
@@ -181,8 +187,8 @@ impl Core {
                 scope.sessions.forget(&session);
                 attempts = error.attempts();
                 let may_repeat = attempts < self.policy.attempts_max;
-                if error.effect() == Effect::None && may_repeat && Instant::now() < limit.0 {
-                    if !spend_by(&self.budget, limit.0).await {
+                if error.effect() == Effect::None && may_repeat && Instant::now() < deadline {
+                    if !spend_by(&self.budget, deadline).await {
                         return Err(error.with_budget_spent());
                     }
                     continue;
@@ -201,7 +207,8 @@ impl Core {
     async fn ticket<'a>(
         self: &Arc<Self>,
         scope: &'a Arc<Scope>,
-        limit @ (deadline, timeout): (Instant, Duration),
+        deadline: Instant,
+        limits: Limits,
     ) -> Result<Option<Ticket<'a>>> {
         if !self.policy.retry_ids {
             return Ok(None);
@@ -210,9 +217,13 @@ impl Core {
             let opening = match timeout_at(deadline, scope.sessions.claim()).await {
                 Ok(Claim::Ticket(ticket)) => return Ok(Some(ticket)),
                 Ok(Claim::Open(opening)) => opening,
-                Err(_) => return Err(Error::deadline(timeout, None, Effect::None, 0)),
+                Err(_) => return Err(Error::deadline(limits.timeout, None, Effect::None, 0)),
             };
-            let registered = tokio::spawn(self.clone().register(scope.clone(), opening, limit));
+            let registered =
+                tokio::spawn(
+                    self.clone()
+                        .register(scope.clone(), opening, deadline, limits),
+                );
             match registered.await {
                 Ok(Ok(true)) => {}
                 Ok(Ok(false)) => break,
@@ -231,10 +242,11 @@ impl Core {
         self: Arc<Self>,
         scope: Arc<Scope>,
         opening: Opening,
-        (deadline, timeout): (Instant, Duration),
+        deadline: Instant,
+        limits: Limits,
     ) -> Result<bool> {
-        let call = Call::new(&self, RegisterRequest {}, &scope, None, deadline, 0);
-        let registered = match call.run(Class::Read, timeout).await {
+        let call = Call::new(&self, RegisterRequest {}, &scope, None, deadline, limits, 0);
+        let registered = match call.run(Class::Read, limits.timeout).await {
             Ok(registered) => registered,
             // The server is etcd, or not every node of the cluster supports retry ids yet.
             Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => return Ok(false),
@@ -255,6 +267,7 @@ impl<'a, R: Rpc> Call<'a, R> {
         scope: &'a Scope,
         ticket: Option<Ticket<'a>>,
         deadline: Instant,
+        limits: Limits,
         attempts: u32,
     ) -> Self {
         Call {
@@ -263,6 +276,7 @@ impl<'a, R: Rpc> Call<'a, R> {
             scope,
             ticket,
             deadline,
+            retry_until: limits.retry_until,
             hedge_after: None,
             attempts,
             tried: Vec::new(),
@@ -292,13 +306,14 @@ impl<'a, R: Rpc> Call<'a, R> {
                 }
                 Round::Failed(status, sent) => {
                     self.tried.push(sent.to.clone());
-                    let (verdict, pushback) = (judge(&status), pushback(&status));
+                    let (verdict, pushback) = (self.judge(&status), pushback(&status));
                     self.blame(&sent, verdict.fault);
                     let again = self.may_repeat(class, &verdict);
                     self.update_outcome(class, &verdict);
                     let adds_no_load = adds_no_load(&verdict, &sent);
                     let url = sent.to.url.clone();
                     let error = verdict.into_error(self.effect(), url, self.attempts);
+                    let error = error.with_status(status);
                     if !again {
                         return Err(error);
                     }
@@ -307,7 +322,8 @@ impl<'a, R: Rpc> Call<'a, R> {
                             Some(_) => &self.scope.budget,
                             None => &self.core.budget,
                         };
-                        if !spend_by(budget, self.deadline).await {
+                        let last = self.retry_until.unwrap_or(self.deadline);
+                        if !spend_by(budget, last.min(self.deadline)).await {
                             return Err(error.with_budget_spent());
                         }
                         self.paid.push(budget);
@@ -335,6 +351,14 @@ impl<'a, R: Rpc> Call<'a, R> {
         }
     }
 
+    fn judge(&self, status: &Status) -> Verdict {
+        if self.core.cluster.settings.is_relay {
+            judge_relayed(status)
+        } else {
+            judge(status)
+        }
+    }
+
     /// Returns whether the request may be sent again although an earlier attempt may have taken effect.
     fn repeatable(&self, class: Class) -> bool {
         match class {
@@ -346,14 +370,17 @@ impl<'a, R: Rpc> Call<'a, R> {
 
     /// Returns whether the write has a retry id, so that the server applies it at most once.
     fn protected(&self) -> bool {
-        self.ticket.is_some()
+        self.ticket.is_some() || self.request.has_retry_id()
     }
 
     fn may_repeat(&self, class: Class, verdict: &Verdict) -> bool {
         let safe = verdict.effect == Effect::None || self.repeatable(class);
         let elsewhere =
             || may_fare_better(class, verdict) && self.core.cluster.has_fresh(&self.tried);
-        safe && self.attempts < self.core.policy.attempts_max && (verdict.again || elsewhere())
+        let has_time = self.retry_until.is_none_or(|last| Instant::now() < last);
+        safe && has_time
+            && self.attempts < self.core.policy.attempts_max
+            && (verdict.again || elsewhere())
     }
 
     fn update_outcome(&mut self, class: Class, verdict: &Verdict) {
@@ -410,11 +437,15 @@ impl<'a, R: Rpc> Call<'a, R> {
         if let Some(ticket) = &self.ticket {
             metadata.insert(CLIENT_ID, ticket.client_id());
             metadata.insert(REQUEST_SEQ, ticket.seq().into());
-            if self.is_outcome_unknown || self.hedged {
-                metadata.insert(RETRY, MetadataValue::from_static("1"));
-            }
         }
-        R::send(endpoint.channel(), request)
+        if self.protected() && (self.is_outcome_unknown || self.hedged) {
+            metadata.insert(RETRY, MetadataValue::from_static("1"));
+        }
+        let channel = match &self.scope.token {
+            Some(token) => endpoint.channel().with_token(token.clone()),
+            None => endpoint.channel(),
+        };
+        R::send(channel, request)
     }
 }
 
@@ -445,7 +476,7 @@ fn adds_no_load(verdict: &Verdict, sent: &Sent) -> bool {
 }
 
 /// Returns a random backoff with "full jitter", so that clients that failed together do not retry together.
-fn backoff(failures: u32) -> Duration {
+pub(crate) fn backoff(failures: u32) -> Duration {
     let bound = (BACKOFF_MS << failures.min(16)).min(BACKOFF_MAX_MS);
     Duration::from_micros(rand::rng().random_range(0..=bound * 1000))
 }

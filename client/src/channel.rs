@@ -110,6 +110,8 @@ impl Login {
 pub(crate) struct Channel {
     inner: transport::Channel,
     login: Option<Arc<Login>>,
+    /// The token of another client, for a channel without a login.
+    borrowed: Option<HeaderValue>,
     /// Held while this connection signs in. The lock is per connection, so that a hanging endpoint does not block the
     /// others.
     signing_in: Arc<tokio::sync::Mutex<()>>,
@@ -121,6 +123,7 @@ impl Channel {
         Self {
             inner,
             login,
+            borrowed: None,
             signing_in,
         }
     }
@@ -130,6 +133,14 @@ impl Channel {
         Self {
             login: None,
             ..self
+        }
+    }
+
+    /// Returns the same connection, with the token of another client in each request.
+    pub(crate) fn with_token(self, token: HeaderValue) -> Self {
+        Self {
+            borrowed: Some(token),
+            ..self.without_login()
         }
     }
 
@@ -204,7 +215,10 @@ impl Service<Request<Body>> for Channel {
         }
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if let Some(token) = &self.borrowed {
+            request.headers_mut().insert(TOKEN, token.clone());
+        }
         match self.login.clone() {
             Some(login) => Either::Right(self.clone().send(login, request).boxed()),
             None => Either::Left(self.inner.call(request).err_into()),

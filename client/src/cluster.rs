@@ -13,6 +13,7 @@
 //! ```
 
 mod identity;
+mod probes;
 
 use std::{
     sync::{
@@ -24,23 +25,16 @@ use std::{
 
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use rand::RngExt;
-use tokio::{
-    sync::watch,
-    time::{Instant, sleep, timeout},
-};
-use tonic::Status;
+use tokio::{sync::watch, time::Instant};
 
+use self::probes::{meet, probe_until_answered, refresh};
 use crate::{
     breaker::{Breaker, BreakerState, Pass, Probing},
-    discovery::{DISCOVERY_TIMEOUT, Discovery, discover},
+    discovery::Discovery,
     distance,
     endpoint::{Endpoint, ServerKind, Transport},
-    error::{Effect, Error},
-    verdict::judge,
+    error::Error,
 };
-
-/// The pauses between an endpoint's first round-trip samples, so that one burst of load does not delay all of them.
-const MEASURING_PAUSES_MS: [u64; 4] = [0, 20, 50, 100];
 
 pub(crate) struct Settings {
     pub(crate) transport: Transport,
@@ -50,6 +44,8 @@ pub(crate) struct Settings {
     pub(crate) hang_after: Duration,
     /// How long the choice of the cluster waits for configured endpoints that are listed before the first to answer.
     pub(crate) earlier_seeds_timeout: Duration,
+    /// Whether the requests are those of other clients ([`crate::relay`]).
+    pub(crate) is_relay: bool,
 }
 
 /// The endpoints of the cluster, and what the client knows about them.
@@ -61,6 +57,8 @@ pub(crate) struct Cluster {
     endpoints: RwLock<Arc<[Arc<Endpoint>]>>,
     /// The round-robin counter for choosing among equally good endpoints.
     turn: AtomicUsize,
+    /// The endpoint that got a relay's last first attempt. Other clients leave this empty.
+    in_use: Mutex<Weak<Endpoint>>,
     kind: watch::Sender<ServerKind>,
     /// The id of the cluster in use. 0 while it is unknown.
     cluster_id: AtomicU64,
@@ -86,20 +84,27 @@ pub(crate) struct Sent {
 impl Cluster {
     /// Starts the background work; must be called within a tokio runtime.
     pub(crate) fn start(settings: Settings, seeds: &[Arc<str>]) -> Result<Arc<Self>, Error> {
+        // A relay may never get a discovery response, which tells other clients the kind of server.
+        let kind = if settings.is_relay {
+            ServerKind::Holdfast
+        } else {
+            ServerKind::Unknown
+        };
         let mut endpoints = Vec::<Arc<Endpoint>>::new();
         for url in seeds {
             if endpoints.iter().all(|e| e.url != *url) {
-                let (breaker, unknown) = (Breaker::closed(), ServerKind::Unknown);
-                let seed = Endpoint::new(url.clone(), true, breaker, unknown, &settings.transport)?;
+                let breaker = Breaker::closed();
+                let seed = Endpoint::new(url.clone(), true, breaker, kind, &settings.transport)?;
                 endpoints.push(Arc::new(seed));
             }
         }
         let cluster = Arc::new(Self {
+            in_use: Mutex::default(),
             zone: Mutex::new(settings.zone.clone()),
             settings,
             endpoints: RwLock::new(endpoints.into()),
             turn: AtomicUsize::new(rand::rng().random_range(0..1024)),
-            kind: watch::Sender::new(ServerKind::Unknown),
+            kind: watch::Sender::new(kind),
             cluster_id: AtomicU64::new(0),
             contacts: watch::Sender::new(()),
             learning: Mutex::new(()),
@@ -151,20 +156,26 @@ impl Cluster {
     }
 
     /// Chooses the endpoint for the next attempt; it always returns one. In order of priority, it prefers a known
-    /// member, an endpoint that admits requests, an untried one, a nearer one, and among the nearest the node `leader`
-    /// (0 for none). Equally good endpoints are chosen round-robin.
+    /// member, an endpoint whose breaker is not open, one that admits requests, an untried one, a nearer one, and among
+    /// the nearest the node `leader` (0 for none). Equally good endpoints are chosen round-robin, but a relay stays with
+    /// one of them. Its callers see one server, and expect a serializable read to include their last write.
     pub(crate) fn pick(&self, tried: &[Arc<Endpoint>], leader: u64) -> Sent {
         let now = Instant::now();
         let endpoints = self.endpoints.read();
         let leader = if self.leader_matters() { leader } else { 0 };
+        let mut in_use = self.settings.is_relay.then(|| self.in_use.lock());
+        let last = in_use.as_deref().map(Weak::as_ptr);
         let score = |endpoint: &Arc<Endpoint>| {
             let tier = endpoint.tier.load(Ordering::Relaxed);
-            u32::from(endpoint.is_foreign()) << 12
-                | u32::from(!endpoint.is_member()) << 11
-                | u32::from(!endpoint.breaker.lock().admits(now)) << 10
-                | u32::from(tried.iter().any(|t| Arc::ptr_eq(t, endpoint))) << 9
-                | u32::from(tier) << 1
-                | u32::from(tier == 0 && leader != 0 && endpoint.id() != leader)
+            let breaker = endpoint.breaker.lock();
+            u32::from(endpoint.is_foreign()) << 14
+                | u32::from(!endpoint.is_member()) << 13
+                | u32::from(breaker.state() == BreakerState::Open) << 12
+                | u32::from(!breaker.admits(now)) << 11
+                | u32::from(tried.iter().any(|t| Arc::ptr_eq(t, endpoint))) << 10
+                | u32::from(tier) << 2
+                | u32::from(tier == 0 && leader != 0 && endpoint.id() != leader) << 1
+                | u32::from(last != Some(Arc::as_ptr(endpoint)))
         };
         let (mut at, mut best, mut equals) = (0, u32::MAX, 0);
         for (n, endpoint) in endpoints.iter().enumerate() {
@@ -182,6 +193,9 @@ impl Cluster {
             at = others.nth(skipped).map_or(at, |(n, _)| n);
         }
         let to = endpoints[at].clone();
+        if let Some(in_use) = in_use.as_deref_mut().filter(|_| tried.is_empty()) {
+            *in_use = Arc::downgrade(&to);
+        }
         let pass = to.breaker.lock().enter(now);
         Sent { to, pass }
     }
@@ -189,10 +203,20 @@ impl Cluster {
     /// Returns whether any endpoint that is not in `tried` admits requests.
     pub(crate) fn has_fresh(&self, tried: &[Arc<Endpoint>]) -> bool {
         let now = Instant::now();
+        self.has_untried(tried, |breaker| breaker.admits(now))
+    }
+
+    /// Like [`Self::has_fresh`], but also counts an endpoint that waits for the outcome of its trial request. It has
+    /// answered a probe, so it is better than one that hangs.
+    pub(crate) fn has_answering(&self, tried: &[Arc<Endpoint>]) -> bool {
+        self.has_untried(tried, |breaker| breaker.state() != BreakerState::Open)
+    }
+
+    fn has_untried(&self, tried: &[Arc<Endpoint>], is_usable: impl Fn(&Breaker) -> bool) -> bool {
         self.endpoints.read().iter().any(|e| {
             (e.is_member() || self.id().is_none())
                 && !tried.iter().any(|t| Arc::ptr_eq(t, e))
-                && e.breaker.lock().admits(now)
+                && is_usable(&e.breaker.lock())
         })
     }
 
@@ -366,133 +390,5 @@ impl Cluster {
             .read()
             .iter()
             .any(|e| Arc::ptr_eq(e, endpoint))
-    }
-}
-
-/// Sleeps for `time` and returns true. Returns false early if the last handle of the client is dropped.
-async fn pause(cluster: &Weak<Cluster>, time: Duration) -> bool {
-    let Some(mut kind) = cluster.upgrade().map(|cluster| cluster.watch_kind()) else {
-        return false;
-    };
-    let dropped = async { while kind.changed().await.is_ok() {} };
-    timeout(time, dropped).await.is_err()
-}
-
-/// Sends a discovery request to one endpoint and applies the response. Does not keep the client alive while it waits.
-async fn ask(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) -> Option<Discovery> {
-    let kind = cluster.upgrade()?.kind();
-    let request = discover(
-        endpoint.channel(),
-        endpoint.is_secure(),
-        kind,
-        DISCOVERY_TIMEOUT,
-    );
-    let answer = timeout(DISCOVERY_TIMEOUT, request).await;
-    let cluster = cluster.upgrade()?;
-    match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("probe timed out"))) {
-        Ok(discovered) => {
-            endpoint.distance.lock().met(discovered.round_trip);
-            cluster.wait_for_earlier_seeds(endpoint, &discovered).await;
-            cluster.learn(endpoint, &discovered);
-            Some(discovered)
-        }
-        Err(status) => {
-            let error = judge(&status).into_error(Effect::None, endpoint.url.clone(), 1);
-            *cluster.last_failure.lock() = Some(error);
-            None
-        }
-    }
-}
-
-/// Measures the round-trip time of an endpoint with several requests, after one that only opens the connection.
-async fn measure(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) {
-    let channel = endpoint.channel();
-    let request = async || {
-        let kind = cluster.upgrade()?.kind();
-        let request = discover(
-            channel.clone(),
-            endpoint.is_secure(),
-            kind,
-            DISCOVERY_TIMEOUT,
-        );
-        timeout(DISCOVERY_TIMEOUT, request).await.ok()?.ok()
-    };
-    if request().await.is_none() {
-        return;
-    }
-    for pause_ms in MEASURING_PAUSES_MS {
-        sleep(Duration::from_millis(pause_ms)).await;
-        let answer = request().await;
-        let (Some(answer), Some(cluster)) = (answer, cluster.upgrade()) else {
-            return;
-        };
-        cluster.observe(endpoint, answer.round_trip);
-    }
-}
-
-/// Contacts a configured endpoint for the first time. Measures its distance if it answers, or else opens its breaker.
-async fn meet(cluster: Weak<Cluster>, endpoint: Arc<Endpoint>) {
-    let answer = ask(&cluster, &endpoint).await;
-    if let Some(cluster) = cluster.upgrade() {
-        cluster.contacted(&endpoint);
-    }
-    if answer.is_some() {
-        measure(&cluster, &endpoint).await;
-    } else if let Some(cluster) = cluster.upgrade() {
-        cluster.leave(&endpoint);
-    }
-}
-
-/// Sends a discovery request once per `interval`, to the endpoints in round-robin order.
-async fn refresh(cluster: Weak<Cluster>, interval: Duration) {
-    for turn in 0.. {
-        let jitter = rand::rng().random_range(0.75..1.25);
-        if !pause(&cluster, interval.mul_f64(jitter)).await {
-            return;
-        }
-        let Some(endpoints) = cluster.upgrade().map(|cluster| cluster.endpoints()) else {
-            return;
-        };
-        // Skip endpoints with an open breaker, because they have their own probing tasks.
-        let asked = |e: &&Arc<Endpoint>| e.breaker.lock().state() != BreakerState::Open;
-        let asked: Vec<_> = endpoints.iter().filter(asked).collect();
-        let Some(endpoint) = asked.get(turn % asked.len().max(1)) else {
-            continue;
-        };
-        // This also detects a configured endpoint whose node has restarted with another address or id.
-        let answer = ask(&cluster, endpoint).await;
-        let Some(cluster) = cluster.upgrade() else {
-            return;
-        };
-        match answer {
-            Some(discovered) => cluster.observe(endpoint, discovered.round_trip),
-            None => cluster.leave(endpoint),
-        }
-    }
-}
-
-async fn probe_until_answered(
-    cluster: Weak<Cluster>,
-    endpoint: Arc<Endpoint>,
-    mut probing: Probing,
-) {
-    loop {
-        let jitter = rand::rng().random_range(0.5..=1.0);
-        if !pause(&cluster, probing.pause.mul_f64(jitter)).await {
-            return;
-        }
-        let is_known = cluster.upgrade().is_some_and(|c| c.contains(&endpoint));
-        if !is_known || !endpoint.breaker.lock().wants(probing) {
-            return;
-        }
-        if ask(&cluster, &endpoint).await.is_some() {
-            tracing::debug!(url = %endpoint.url, "endpoint answers");
-            endpoint.breaker.lock().probed(probing);
-            if endpoint.distance.lock().round_trip().is_none() {
-                measure(&cluster, &endpoint).await;
-            }
-            return;
-        }
-        probing = probing.longer();
     }
 }

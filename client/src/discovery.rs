@@ -3,11 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use holdfast_proto::{
+    codec::MessageCodec,
     etcdserverpb::{MemberListRequest, cluster_client::ClusterClient},
     v1::{MemberRole, NodesRequest, admin_client::AdminClient},
 };
 use tokio::time::Instant;
-use tonic::{Code, Request, Status};
+use tonic::{Code, Request, Status, client::Grpc, codegen::http::uri::PathAndQuery};
 
 use crate::channel::Channel;
 use crate::endpoint::{ServerKind, is_reachable_address, normalize};
@@ -108,6 +109,19 @@ pub(crate) async fn discover(
         nodes: nodes.collect(),
         round_trip,
     })
+}
+
+/// Calls gRPC's health service, which needs no user, and returns the round-trip time. Any answer counts.
+pub(crate) async fn check_health(channel: Channel, time: Duration) -> Result<Duration, Status> {
+    let asked = Instant::now();
+    let mut grpc = Grpc::new(channel);
+    grpc.ready().await.map_err(Status::from_error)?;
+    let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
+    let codec = MessageCodec::<(), ()>::default();
+    match grpc.unary(with_timeout((), time), path, codec).await {
+        Err(status) if std::error::Error::source(&status).is_some() => Err(status),
+        _ => Ok(asked.elapsed()),
+    }
 }
 
 fn with_timeout<T>(message: T, time: Duration) -> Request<T> {

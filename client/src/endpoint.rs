@@ -25,13 +25,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The HTTP/2 flow-control window of a stream. It lets large responses arrive without waiting for window updates.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// HTTP/2 flow-control window of a connection.
-const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// The HTTP/2 flow-control window of a watch. It bounds the data that is buffered while the watch is not read.
 const WATCH_WINDOW_BYTES: u32 = 256 << 10;
 /// The HTTP/2 flow-control window of a connection for watches. The stream windows already bound the memory. This one is
 /// far above their sum, because the `h2` crate derives from it how many small unread frames it accepts before it closes
 /// the connection.
-const WATCH_CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+pub(crate) const WATCH_CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 /// The maximum number of watches on one connection. Further watches open another connection.
 const WATCHES_PER_CONNECTION_MAX: u32 = 100;
 
@@ -67,6 +67,8 @@ pub struct EndpointStatus {
 #[derive(Clone, Debug)]
 pub(crate) struct Transport {
     pub(crate) connections_per_endpoint: usize,
+    /// The HTTP/2 flow-control window of each of those connections.
+    pub(crate) window_bytes: u32,
     pub(crate) keepalive_interval: Duration,
     pub(crate) keepalive_timeout: Duration,
     /// The HTTP/2 `:authority` header of requests. `None` uses the endpoint's address.
@@ -258,7 +260,7 @@ fn configure(
         .connect_timeout(CONNECT_TIMEOUT * round_trips)
         .tcp_nodelay(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+        .initial_connection_window_size(transport.window_bytes);
     let endpoint = match &transport.user_agent {
         None => endpoint,
         Some(agent) => (endpoint.user_agent(agent))

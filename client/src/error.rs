@@ -6,7 +6,7 @@
 
 use std::{error::Error as StdError, fmt, sync::Arc, time::Duration};
 
-use tonic::Code;
+use tonic::{Code, Status};
 
 /// The result of a request.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -38,6 +38,8 @@ struct Details {
     budget_spent: bool,
     /// The server's explanation, if the error's `ErrorKind` variant has no field for a message.
     cause: Option<Box<str>>,
+    /// The status of the last attempt, which a relay passes on unchanged.
+    status: Option<Status>,
 }
 
 /// The reason of an [`Error`].
@@ -207,6 +209,7 @@ impl Error {
             attempts: 0,
             budget_spent: false,
             cause: None,
+            status: None,
         }))
     }
 
@@ -226,6 +229,7 @@ impl Error {
             attempts,
             budget_spent: false,
             cause: None,
+            status: None,
         }))
     }
 
@@ -249,12 +253,22 @@ impl Error {
             attempts,
             budget_spent: false,
             cause: None,
+            status: None,
         }))
     }
 
     pub(crate) fn with_cause(mut self, cause: Option<Box<str>>) -> Self {
         self.0.cause = cause;
         self
+    }
+
+    pub(crate) fn with_status(mut self, status: Status) -> Self {
+        self.0.status = Some(status);
+        self
+    }
+
+    pub(crate) fn status(&self) -> Option<&Status> {
+        self.0.status.as_ref()
     }
 
     /// Marks the error: the request was not retried because the retry budget was exhausted.
@@ -364,6 +378,7 @@ impl fmt::Debug for Error {
             attempts,
             budget_spent,
             cause,
+            status: _,
         } = &*self.0;
         f.debug_struct("Error")
             .field("kind", kind)

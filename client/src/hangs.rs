@@ -18,10 +18,7 @@ use std::{
 use tokio::time::{sleep, timeout};
 
 use crate::{
-    cluster::Cluster,
-    discovery::{DISCOVERY_TIMEOUT, discover},
-    endpoint::Endpoint,
-    error::ErrorKind,
+    cluster::Cluster, discovery::DISCOVERY_TIMEOUT, endpoint::Endpoint, error::ErrorKind,
     verdict::judge,
 };
 
@@ -49,13 +46,8 @@ async fn examine(cluster: Weak<Cluster>, endpoint: Arc<Endpoint>) {
         // Give the probe a longer gRPC timeout than this wait, because an expired one would look like a broken
         // connection.
         let time = silence_max + DISCOVERY_TIMEOUT;
-        let probe = discover(
-            // Send the probe without signing in, because a refusal also proves that the endpoint is alive.
-            endpoint.channel().without_login(),
-            endpoint.is_secure(),
-            cluster.kind(),
-            time,
-        );
+        // Send the probe without signing in, because a refusal also proves that the endpoint is alive.
+        let probe = cluster.ping(endpoint.channel().without_login(), time);
         (silence_max, probe)
     });
     let Some((silence_max, probe)) = asked else {

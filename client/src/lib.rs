@@ -102,6 +102,7 @@ mod membership;
 mod monitor;
 mod namespace;
 mod placement;
+pub mod relay;
 mod rpc;
 mod sessions;
 mod stale;

@@ -38,7 +38,7 @@ use crate::channel::Channel;
 
 /// The retry class of a request, which says when it is safe to send it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Class {
+pub enum Class {
     /// The request changes nothing, so it can always be retried.
     Read,
     /// The request changes data. It can be retried safely if the cluster supports retry ids.
@@ -58,6 +58,11 @@ pub(crate) trait Rpc: Clone + Send + Sync + 'static {
 
     /// Returns whether the request involves the keyspace's leader, so that sending it to the leader is fastest.
     fn needs_leader(&self) -> bool {
+        false
+    }
+
+    /// Returns whether the request brings its own retry id.
+    fn has_retry_id(&self) -> bool {
         false
     }
 
@@ -213,7 +218,7 @@ rpc!(LoadRequest => LoadResponse, BackupsClient.load, |_| Class::Idempotent);
 rpc!(BackupLocationRequest => BackupLocationResponse, BackupsClient.location, |_| Class::Read);
 
 /// Returns `Class::Read` for a transaction without writes, and `Class::Write` otherwise.
-fn class_of_txn(txn: &TxnRequest) -> Class {
+pub fn class_of_txn(txn: &TxnRequest) -> Class {
     fn reads(ops: &[RequestOp]) -> bool {
         ops.iter().all(|op| match &op.request {
             Some(Op::RequestRange(_)) => true,

@@ -186,6 +186,20 @@ pub(crate) fn judge(status: &Status) -> Verdict {
     }
 }
 
+/// Like [`judge`], for the request of another client. Only a node that is unavailable is worth leaving. Any other status
+/// is the node's answer, and the caller decides whether it signs in again or waits.
+pub(crate) fn judge_relayed(status: &Status) -> Verdict {
+    let verdict = judge(status);
+    if status.source().is_some() || status.code() == Code::Unavailable {
+        return verdict;
+    }
+    Verdict {
+        again: false,
+        fault: Fault::None,
+        ..verdict
+    }
+}
+
 /// Classifies a transport failure: the connection could not be made, or it broke.
 fn judge_transport(status: &Status, source: &(dyn StdError + 'static)) -> Verdict {
     let code = status.code();

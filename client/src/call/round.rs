@@ -26,7 +26,6 @@ use super::{Call, may_fare_better};
 use crate::{
     cluster::Sent,
     rpc::{Class, Rpc},
-    verdict::judge,
 };
 
 /// The result of an attempt, together with the parallel attempts that were started because it was slow.
@@ -134,7 +133,7 @@ impl<R: Rpc> Call<'_, R> {
                 }
                 Err(status) => status,
             };
-            let verdict = judge(&status);
+            let verdict = self.judge(&status);
             if attempts.is_empty() || !may_fare_better(class, &verdict) {
                 // The remaining attempts are cancelled, so their outcome is unknown.
                 self.is_outcome_unknown |= class != Class::Read && !attempts.is_empty();
@@ -167,7 +166,13 @@ impl<R: Rpc> Call<'_, R> {
     fn outrun(&self, slower: &Attempt<'_, R>) {
         match slower.outrun {
             Some(Reason::Hedge) => self.core.cluster.maybe_failed(&slower.sent),
-            Some(Reason::Slow) => self.core.cluster.failed(&slower.sent),
+            Some(Reason::Slow) => {
+                self.core.cluster.failed(&slower.sent);
+                if self.core.cluster.settings.is_relay {
+                    // The node may be cut off from its peers. A call that waits there for a lock would never notice.
+                    slower.sent.to.hung.notify_waiters();
+                }
+            }
             // Nothing to report: the breaker is already open, or this attempt did not cause another one.
             Some(Reason::Hangs | Reason::OutOfTime) | None => {}
         }
@@ -219,7 +224,11 @@ impl<R: Rpc> Call<'_, R> {
             let others = || {
                 let mut tried = self.tried.clone();
                 tried.push(Arc::clone(&sent.to));
-                core.cluster.has_fresh(&tried)
+                if hangs {
+                    core.cluster.has_answering(&tried)
+                } else {
+                    core.cluster.has_fresh(&tried)
+                }
             };
             let is_free = hangs && sent.pass.was_closed();
             if others() && (is_free || core.may_spend()) {

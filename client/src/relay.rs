@@ -1,0 +1,249 @@
+//! Passes the gRPC calls of other clients on to a cluster of Holdfast, with this library's failover. `holdfast proxy` is
+//! built on it.
+//!
+//! ```text
+//!   Relay::call ────▶ retry ids of the caller's token and keyspace ─▶ attempts, as for any request of this library
+//!   Relay::lasting ─▶ Lasting: one stream at a time, and another node when that one fails
+//! ```
+//!
+//! A relay decodes no message. Guarantees:
+//!
+//! - A node's response or refusal reaches the caller unchanged. Only a node that is unavailable causes a retry.
+//! - A write takes effect at most once.
+//! - If an attempt of a write may have taken effect, the caller gets no error that claims otherwise.
+
+mod exchange;
+mod lasting;
+
+use std::{collections::HashMap, error::Error as _, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, TryFutureExt, stream::FuturesUnordered};
+use holdfast_proto::metadata::{CLIENT_ID, KEYSPACE, OUTCOME, TOKEN, outcome};
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+use tonic::{
+    Status,
+    body::Body,
+    codegen::http::{HeaderMap, HeaderValue, Request, Response, Uri, header::AUTHORIZATION},
+    metadata::{MetadataMap, MetadataValue},
+};
+
+use self::exchange::{Relayed, send};
+pub use self::{
+    exchange::{ending_in_status, read_ahead},
+    lasting::Lasting,
+};
+pub use crate::rpc::{Class, class_of_txn};
+use crate::{
+    call::{Core, Limits, Scope},
+    error::{Effect, Error, ErrorKind},
+    verdict::judge,
+};
+
+/// The timeout of a call whose caller has set none.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(24 * 3600);
+/// The number of pairs of a token and a keyspace whose retry ids are kept. At this limit, the idle ones are discarded,
+/// and register again at their next write.
+const CALLERS_MAX: usize = 1024;
+/// How often a token that is in use is shown to every node. It is far below the default lifetime of a token, 5 minutes.
+const TOKEN_SHOWN_EVERY: Duration = Duration::from_secs(10);
+/// How long one node may take to answer a plain HTTP request. A node's health check waits 1 s for its leader.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The time limits of one call.
+#[derive(Clone, Copy, Debug)]
+pub struct Patience {
+    /// The caller's deadline.
+    pub deadline: Option<Instant>,
+    /// How long failed attempts are repeated. `None` repeats them until the deadline.
+    pub retry_for: Option<Duration>,
+}
+
+/// Sends the calls of other clients to the nodes. [`ClientBuilder::relay`](crate::ClientBuilder::relay) creates it.
+pub struct Relay {
+    core: Arc<Core>,
+    /// The key is the token and the keyspace.
+    callers: Mutex<HashMap<[Option<HeaderValue>; 2], Caller>>,
+}
+
+struct Caller {
+    scope: Arc<Scope>,
+    /// When the caller's token was last shown to every node.
+    shown: Option<Instant>,
+}
+
+impl Relay {
+    pub(crate) fn new(core: Core) -> Self {
+        Self {
+            core: Arc::new(core),
+            callers: Mutex::default(),
+        }
+    }
+
+    /// Makes a call whose whole request body is known, and whose response ends soon. `headers` is the caller's metadata.
+    /// A write gets a retry id unless it has one.
+    pub async fn call(
+        &self,
+        path: Uri,
+        headers: HeaderMap,
+        body: Bytes,
+        class: Class,
+        patience: Patience,
+    ) -> Result<Response<Body>, Status> {
+        let (now, scope) = (Instant::now(), self.scope(&headers));
+        let limits = Limits {
+            timeout: patience.deadline.map_or(TIMEOUT_DEFAULT, |it| it - now),
+            hedge_after: None,
+            retry_until: patience.retry_for.map(|time| now + time),
+        };
+        let request = Relayed {
+            has_retry_id: headers.contains_key(CLIENT_ID),
+            head: Arc::new((path, headers)),
+            body,
+            class,
+        };
+        let answer = self.core.run(request, &scope, limits).await;
+        answer.map_err(|error| status_of(&error))
+    }
+
+    /// Prepares a call that may last for ever, and that is safe to begin again on another node.
+    pub fn lasting(&self, path: Uri, headers: HeaderMap, patience: Patience) -> Lasting {
+        self.scope(&headers);
+        Lasting::new(self.core.cluster.clone(), path, headers, patience)
+    }
+
+    /// Sends a plain HTTP `GET` to a node, and to a further one whenever the last has failed or hangs. Returns the first
+    /// success, or else the last response. Returns `None` if no node answers.
+    pub async fn fetch(&self, path: &Uri, headers: &HeaderMap) -> Option<Response<Body>> {
+        let cluster = &self.core.cluster;
+        let (mut tried, mut waiting, mut last) = (Vec::new(), FuturesUnordered::new(), None);
+        loop {
+            if tried.is_empty() || cluster.has_answering(&tried) {
+                let endpoint = cluster.pick(&tried, 0).to;
+                let mut request = Request::new(Body::empty());
+                *request.uri_mut() = path.clone();
+                *request.headers_mut() = headers.clone();
+                let answer = send(endpoint.channel(), request).and_then(read_ahead);
+                waiting.push(timeout(FETCH_TIMEOUT, answer));
+                tried.push(endpoint);
+            }
+            let newest = tried.last().expect("a first request has been sent");
+            tokio::select! {
+                answer = waiting.next() => match answer {
+                    Some(Ok(Ok(response))) if response.status().is_success() => return Some(response),
+                    Some(Ok(Ok(response))) => last = Some(response),
+                    Some(_) => {}
+                    None => return last,
+                },
+                () = cluster.hangs(newest) => {}
+            }
+        }
+    }
+
+    /// Returns the retry ids of a call's token and keyspace.
+    ///
+    /// A node extends the lifetime of a token only when it sees the token. So the relay also shows it to the nodes that
+    /// it does not use. Otherwise they would refuse the retries after a failover.
+    fn scope(&self, headers: &HeaderMap) -> Arc<Scope> {
+        let token = headers.get(TOKEN).or_else(|| headers.get(AUTHORIZATION));
+        let key = [token.cloned(), headers.get(KEYSPACE).cloned()];
+        let mut callers = self.callers.lock();
+        if callers.len() >= CALLERS_MAX && !callers.contains_key(&key) {
+            // A write in flight holds its scope, so this discards no retry id that is still needed.
+            callers.retain(|_, caller| Arc::strong_count(&caller.scope) > 1);
+        }
+        let caller = callers.entry(key).or_insert_with(|| {
+            let metadata = MetadataMap::from_headers(headers.clone());
+            let mut scope = Scope::new(metadata.get(KEYSPACE).cloned());
+            scope.token = token.cloned();
+            let (scope, shown) = (Arc::new(scope), None);
+            Caller { scope, shown }
+        });
+        if let Some(token) = token
+            && caller
+                .shown
+                .is_none_or(|at| at.elapsed() >= TOKEN_SHOWN_EVERY)
+        {
+            caller.shown = Some(Instant::now());
+            self.core.cluster.discover_with(token);
+        }
+        caller.scope.clone()
+    }
+}
+
+/// Returns etcd's status for a call whose deadline has passed.
+pub fn deadline_exceeded() -> Status {
+    Status::deadline_exceeded("etcdserver: context deadline exceeded")
+}
+
+/// Returns etcd's status for a call that was cut off. Its outcome is unknown.
+fn connection_lost() -> Status {
+    Status::unavailable("etcdserver: request timed out, possibly due to connection lost")
+}
+
+fn status_of(error: &Error) -> Status {
+    match (error.kind(), error.status()) {
+        (ErrorKind::DeadlineExceeded { .. }, _) => deadline_exceeded(),
+        (_, Some(last)) => for_caller(last, error.effect()),
+        (_, None) => Status::internal(format!("holdfast: {error}")),
+    }
+}
+
+/// Turns the status of the last attempt into that of the call. `effect` covers all attempts.
+fn for_caller(last: &Status, effect: Effect) -> Status {
+    let verdict = judge(last);
+    match (last.source(), effect) {
+        (Some(cause), _) if is_timeout(cause) => deadline_exceeded(),
+        (Some(_), Effect::None) => {
+            let text = format!("holdfast: the proxy reaches no node: {}", verdict.kind);
+            let mut status = Status::unavailable(text);
+            let nothing_done = MetadataValue::from_static(outcome::NOT_APPENDED);
+            status.metadata_mut().insert(OUTCOME, nothing_done);
+            status
+        }
+        (Some(_), _) => connection_lost(),
+        // A caller repeats a write that was refused, for example with a new token. It would then take effect twice.
+        (None, Effect::Unknown) if verdict.effect == Effect::None => connection_lost(),
+        (None, _) => last.clone(),
+    }
+}
+
+fn is_timeout(cause: &(dyn std::error::Error + 'static)) -> bool {
+    cause.is::<tonic::TimeoutExpired>() || cause.source().is_some_and(is_timeout)
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+
+    #[test]
+    fn a_refusal_is_passed_on_unless_an_earlier_attempt_may_have_taken_effect() {
+        for refusal in [
+            Status::unauthenticated("etcdserver: invalid auth token"),
+            Status::unavailable("etcdserver: no leader"),
+            Status::resource_exhausted("etcdserver: too many requests"),
+        ] {
+            let passed = for_caller(&refusal, Effect::None);
+            assert_eq!(passed.code(), refusal.code());
+            assert_eq!(passed.message(), refusal.message());
+            let doubtful = for_caller(&refusal, Effect::Unknown);
+            assert_eq!(doubtful.message(), connection_lost().message());
+        }
+        let unknown = Status::unavailable("etcdserver: request timed out");
+        let passed = for_caller(&unknown, Effect::Unknown);
+        assert_eq!(passed.message(), unknown.message());
+    }
+
+    #[test]
+    fn a_broken_connection_is_unavailable_and_says_whether_anything_was_sent() {
+        let broken = Status::from_error(Box::new(std::io::Error::other("reset")));
+        for effect in [Effect::None, Effect::Unknown] {
+            let status = for_caller(&broken, effect);
+            assert_eq!(status.code(), Code::Unavailable);
+            assert_eq!(judge(&status).effect, effect);
+        }
+    }
+}

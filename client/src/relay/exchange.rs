@@ -1,0 +1,126 @@
+//! One attempt of a relayed call: sends the request's bytes to a node, and tells its failure from its answer.
+
+use std::{future::poll_fn, sync::Arc};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use http_body::Frame;
+use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
+use tonic::{
+    Code, Status,
+    body::Body,
+    codegen::{
+        Service,
+        http::{HeaderMap, HeaderValue, Method, Request, Response, Uri, Version, header},
+    },
+};
+
+use super::connection_lost;
+use crate::{
+    channel::Channel,
+    rpc::{Class, Rpc},
+};
+
+/// How much of a response is read before the caller gets any of it. Until then, the call can go to another node.
+const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
+
+/// A request of another client.
+#[derive(Clone)]
+pub(super) struct Relayed {
+    /// The path of the method, and the caller's metadata.
+    pub(super) head: Arc<(Uri, HeaderMap)>,
+    /// The messages, with their gRPC prefixes.
+    pub(super) body: Bytes,
+    pub(super) class: Class,
+    pub(super) has_retry_id: bool,
+}
+
+impl Rpc for Relayed {
+    type Response = Response<Body>;
+
+    fn class(&self) -> Class {
+        self.class
+    }
+
+    fn has_retry_id(&self) -> bool {
+        self.has_retry_id
+    }
+
+    async fn send(
+        channel: Channel,
+        request: tonic::Request<Self>,
+    ) -> Result<tonic::Response<Self::Response>, Status> {
+        let (of_attempt, _, relayed) = request.into_parts();
+        let (path, mut headers) = Arc::unwrap_or_clone(relayed.head);
+        headers.extend(of_attempt.into_headers());
+        let body = Body::new(Full::new(relayed.body));
+        let response = send(channel, grpc_request(path, headers, body)).await?;
+        Ok(tonic::Response::new(read_ahead(response).await?))
+    }
+}
+
+pub(super) fn grpc_request(path: Uri, mut headers: HeaderMap, body: Body) -> Request<Body> {
+    let grpc = HeaderValue::from_static("application/grpc");
+    headers.insert(header::CONTENT_TYPE, grpc);
+    headers.insert(header::TE, HeaderValue::from_static("trailers"));
+    let mut request = Request::new(body);
+    *request.method_mut() = Method::POST;
+    *request.version_mut() = Version::HTTP_2;
+    *request.uri_mut() = path;
+    *request.headers_mut() = headers;
+    request
+}
+
+/// Sends a request, and waits for the headers of a response that is no refusal.
+pub(super) async fn send(
+    mut channel: Channel,
+    request: Request<Body>,
+) -> Result<Response<Body>, Status> {
+    let ready = poll_fn(|context| channel.poll_ready(context)).await;
+    ready.map_err(Status::from_error)?;
+    let response = channel.call(request).await.map_err(Status::from_error)?;
+    check(response.headers())?;
+    Ok(response)
+}
+
+/// Fails if headers or trailers have the status of an error.
+fn check(headers: &HeaderMap) -> Result<(), Status> {
+    match Status::from_header_map(headers) {
+        Some(status) if status.code() != Code::Ok => Err(status),
+        _ => Ok(()),
+    }
+}
+
+/// Reads a response to its end, and fails if it ends with an error. Of a large response, it reads only the start.
+pub async fn read_ahead(response: Response<Body>) -> Result<Response<Body>, Status> {
+    let (head, mut body) = response.into_parts();
+    let (mut frames, mut bytes) = (Vec::new(), 0);
+    while bytes < READ_AHEAD_BYTES_MAX {
+        let Some(frame) = body.frame().await.transpose()? else {
+            body = Body::empty();
+            break;
+        };
+        frame.trailers_ref().map_or(Ok(()), check)?;
+        bytes += frame.data_ref().map_or(0, Bytes::len);
+        frames.push(Ok(frame));
+    }
+    let frames = stream::iter(frames).chain(BodyStream::new(ending_in_status(body)));
+    let body = Body::new(StreamBody::new(frames));
+    Ok(Response::from_parts(head, body))
+}
+
+/// Makes a response body end with `Unavailable` if its connection breaks. Otherwise the caller would get a reset stream,
+/// which clients take for an internal error.
+pub fn ending_in_status(body: Body) -> Body {
+    let frames = stream::unfold(Some(body), async |body| {
+        let mut body = body?;
+        match body.frame().await? {
+            Ok(frame) => Some((Ok::<_, Status>(frame), Some(body))),
+            Err(_) => {
+                let trailers = connection_lost().into_http::<()>().into_parts().0.headers;
+                Some((Ok(Frame::trailers(trailers)), None))
+            }
+        }
+    });
+    Body::new(StreamBody::new(frames.fuse()))
+}

@@ -1,0 +1,177 @@
+//! Chooses the nodes for a relayed call that may last for ever, such as a watch or the wait for a lock.
+//!
+//! ```text
+//!   open ─▶ the caller reads the response ─▶ it fails, or `hung` ─▶ fail_over ─▶ open, on another node
+//! ```
+//!
+//! Silence is normal for such a call, so only its first second causes probes. Later, other calls or HTTP/2's pings show
+//! that the node hangs.
+
+use std::{sync::Arc, time::Duration};
+
+use holdfast_proto::metadata::TIMEOUT;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{
+    Status,
+    body::Body,
+    codegen::http::{HeaderMap, Response, Uri},
+};
+
+use super::{
+    Patience, deadline_exceeded,
+    exchange::{grpc_request, send},
+    for_caller,
+};
+use crate::{
+    call::backoff,
+    channel::Channel,
+    cluster::{Cluster, Sent},
+    endpoint::Endpoint,
+    error::Effect,
+    verdict::{Fault, judge_relayed},
+};
+
+/// How long a new stream probes its silent node. A stream that has lasted this long also resets the backoff.
+const YOUNG_FOR: Duration = Duration::from_secs(1);
+
+/// The successive streams of one call.
+pub struct Lasting {
+    cluster: Arc<Cluster>,
+    path: Uri,
+    headers: HeaderMap,
+    patience: Patience,
+    current: Option<Attempt>,
+    tried: Vec<Arc<Endpoint>>,
+    failures: u32,
+    /// The time of the first failure since a node last served the call.
+    failing_since: Option<Instant>,
+}
+
+struct Attempt {
+    sent: Sent,
+    begun: Instant,
+    /// Held so that the reference count of the connection includes this stream.
+    _connection: Arc<Channel>,
+}
+
+impl Lasting {
+    pub(super) fn new(
+        cluster: Arc<Cluster>,
+        path: Uri,
+        headers: HeaderMap,
+        patience: Patience,
+    ) -> Self {
+        Self {
+            cluster,
+            path,
+            headers,
+            patience,
+            current: None,
+            tried: Vec::new(),
+            failures: 0,
+            failing_since: None,
+        }
+    }
+
+    /// Sends the request to one node after another, until one sends the headers of a response. `body` makes the request
+    /// body of each attempt. An error is final.
+    pub async fn open(&mut self, mut body: impl FnMut() -> Body) -> Result<Response<Body>, Status> {
+        self.cluster.wait_for_choice().await;
+        loop {
+            match self.attempt(body()).await {
+                Ok(response) => return Ok(response),
+                Err(status) => self.fail_over(&status).await?,
+            }
+        }
+    }
+
+    async fn attempt(&mut self, body: Body) -> Result<Response<Body>, Status> {
+        let cluster = self.cluster.clone();
+        let sent = cluster.pick(&self.tried, 0);
+        let connection = sent.to.watch_channel(cluster.kind(), cluster.transport());
+        let connection = connection.map_err(|it| Status::internal(format!("holdfast: {it}")))?;
+        let channel = Channel::clone(&connection);
+        self.current = Some(Attempt {
+            sent: sent.clone(),
+            begun: Instant::now(),
+            _connection: connection,
+        });
+        let mut headers = self.headers.clone();
+        headers.remove(TIMEOUT);
+        if let Some(deadline) = self.patience.deadline {
+            let mut timed = tonic::Request::new(());
+            timed.set_timeout(deadline - Instant::now());
+            headers.extend(timed.into_parts().0.into_headers());
+        }
+        let request = grpc_request(self.path.clone(), headers, body);
+        let hung = self.hung();
+        let probing = timeout(YOUNG_FOR, cluster.hangs(&sent.to));
+        let response = tokio::select! {
+            biased;
+            response = send(channel, request) => response?,
+            status = hung => return Err(status),
+            Ok(()) = probing => return Err(silent()),
+        };
+        sent.to.heard();
+        sent.to.breaker.lock().served(sent.pass);
+        self.failing_since = None;
+        self.tried.clear();
+        Ok(response)
+    }
+
+    /// Waits until other calls find that the node of the current stream hangs. Returns the status for
+    /// [`Self::fail_over`].
+    pub fn hung(&self) -> impl Future<Output = Status> + Send + use<> {
+        let endpoint = self.current.as_ref().map(|it| it.sent.to.clone());
+        async move {
+            match endpoint {
+                Some(endpoint) => endpoint.hung.notified().await,
+                None => std::future::pending().await,
+            }
+            silent()
+        }
+    }
+
+    /// Records why the current stream has ended, and waits until the next one is due. Fails with the status for the
+    /// caller if no other stream should be opened.
+    pub async fn fail_over(&mut self, status: &Status) -> Result<(), Status> {
+        let Some(Attempt { sent, begun, .. }) = self.current.take() else {
+            return Err(status.clone());
+        };
+        let (verdict, now) = (judge_relayed(status), Instant::now());
+        if self.patience.deadline.is_some_and(|it| now >= it) {
+            return Err(deadline_exceeded());
+        }
+        // Only a lost node counts. Streams that wait for a keyspace's leader would otherwise open every breaker.
+        if verdict.fault == Fault::Gone {
+            self.cluster.failed(&sent);
+        }
+        if !verdict.again {
+            return Err(status.clone());
+        }
+        if now - begun >= YOUNG_FOR {
+            self.failures = 0;
+        }
+        if let Some(time) = self.patience.retry_for {
+            // The wait for a lock has no sign of success, except that it lasts.
+            self.failing_since.take_if(|_| now - begun >= time);
+            if now - *self.failing_since.get_or_insert(now) >= time {
+                // The call is safe to repeat, so the caller need not know about earlier attempts.
+                return Err(for_caller(status, Effect::None));
+            }
+        }
+        self.failures = self.failures.saturating_add(1);
+        self.tried.push(sent.to);
+        if !self.cluster.has_answering(&self.tried) {
+            self.tried.clear();
+        }
+        if self.failures > 1 {
+            sleep(backoff(self.failures)).await;
+        }
+        Ok(())
+    }
+}
+
+fn silent() -> Status {
+    Status::unavailable("holdfast: the proxy's node does not answer")
+}
