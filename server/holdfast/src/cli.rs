@@ -20,6 +20,7 @@ use holdfast_server::config::settings::{Kind, SETTINGS, Setting};
 use holdfast_server::config::{self, Config, Given};
 
 use crate::init::InitArgs;
+use crate::proxy::ProxyArgs;
 use crate::recover::RecoverArgs;
 use crate::verify::{AlterKeyArgs, VerifyArgs};
 
@@ -38,6 +39,8 @@ pub enum Invocation {
     Dev(DevArgs),
     /// Write the settings and certificates of a cluster.
     Init(InitArgs),
+    /// Run a proxy beside an application.
+    Proxy(ProxyArgs),
     /// Recover a cluster from a lost quorum.
     Recover(RecoverArgs),
     /// Check the files of a stopped node.
@@ -61,6 +64,10 @@ pub fn command() -> Command {
         .subcommand(help::with_samples(
             InitArgs::augment_args(Command::new("init")),
             help::INIT_SAMPLES,
+        ))
+        .subcommand(help::with_samples(
+            ProxyArgs::augment_args(Command::new("proxy")),
+            help::PROXY_SAMPLES,
         ))
         .subcommand(help::with_samples(
             VerifyArgs::augment_args(Command::new("verify")),
@@ -116,6 +123,7 @@ pub fn parse(
             Ok(Invocation::Dev(args))
         }
         Some(("init", init)) => Ok(Invocation::Init(InitArgs::from_arg_matches(init)?)),
+        Some(("proxy", proxy)) => Ok(Invocation::Proxy(ProxyArgs::from_arg_matches(proxy)?)),
         Some(("recover", recover)) => {
             Ok(Invocation::Recover(RecoverArgs::from_arg_matches(recover)?))
         }

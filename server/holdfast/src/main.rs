@@ -1,4 +1,4 @@
-//! The `holdfast` program: `start` runs a node, `dev` runs three zones on this machine.
+//! The `holdfast` program: `start` runs a node, `proxy` runs beside an application, `dev` runs three zones on this machine.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -12,12 +12,14 @@ use holdfast_server::{Node, NodeFailure, StartError};
 use cli::Invocation;
 use hangup::Hangups;
 use init::{InitArgs, InitError};
+use proxy::ProxyArgs;
 use stop::StopWatch;
 
 mod cli;
 mod hangup;
 mod init;
 mod logging;
+mod proxy;
 mod recover;
 mod stop;
 #[cfg(target_os = "linux")]
@@ -38,7 +40,10 @@ fn main() -> ExitCode {
         Ok(invocation) => invocation,
         Err(error) => error.exit(),
     };
-    if !matches!(invocation, Invocation::Start { check: false, .. }) {
+    if !matches!(
+        invocation,
+        Invocation::Start { check: false, .. } | Invocation::Proxy(_)
+    ) {
         former_hangup.restore();
     }
     match invocation {
@@ -61,6 +66,7 @@ fn main() -> ExitCode {
             Err(error) => fail(EXIT_FAILED, format!("{error:#}")),
         },
         Invocation::Init(args) => initialize(&args),
+        Invocation::Proxy(args) => run_proxy(args),
         Invocation::Recover(args) => finish_offline(run(Some(1), recover::run(args))),
         Invocation::Verify(args) => finish_offline(verify::run(&args)),
         Invocation::AlterKey(args) => finish_offline(run(Some(1), verify::alter_key(args))),
@@ -81,6 +87,19 @@ fn initialize(args: &InitArgs) -> ExitCode {
         }
         Err(error @ InitError::Refused(_)) => fail(EXIT_REFUSED, error),
         Err(error) => fail(EXIT_FAILED, error),
+    }
+}
+
+fn run_proxy(args: ProxyArgs) -> ExitCode {
+    if let Err(error) = logging::init(&args.log()) {
+        return fail(EXIT_REFUSED, error);
+    }
+    let outcome = run(Some(args.worker_threads.get()), proxy::run(args));
+    logging::flush();
+    match outcome {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) if proxy::is_refusal(&error) => fail(EXIT_REFUSED, error),
+        Err(error) => fail(EXIT_FAILED, chain(&error)),
     }
 }
 

@@ -59,6 +59,12 @@ Examples:
   holdfast init production --renew
 ";
 
+pub const PROXY_SAMPLES: &str = "\
+Examples:
+  holdfast proxy --listen 127.0.0.1:23790 --endpoints 127.0.0.1:2379,127.0.0.1:2389
+  holdfast proxy --listen unix:holdfast.sock --endpoints 127.0.0.1:2379 --zone zone-a
+";
+
 pub const VERIFY_SAMPLES: &str = "\
 Examples:
   holdfast verify --data-dir node-1

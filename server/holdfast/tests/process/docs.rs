@@ -36,6 +36,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("holdfastctl rolling-restart --command", "it needs servers"),
     ("holdfastctl node drain", "it needs a spare node"),
     ("holdfastctl node re", "it needs a spare node"),
+    ("holdfast proxy", "it needs servers"),
     ("holdfast recover", "it needs a cluster that has stopped"),
     ("holdfast dev --demo --trials", "it measures for minutes"),
     ("holdfastctl backup verify", "it needs a continuous backup"),

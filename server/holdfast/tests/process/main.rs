@@ -54,6 +54,7 @@ mod placement_reports;
 #[cfg(feature = "planted-bugs")]
 mod planted;
 mod protocol;
+mod proxy;
 mod recovery;
 mod refusals;
 mod retry_table;

@@ -26,13 +26,13 @@ use crate::{
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-fn issue(dir: &Path, name: &str, holder: Holder<'_>) -> Files {
+pub fn issue(dir: &Path, name: &str, holder: Holder<'_>) -> Files {
     let until = SystemTime::now() + 100 * DAY;
     let issued = Authority::open(dir).unwrap().issue(name, holder, until);
     issued.unwrap()
 }
 
-fn certs(cluster: &Cluster) -> PathBuf {
+pub fn certs(cluster: &Cluster) -> PathBuf {
     cluster.dir().join("certs")
 }
 
@@ -60,7 +60,7 @@ fn secure_all(cluster: &mut Cluster) -> Files {
     issue(&dir, "app", Holder::Client)
 }
 
-async fn secure_cluster(rng: &mut StdRng) -> Cluster {
+pub async fn secure_cluster(rng: &mut StdRng) -> Cluster {
     let mut cluster = Cluster::down(rng, |_| {});
     let client = secure_all(&mut cluster);
     for node in &mut cluster.nodes {

@@ -87,6 +87,25 @@ fn the_samples_of_dev_work() {
 }
 
 #[test]
+fn the_samples_of_proxy_work() {
+    let _shared = MACHINE.read();
+    let dir = tempfile::tempdir().unwrap();
+    for args in samples("proxy") {
+        let port = free_base_port();
+        let args = args
+            .replace(":23790", &format!(":{port}"))
+            .replace(":2379", &format!(":{}", port + 1))
+            .replace(":2389", &format!(":{}", port + 2));
+        let proxy = Dev::spawn(&mut holdfast_in(
+            dir.path(),
+            &format!("proxy {args} --log-level error"),
+        ));
+        crate::proxy::until_listening(args.split_whitespace().nth(1).unwrap(), dir.path());
+        stop(proxy);
+    }
+}
+
+#[test]
 fn the_samples_of_init_work() {
     let _shared = MACHINE.read();
     let dir = tempfile::tempdir().unwrap();

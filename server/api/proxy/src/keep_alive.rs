@@ -1,0 +1,33 @@
+//! The keep-alive stream.
+//!
+//! The keep-alives that have arrived go to a node in a short call of their own. So they leave a silent node as fast as a
+//! read does, and the application's stream is tied to no node.
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use holdfast_client::relay::Class;
+use holdfast_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+
+use crate::{
+    call::{Call, Reply, frame, responses},
+    limits,
+};
+
+pub(crate) fn serve(mut call: Call) -> Reply {
+    let requests = call.messages::<LeaseKeepAliveRequest>()?;
+    let mut batches = requests.ready_chunks(limits::KEEP_ALIVE_BATCH_MAX);
+    Ok(call.stream(async move |call, output| {
+        while let Some(batch) = batches.next().await {
+            let frames = batch
+                .into_iter()
+                .map(|request| request.map(|it| frame(&it)));
+            let body = Bytes::from(frames.collect::<Result<Vec<_>, _>>()?.concat());
+            let response = call.send(call.head.uri.clone(), body, Class::Read).await?;
+            let mut answers = responses::<LeaseKeepAliveResponse>(response);
+            while let Some(answer) = answers.message().await? {
+                output.send(&answer).await;
+            }
+        }
+        Ok(())
+    }))
+}

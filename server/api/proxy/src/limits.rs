@@ -1,0 +1,49 @@
+//! The bounds of the proxy. The nodes enforce their own limits, so most of these only have to be no lower.
+
+use std::time::Duration;
+
+pub(crate) use holdfast_gateway::limits::{BODY_MEMORY_BYTES_MAX, JSON_ARRIVAL_MAX};
+pub(crate) use holdfast_net::limits::{
+    CLIENT_KEEPALIVE_INTERVAL, CLIENT_KEEPALIVE_TIMEOUT, STREAMS_CANCELLED_MAX,
+    STREAMS_PER_CONNECTION_MAX, TLS_RELOAD_INTERVAL,
+};
+
+/// How long a node may be silent before it is probed, and again before it is left. Twice this time is about as long as
+/// the other nodes need to replace a leader that hangs. A distant node gets two round trips for the probe.
+pub(crate) const SILENCE_MAX: Duration = Duration::from_millis(100);
+/// How long the failed attempts of a call without a deadline are repeated. A node gives up after the same time. At the
+/// bound: the caller gets the last error.
+pub(crate) const RETRY_TIME_MAX: Duration = Duration::from_secs(7);
+/// The same for any call with the metadata `hasleader`, whose caller wants to learn soon that the quorum is lost.
+pub(crate) const RETRY_TIME_WITH_LEADER_MAX: Duration = Duration::from_secs(3);
+/// How long a proxy that stops waits for the running calls. At the bound: their connections are closed.
+pub(crate) const STOP_TIME_MAX: Duration = Duration::from_secs(5);
+
+/// Connections of applications. At the bound: a new one is closed.
+pub(crate) const CONNECTIONS_MAX: usize = 16 * 1024;
+/// The pause after `accept` has failed on a Unix socket. The usual cause is a lack of file descriptors.
+pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// Time between two requests on an HTTP/1 connection. At the bound: closed.
+pub(crate) const HTTP_IDLE_MAX: Duration = Duration::from_secs(120);
+/// Bytes of a request's headers. It is above the limit of a node, so that the caller gets the node's error. At the
+/// bound: refused with 431.
+pub(crate) const HEAD_BYTES_MAX: u32 = 64 << 10;
+/// Bytes that an application may send on one stream before the proxy reads them. At the bound: wait.
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// The same for a connection. The `h2` crate derives from it how many small unread frames it accepts.
+pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 64 << 20;
+/// Bytes of one request message. It is above the highest limit that a node can have. At the bound: refused.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 17 << 20;
+/// Operations of a transaction for which a JSON request has room. At the bound: refused.
+pub(crate) const JSON_OPERATIONS_MAX: usize = 4096;
+
+/// Keep-alives of one stream that go to a node in one call. At the bound: the others wait for the next call.
+pub(crate) const KEEP_ALIVE_BATCH_MAX: usize = 1024;
+/// Watches of one stream whose creation the node has not answered. At the bound: further requests are not read.
+pub(crate) const WATCHES_CREATING_MAX: usize = 1024;
+/// Progress requests of one stream that wait for their answer. At the bound: further ones are ignored.
+pub(crate) const PROGRESS_REQUESTS_MAX: usize = 1024;
+/// Compacted watches of one stream whose cancellation is still answered. At the bound: the lowest id is forgotten.
+pub(crate) const COMPACTED_IDS_MAX: usize = 1024;
+/// Time between two progress requests of the proxy. Without them, a compaction would overtake an idle watch.
+pub(crate) const WATCH_REFRESH_INTERVAL: Duration = Duration::from_secs(5);

@@ -1,0 +1,76 @@
+//! The lists of members. They give the proxy's address for every node, because many clients replace their endpoints with
+//! the listed ones, and would bypass the proxy.
+
+use holdfast_client::relay::Class;
+use holdfast_proto::{
+    etcdserverpb::{Member, MemberListRequest, MemberListResponse},
+    v1::{NodesRequest, NodesResponse},
+};
+use tonic::{Code, Status};
+
+use crate::{
+    call::{Call, Reply, authority, reply},
+    settings::Address,
+};
+
+pub(crate) const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
+pub(crate) const NODES: &str = "/holdfast.v1.Admin/Nodes";
+
+pub(crate) async fn list(mut call: Call) -> Reply {
+    let request: MemberListRequest = call.message().await?;
+    let urls = vec![own_url(&call)];
+    let mut list = match call.ask(MEMBER_LIST, &request, Class::Read).await {
+        // A node's gateway tells its addresses to anyone, because Patroni 4.0.6 lists the members before it signs in.
+        Err(status) if call.is_json && lacks_user(&status) => MemberListResponse {
+            header: None,
+            members: vec![Member {
+                client_ur_ls: urls.clone(),
+                ..Member::default()
+            }],
+        },
+        list => list?,
+    };
+    // An arbiter has no client URL.
+    for member in list
+        .members
+        .iter_mut()
+        .filter(|it| !it.client_ur_ls.is_empty())
+    {
+        member.client_ur_ls.clone_from(&urls);
+    }
+    reply(&list)
+}
+
+pub(crate) async fn nodes(mut call: Call) -> Reply {
+    let request: NodesRequest = call.message().await?;
+    let mut list: NodesResponse = call.ask(NODES, &request, Class::Read).await?;
+    for node in &mut list.nodes {
+        node.client_url = own_url(&call);
+    }
+    reply(&list)
+}
+
+fn lacks_user(status: &Status) -> bool {
+    status.code() == Code::Unauthenticated || status.message() == "etcdserver: user name is empty"
+}
+
+/// Returns the proxy's URL as the caller knows it. Its host name may select a keyspace, or be the one in a certificate.
+fn own_url(call: &Call) -> String {
+    let address = match &call.context.address {
+        Address::Tcp(address) => address,
+        Address::Unix(path) => return format!("unix://{}", path.display()),
+    };
+    let scheme = if call.context.has_tls {
+        "https"
+    } else {
+        "http"
+    };
+    let named = authority(&call.head);
+    match named
+        .as_ref()
+        .and_then(|it| Some((it.host(), it.port_u16()?)))
+    {
+        Some((host, port)) => format!("{scheme}://{host}:{port}"),
+        None => format!("{scheme}://{address}"),
+    }
+}

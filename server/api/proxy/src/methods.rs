@@ -1,0 +1,151 @@
+//! Decides how each gRPC method survives the loss of a node. A method that is not listed is sent again only if it
+//! certainly had no effect.
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use holdfast_client::relay::{Class, class_of_txn, ending_in_status};
+use holdfast_proto::{
+    etcdserverpb::{AlarmRequest, TxnRequest, alarm_request::AlarmAction},
+    framing::PREFIX_BYTES,
+    metadata::{CLIENT_ID, REASON},
+};
+use http::Response;
+use prost::Message;
+use tonic::{Status, body::Body, metadata::MetadataValue};
+
+use crate::{
+    call::{Call, Reply, repeated},
+    keep_alive, locks, members, watch,
+};
+
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
+
+pub(crate) async fn answer(call: Call) -> Response<Body> {
+    if call.context.is_own(&call.head) {
+        let why = "holdfast: this node is the proxy itself; remove its address from --endpoints";
+        return Status::unavailable(why).into_http();
+    }
+    let has_retry_id = call.head.headers.contains_key(CLIENT_ID);
+    match route(call).await {
+        Ok(response) => response,
+        Err(status) if has_retry_id => status.into_http(),
+        Err(status) => as_without_retry_id(status).into_http(),
+    }
+}
+
+/// The rarer futures are boxed, so that they do not enlarge that of every call.
+async fn route(call: Call) -> Reply {
+    match call.head.uri.path() {
+        "/etcdserverpb.Watch/Watch" => watch::serve(call),
+        "/etcdserverpb.Lease/LeaseKeepAlive" => keep_alive::serve(call),
+        "/v3lockpb.Lock/Lock" => locks::lock(call).boxed().await,
+        "/v3lockpb.Lock/Unlock" => locks::unlock(call).boxed().await,
+        "/v3electionpb.Election/Campaign" => locks::campaign(call).boxed().await,
+        "/v3electionpb.Election/Proclaim" => locks::proclaim(call).boxed().await,
+        "/v3electionpb.Election/Observe" => locks::observe(call).boxed().await,
+        members::MEMBER_LIST => members::list(call).boxed().await,
+        members::NODES => members::nodes(call).boxed().await,
+        "/etcdserverpb.KV/RangeStream"
+        | "/etcdserverpb.Maintenance/Snapshot"
+        | "/holdfast.v1.Admin/WatchGroups"
+        | "/holdfast.v1.Monitor/WatchPeers"
+        | "/grpc.health.v1.Health/Watch" => download(call).boxed().await,
+        path if path.starts_with("/grpc.reflection.") => Err(Status::unimplemented(
+            "holdfast: the proxy does not serve reflection; ask a node",
+        )),
+        _ => unary(call).await,
+    }
+}
+
+async fn unary(mut call: Call) -> Reply {
+    let body = call.read().await?;
+    let class = class(call.head.uri.path(), &body);
+    call.send(call.head.uri.clone(), body, class).await
+}
+
+/// Passes on a stream that cannot continue on another node. It fails over only until its response begins.
+async fn download(mut call: Call) -> Reply {
+    let body = call.read().await?;
+    let mut lasting = call.lasting();
+    let response = lasting.open(repeated(&body)).await?;
+    Ok(response.map(ending_in_status))
+}
+
+/// Returns when a unary call may be sent again.
+fn class(path: &str, body: &Bytes) -> Class {
+    let (service, method) = path.rsplit_once('/').unwrap_or_default();
+    match (service, method) {
+        ("/etcdserverpb.KV", "Put" | "DeleteRange" | "Compact")
+        | ("/etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke") => Class::Write,
+        ("/etcdserverpb.KV", "Txn") => {
+            plain::<TxnRequest>(body).map_or(Class::Write, |txn| class_of_txn(&txn))
+        }
+        ("/etcdserverpb.KV", "Range")
+        | ("/etcdserverpb.Lease", "LeaseTimeToLive" | "LeaseLeases")
+        | ("/etcdserverpb.Maintenance", "Status" | "Hash" | "HashKV")
+        | ("/etcdserverpb.Auth", "Authenticate" | "AuthStatus")
+        | ("/etcdserverpb.Auth", "UserGet" | "UserList" | "RoleGet" | "RoleList")
+        | ("/v3electionpb.Election", "Leader")
+        | ("/holdfast.v1.Sessions", "Register")
+        | ("/grpc.health.v1.Health", "Check") => Class::Read,
+        ("/etcdserverpb.Maintenance", "Alarm") => match plain::<AlarmRequest>(body) {
+            Some(alarm) if alarm.action() == AlarmAction::Get => Class::Read,
+            _ => Class::Once,
+        },
+        // It names the revision that created its key, so a late copy cannot end a later leadership.
+        ("/v3electionpb.Election", "Resign") => Class::Idempotent,
+        _ => Class::Once,
+    }
+}
+
+/// Decodes a request body, unless it is compressed or malformed.
+fn plain<T: Message + Default>(body: &Bytes) -> Option<T> {
+    let is_plain = body.first() == Some(&0) && body.len() >= PREFIX_BYTES;
+    is_plain.then(|| T::decode(body.slice(PREFIX_BYTES..)).ok())?
+}
+
+/// Restores etcd's text of an exceeded quota. A node adds the cause to it for a write with a retry id.
+fn as_without_retry_id(status: Status) -> Status {
+    let cause = status.message().strip_prefix(NO_SPACE);
+    let Some(cause) = cause.and_then(|rest| rest.strip_prefix(": ")) else {
+        return status;
+    };
+    let mut metadata = status.metadata().clone();
+    metadata.insert_bin(REASON, MetadataValue::from_bytes(cause.as_bytes()));
+    Status::with_metadata(status.code(), NO_SPACE, metadata)
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::etcdserverpb::{PutRequest, RequestOp, request_op::Request};
+
+    use super::*;
+    use crate::call::frame;
+
+    #[test]
+    fn a_transaction_counts_as_a_write_unless_it_is_seen_to_only_read() {
+        const TXN: &str = "/etcdserverpb.KV/Txn";
+        let request = Some(Request::RequestPut(PutRequest::default()));
+        let writing = TxnRequest {
+            failure: vec![RequestOp { request }],
+            ..Default::default()
+        };
+        assert_eq!(class(TXN, &frame(&TxnRequest::default())), Class::Read);
+        assert_eq!(class(TXN, &frame(&writing)), Class::Write);
+        for opaque in [&[1, 0, 0, 0, 0][..], &[0], &[], &[0, 0, 0, 0, 1, 255]] {
+            assert_eq!(class(TXN, &Bytes::from_static(opaque)), Class::Write);
+        }
+        assert_eq!(
+            class("/etcdserverpb.Auth/UserAdd", &Bytes::new()),
+            Class::Once
+        );
+    }
+
+    #[test]
+    fn an_exceeded_quota_has_the_text_of_etcd() {
+        let status = as_without_retry_id(Status::resource_exhausted(format!("{NO_SPACE}: full")));
+        assert_eq!(status.message(), NO_SPACE);
+        let reason = status.metadata().get_bin(REASON).unwrap();
+        assert_eq!(reason.to_bytes().unwrap(), "full");
+    }
+}

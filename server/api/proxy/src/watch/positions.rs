@@ -1,0 +1,273 @@
+//! The watches of one stream, each with the first revision that the client has not got. It does no I/O.
+//!
+//! A node cannot be asked for the watch id 0, which it gives to the first watch of a stream. So the proxy numbers the
+//! watches itself: with *node ids* towards the nodes, and with *client ids* as a node would.
+//!
+//! Guarantees:
+//!
+//! - The client gets `created` once for each watch, in the order of its requests.
+//! - It gets each event once, and all fragments of a response or none.
+//! - It gets no progress response unless it has asked for one.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
+
+use bytes::Bytes;
+use holdfast_proto::etcdserverpb::{
+    ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
+    WatchResponse, watch_request::RequestUnion,
+};
+use tonic::Status;
+
+use crate::limits;
+
+/// The watch id of a refusal, and of the response to a progress request.
+const NO_WATCH: i64 = -1;
+
+struct Watch {
+    /// The client's request. Its `start_revision` advances with the responses.
+    request: WatchCreateRequest,
+    /// `None` until the client has got `created`.
+    client_id: Option<i64>,
+}
+
+/// - `node_ids` has exactly the watches with a client id.
+/// - `creating` has the highest node ids of `watches`, in ascending order.
+/// - `waiting_cancel` is set only while `creating` is not empty.
+#[derive(Default)]
+pub(super) struct Positions {
+    /// The requests that the caller must send to the node.
+    pub(super) for_node: Vec<WatchRequest>,
+    /// The responses that the caller must send to the client.
+    pub(super) for_client: Vec<WatchResponse>,
+    /// The key is the node id, which is never reused.
+    watches: BTreeMap<i64, Watch>,
+    node_ids: HashMap<i64, i64>,
+    last_node_id: i64,
+    next_client_id: i64,
+    /// The watches whose creation the present node has not answered.
+    creating: VecDeque<i64>,
+    /// A cancellation that may name a watch whose client id is not known yet.
+    waiting_cancel: Option<i64>,
+    /// The client ids that a compaction has ended. As in etcd, their cancellation is still answered.
+    compacted: BTreeSet<i64>,
+    /// The progress requests that the present node has not answered.
+    progress_requests: usize,
+    /// Whether one of those is the client's. It then gets the responses to all of them.
+    is_progress_wanted: bool,
+    fragments: Vec<WatchResponse>,
+    /// The last header, with the highest revision and term so far.
+    header: ResponseHeader,
+}
+
+impl Positions {
+    /// Creates all watches on a new stream, each at its position.
+    pub(super) fn resume(&mut self) {
+        self.for_node.clear();
+        self.creating.clear();
+        self.fragments.clear();
+        self.progress_requests = 0;
+        for node_id in Vec::from_iter(self.watches.keys().copied()) {
+            self.create(node_id);
+        }
+        if self.is_progress_wanted {
+            self.request_progress();
+        }
+    }
+
+    /// Returns whether [`Self::requested`] may be called.
+    pub(super) fn takes_requests(&self) -> bool {
+        self.waiting_cancel.is_none() && self.creating.len() < limits::WATCHES_CREATING_MAX
+    }
+
+    /// Handles a request of the client.
+    pub(super) fn requested(&mut self, request: WatchRequest) {
+        debug_assert!(self.takes_requests(), "{request:?} must wait");
+        match request.request_union {
+            Some(RequestUnion::CreateRequest(mut request)) => {
+                // Copy the keys, because the request's bytes would keep a much larger buffer alive.
+                request.key = Bytes::copy_from_slice(&request.key);
+                request.range_end = Bytes::copy_from_slice(&request.range_end);
+                self.last_node_id += 1;
+                let client_id = None;
+                self.watches
+                    .insert(self.last_node_id, Watch { request, client_id });
+                self.create(self.last_node_id);
+            }
+            Some(RequestUnion::CancelRequest(request)) => {
+                self.waiting_cancel = Some(request.watch_id);
+                self.cancel_if_due();
+            }
+            Some(RequestUnion::ProgressRequest(_)) => {
+                self.is_progress_wanted |= !self.watches.is_empty();
+                self.request_progress();
+            }
+            None => {}
+        }
+    }
+
+    /// Asks the node how far the watches have come. Its response advances the positions of idle watches.
+    pub(super) fn request_progress(&mut self) {
+        // A node does not answer on a stream without watches.
+        if !self.watches.is_empty() && self.progress_requests < limits::PROGRESS_REQUESTS_MAX {
+            self.progress_requests += 1;
+            self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+        }
+    }
+
+    /// Handles a response of the node. An error ends the client's stream.
+    pub(super) fn received(&mut self, mut response: WatchResponse) -> Result<(), Status> {
+        let header = response.header.get_or_insert_default();
+        // Clients discard a response with a lower term, and the next node may not know the latest term yet.
+        header.raft_term = header.raft_term.max(self.header.raft_term);
+        let revision = header.revision;
+        self.header = ResponseHeader {
+            revision: revision.max(self.header.revision),
+            ..*header
+        };
+        if response.created {
+            self.created(response, revision)?;
+            self.cancel_if_due();
+        } else if response.watch_id == NO_WATCH {
+            self.progressed(response, revision);
+        } else if response.fragment {
+            self.fragments.push(response);
+        } else {
+            self.deliver(response, revision);
+        }
+        Ok(())
+    }
+
+    fn send(&mut self, request: RequestUnion) {
+        let request_union = Some(request);
+        self.for_node.push(WatchRequest { request_union });
+    }
+
+    fn create(&mut self, node_id: i64) {
+        self.creating.push_back(node_id);
+        self.send(RequestUnion::CreateRequest(WatchCreateRequest {
+            watch_id: node_id,
+            ..self.watches[&node_id].request.clone()
+        }));
+    }
+
+    fn created(&mut self, mut response: WatchResponse, revision: i64) -> Result<(), Status> {
+        // A refusal has no watch id, but a node answers in order.
+        let node_id = self.creating.pop_front();
+        let node_id = node_id
+            .ok_or_else(|| Status::internal("holdfast: the node has created an unknown watch"))?;
+        let watch = self
+            .watches
+            .get_mut(&node_id)
+            .expect("a watch is removed only after its creation");
+        if watch.client_id.is_some() {
+            if response.canceled {
+                // The usual cause is an expired token. A client handles that when it creates its watches again.
+                let why = response.cancel_reason;
+                return Err(Status::unavailable(format!(
+                    "holdfast: a watch cannot move to another node: {why}"
+                )));
+            }
+            return Ok(());
+        }
+        let asked_id = watch.request.watch_id;
+        if response.canceled {
+            self.watches.remove(&node_id);
+        } else if asked_id != 0 && self.node_ids.contains_key(&asked_id) {
+            self.remove(node_id);
+            (response.watch_id, response.canceled) = (NO_WATCH, true);
+            response.cancel_reason = "mvcc: duplicate watch ID provided on the WatchStream".into();
+        } else {
+            if watch.request.start_revision == 0 {
+                watch.request.start_revision = revision + 1;
+            }
+            let mut client_id = asked_id;
+            if asked_id == 0 {
+                let unused = (self.next_client_id..).find(|id| !self.node_ids.contains_key(id));
+                client_id = unused.expect("a stream has fewer watches than there are ids");
+                self.next_client_id = client_id + 1;
+            }
+            watch.client_id = Some(client_id);
+            self.node_ids.insert(client_id, node_id);
+            response.watch_id = client_id;
+        }
+        self.for_client.push(response);
+        Ok(())
+    }
+
+    /// Cancels a watch on the node. Its further responses are dropped.
+    fn remove(&mut self, node_id: i64) {
+        self.watches.remove(&node_id);
+        self.send(RequestUnion::CancelRequest(WatchCancelRequest {
+            watch_id: node_id,
+        }));
+    }
+
+    fn cancel_if_due(&mut self) {
+        let Some(client_id) = self.waiting_cancel.take_if(|_| self.creating.is_empty()) else {
+            return;
+        };
+        let was_compacted = self.compacted.remove(&client_id);
+        match self.node_ids.remove(&client_id) {
+            Some(node_id) => self.remove(node_id),
+            None if was_compacted => {}
+            // etcd does not answer the cancellation of an unknown watch.
+            None => return,
+        }
+        self.for_client.push(WatchResponse {
+            header: Some(self.header),
+            watch_id: client_id,
+            canceled: true,
+            ..Default::default()
+        });
+    }
+
+    fn progressed(&mut self, response: WatchResponse, revision: i64) {
+        // The response does not cover the watches that the node has not created yet.
+        let first_uncovered = self.creating.front().copied().unwrap_or(i64::MAX);
+        for (_, watch) in self.watches.range_mut(..first_uncovered) {
+            watch.request.start_revision = watch.request.start_revision.max(revision + 1);
+        }
+        if self.is_progress_wanted {
+            self.for_client.push(response);
+        }
+        self.progress_requests = self.progress_requests.saturating_sub(1);
+        self.is_progress_wanted &= self.progress_requests > 0;
+    }
+
+    /// Passes on the last response of one watch's update, with the fragments before it.
+    fn deliver(&mut self, last: WatchResponse, revision: i64) {
+        let (node_id, mut responses) = (last.watch_id, std::mem::take(&mut self.fragments));
+        let Some(Watch {
+            request,
+            client_id: Some(client_id),
+        }) = self.watches.get_mut(&node_id)
+        else {
+            return;
+        };
+        let client_id = *client_id;
+        if last.canceled {
+            self.watches.remove(&node_id);
+            self.node_ids.remove(&client_id);
+            if last.compact_revision != 0 {
+                self.compacted.insert(client_id);
+            }
+            if self.compacted.len() > limits::COMPACTED_IDS_MAX {
+                self.compacted.pop_first();
+            }
+        } else if revision + 1 < request.start_revision {
+            // The progress of a node that lags would set the client's own position back.
+            return;
+        } else {
+            // A node's header is never ahead of the events that it has sent.
+            request.start_revision = revision + 1;
+        }
+        responses.push(last);
+        for mut response in responses {
+            response.watch_id = client_id;
+            self.for_client.push(response);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+//! `holdfast proxy`: its flags and its stop signals. `holdfast-proxy` does the work.
+
+use std::{num::NonZeroUsize, path::PathBuf};
+
+use clap::Args;
+use holdfast_proxy::{Address, Server, Settings, StartError};
+use holdfast_server::config::{Config, LogConfig};
+use holdfast_tls::Files;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Run a proxy beside an application, so that the loss of a node fails none of its calls
+///
+/// The proxy serves etcd's API, in gRPC and JSON. It uses a near node, leaves one that fails or hangs, repeats writes
+/// safely, and resumes watches, keep-alives and locks. It stores nothing, and is no member of the cluster.
+///
+/// On SIGTERM or SIGINT, it finishes the running calls and stops.
+#[derive(Args, Debug)]
+pub struct ProxyArgs {
+    /// Where the application connects: HOST:PORT, or unix:PATH
+    #[arg(long, value_name = "ADDRESS")]
+    listen: Address,
+    /// Client addresses of the nodes; list all of them
+    #[arg(
+        long,
+        required = true,
+        env = "HOLDFAST_ENDPOINTS",
+        value_delimiter = ',',
+        value_name = "URL,..."
+    )]
+    endpoints: Vec<String>,
+    /// Prefer the nodes of this zone [default: the nearest nodes]
+    #[arg(long, env = "HOLDFAST_ZONE", value_name = "ZONE")]
+    zone: Option<String>,
+    /// Domains whose subdomains select a keyspace, as on a node
+    #[arg(
+        long,
+        default_value = "localhost",
+        value_delimiter = ',',
+        value_name = "DOMAIN,..."
+    )]
+    keyspace_domains: Vec<String>,
+    /// Use TLS to the nodes, and trust the CAs in this file [default for https://: those of the system]
+    #[arg(long, value_name = "FILE")]
+    cacert: Option<PathBuf>,
+    /// Present this client certificate to the nodes. Every caller without a token gets the rights of its user
+    #[arg(long, requires = "key", value_name = "FILE")]
+    cert: Option<PathBuf>,
+    /// Private key of --cert
+    #[arg(long, requires = "cert", value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// Serve the application with TLS and this certificate
+    #[arg(long, requires = "key_file", value_name = "FILE")]
+    cert_file: Option<PathBuf>,
+    /// Private key of --cert-file
+    #[arg(long, requires = "cert_file", value_name = "FILE")]
+    key_file: Option<PathBuf>,
+    /// Accept only callers with a certificate of a CA in this file
+    #[arg(long, requires = "cert_file", value_name = "FILE")]
+    trusted_ca_file: Option<PathBuf>,
+    /// Permissions of the Unix socket, in octal
+    #[arg(long, default_value = "600", value_parser = mode, value_name = "MODE")]
+    socket_mode: u32,
+    /// Number of threads for calls
+    #[arg(long, default_value = "1", value_name = "N")]
+    pub worker_threads: NonZeroUsize,
+    /// What to log to standard error: error, warn, info, debug, trace, off, or a filter
+    #[arg(long, default_value = "info", value_name = "FILTER")]
+    log_level: String,
+}
+
+fn mode(text: &str) -> Result<u32, &'static str> {
+    let mode = u32::from_str_radix(text, 8).ok();
+    mode.filter(|mode| *mode <= 0o777)
+        .ok_or("expected three octal digits, such as 660")
+}
+
+/// Returns `None` if no file is given.
+fn files(cert: Option<PathBuf>, key: Option<PathBuf>, ca: Option<PathBuf>) -> Option<Files> {
+    Some(Files { cert, key, ca }).filter(|files| *files != Files::default())
+}
+
+impl ProxyArgs {
+    pub fn log(&self) -> LogConfig {
+        LogConfig {
+            level: self.log_level.clone(),
+            ..Config::default().log
+        }
+    }
+}
+
+/// Runs the proxy until it gets a stop signal.
+pub async fn run(args: ProxyArgs) -> anyhow::Result<()> {
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let server = Server::bind(Settings {
+        listen: args.listen,
+        socket_mode: args.socket_mode,
+        own_tls: files(args.cert_file, args.key_file, args.trusted_ca_file),
+        endpoints: args.endpoints,
+        nodes_tls: files(args.cert, args.key, args.cacert),
+        zone: args.zone,
+        keyspace_domains: args.keyspace_domains,
+    })?;
+    let stopped = async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    };
+    server.serve(Box::pin(stopped)).await;
+    Ok(())
+}
+
+/// Returns whether the command line caused the error.
+pub fn is_refusal(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(StartError::Refused(_)))
+}
