@@ -102,7 +102,7 @@ impl GoClient {
             .args(["-endpoints", &endpoints.join(",")])
             .args(flags);
         command.arg(format!("-pause={}us", options.pause.as_micros()));
-        command.arg(format!("-default-settings={}", options.default_settings));
+        command.args(options.default_settings.then_some("-default-settings"));
         command.args(tls.into_iter().flat_map(tls_flags));
         let log = directory.join("client.log");
         command.stdin(Stdio::piped()).stdout(Stdio::piped());
