@@ -162,7 +162,8 @@ impl Node {
 
         let session = rand::random_range(1..u64::MAX);
         let id = ProcessId { node, session };
-        let transport = Transport::new(self.network.clone(), id);
+        let detector = SteppedDetector::new(node, session, layout.nodes(), stall_monitor.clone());
+        let transport = Transport::new(self.network.clone(), id, detector.reporter());
         let disk_space = Arc::new(DiskSpace::new(0));
         let raft = RaftGroup::start(Parts {
             group_id: GROUP,
@@ -175,10 +176,8 @@ impl Node {
             incoming_dir: self.dir.clone(),
             acked_states: Arc::default(),
             version_cache: Arc::default(),
-            stall_monitor: stall_monitor.clone(),
+            stall_monitor,
         });
-        let raft = raft.await?;
-        let detector = SteppedDetector::new(node, session, layout.nodes(), stall_monitor);
         let versions = MemberVersions::new(node);
         for peer in layout.nodes() {
             versions.heard(peer, holdfast_mvcc::VERSION);
@@ -186,7 +185,7 @@ impl Node {
         let group = Group::new(
             "default".to_owned(),
             node,
-            raft,
+            raft.await?,
             log,
             transport.clone(),
             detector.suspicions(),

@@ -40,7 +40,8 @@ async fn follow_peer(me: &Process, peer: NodeId) {
         ticks.tick().await;
         let (asked, request) = (Instant::now(), peer::LeadingRequest {});
         let serve = move |it, _| ready(Ok(answer(&it, from)));
-        let Ok(answer) = me.transport.ask(peer, request, PEER_PROBE_MAX, serve).await else {
+        let patience = me.reporter.patience_with(peer, PEER_PROBE_MAX);
+        let Ok(answer) = me.transport.ask(peer, request, patience, serve).await else {
             continue;
         };
         let arrived = answer.arrived.unwrap_or_default();

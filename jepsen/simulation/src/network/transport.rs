@@ -7,6 +7,7 @@ use holdfast_consensus::raft::{
     NodeId, PeerTransport,
     transport::{BoxFuture, BoxStream, Progress},
 };
+use holdfast_detector::Reporter;
 use holdfast_host::task::spawn;
 use holdfast_proto::peer;
 use prost::Message;
@@ -28,6 +29,7 @@ use crate::{
 /// The connections of one process.
 pub struct Transport {
     pub(super) channels: Channels,
+    reporter: Reporter,
 }
 
 /// The answer to a request, with its size in bytes.
@@ -66,9 +68,9 @@ pub(super) async fn call<T: Send + 'static>(
 }
 
 impl Transport {
-    pub fn new(network: Arc<Network>, me: ProcessId) -> Arc<Self> {
+    pub fn new(network: Arc<Network>, me: ProcessId, reporter: Reporter) -> Arc<Self> {
         let channels = Channels::new(network, me);
-        Arc::new(Self { channels })
+        Arc::new(Self { channels, reporter })
     }
 
     /// Makes a call of its own on the urgent connection.
@@ -120,8 +122,9 @@ impl Transport {
             }
             Answer::Ok(line)
         };
+        let patience = self.reporter.patience_with(to, PEER_CONNECT_MAX);
         Box::pin(async move {
-            let opened = timeout(PEER_CONNECT_MAX, open).await;
+            let opened = timeout(patience, open).await;
             let line = opened.map_err(|error| unreachable(to, error))??;
             call_with(&line, request, serve).await
         })
