@@ -111,7 +111,7 @@ async fn play(claim: Claim, cluster: &mut Cluster) -> Result<()> {
             ensure!(campaigns.len() == 1, "{} campaigns", campaigns.len());
         }
         Claim::ADeadLeaderIsReplacedThoughMessagesAreLost => {
-            links.change(links.all(), |it| it.loss = 0.1);
+            links.change(links.all(), |it| (it.loss, it.loss_resets) = (0.1, true));
             cluster.node(leader).crash(crash).await?;
             sleep(Duration::from_secs(3)).await;
             links.heal();

@@ -157,7 +157,7 @@ pub async fn inject(cluster: &mut Cluster, fault: Fault, node: NodeId) -> Result
         }
         Fault::Loss => {
             let loss = random_range(0.0..0.1);
-            links.change(links.all(), |it| it.loss = loss);
+            links.change(links.all(), |it| (it.loss, it.loss_resets) = (loss, true));
         }
         Fault::Jitter => {
             let jitter = random_range(1..100) * TICK;

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use self::{core::Core, probes::Request};
 use crate::{
     clients::Clients,
-    cluster::Cluster,
+    cluster::{Cluster, deadline},
     determinism::TICK,
     faults::{self, Fault, any},
     node::Timers,
@@ -84,8 +84,14 @@ async fn inject_lasting_faults(cluster: &mut Cluster, clients: &Arc<Clients>) ->
         faults.extend(random_bool(0.2).then_some(Fault::SlowSyncsEverywhere));
     }
     // An arbiter is there for the loss of the link between the two other zones.
-    if network.layout.arbiter.is_some() && random_bool(0.4) {
+    let splits_zones = network.layout.arbiter.is_some() && random_bool(0.5);
+    if splits_zones {
         faults.extend([Fault::ThinLinks, Fault::CutZones]);
+        // Placement keeps the leader at home.
+        let home = network.layout.election_order()[0];
+        if let Some(leader) = network.leader() {
+            drop(leader.group.hand_over(Some(home), deadline()).await);
+        }
     } else {
         faults.extend((0..any([0, 1, 1, 1, 2, 3])).map(|_| any(LASTING_FAULTS)));
     }
@@ -99,8 +105,11 @@ async fn inject_lasting_faults(cluster: &mut Cluster, clients: &Arc<Clients>) ->
             sleep(random_range(0..1_000) * TICK).await;
         }
     }
+    // Random resets are there to lose messages in the first phase. A link that loses packets for long only makes TCP slow.
+    let links = &network.links;
+    links.change(links.all(), |it| it.loss_resets = false);
     sleep(random_range(0..1_500) * TICK).await;
-    if random_bool(0.5) {
+    if random_bool(if splits_zones { 0.8 } else { 0.4 }) {
         faults::inject(cluster, Fault::Crash, faults::victim(&network, 1.0)).await?;
     }
     Ok(())

@@ -45,6 +45,9 @@ pub struct Options {
     #[arg(long, value_name = "FILTER", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "holdfast=info,holdfast_simulation=debug")]
     trace: Option<String>,
+    /// Leave out the second phase, in which faults last. The first phase stays the same
+    #[arg(long)]
+    no_liveness: bool,
 }
 
 struct Outcome {
@@ -65,7 +68,7 @@ pub fn run(options: &Options) -> Result<()> {
                 .with_ansi(false);
             lines.with_env_filter(filter).init();
         }
-        play(dir).await
+        play(dir, options).await
     })?;
     let mut hasher = DefaultHasher::new();
     format!("{history:?}").hash(&mut hasher);
@@ -118,7 +121,7 @@ fn draw_layout() -> Layout {
     }
 }
 
-async fn play(dir: &Path) -> Result<Outcome> {
+async fn play(dir: &Path, options: &Options) -> Result<Outcome> {
     let (start, layout) = (Instant::now(), draw_layout());
     let settings = Settings {
         timers: any([Timers::Default, Timers::Default, Timers::Short]),
@@ -129,7 +132,7 @@ async fn play(dir: &Path) -> Result<Outcome> {
     tracing::info!(?layout, ?settings);
     let mut cluster = Cluster::found(layout, settings, dir).await?;
     let clients = Clients::new(cluster.network.clone());
-    let played = play_phases(&mut cluster, &clients).await;
+    let played = play_phases(&mut cluster, &clients, options).await;
     let (states, summary) = played.map_err(|error| anyhow!("{error:#}\n{cluster}"))?;
 
     let leader = cluster.network.leader();
@@ -149,6 +152,7 @@ async fn play(dir: &Path) -> Result<Outcome> {
 async fn play_phases(
     cluster: &mut Cluster,
     clients: &Arc<Clients>,
+    options: &Options,
 ) -> Result<(Vec<NodeState>, String)> {
     let network = cluster.network.clone();
     leases::grant_lasting(&network).await?;
@@ -163,7 +167,11 @@ async fn play_phases(
         cluster.heal().await?;
         cluster.complete_members().await?;
     }
-    let progress = liveness::check(cluster, clients).await?;
+    let progress = if options.no_liveness {
+        "no second phase".to_owned()
+    } else {
+        liveness::check(cluster, clients).await?
+    };
 
     network.timeline.note("all faults end");
     cluster.heal().await?;

@@ -25,6 +25,9 @@ pub struct Options {
     /// The number of seeds that run at once [default: one per core]
     #[arg(long)]
     jobs: Option<NonZeroUsize>,
+    /// Leave out the second phase of each run, in which faults last
+    #[arg(long)]
+    no_liveness: bool,
 }
 
 pub fn run(options: &Options) -> Result<()> {
@@ -40,7 +43,7 @@ pub fn run(options: &Options) -> Result<()> {
     };
     let work = || {
         while let Ok(count) = started.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next) {
-            let passed = run_seed(options.from.wrapping_add(count));
+            let passed = run_seed(options.from.wrapping_add(count), options);
             passed.inspect_err(|_| has_failed.store(true, Ordering::Relaxed))?;
         }
         anyhow::Ok(())
@@ -56,12 +59,18 @@ pub fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-fn run_seed(seed: u64) -> Result<()> {
+fn run_seed(seed: u64, options: &Options) -> Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
-    let output = command.args(["run", &seed.to_string()]).output()?;
+    let flag = if options.no_liveness {
+        " --no-liveness"
+    } else {
+        ""
+    };
+    let arguments = format!("run {seed}{flag}");
+    let output = command.args(arguments.split(' ')).output()?;
     ensure!(
         output.status.success(),
-        "seed {seed} failed; `holdfast-simulation run {seed} --trace` repeats it\n{}",
+        "seed {seed} failed; `holdfast-simulation {arguments} --trace` repeats it\n{}",
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
     );
     Ok(())

@@ -38,6 +38,8 @@ pub struct LinkFaults {
     pub jitter: Duration,
     /// The probability that a message is lost.
     pub loss: f64,
+    /// Half of these losses break the connection.
+    pub loss_resets: bool,
 }
 
 impl LinkFaults {
@@ -57,10 +59,10 @@ impl LinkFaults {
         if self.loss == 0.0 || !rand::random_bool(self.loss) {
             return None;
         }
-        Some(if rand::random() {
-            Loss::Silent
-        } else {
+        Some(if self.loss_resets && rand::random() {
             Loss::Reset
+        } else {
+            Loss::Silent
         })
     }
 

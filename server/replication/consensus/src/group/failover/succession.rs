@@ -44,6 +44,7 @@ impl Succession {
 
     fn ended(&mut self, outcome: &Result<NodeId, HandOverError>, now: Instant) {
         self.is_running = false;
+        planted!(ArbiterPassesBlindly => return);
         match outcome {
             Ok(_) => self.failures = 0,
             Err(HandOverError::TimedOut) => {
