@@ -60,7 +60,7 @@ async fn a_leader_that_commits_nothing_gives_way() {
         !world.group.raft().election_state().0.leads
     })
     .await;
-    assert_eq!(world.group.blocked_peers(), [], "the links carry probes");
+    assert!(world.group.blocked_peers().is_empty(), "probes pass");
 }
 
 #[tokio::test(flavor = "multi_thread")]
