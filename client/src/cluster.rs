@@ -34,6 +34,7 @@ use crate::{
     distance,
     endpoint::{Endpoint, ServerKind, Transport},
     error::Error,
+    peak::Peak,
 };
 
 pub(crate) struct Settings {
@@ -59,6 +60,10 @@ pub(crate) struct Cluster {
     turn: AtomicUsize,
     /// The endpoint that got a relay's last first attempt. Other clients leave this empty.
     in_use: Mutex<Weak<Endpoint>>,
+    /// How long a relay's slowest answered probe has recently taken. Other clients leave this at zero.
+    pub(crate) probe_time: Mutex<Peak>,
+    /// The same for its calls.
+    pub(crate) call_time: Mutex<Peak>,
     kind: watch::Sender<ServerKind>,
     /// The id of the cluster in use. 0 while it is unknown.
     cluster_id: AtomicU64,
@@ -100,6 +105,8 @@ impl Cluster {
         }
         let cluster = Arc::new(Self {
             in_use: Mutex::default(),
+            probe_time: Mutex::default(),
+            call_time: Mutex::default(),
             zone: Mutex::new(settings.zone.clone()),
             settings,
             endpoints: RwLock::new(endpoints.into()),

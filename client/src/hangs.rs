@@ -13,9 +13,10 @@
 use std::{
     pin::pin,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     cluster::Cluster, discovery::DISCOVERY_TIMEOUT, endpoint::Endpoint, error::ErrorKind,
@@ -42,7 +43,8 @@ impl Cluster {
 async fn examine(cluster: Weak<Cluster>, endpoint: Arc<Endpoint>) {
     let asked = cluster.upgrade().map(|cluster| {
         let round_trip = endpoint.distance.lock().bound().unwrap_or_default();
-        let silence_max = cluster.hang_after().max(2 * round_trip);
+        let under_load = cluster.probe_time.lock().at(Instant::now());
+        let silence_max = cluster.hang_after().max(2 * round_trip.max(under_load));
         // Give the probe a longer gRPC timeout than this wait, because an expired one would look like a broken
         // connection.
         let time = silence_max + DISCOVERY_TIMEOUT;
@@ -53,10 +55,14 @@ async fn examine(cluster: Weak<Cluster>, endpoint: Arc<Endpoint>) {
     let Some((silence_max, probe)) = asked else {
         return;
     };
-    let answer = timeout(silence_max, probe).await;
+    let mut probe = pin!(probe);
+    let answer = timeout(silence_max, &mut probe).await;
     endpoint.ends_examination();
     match answer {
-        Ok(Ok(_)) => endpoint.heard(),
+        Ok(Ok(time)) => {
+            endpoint.heard();
+            note_probe(&cluster, time);
+        }
         Ok(Err(status)) if matches!(judge(&status).kind, ErrorKind::Denied(_)) => endpoint.heard(),
         // The connection is broken. The requests on it get their own errors, so nothing needs to be done.
         Ok(Err(_)) => {}
@@ -68,6 +74,17 @@ async fn examine(cluster: Weak<Cluster>, endpoint: Arc<Endpoint>) {
                 cluster.leave(&endpoint);
                 endpoint.hung.notify_waiters();
             }
+            // A late answer shows that the endpoint was only busy.
+            if let Ok(Ok(time)) = timeout(DISCOVERY_TIMEOUT, probe).await {
+                note_probe(&cluster, time);
+            }
         }
+    }
+}
+
+fn note_probe(cluster: &Weak<Cluster>, time: Duration) {
+    if let Some(cluster) = cluster.upgrade().filter(|it| it.settings.is_relay) {
+        let time = time.min(DISCOVERY_TIMEOUT);
+        cluster.probe_time.lock().observe(time, Instant::now());
     }
 }

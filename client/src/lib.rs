@@ -101,6 +101,7 @@ mod maintenance;
 mod membership;
 mod monitor;
 mod namespace;
+mod peak;
 mod placement;
 pub mod relay;
 mod rpc;

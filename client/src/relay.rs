@@ -104,7 +104,10 @@ impl Relay {
             class,
         };
         let answer = self.core.run(request, &scope, limits).await;
-        answer.map_err(|error| status_of(&error))
+        let response = answer.map_err(|error| status_of(&error))?;
+        let mut call_time = self.core.cluster.call_time.lock();
+        call_time.observe(now.elapsed(), Instant::now());
+        Ok(response)
     }
 
     /// Prepares a call that may last for ever, and that is safe to begin again on another node.

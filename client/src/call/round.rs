@@ -202,8 +202,9 @@ impl<R: Rpc> Call<'_, R> {
             sleep_until(self.deadline).await;
             return Reason::OutOfTime;
         }
-        let slow_after = core.policy.slow_after;
         let begun = Instant::now();
+        let under_load = core.cluster.call_time.lock().at(begun);
+        let slow_after = core.policy.slow_after.max(2 * under_load);
         // A request is hedged only once. Further attempts wait for `slow_after`.
         let hedge_after = self.hedge_after.filter(|_| !self.hedged);
         let (mut wake, mut reason) = match hedge_after {
