@@ -24,6 +24,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("HOLDFAST_TEST_FULL_SIZE=1 cargo ", "it needs root"),
     ("deploy/release", "it compiles for minutes"),
     (".ci/run", "it runs this test"),
+    (".ci/full", "it runs for hours"),
     ("go ", "it needs Go"),
     ("sudo ", "it changes the machine"),
     ("echo '127.0.0.1 orders.", "it changes /etc/hosts"),

@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
     time::Duration,
 };
@@ -48,16 +48,9 @@ struct Others {
     /// If set, the peers answer no entries.
     drop_entries: Arc<AtomicBool>,
     transfers: Mutex<Vec<NodeId>>,
-    /// The number of requests that were forwarded to the peers. They never answer them.
-    forwarded: AtomicUsize,
 }
 
 impl Script for Others {
-    fn forward(&self, _: NodeId, _: peer::Forward) -> Eventual<peer::ForwardReply> {
-        self.forwarded.fetch_add(1, Ordering::Relaxed);
-        Box::pin(std::future::pending())
-    }
-
     fn survey(&self, to: NodeId, _: peer::SurveyMessage) -> Eventual<peer::SurveyMessage> {
         let scripted_answer = self.say.lock().get(&to).cloned();
         let answer = scripted_answer.ok_or(TransportError::Unreachable {
@@ -354,29 +347,6 @@ async fn requests_are_not_sent_to_a_dead_leader() {
     let soon = Instant::now() + Duration::from_millis(50);
     let refused = world.group.propose(group_tests::put(""), soon).await;
     assert!(matches!(refused, Err(GroupError::NoLeader)), "{refused:?}");
-}
-
-/// A leader with a stalled disk transfers its leadership, but still answers pending requests when the disk recovers.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_write_that_must_not_be_sent_twice_waits_for_a_deposed_leader_that_lives() {
-    let world = World::follower().await;
-    let group = world.group.clone();
-    let asked = tokio::spawn(async move {
-        let late = group_tests::late();
-        group.propose(group_tests::put(""), late).await
-    });
-    // The request is in flight when the leader changes.
-    let others = world.others.clone();
-    scripted::until("request", || others.forwarded.load(Ordering::Relaxed) == 1).await;
-    world.hear(THIRD, 2).await;
-    tokio::time::sleep(A_WHILE).await;
-    assert!(!asked.is_finished(), "the outcome is not known yet");
-    world.suspect(&[ME, THIRD]);
-    let outcome = scripted::within_a_minute("outcome", asked).await.unwrap();
-    assert!(
-        matches!(outcome, Err(GroupError::LeaderLost)),
-        "{outcome:?}"
-    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -129,7 +129,10 @@ async fn a_new_leader_asks_each_follower_once_for_the_end_of_its_log() {
         ..Default::default()
     };
     raft.handle_heartbeat(of_other_leader).await.unwrap();
-    scripted::until_led(&raft, term + 1).await;
+    until("the other leader", || {
+        raft.election_state().0.ballot.node == 2
+    })
+    .await;
 
     raft.campaign(&raft.election_state().0).await.unwrap();
     until("the first entry of the new term on all nodes", || {
