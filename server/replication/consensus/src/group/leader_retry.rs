@@ -91,7 +91,7 @@ impl LeaderRetry<'_> {
         ask: impl FnOnce(NodeId) -> F,
     ) -> Asked<F::Output> {
         match self.presumed() {
-            Ok(Some(leader)) => self.answer_of(leader.node, ask(leader.node)).await,
+            Ok(Some(leader)) => self.answer_of(leader.node, ask).await,
             Ok(None) => Asked::NoLeader,
             Err(why) => Asked::Stopped(why),
         }
@@ -109,12 +109,17 @@ impl LeaderRetry<'_> {
         Ok(node.map(|node| Presumed { node, term }))
     }
 
-    /// Waits for the `answer` of `leader`, until that node is replaced or the deadline passes.
-    pub(super) async fn answer_of<F: Future>(&self, leader: NodeId, answer: F) -> Asked<F::Output> {
+    /// Waits for the answer of `leader`, until that node is replaced or the deadline passes. It takes a function,
+    /// because a future as an argument would take its space twice.
+    pub(super) async fn answer_of<F: Future>(
+        &self,
+        leader: NodeId,
+        ask: impl FnOnce(NodeId) -> F,
+    ) -> Asked<F::Output> {
         tokio::select! {
             // Prefer an answer that has arrived, even if the deadline has passed too.
             biased;
-            answer = answer => Asked::Answered(answer),
+            answer = ask(leader) => Asked::Answered(answer),
             () = self.deposed(leader) => Asked::Deposed,
             () = tokio::time::sleep(left(self.deadline)) => Asked::OutOfTime,
         }

@@ -165,7 +165,7 @@ impl Group {
         let asked = tokio::select! {
             biased;
             Some(proven) = write.wait.fate().map(proof) => return Ok(proven),
-            asked = write.retry.answer_of(leader.node, self.offer(leader, &write.offer, term)) => asked,
+            asked = write.retry.answer_of(leader.node, |_| self.offer(leader, &write.offer, term)) => asked,
         };
         let attempt = match asked {
             Asked::Answered(attempt) => attempt,
