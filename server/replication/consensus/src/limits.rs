@@ -38,8 +38,8 @@ pub const READ_BEAT_EVERY: Duration = Duration::from_millis(50);
 /// Longest wait of a leader for a quorum to confirm a read index, plus four round trips. At the bound: the read looks for
 /// the leader again, and loses nothing by that.
 pub const READ_INDEX_MAX: Duration = Duration::from_secs(2);
-/// Longest duration of a read-index round or of a keep-alive on the leader, with all waits for disks. At the bound: all
-/// its callers have given up, and it ends with `etcdserver: no leader`.
+/// Longest duration of a read-index round or of a keep-alive on the leader, plus twice the pace. At the bound:
+/// it ends with `etcdserver: no leader`.
 pub const READ_ROUND_MAX: Duration = REQUEST_TIMEOUT_DEFAULT;
 /// Shortest interval between two scans that count the bytes of a keyspace that is over its quota.
 pub const KEYSPACE_COUNTED_EVERY: Duration = Duration::from_secs(1);

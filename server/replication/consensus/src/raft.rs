@@ -301,6 +301,7 @@ impl RaftGroup {
                 acked_states: acked_states.clone(),
                 flushed: flushed.clone(),
                 log: log.clone(),
+                timing: timing.clone(),
                 sending: Arc::default(),
                 acks: Arc::default(),
             };

@@ -219,7 +219,7 @@ impl Group {
             })
         };
         // The answer can need a commit, which takes as long as the disks do.
-        let answer = tokio::time::timeout(limits::READ_ROUND_MAX, answer).await;
+        let answer = tokio::time::timeout(self.raft.read_round_max(), answer).await;
         answer.unwrap_or(Err(ReadIndexError::NoQuorum))
     }
 

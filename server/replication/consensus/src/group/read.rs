@@ -183,7 +183,8 @@ impl Group {
             return None;
         }
         let confirmation = self.confirmation.lock();
-        let late = |at: Instant| at.elapsed() > self.leader_silence_max();
+        let lag_max = self.leader_silence_max() + self.raft.pace().two_steps();
+        let late = |at: Instant| at.elapsed() > lag_max;
         let serves = confirmation.given.is_some()
             && !confirmation.behind.is_some_and(|(_, since)| late(since));
         serves.then_some(leader)
@@ -256,7 +257,7 @@ impl Group {
     /// Runs one read-index round: gets a read index from the leader, and waits until it is applied locally. Retries
     /// until it succeeds, finds a queue full, or has taken longer than any caller waits.
     async fn read_round(&self) -> Result<(), GroupError> {
-        let deadline = Instant::now() + limits::READ_ROUND_MAX;
+        let deadline = Instant::now() + self.raft.read_round_max();
         if self.raft.is_distant() && Box::pin(self.read_nearby()).await {
             return Ok(());
         }

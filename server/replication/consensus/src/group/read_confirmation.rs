@@ -54,7 +54,7 @@ impl ReadConfirmation {
             return Ok(index);
         };
         let covered = Box::pin(self.cover(announced, index));
-        let covered = tokio::time::timeout(limits::READ_ROUND_MAX, covered).await;
+        let covered = tokio::time::timeout(self.raft.read_round_max(), covered).await;
         covered.ok().flatten().ok_or(ReadIndexError::NoQuorum)
     }
 

@@ -286,14 +286,13 @@ impl RaftGroup {
             self.abandon_campaign();
             return Ok(());
         }
+        self.timing.campaign(seen.term, false);
         if vote.committed != seen.committed {
             // A restarted leader has its committed vote only on disk, where it stays until the next vote. An ordinary
-            // election replaces it. That election respects leader leases, but the next campaign does not.
-            self.abandon_campaign();
+            // election replaces it. The network marks its requests, so that it ignores leases too.
             let elected = self.raft.trigger().elect(false).await;
             return elected.map_err(|e| stopped(&e));
         }
-        self.timing.campaign(seen.term, false);
         let request = TransferLeaderRequest::new(vote, self.node_id, None);
         let transfer = self.raft.handle_transfer_leader(request);
         let wait = limits::CAMPAIGN_BEGINS_WITHIN + self.pace().two_steps();

@@ -46,6 +46,7 @@ use super::{
     snapshot::{self, SnapshotData},
     snapshot_rate::SnapshotRate,
     snapshot_transfers::Sending,
+    timing::Timing,
     transport::{PeerTransport, TransportError},
     type_config::{GroupId, NodeId, TypeConfig, Vote, Voter},
 };
@@ -78,6 +79,7 @@ pub(super) struct Observer {
     pub(super) sending: Arc<Sending>,
     pub(super) acks: Arc<Acks>,
     pub(super) log: GroupLog,
+    pub(super) timing: Arc<Timing>,
 }
 
 /// The term and the send time of an append request. They are needed to interpret its answer.
@@ -217,12 +219,16 @@ impl Network {
         pre_vote: bool,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
+        let is_failover = self
+            .observer
+            .timing
+            .has_campaigned_for(rpc.vote.leader_id.term);
         let request = peer::VoteRequest {
             group_id: self.group_id,
             vote: Some(vote_to_wire(&rpc.vote)),
             last_log_id: rpc.last_log_id.as_ref().map(log_id_to_wire),
             pre_vote,
-            leadership_transfer: rpc.leadership_transfer,
+            leadership_transfer: rpc.leadership_transfer || is_failover,
         };
         let response = self
             .transport

@@ -90,6 +90,11 @@ pub struct PastReadIndex {
 }
 
 impl RaftGroup {
+    /// Returns how long a read-index round may take. It can wait for a commit, and then for the local log.
+    pub(crate) fn read_round_max(&self) -> Duration {
+        limits::READ_ROUND_MAX + 2 * self.pace().two_steps()
+    }
+
     /// Returns the index that a linearizable read must wait for (Raft thesis, section 6.4). A quorum confirms it after
     /// this call began. Fails if this node is not the leader.
     pub async fn read_index(&self) -> Result<u64, ReadIndexError> {
