@@ -90,6 +90,8 @@ fn a_sampled_write_is_followed_to_the_node_that_serves_it() {
         let outsider = (1..=4).find(|id| !voters.contains(id)).unwrap();
         let follower = cluster.others(leader)[0];
         for (trace, sampled, node, keyspace) in [
+            // The first write through a node without a replica also registers that node for retry ids.
+            (3, 0, outsider, "orders"),
             (1, 1, follower, "default"),
             (2, 1, outsider, "orders"),
             (3, 0, follower, "default"),
