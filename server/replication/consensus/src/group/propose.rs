@@ -112,7 +112,8 @@ impl Group {
         let mut may_be_applied = false;
         loop {
             let attempt = match write.retry.presumed() {
-                Ok(Some(leader)) => self.attempt(&mut write, leader).await?,
+                // Boxed, because a read takes as much space as the largest write that shares its service's future.
+                Ok(Some(leader)) => Box::pin(self.attempt(&mut write, leader)).await?,
                 Ok(None) => Attempt::NotAppended(None),
                 Err(why) => Attempt::Failed(GroupError::Stopped(why)),
             };

@@ -11,6 +11,7 @@
 //!
 //! - An answer from here covers only entries on the follower's disk, and only those of earlier terms. Such entries
 //!   never count for a commit (Raft paper, figure 8).
+//! - openraft takes such an answer as a sign of life. Reads do not, because it bypasses `acks.rs`.
 //! - The search ends before entries or a snapshot are sent, because they outdate what the follower has said.
 
 use std::sync::Arc;
