@@ -201,6 +201,11 @@ impl Cluster {
         }
         let to = endpoints[at].clone();
         if let Some(in_use) = in_use.as_deref_mut().filter(|_| tried.is_empty()) {
+            if in_use.as_ptr() != Arc::as_ptr(&to)
+                && to.breaker.lock().state() == BreakerState::Closed
+            {
+                tracing::info!(url = %to.url, "calls go to this node now");
+            }
             *in_use = Arc::downgrade(&to);
         }
         let pass = to.breaker.lock().enter(now);
@@ -247,7 +252,12 @@ impl Cluster {
 
     fn probe(self: &Arc<Self>, endpoint: &Arc<Endpoint>, probing: Option<Probing>) {
         if let Some(probing) = probing {
-            tracing::debug!(url = %endpoint.url, "circuit breaker is open; probing the endpoint");
+            // A library leaves the reporting to its caller, but the caller of a relay cannot see its nodes.
+            if self.settings.is_relay {
+                tracing::warn!(url = %endpoint.url, "a node does not answer; it gets no calls until it does");
+            } else {
+                tracing::debug!(url = %endpoint.url, "circuit breaker is open; probing the endpoint");
+            }
             let cluster = Arc::downgrade(self);
             tokio::spawn(probe_until_answered(cluster, endpoint.clone(), probing));
         }

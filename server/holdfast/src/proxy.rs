@@ -19,7 +19,7 @@ pub struct ProxyArgs {
     /// Where the application connects: HOST:PORT, or unix:PATH
     #[arg(long, value_name = "ADDRESS")]
     listen: Address,
-    /// Client addresses of the nodes; list all of them
+    /// Client addresses of the nodes; list all except arbiters
     #[arg(
         long,
         required = true,

@@ -76,6 +76,10 @@ impl Listener {
         if is_stale(path) {
             fs::remove_file(path)?;
         }
+        if fs::symlink_metadata(path).is_ok_and(|file| !file.file_type().is_socket()) {
+            let why = "the file exists and is not a socket";
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+        }
         let socket = UnixListener::bind(path)?;
         let file = SocketFile(path.to_owned(), fs::symlink_metadata(path)?.ino());
         fs::set_permissions(path, Permissions::from_mode(mode))?;
