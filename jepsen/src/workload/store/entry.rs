@@ -86,8 +86,8 @@ mod tests {
             value_bytes: 4,
             repeater: None,
         };
-        let is_readable = |key: &'static str, value: &'static str| {
-            let (key, value) = (key.into(), value.into());
+        let is_readable = |key: &'static str, value: bytes::Bytes| {
+            let key = key.into();
             store
                 .entry(&KeyValue {
                     key,
@@ -96,8 +96,8 @@ mod tests {
                 })
                 .is_ok()
         };
-        assert!(is_readable("run/watched/00000001", "7"));
-        assert!(is_readable("run/r/00000001", "7 .."));
-        assert!(!is_readable("run/r/00000001", "7"));
+        assert!(is_readable("run/watched/00000001", "7".into()));
+        assert!(is_readable("run/r/00000001", store.number(7)));
+        assert!(!is_readable("run/r/00000001", "7".into()));
     }
 }
