@@ -200,12 +200,11 @@ impl Cluster {
             at = others.nth(skipped).map_or(at, |(n, _)| n);
         }
         let to = endpoints[at].clone();
-        if let Some(in_use) = in_use.as_deref_mut().filter(|_| tried.is_empty()) {
-            if in_use.as_ptr() != Arc::as_ptr(&to)
-                && to.breaker.lock().state() == BreakerState::Closed
-            {
-                tracing::info!(url = %to.url, "calls go to this node now");
-            }
+        if let Some(in_use) = in_use.as_deref_mut().filter(|_| tried.is_empty())
+            && in_use.as_ptr() != Arc::as_ptr(&to)
+            && to.breaker.lock().state() == BreakerState::Closed
+        {
+            tracing::info!(url = %to.url, "calls go to this node now");
             *in_use = Arc::downgrade(&to);
         }
         let pass = to.breaker.lock().enter(now);
@@ -299,7 +298,11 @@ impl Cluster {
         *self.endpoints.write() = endpoints.into();
         self.rank(&learning);
         for (endpoint, probing) in added {
-            self.probe(&endpoint, Some(probing));
+            tokio::spawn(probe_until_answered(
+                Arc::downgrade(self),
+                endpoint,
+                probing,
+            ));
         }
         self.kind.send_if_modified(|kind| {
             let first = *kind == ServerKind::Unknown;

@@ -110,6 +110,8 @@ pub(crate) struct Endpoint {
     examined: AtomicBool,
     /// Notifies the requests that wait for this endpoint when it is found to hang.
     pub(crate) hung: Notify,
+    /// Why the last probe of a relay has failed. Only a new cause is logged.
+    pub(crate) logged_cause: Mutex<Option<String>>,
     /// The id of the node at this endpoint. 0 while it is unknown.
     pub(crate) node_id: AtomicU64,
     pub(crate) zone: Mutex<Option<Arc<str>>>,
@@ -142,6 +144,7 @@ impl Endpoint {
             heard_ms: AtomicU64::new(0),
             examined: AtomicBool::new(false),
             hung: Notify::new(),
+            logged_cause: Mutex::default(),
             node_id: AtomicU64::new(0),
             zone: Mutex::new(None),
             distance: Mutex::default(),

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt;
 use rand::RngExt;
 use tokio::time::{sleep, timeout};
 use tonic::{Status, codegen::http::HeaderValue};
@@ -68,16 +69,22 @@ async fn ask(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) -> Option<Durati
     if !cluster.upgrade()?.settings.is_relay {
         return learn_from(cluster, endpoint, endpoint.channel()).await;
     }
-    let round_trip = sample(cluster, endpoint.channel()).await?;
+    let answer = sample(cluster, endpoint.channel()).await?;
+    let cause = answer.as_ref().err().map(|it| judge(it).kind.to_string());
+    let before = std::mem::replace(&mut *endpoint.logged_cause.lock(), cause.clone());
+    if let Some(cause) = cause.filter(|cause| before.as_ref() != Some(cause)) {
+        tracing::warn!(url = %endpoint.url, cause, "the probe of a node has failed");
+    }
+    let round_trip = answer.ok()?;
     endpoint.distance.lock().met(round_trip);
     learn_from(cluster, endpoint, endpoint.channel()).await;
     Some(round_trip)
 }
 
-/// Measures one round trip. Returns `None` if the endpoint does not answer.
-async fn sample(cluster: &Weak<Cluster>, channel: Channel) -> Option<Duration> {
+/// Measures one round trip. Returns `None` if the endpoint is silent.
+async fn sample(cluster: &Weak<Cluster>, channel: Channel) -> Option<Result<Duration, Status>> {
     let ping = cluster.upgrade()?.ping(channel, DISCOVERY_TIMEOUT);
-    timeout(DISCOVERY_TIMEOUT, ping).await.ok()?.ok()
+    timeout(DISCOVERY_TIMEOUT, ping).await.ok()
 }
 
 /// Sends a discovery request to one endpoint and applies the response. Returns the round-trip time. Does not keep the
@@ -109,7 +116,7 @@ async fn learn_from(
 /// Measures the round-trip time of an endpoint with several requests, after one that only opens the connection.
 async fn measure(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) {
     let channel = endpoint.channel();
-    let request = || sample(cluster, channel.clone());
+    let request = || sample(cluster, channel.clone()).map(|answer| answer?.ok());
     if request().await.is_none() {
         return;
     }

@@ -99,9 +99,9 @@ async fn inject_lasting_faults(cluster: &mut Cluster, clients: &Arc<Clients>) ->
         sleep(random_range(0..700) * TICK).await;
         faults::inject(cluster, fault, faults::victim(&network, 0.6)).await?;
         if fault == Fault::CutZones {
-            // One side falls far behind.
+            // One side falls far behind. To catch up, it needs a leader that stays.
             sleep(random_range(0..700) * TICK).await;
-            write_in_background(clients, faults::victim(&network, 1.0), 150_000);
+            write_in_background(clients, faults::victim(&network, 1.0), 600_000);
             sleep(random_range(0..1_000) * TICK).await;
         }
     }

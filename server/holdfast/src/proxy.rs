@@ -4,7 +4,7 @@ use std::{num::NonZeroUsize, path::PathBuf};
 
 use clap::Args;
 use holdfast_proxy::{Address, Server, Settings, StartError};
-use holdfast_server::config::{Config, LogConfig};
+use holdfast_server::config::{Config, LogConfig, log_level_problem};
 use holdfast_tls::Files;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -64,7 +64,7 @@ pub struct ProxyArgs {
     #[arg(long, default_value = "1", value_name = "N")]
     pub worker_threads: NonZeroUsize,
     /// What to log to standard error: error, warn, info, debug, trace, off, or a filter
-    #[arg(long, default_value = "info", value_name = "FILTER")]
+    #[arg(long, default_value = "info", value_parser = log_level, value_name = "FILTER")]
     log_level: String,
 }
 
@@ -72,6 +72,10 @@ fn mode(text: &str) -> Result<u32, &'static str> {
     let mode = u32::from_str_radix(text, 8).ok();
     mode.filter(|mode| *mode <= 0o777)
         .ok_or("expected three octal digits, such as 660")
+}
+
+fn log_level(text: &str) -> Result<String, &'static str> {
+    log_level_problem(text).map_or_else(|| Ok(text.to_owned()), Err)
 }
 
 /// Returns `None` if no file is given.

@@ -57,12 +57,13 @@ impl Process {
         perform(self.group.clone()).await
     }
 
-    /// Returns the other voters that are not suspected: the healthy ones first, then the leader, then the nearest.
+    /// Returns the other voters that this node reaches: the healthy ones first, then the leader, then the nearest.
     fn candidates(&self) -> Vec<NodeId> {
         let status = self.group.status();
         let mut reports = self.reporter.report();
         reports.retain(|it| it.node != self.id.node && status.voters.contains(&it.node));
         reports.retain(|it| !matches!(it.state, State::Suspected(_)));
+        reports.retain(|it| !self.group.is_blocked_from(it.node));
         reports.sort_by_key(|it| {
             let leads = status.leadership.leader == Some(it.node);
             (it.state != State::Alive, !leads, it.round_trip)

@@ -401,6 +401,7 @@ impl ServiceContext {
         let Some(contents) = self.registry.known() else {
             return Vec::new();
         };
+        let group = self.keyspaces.by_name(keyspace);
         let Some(keyspace) = contents.keyspaces.get(keyspace) else {
             return Vec::new();
         };
@@ -410,6 +411,9 @@ impl ServiceContext {
         };
         let mut replicas = keyspace.voters.clone();
         replicas.retain(|node| *node != self.config.node.id);
+        if let Some(group) = group {
+            replicas.retain(|node| !group.is_blocked_from(*node));
+        }
         order(
             &replicas,
             leader.map(|(node, _)| node),

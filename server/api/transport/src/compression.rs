@@ -144,7 +144,7 @@ mod tests {
                 request: Some(Request::BoundCommand(peer::BoundCommand {
                     term: 7,
                     command: data.clone(),
-                    is_lz4: false,
+                    ..Default::default()
                 })),
                 ..Default::default()
             });

@@ -45,7 +45,7 @@ pub use error::{ConfigError, Origin, Problem};
 pub use load::{Given, load, load_with_warnings};
 pub use monitoring::{ConsoleConfig, TracesConfig};
 pub use node_section::{NodeConfig, PeerRoute, Rejoin, Role};
-pub use rules::{name_problem, url_problem};
+pub use rules::{log_level_problem, name_problem, url_problem};
 pub use sections::{
     ClusterConfig, Config, EngineName, LimitsConfig, LogConfig, LogFormat, Member, PlacementConfig,
     RaftConfig, StorageConfig,

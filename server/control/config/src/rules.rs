@@ -454,23 +454,23 @@ impl Rules {
     }
 
     fn log(&mut self, config: &Config) {
-        let is_level = |word: &str| {
-            ["error", "warn", "info", "debug", "trace", "off"]
-                .contains(&word.to_lowercase().as_str())
-        };
-        // The log library would take a misspelt level for the name of a module, and log nothing.
-        let level = &config.log.level;
-        let directive = |part: &str| match part.split_once('=') {
-            Some((target, level)) => !target.trim().is_empty() && is_level(level.trim()),
-            None => is_level(part.trim()),
-        };
-        if !level.split(',').all(directive) {
-            self.refuse(
-                "log.level",
-                level,
-                "must be error, warn, info, debug, trace or off, or a filter such as \
-                 info,holdfast_consensus::raft=debug",
-            );
+        if let Some(problem) = log_level_problem(&config.log.level) {
+            self.refuse("log.level", &config.log.level, problem);
         }
     }
+}
+
+/// Returns why a log filter is refused. The log library would take a misspelt level for a module, and log nothing.
+pub fn log_level_problem(filter: &str) -> Option<&'static str> {
+    let is_level = |word: &str| {
+        ["error", "warn", "info", "debug", "trace", "off"].contains(&word.to_lowercase().as_str())
+    };
+    let is_directive = |part: &str| match part.split_once('=') {
+        Some((target, level)) => !target.trim().is_empty() && is_level(level.trim()),
+        None => is_level(part.trim()),
+    };
+    (!filter.split(',').all(is_directive)).then_some(
+        "must be error, warn, info, debug, trace or off, or a filter such as \
+         info,holdfast_consensus::raft=debug",
+    )
 }

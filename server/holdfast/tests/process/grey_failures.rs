@@ -41,20 +41,29 @@ fn cut() -> LinkFault {
     }
 }
 
+fn wrong_mtu() -> LinkFault {
+    LinkFault {
+        packet_bytes_max: 4_000,
+        ..Default::default()
+    }
+}
+
+/// Returns a value that does not pass [`wrong_mtu`], even when it is compressed.
+fn large_value(rng: &mut StdRng) -> Vec<u8> {
+    let mut value = vec![0; 8_000];
+    rng.fill_bytes(&mut value);
+    value
+}
+
 #[test]
 fn a_leader_that_drops_large_packets_is_replaced_and_status_names_its_links() {
     run(async |rng| {
         let (cluster, links) = start(rng, Role::Keep).await;
         let client = cluster.stock_client(2).await;
         for link in &links {
-            link.set(LinkFault {
-                packet_bytes_max: 4_000,
-                ..Default::default()
-            });
+            link.set(wrong_mtu());
         }
-        let mut value = vec![0; 8_000];
-        rng.fill_bytes(&mut value);
-        until_written(&client, &value).await;
+        until_written(&client, &large_value(rng)).await;
 
         let names_link = async || {
             let overview = client.placement_overview().await;
@@ -92,13 +101,21 @@ fn the_node_that_reaches_all_takes_over_when_one_link_is_down() {
 
 #[test]
 fn both_sites_serve_while_only_the_arbiter_connects_them() {
-    run(async |rng| {
-        let (cluster, links) = start(rng, Role::Arbiter).await;
-        let clients = [cluster.stock_client(1).await, cluster.stock_client(2).await];
-        links[0].set(cut());
-        for client in &clients {
-            until_written(client, b"through the arbiter").await;
-            assert_eq!(client.get("key").await.unwrap().kvs.len(), 1);
-        }
-    });
+    run(async |rng| check_detour(rng, cut()).await);
+}
+
+#[test]
+fn both_sites_serve_while_only_the_arbiter_carries_large_packets() {
+    run(async |rng| check_detour(rng, wrong_mtu()).await);
+}
+
+async fn check_detour(rng: &mut StdRng, between_sites: LinkFault) {
+    let (cluster, links) = start(rng, Role::Arbiter).await;
+    let clients = [cluster.stock_client(1).await, cluster.stock_client(2).await];
+    links[0].set(between_sites);
+    for client in &clients {
+        let value = large_value(rng);
+        until_written(client, &value).await;
+        assert_eq!(client.get("key").await.unwrap().kvs[0].value, value);
+    }
 }

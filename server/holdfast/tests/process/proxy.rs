@@ -8,7 +8,7 @@ use std::{
     io::{Read, Write},
     net::{SocketAddr, TcpStream},
     os::unix::net::UnixStream,
-    path::Path,
+    path::{Path, PathBuf},
     process::Command,
 };
 
@@ -44,6 +44,7 @@ use crate::{
 struct Proxy {
     process: Process,
     address: SocketAddr,
+    log: PathBuf,
 }
 
 /// Returns the command of a proxy for all nodes of a cluster. It prefers node 1.
@@ -76,10 +77,18 @@ impl Proxy {
         let address = free_address();
         let mut command = command(cluster, &address.to_string());
         let log = cluster.dir().join(format!("proxy-{}.log", address.port()));
-        change(command.stderr(File::create(log).unwrap()));
+        change(command.stderr(File::create(&log).unwrap()));
         let process = Process(command.spawn().unwrap());
         until_listening(&address.to_string(), cluster.dir());
-        Self { process, address }
+        Self {
+            process,
+            address,
+            log,
+        }
+    }
+
+    fn log(&self) -> String {
+        fs::read_to_string(&self.log).unwrap()
     }
 
     fn url(&self) -> String {
@@ -330,4 +339,19 @@ fn a_unix_socket_is_taken_over_after_a_kill_and_removed_at_a_stop() {
         assert_eq!(proxy.exit_code(), 0);
         assert!(!fs::exists(&path).unwrap());
     });
+}
+
+#[test]
+fn a_misspelt_log_level_is_refused() {
+    let mut command = holdfast_command();
+    command.args([
+        "proxy",
+        "--listen",
+        "127.0.0.1:0",
+        "--endpoints",
+        "127.0.0.1:1",
+    ]);
+    let refused = command.args(["--log-level", "inof"]).output().unwrap();
+    assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("must be error, warn"));
 }

@@ -16,6 +16,7 @@
 //! - Everything in flight is bounded. At the bound, a request is refused at once.
 
 mod admission;
+mod copies;
 mod degraded;
 mod disk_space;
 mod failover;
@@ -187,6 +188,7 @@ pub struct Group {
     own_retry_ids: RetryIds,
     /// The last term whose leader could not bind a command to its term, because it runs an older version.
     old_leader_term: AtomicU64,
+    copies: copies::Copies,
     leases: leases::Leases,
     read_confirmation: ReadConfirmation,
     /// On the leader: confirms the leadership with a quorum, once for all waiting reads.
@@ -209,7 +211,7 @@ crate::thread_safe! {
         keyspace, node_id, raft, log, transport, suspicions, powerless, writes, election_order, raising, admission,
         quota, leases, read_confirmation, index_batcher, read_batcher, confirmation, freshness, leader_silence_max,
         proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed, own_retry_ids, arbiters,
-        blocked_links, old_leader_term
+        blocked_links, old_leader_term, copies
     }
 }
 
@@ -245,6 +247,7 @@ impl Group {
                 renamed: Default::default(),
                 own_retry_ids: Default::default(),
                 old_leader_term: AtomicU64::new(0),
+                copies: copies::Copies::new(),
                 node_id,
                 raft,
                 log,

@@ -69,6 +69,9 @@ pub const ENTRY_LINGER_DISTANT_IN_FLIGHT_MIN: usize = 128;
 pub const ENTRY_COMMANDS_MAX: usize = 128;
 /// Most bytes of the commands that share one log entry. At the bound: the rest goes into the next entry.
 pub const ENTRY_SHARED_BYTES_MAX: u64 = 64 * KIB;
+/// Most gaps that a leader remembers among the attempts of one sender. At the bound: the attempts of the oldest gap count
+/// as arrived, so a write that is that late times out.
+pub const ATTEMPT_GAPS_MAX: usize = 4_096;
 /// With at least this many commands in flight, new commands wait briefly so that more of them share a log entry.
 pub const ENTRY_LINGER_IN_FLIGHT_MIN: usize = 8;
 /// Longest time that commands wait to share a log entry. At the bound: the entry is proposed as it is. It may be fixed,

@@ -361,6 +361,11 @@ impl RaftGroup {
         self.leadership.clone()
     }
 
+    /// Returns the current term, as [`Self::leadership`] shows it.
+    pub(crate) fn term(&self) -> u64 {
+        self.leadership.borrow().term
+    }
+
     /// Writes the first membership into an empty log. Every founding voter may call this with the same members. A log
     /// that is not empty stays unchanged.
     pub fn initialize(
@@ -389,7 +394,7 @@ impl RaftGroup {
 
     /// Starts a transfer of the leadership to `to`. [`Self::leadership`] shows whether it succeeds.
     pub async fn transfer_leader(&self, to: NodeId) -> Result<(), ProposeError> {
-        self.timing.hands_over(self.leadership.borrow().term);
+        self.timing.hands_over(self.term());
         let done = self.raft.trigger().transfer_leader(to).await;
         done.map_err(|e| ProposeError::Stopped(e.to_string()))
     }

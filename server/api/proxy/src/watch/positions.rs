@@ -30,6 +30,12 @@ struct Watch {
     client_id: Option<i64>,
 }
 
+struct ProgressRequest {
+    is_clients: bool,
+    /// The highest node id at the time of the request.
+    newest_watch: i64,
+}
+
 /// - `node_ids` has exactly the watches with a client id.
 /// - `creating` has the highest node ids of `watches`, in ascending order.
 /// - `waiting_cancel` is set only while `creating` is not empty.
@@ -51,9 +57,7 @@ pub(super) struct Positions {
     /// The client ids that a compaction has ended. As in etcd, their cancellation is still answered.
     compacted: BTreeSet<i64>,
     /// The progress requests that the present node has not answered.
-    progress_requests: usize,
-    /// Whether one of those is the client's. It then gets the responses to all of them.
-    is_progress_wanted: bool,
+    progress_requests: VecDeque<ProgressRequest>,
     fragments: Vec<WatchResponse>,
     /// The last header, with the highest revision and term so far.
     header: ResponseHeader,
@@ -65,12 +69,12 @@ impl Positions {
         self.for_node.clear();
         self.creating.clear();
         self.fragments.clear();
-        self.progress_requests = 0;
+        let unanswered = std::mem::take(&mut self.progress_requests);
         for node_id in Vec::from_iter(self.watches.keys().copied()) {
             self.create(node_id);
         }
-        if self.is_progress_wanted {
-            self.request_progress();
+        for _ in unanswered.iter().filter(|request| request.is_clients) {
+            self.ask_progress(true);
         }
     }
 
@@ -97,21 +101,34 @@ impl Positions {
                 self.waiting_cancel = Some(request.watch_id);
                 self.cancel_if_due();
             }
-            Some(RequestUnion::ProgressRequest(_)) => {
-                self.is_progress_wanted |= !self.watches.is_empty();
-                self.request_progress();
-            }
+            Some(RequestUnion::ProgressRequest(_)) => self.ask_progress(true),
             None => {}
         }
     }
 
     /// Asks the node how far the watches have come. Its response advances the positions of idle watches.
     pub(super) fn request_progress(&mut self) {
+        self.ask_progress(false);
+    }
+
+    fn ask_progress(&mut self, is_clients: bool) {
         // A node does not answer on a stream without watches.
-        if !self.watches.is_empty() && self.progress_requests < limits::PROGRESS_REQUESTS_MAX {
-            self.progress_requests += 1;
+        if !self.watches.is_empty() && self.progress_requests.len() < limits::PROGRESS_REQUESTS_MAX
+        {
+            self.progress_requests.push_back(ProgressRequest {
+                is_clients,
+                newest_watch: self.last_node_id,
+            });
             self.send(RequestUnion::ProgressRequest(WatchProgressRequest {}));
         }
+    }
+
+    /// Forgets a watch that the node has refused or ended. If it was the only one, the node has ignored progress requests.
+    fn ended(&mut self, node_id: i64) {
+        self.watches.remove(&node_id);
+        let oldest = self.watches.keys().next().copied().unwrap_or(i64::MAX);
+        self.progress_requests
+            .retain(|it| it.newest_watch >= oldest);
     }
 
     /// Handles a response of the node. An error ends the client's stream.
@@ -171,7 +188,7 @@ impl Positions {
         }
         let asked_id = watch.request.watch_id;
         if response.canceled {
-            self.watches.remove(&node_id);
+            self.ended(node_id);
         } else if asked_id != 0 && self.node_ids.contains_key(&asked_id) {
             self.remove(node_id);
             (response.watch_id, response.canceled) = (NO_WATCH, true);
@@ -227,11 +244,10 @@ impl Positions {
         for (_, watch) in self.watches.range_mut(..first_uncovered) {
             watch.request.start_revision = watch.request.start_revision.max(revision + 1);
         }
-        if self.is_progress_wanted {
+        let answered = self.progress_requests.pop_front();
+        if answered.is_some_and(|request| request.is_clients) {
             self.for_client.push(response);
         }
-        self.progress_requests = self.progress_requests.saturating_sub(1);
-        self.is_progress_wanted &= self.progress_requests > 0;
     }
 
     /// Passes on the last response of one watch's update, with the fragments before it.
@@ -246,7 +262,7 @@ impl Positions {
         };
         let client_id = *client_id;
         if last.canceled {
-            self.watches.remove(&node_id);
+            self.ended(node_id);
             self.node_ids.remove(&client_id);
             if last.compact_revision != 0 {
                 self.compacted.insert(client_id);

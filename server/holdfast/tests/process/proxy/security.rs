@@ -128,3 +128,17 @@ fn a_client_certificate_serves_loopback_and_callers_with_certificates() {
         assert_error(stranger.get("a").await, "certificate");
     });
 }
+
+#[test]
+fn the_log_says_why_no_node_is_reached() {
+    run(async |rng| {
+        let cluster = secure_cluster(rng).await;
+        let proxy = Proxy::start(&cluster);
+        until("the cause", PATIENCE, async || {
+            let log = proxy.log();
+            let has_cause = |line: &str| line.contains("probe") && line.contains("certificate");
+            log.lines().any(has_cause).then_some(()).ok_or(log.clone())
+        })
+        .await;
+    });
+}

@@ -69,16 +69,18 @@ impl Group {
     /// Returns whether this node reaches no leader, while a voter that it reaches may.
     fn needs_detour(&self, suspicions: &Suspicions, voters: &Voters, now: Instant) -> bool {
         let leader = self.leadership().borrow().leader;
-        if leader.is_some_and(|leader| suspicions.suspicion(self.node_id, leader).is_none()) {
-            return false;
+        let blocked = self.blocked_links();
+        let links = Links::new(suspicions, &blocked, voters);
+        if let Some(leader) = leader
+            && suspicions.suspicion(self.node_id, leader).is_none()
+        {
+            return self.is_blocked_from(leader) && links.has_detour(leader);
         }
         // When a node dies, the others notice that at slightly different times.
         let steady = limits::DETOUR_AFTER + 2 * self.raft.round_trip();
         let mut cut_off = suspicions
             .suspicions()
             .filter(|(_, it)| now >= it.since + steady);
-        let blocked = self.blocked_links();
-        let links = Links::new(suspicions, &blocked, voters);
         cut_off.any(|(node, _)| links.has_detour(node))
     }
 

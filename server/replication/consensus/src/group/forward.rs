@@ -6,6 +6,7 @@ use prost::Message;
 
 use super::{
     Group, GroupError,
+    copies::Binding,
     offer::{Attempt, Offer, UNKNOWN_REQUEST},
 };
 use crate::raft::ReadIndexError;
@@ -17,8 +18,17 @@ impl Group {
         let reply = match request.request {
             Some(forward::Request::Command(command)) => self.forwarded_command(command, None).await,
             Some(forward::Request::BoundCommand(bound)) if !bound.is_lz4 => {
-                self.forwarded_command(bound.command, Some(bound.term))
-                    .await
+                let binding = Binding {
+                    term: bound.term,
+                    sender: bound.sender,
+                    attempt: bound.attempt,
+                };
+                if self.copies.is_first(binding, self.raft.term()) {
+                    self.forwarded_command(bound.command, Some(bound.term))
+                        .await
+                } else {
+                    error(Kind::UnknownOutcome, None, "")
+                }
             }
             Some(forward::Request::ReadIndex(question)) => match self.index_for(question).await {
                 Ok(index) => Reply::ReadIndex(peer::ReadIndexReply { index }),

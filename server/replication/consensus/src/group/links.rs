@@ -13,6 +13,10 @@ use crate::raft::{NodeId, Voters};
 /// The links that carry heartbeats, but no large messages. Each pair has the node that found it first.
 pub(super) type Blocked = Arc<BTreeSet<(NodeId, NodeId)>>;
 
+fn is_blocked(blocked: &Blocked, one: NodeId, other: NodeId) -> bool {
+    blocked.contains(&(one, other)) || blocked.contains(&(other, one))
+}
+
 /// The links between the voters of one group. A link of which nothing is known counts as working.
 #[derive(Clone, Copy)]
 pub(super) struct Links<'a> {
@@ -34,15 +38,11 @@ impl<'a> Links<'a> {
         }
     }
 
-    fn is_blocked(self, one: NodeId, other: NodeId) -> bool {
-        self.blocked.contains(&(one, other)) || self.blocked.contains(&(other, one))
-    }
-
     /// Returns whether two nodes exchange messages of every size.
     pub(super) fn works(self, one: NodeId, other: NodeId) -> bool {
         self.suspicions.suspicion(one, other).is_none()
             && self.suspicions.suspicion(other, one).is_none()
-            && !self.is_blocked(one, other)
+            && !is_blocked(self.blocked, one, other)
     }
 
     /// Returns the number of voters that `node` reaches, itself included.
@@ -70,7 +70,7 @@ impl<'a> Links<'a> {
     /// Returns whether `node` reaches no quorum, although its heartbeats may show one.
     pub(super) fn is_blocked_off(self, node: NodeId) -> bool {
         let mut voters = self.voters.iter();
-        voters.any(|voter| self.is_blocked(node, *voter)) && !self.reaches_quorum(node)
+        voters.any(|voter| is_blocked(self.blocked, node, *voter)) && !self.reaches_quorum(node)
     }
 }
 
@@ -80,6 +80,11 @@ impl Group {
         let blocked = self.blocked_links.read();
         let own = blocked.iter().filter(|(from, _)| *from == self.node_id);
         own.map(|(_, peer)| *peer).collect()
+    }
+
+    /// Returns whether either end has found that the link to `peer` drops large messages.
+    pub fn is_blocked_from(&self, peer: NodeId) -> bool {
+        is_blocked(&self.blocked_links.read(), self.node_id, peer)
     }
 
     pub(super) fn blocked_links(&self) -> Blocked {

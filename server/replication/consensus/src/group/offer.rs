@@ -10,7 +10,7 @@ use holdfast_proto::{
 };
 use prost::Message;
 
-use super::{Group, GroupError, leader_retry::Presumed};
+use super::{Group, GroupError, copies::Binding, leader_retry::Presumed};
 use crate::raft::{Committed, ProposeError, TransportError};
 
 /// The message with which every version refuses a request of a later version. It must never change.
@@ -43,24 +43,24 @@ pub(super) enum Attempt {
 }
 
 impl Group {
-    /// Returns the term to which a command for `leader` is bound. Returns `None` if that node has shown that its
-    /// version cannot bind commands.
-    pub(super) fn binding_term(&self, leader: Presumed) -> Option<u64> {
+    /// Binds an attempt to the term of `leader`. Returns `None` if that node has shown that its version cannot bind
+    /// commands.
+    pub(super) fn bind(&self, leader: Presumed) -> Option<Binding> {
         let is_old = self.old_leader_term.load(Ordering::Relaxed) == leader.term;
-        (self.leads(leader.node) || !is_old).then_some(leader.term)
+        (self.leads(leader.node) || !is_old).then(|| self.copies.bind(leader.term))
     }
 
-    /// Offers a command to `leader`, which appends it only in `term` if one is given.
+    /// Offers a command to `leader`, which appends it only in the term of `binding` if one is given.
     pub(super) async fn offer(
         &self,
         leader: Presumed,
         offer: &Offer,
-        term: Option<u64>,
+        binding: Option<Binding>,
     ) -> Attempt {
         let attempt = if self.leads(leader.node) {
-            self.offer_here(offer, term).await
+            self.offer_here(offer, binding.map(|it| it.term)).await
         } else {
-            self.offer_there(leader, offer.command.clone(), term).await
+            self.offer_there(leader, offer, binding).await
         };
         let is_news = |other: &Presumed| other.node != leader.node || other.term > leader.term;
         match attempt {
@@ -94,25 +94,54 @@ impl Group {
         }
     }
 
-    async fn offer_there(&self, leader: Presumed, command: Bytes, term: Option<u64>) -> Attempt {
-        if self.is_dead(leader.node) {
-            return Attempt::NotAppended(None);
+    /// Sends copies of an attempt that got no answer, until `leader` has answered one or its term is over.
+    pub(super) async fn send_copies(&self, leader: Presumed, offer: &Offer, binding: Binding) {
+        // Mostly the leader has failed, and the next one is known within this time.
+        let mut pause = self.raft.pace().settles_within();
+        loop {
+            tokio::time::sleep(pause).await;
+            if self.leads(leader.node) || self.raft.term() > binding.term {
+                return;
+            }
+            let copy = self.forwarded(offer, Some(binding));
+            if self.transport.forward(leader.node, copy).await.is_ok() {
+                return;
+            }
+            pause *= 2;
         }
-        let request = match term {
-            Some(term) => Request::BoundCommand(peer::BoundCommand {
-                term,
+    }
+
+    fn forwarded(&self, offer: &Offer, binding: Option<Binding>) -> peer::Forward {
+        let command = offer.command.clone();
+        let request = match binding {
+            Some(binding) => Request::BoundCommand(peer::BoundCommand {
+                term: binding.term,
                 command,
                 is_lz4: false,
+                sender: binding.sender,
+                attempt: binding.attempt,
             }),
             None => Request::Command(command),
         };
-        let request = peer::Forward {
+        peer::Forward {
             // The transport numbers the requests of a connection.
             id: 0,
             group_id: self.id(),
             request: Some(request),
             ..Default::default()
-        };
+        }
+    }
+
+    async fn offer_there(
+        &self,
+        leader: Presumed,
+        offer: &Offer,
+        binding: Option<Binding>,
+    ) -> Attempt {
+        if self.is_dead(leader.node) {
+            return Attempt::NotAppended(None);
+        }
+        let request = self.forwarded(offer, binding);
         let reply = self.transport.forward(leader.node, request).await;
         match reply.map(|it| it.reply) {
             Ok(Some(Reply::Applied(applied))) => match Answer::decode(applied.answer) {

@@ -12,6 +12,7 @@
 //!   (`raft/awaited.rs`), and a command takes effect at most once without a retry id.
 //! - The log does not wait for the leader's answer. So a leader that hangs delays a write only until its successor has
 //!   committed, and a distant follower answers before the leader could.
+//! - While the term goes on, an attempt without an answer is sent again as a copy (`copies.rs`).
 //! - The outcome stays unknown at the deadline, after a snapshot, and if an older version has lost the command.
 //! - A command with a retry id needs no proof. It is sent again as soon as an attempt has no answer.
 
@@ -22,7 +23,7 @@ use holdfast_mvcc as mvcc;
 use holdfast_planted::planted;
 use holdfast_proto::command::{Answer, Command, answer, command::Op, error};
 use prost::Message;
-use tokio::time::sleep_until;
+use tokio::time::{sleep_until, timeout_at};
 
 use super::{
     Group, GroupError, Proposed,
@@ -155,10 +156,10 @@ impl Group {
         write: &mut Write<'_>,
         leader: Presumed,
     ) -> Result<Attempt, GroupError> {
-        let term = self.binding_term(leader);
+        let binding = self.bind(leader);
         let proof = |fate: Option<Fate>| match fate? {
             Fate::Applied(done) => Some(Attempt::Done(done)),
-            Fate::Lost if term.is_some() => Some(Attempt::NotAppended(None)),
+            Fate::Lost if binding.is_some() => Some(Attempt::NotAppended(None)),
             // A leader of an older version can still append the command in a later term.
             Fate::Lost => None,
         };
@@ -166,7 +167,7 @@ impl Group {
         let asked = tokio::select! {
             biased;
             Some(proven) = write.wait.fate().map(proof) => return Ok(proven),
-            asked = write.retry.answer_of(leader.node, |_| self.offer(leader, &write.offer, term)) => asked,
+            asked = write.retry.answer_of(leader.node, |_| self.offer(leader, &write.offer, binding)) => asked,
         };
         let attempt = match asked {
             Asked::Answered(attempt) => attempt,
@@ -176,7 +177,7 @@ impl Group {
         };
         match attempt {
             Attempt::Done(done) if !self.leads(leader.node) && !is_forgotten(&done.answer) => {
-                if term.is_some() {
+                if binding.is_some() {
                     self.raft
                         .commit_answered(leader.node, done.term, done.index);
                 }
@@ -189,11 +190,18 @@ impl Group {
                     () = self.until_leadership(|now| now.term > leader.term) => Attempt::NotAppended(None),
                     () = sleep_until(write.deadline.into()) => Attempt::Unknown,
                 }));
+                let out_of_time = async {
+                    if let Some(binding) = binding {
+                        let copies = self.send_copies(leader, &write.offer, binding);
+                        let _ = timeout_at(write.deadline.into(), Box::pin(copies)).await;
+                    }
+                    sleep_until(write.deadline.into()).await;
+                };
                 Ok(tokio::select! {
                     biased;
                     proven = write.wait.fate().map(proof) => proven.unwrap_or(Attempt::Unknown),
                     () = self.until_leadership(|now| now.stopped.is_some()) => Attempt::Unknown,
-                    () = sleep_until(write.deadline.into()) => Attempt::Unknown,
+                    () = out_of_time => Attempt::Unknown,
                 })
             }
             attempt => Ok(attempt),

@@ -185,7 +185,9 @@ impl RaftGroup {
             },
             leads: quorum_age.is_some() && unled_for.is_none() && wants_to_lead,
             settling: timing.campaigns(ballot.term)
-                || (!ballot.committed && ballot.term > 0 && ballot_age < settles_within),
+                || (!ballot.committed
+                    && timing.is_open(ballot.term)
+                    && ballot_age < settles_within),
         };
         let surroundings = Surroundings {
             voters,
@@ -273,6 +275,11 @@ impl RaftGroup {
         self.timing.ends_campaign();
     }
 
+    /// Records that the candidate of this node's vote in `term` cannot win. Polls no longer report that election.
+    pub(crate) fn close_election(&self, term: u64) {
+        self.timing.close_election(term);
+    }
+
     /// Campaigns at once. Voters grant their votes even while the leader's lease is valid.
     ///
     /// The caller must be sure that the group has no working leader. Does nothing if this node's vote has changed since
@@ -282,7 +289,8 @@ impl RaftGroup {
         let vote = self.raft.with_raft_state(|state| *state.vote_ref());
         let vote = vote.await.map_err(|e| stopped(&e))?;
         let seen = election.ballot;
-        if (vote.leader_id.term, vote.leader_id.voted_for) != (seen.term, seen.node) {
+        let has_won = vote.committed && !seen.committed;
+        if has_won || (vote.leader_id.term, vote.leader_id.voted_for) != (seen.term, seen.node) {
             self.abandon_campaign();
             return Ok(());
         }
@@ -331,17 +339,23 @@ impl RaftGroup {
 /// every timer tick, and would wake hundreds of groups needlessly.
 pub(super) fn follow_leadership(raft: &Raft, timing: Arc<Timing>) -> watch::Receiver<Leadership> {
     let (tx, rx) = watch::channel(Leadership::default());
-    let (mut server, whole) = (raft.server_metrics(), raft.metrics());
+    let (mut server, mut whole) = (raft.server_metrics(), raft.metrics());
     holdfast_host::task::spawn(async move {
         loop {
-            let now = {
-                let m = server.borrow_and_update();
-                timing.ballot_age(ballot(&m.vote));
-                Leadership {
-                    leader: m.current_leader,
-                    term: m.vote.leader_id.term,
-                    stopped: None,
-                }
+            let (vote, leader) = {
+                let server = server.borrow_and_update();
+                (server.vote, server.current_leader)
+            };
+            // The full metrics follow a moment later. Whoever hears of a leader must find its members in the status.
+            let is_behind = whole.borrow_and_update().vote != vote;
+            if is_behind && whole.changed().await.is_ok() {
+                continue;
+            }
+            timing.ballot_age(ballot(&vote));
+            let now = Leadership {
+                leader,
+                term: vote.leader_id.term,
+                stopped: None,
             };
             tx.send_if_modified(|seen| {
                 let changed = *seen != now;

@@ -42,6 +42,8 @@ pub(super) enum Step {
 pub(super) struct Search {
     log: GroupLog,
     sending: Arc<Sending>,
+    /// The number of snapshot transfers that had begun before the search.
+    snapshots: u64,
     state: Mutex<State>,
 }
 
@@ -51,8 +53,6 @@ enum State {
     Found {
         /// The last entry that both logs have.
         common: LogId,
-        /// The number of snapshot transfers that had begun when the follower answered.
-        snapshots: u64,
     },
     Ended,
 }
@@ -61,6 +61,7 @@ impl Search {
     pub(super) fn new(log: GroupLog, sending: Arc<Sending>) -> Self {
         Self {
             log,
+            snapshots: sending.begun(),
             sending,
             state: Mutex::new(State::NotAsked),
         }
@@ -68,13 +69,14 @@ impl Search {
 
     /// Decides about a request. `is_confirmed` means that the follower has acknowledged the entry before it.
     pub(super) fn step(&self, request: &AppendEntriesRequest, is_confirmed: bool) -> Step {
-        let Some(last) = request.entries.last() else {
+        if self.sending.begun() != self.snapshots {
             return Step::Send;
-        };
+        }
+        let last = request.entries.last().map(|entry| entry.log_id);
         match *self.state.lock() {
-            State::NotAsked if !is_confirmed => Step::Ask,
-            State::Found { common, snapshots } if snapshots == self.sending.begun() => {
-                let answer = known_answer(common, request.prev_log_id, last.log_id);
+            State::NotAsked if !is_confirmed || last.is_none() => Step::Ask,
+            State::Found { common } => {
+                let answer = known_answer(common, request.prev_log_id, last);
                 answer.map_or(Step::Send, Step::Answer)
             }
             _ => Step::Send,
@@ -85,8 +87,7 @@ impl Search {
     pub(super) fn answered(&self, term: u64, end: Option<peer::LogId>) {
         let earlier = end.filter(|end| end.term < term);
         let common = earlier.and_then(|end| last_common(&self.log.term_starts(), end));
-        let snapshots = self.sending.begun();
-        let found = common.map(|common| State::Found { common, snapshots });
+        let found = common.map(|common| State::Found { common });
         *self.state.lock() = found.unwrap_or(State::Ended);
     }
 
@@ -116,11 +117,17 @@ fn last_common(term_starts: &[LogPos], end: peer::LogId) -> Option<LogId> {
 }
 
 /// Returns a follower's answer to the entries after `prev` up to `last`, unless they continue its log.
-fn known_answer(common: LogId, prev: Option<LogId>, last: LogId) -> Option<StreamAppendResult> {
-    match prev {
-        Some(prev) if prev == common => None,
-        Some(prev) if prev > common => Some(Err(StreamAppendError::Conflict(prev))),
-        _ => Some(Ok(Some(last.min(common)))),
+fn known_answer(
+    common: LogId,
+    prev: Option<LogId>,
+    last: Option<LogId>,
+) -> Option<StreamAppendResult> {
+    match (prev, last) {
+        (Some(prev), _) if prev > common => Some(Err(StreamAppendError::Conflict(prev))),
+        // Between two steps, openraft sends each new commit index alone. The first entries will carry it too.
+        (_, None) => Some(Ok(prev)),
+        (Some(prev), _) if prev == common => None,
+        (_, Some(last)) => Some(Ok(Some(last.min(common)))),
     }
 }
 
@@ -166,7 +173,9 @@ mod tests {
                     [true, false] => None,
                     [false, _] => Some(Err(StreamAppendError::Conflict(pair[0]))),
                 };
-                prop_assert_eq!(known_answer(found, Some(pair[0]), pair[1]), expected);
+                prop_assert_eq!(known_answer(found, Some(pair[0]), Some(pair[1])), expected);
+                let alone = known_answer(found, Some(pair[0]), None);
+                prop_assert_eq!(alone.map(|it| it.is_ok()), Some(follower.contains(&pair[0])));
             }
         }
     }

@@ -41,6 +41,8 @@ pub(super) struct Timing {
     handing_over: Mutex<Option<(u64, Instant)>>,
     /// The last campaign of this node.
     campaign: Mutex<Option<Campaign>>,
+    /// The last term whose election is known to be lost.
+    closed_term: AtomicU64,
     /// This leader commits nothing, and wants the other voters to replace it.
     pub(super) gives_way: AtomicBool,
 }
@@ -74,6 +76,7 @@ impl Timing {
             cast: Mutex::new(None),
             handing_over: Mutex::new(None),
             campaign: Mutex::new(None),
+            closed_term: AtomicU64::new(0),
             gives_way: AtomicBool::new(false),
         }
     }
@@ -161,6 +164,15 @@ impl Timing {
 
     pub(super) fn ends_campaign(&self) {
         *self.campaign.lock() = None;
+    }
+
+    pub(super) fn close_election(&self, term: u64) {
+        self.closed_term.fetch_max(term, Ordering::Relaxed);
+    }
+
+    /// Returns whether the election of `term` may still have a winner. Term 0 has no election.
+    pub(super) fn is_open(&self, term: u64) -> bool {
+        term > self.closed_term.load(Ordering::Relaxed)
     }
 
     /// Returns whether this node is about to vote for itself.

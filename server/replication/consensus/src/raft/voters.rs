@@ -34,6 +34,19 @@ impl RaftGroup {
         let metrics = self.raft.metrics();
         voters_of(metrics.borrow_watched().membership_config.membership())
     }
+
+    /// Returns whether this node is a voter, or its demotion is not committed yet. Until then it may be the only node with
+    /// the last entries, so the others may need it as their leader (Raft thesis, section 4.2.2).
+    pub(crate) fn may_campaign(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        [
+            &metrics.membership_config,
+            &metrics.committed_membership_config,
+        ]
+        .iter()
+        .any(|it| it.voter_ids().any(|voter| voter == self.node_id))
+    }
 }
 
 #[cfg(test)]

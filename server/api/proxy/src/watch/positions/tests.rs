@@ -195,6 +195,25 @@ fn progress_moves_an_idle_watch_and_reaches_only_a_client_that_asked() {
 }
 
 #[test]
+fn a_progress_request_that_the_node_ignores_takes_no_later_response() {
+    let mut positions = Positions::default();
+    let progress = request(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+    for request in [create(0, 0), progress.clone(), create(0, 0), progress] {
+        positions.requested(request);
+    }
+    positions.request_progress();
+    let mut refusal = created(NO_WATCH, 7);
+    refusal.canceled = true;
+    positions.received(refusal).unwrap();
+    positions.received(created(2, 7)).unwrap();
+    positions.for_client.clear();
+    for revision in [8, 9] {
+        positions.received(response(NO_WATCH, revision)).unwrap();
+    }
+    assert_eq!(positions.for_client, [response(NO_WATCH, 8)]);
+}
+
+#[test]
 fn a_watch_that_the_next_node_refuses_ends_the_stream() {
     let mut positions = Positions::default();
     positions.requested(create(0, 0));

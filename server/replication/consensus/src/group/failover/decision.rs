@@ -8,10 +8,13 @@
 //!
 //! When every lease in the answers is void, the voter with the longest log campaigns. The others wait for their turn.
 //! Voters that have the same answers compute the same order.
+//!
+//! No voter campaigns during an election. On slow disks that is a long wait, so it ends when the answers show that the
+//! candidate cannot win.
 
 use std::collections::BTreeMap;
 
-use crate::raft::{ElectionState, GroupId, NodeId, Voters};
+use crate::raft::{Ballot, ElectionState, GroupId, NodeId, Voters};
 
 /// The conclusion from asking the voters of a group about its suspected leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +76,27 @@ impl Answers<'_> {
             return Err(Decision::ElectionUnderWay);
         }
         Ok(!own.leads && own.ballot.term >= term)
+    }
+
+    /// Returns whether this voter has voted for a candidate that can no longer get a quorum.
+    pub(super) fn is_vote_lost(&self) -> bool {
+        let Some(mine) = self
+            .elections
+            .get(&self.me)
+            .filter(|it| !it.ballot.committed)
+        else {
+            return false;
+        };
+        let Ballot { term, node, .. } = mine.ballot;
+        let Some(candidate) = self.elections.get(&node) else {
+            return (self.is_dead)(node, term);
+        };
+        let may_grant = |voter| match self.elections.get(&voter) {
+            Some(it) if it.ballot.term >= term => (it.ballot.term, it.ballot.node) == (term, node),
+            Some(it) if it.log_end > candidate.log_end => false,
+            _ => !(self.is_dead)(voter, term),
+        };
+        !self.voters.is_quorum(may_grant)
     }
 
     pub(super) fn decision(&self) -> Decision {
@@ -145,7 +169,7 @@ fn lot(group: GroupId, node: NodeId) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{Ballot, LogEnd};
+    use crate::raft::LogEnd;
 
     /// A group id for which the tie-breaker prefers lower node ids.
     const GROUP: GroupId = 101;
@@ -332,6 +356,30 @@ mod tests {
             "node 2 has the later term"
         );
         assert_eq!(decision(2, &settled, &[LEADER]), stand(0));
+    }
+
+    #[test]
+    fn a_vote_is_lost_once_too_few_voters_can_still_grant_it() {
+        let is_lost = |others: &[(NodeId, ElectionState)], dead: &[NodeId]| {
+            let mine = [(1, voted_for(1, 6, 7))];
+            let answers = Answers {
+                group: GROUP,
+                me: 1,
+                voters: &Voters::new(1..=3),
+                order: &[],
+                elections: &mine.iter().chain(others).copied().collect(),
+                is_dead: &|node, _| dead.contains(&node),
+                is_sick: &|_| false,
+            };
+            answers.is_vote_lost()
+        };
+        for refuses in [follower(8), voted_for(2, 6, 7), voted_for(1, 7, 7)] {
+            assert!(is_lost(&[(2, refuses)], &[LEADER]));
+            assert!(!is_lost(&[(2, refuses)], &[]), "node 3 may still grant it");
+            let granted = (LEADER, voted_for(1, 6, 7));
+            assert!(!is_lost(&[(2, refuses), granted], &[LEADER]));
+        }
+        assert!(!is_lost(&[(2, follower(7))], &[LEADER]));
     }
 
     #[test]

@@ -52,8 +52,7 @@ impl Failover {
         now: Instant,
     ) -> Option<Instant> {
         let surroundings = known.surroundings;
-        let may_campaign =
-            surroundings.voters.contains(&self.me) && surroundings.quorum_age.is_none();
+        let may_campaign = surroundings.quorum_age.is_none() && group.raft().may_campaign();
         let Some(unled_for) = surroundings.unled_for.filter(|_| may_campaign) else {
             watched.election_timeout = ElectionTimeout::default();
             return None;

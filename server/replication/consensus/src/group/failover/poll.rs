@@ -181,6 +181,10 @@ impl Failover {
                 is_dead: &is_dead,
                 is_sick: &|node| !view.can_lead(node),
             };
+            if answers.is_vote_lost() {
+                let term = group.election.ballot.term;
+                group.group.raft().close_election(term);
+            }
             let decision = match (group.cause, answers.decision()) {
                 // openraft does not let a leader campaign, even after a failed transfer. The poll has informed the
                 // other voters, so one of them campaigns.

@@ -1,6 +1,7 @@
 //! Tests failover on one real group, with scripted peers and scripted reports of the failure detector. Raft's own
 //! timeouts are set to hours, so every election in these tests is started by failover.
 
+mod campaigns;
 mod grey_failures;
 
 use std::{

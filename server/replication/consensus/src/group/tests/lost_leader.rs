@@ -1,5 +1,7 @@
 //! Tests what a follower does with a write without a retry id, whose leader answers late or never.
 
+use std::collections::BTreeSet;
+
 use holdfast_proto::peer::forward::Request;
 use tokio::{
     sync::{mpsc, oneshot},
@@ -23,17 +25,25 @@ struct Sent {
 }
 
 /// Leaders that pass each forwarded command to the test.
-struct Leaders(mpsc::UnboundedSender<Sent>);
+struct Leaders {
+    firsts: mpsc::UnboundedSender<Sent>,
+    copies: mpsc::UnboundedSender<Sent>,
+    attempts: Mutex<BTreeSet<u64>>,
+}
 
 impl Script for Leaders {
     fn forward(&self, to: NodeId, request: peer::Forward) -> Eventual<peer::ForwardReply> {
-        let (term, command) = match request.request {
-            Some(Request::BoundCommand(bound)) => (Some(bound.term), bound.command),
-            Some(Request::Command(command)) => (None, command),
+        let (term, command, is_first) = match request.request {
+            Some(Request::BoundCommand(bound)) => {
+                let is_first = self.attempts.lock().insert(bound.attempt);
+                (Some(bound.term), bound.command, is_first)
+            }
+            Some(Request::Command(command)) => (None, command, true),
             other => panic!("{other:?}"),
         };
         let (reply, replied) = oneshot::channel();
-        let _ = self.0.send(Sent {
+        let queue = if is_first { &self.firsts } else { &self.copies };
+        let _ = queue.send(Sent {
             to,
             term,
             command,
@@ -55,6 +65,7 @@ impl Script for Leaders {
 struct Follower {
     group: Arc<Group>,
     sent: mpsc::UnboundedReceiver<Sent>,
+    copied: mpsc::UnboundedReceiver<Sent>,
     write: JoinHandle<Result<Proposed, GroupError>>,
     log_end: peer::LogId,
     _dir: TempDir,
@@ -62,13 +73,21 @@ struct Follower {
 
 impl Follower {
     async fn start() -> Self {
-        let (dir, (leaders, sent)) = (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
-        let group = among(Arc::new(Leaders(leaders)), no_suspicions(), dir.path()).await;
+        let (firsts, sent) = mpsc::unbounded_channel();
+        let (copies, copied) = mpsc::unbounded_channel();
+        let leaders = Leaders {
+            firsts,
+            copies,
+            attempts: Mutex::default(),
+        };
+        let dir = tempfile::tempdir().unwrap();
+        let group = among(Arc::new(leaders), no_suspicions(), dir.path()).await;
         group.raft().handle_heartbeat(first_append()).await.unwrap();
         let writer = group.clone();
         Self {
             group,
             sent,
+            copied,
             write: tokio::spawn(async move { writer.propose(put(""), late()).await }),
             log_end: peer::LogId::default(),
             _dir: dir,
@@ -164,6 +183,18 @@ async fn a_write_is_sent_again_when_a_later_term_is_applied_without_it() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_whose_connection_breaks_is_copied_to_the_leader_that_stays() {
+    let mut follower = Follower::start().await;
+    drop(follower.next_sent().await);
+    drop(now(follower.copied.recv()).await);
+    let copy = now(follower.copied.recv()).await.unwrap();
+    assert_eq!((copy.to, copy.term), (OTHER, Some(1)));
+    follower.append(OTHER, 1, Some(&copy.command)).await;
+    follower.commit(OTHER).await;
+    assert_eq!(follower.written_in().await, 1);
+}
+
 /// Such a leader could be elected again, and append the command then.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_that_a_leader_of_an_older_version_has_lost_is_not_sent_again() {
@@ -189,15 +220,16 @@ async fn an_answered_write_waits_for_its_entry_but_not_for_the_news_of_its_commi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_appends_a_bound_command_only_in_its_term() {
+async fn a_leader_appends_a_bound_command_only_in_its_term_and_only_once() {
     let dir = tempfile::tempdir().unwrap();
     let group = alone(1, &scripted::open_log(&dir.path().join("log")), dir.path()).await;
     let term = now(group.propose(put(""), late())).await.unwrap().term;
-    let forward = async |term| {
+    let forward = async |term, attempt| {
         let request = Some(Request::BoundCommand(peer::BoundCommand {
             term,
             command: put("").encode_to_vec().into(),
-            is_lz4: false,
+            attempt,
+            ..Default::default()
         }));
         let forward = peer::Forward {
             request,
@@ -205,13 +237,15 @@ async fn a_leader_appends_a_bound_command_only_in_its_term() {
         };
         now(group.handle_forward(forward)).await.reply
     };
-    for other in [term - 1, term + 1] {
-        let Some(Reply::Error(error)) = forward(other).await else {
+    for (other, attempt) in [(term - 1, 0), (term + 1, 1)] {
+        let Some(Reply::Error(error)) = forward(other, attempt).await else {
             panic!("a command for term {other} was appended in term {term}");
         };
         let refusal = (error.kind(), error.leader, error.term);
         assert_eq!(refusal, (Kind::NotLeader, 1, term));
     }
-    assert!(matches!(forward(term).await, Some(Reply::Applied(_))));
+    assert!(matches!(forward(term, 2).await, Some(Reply::Applied(_))));
+    let unknown = forward_error(Kind::UnknownOutcome, None, "");
+    assert_eq!(forward(term, 2).await, Some(unknown));
     assert_eq!(group.read().0.revisions.current, 3);
 }

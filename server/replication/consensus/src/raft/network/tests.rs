@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_testing::{until, within_a_minute};
+use tokio::sync::watch;
 
 use super::*;
 use crate::raft::{
@@ -90,34 +91,44 @@ async fn only_a_follower_that_lost_acknowledged_entries_raises_an_alarm() {
     assert_eq!(raft.lost_acks(), [found]);
 }
 
+/// The follower that answers a new leader only after its first commit.
+const FAR: NodeId = 3;
+
 /// Followers that have the leader's entries up to `end`. They count the requests that bring them nothing new.
+#[derive(Default)]
 struct Informed {
     end: Mutex<Option<peer::LogId>>,
     searches: Arc<AtomicUsize>,
+    has_committed: watch::Sender<bool>,
 }
 
 impl Script for Informed {
-    fn append(&self, _: NodeId, requests: AppendRequests) -> Eventual<AppendAnswers> {
+    fn append(&self, to: NodeId, requests: AppendRequests) -> Eventual<AppendAnswers> {
         let (end, searches) = (*self.end.lock(), self.searches.clone());
-        answered(requests, move |request| {
+        let counts = end.filter(|_| to == FAR);
+        let answers = answered(requests, move |request| {
             let before = request.prev_log_id.map_or(0, |id| id.index);
-            if end.is_some_and(|end| before + 16 < end.index) && before > 0 {
+            if counts.is_some_and(|end| before + 16 < end.index) {
                 searches.fetch_add(1, Ordering::Relaxed);
             }
             peer::AppendResponse {
                 log_end: end,
                 ..confirm(request)
             }
+        });
+        let mut has_committed = self.has_committed.subscribe();
+        Box::pin(async move {
+            if counts.is_some() {
+                has_committed.wait_for(|has| *has).await.unwrap();
+            }
+            answers.await
         })
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_asks_each_follower_once_for_the_end_of_its_log() {
-    let followers = Arc::new(Informed {
-        end: Mutex::default(),
-        searches: Arc::default(),
-    });
+async fn a_new_leader_asks_a_far_follower_once_for_the_end_of_its_log() {
+    let followers = Arc::new(Informed::default());
     let (raft, log, _dir) = scripted::leader(followers.clone(), scripted::quiet()).await;
     for _ in 0..400 {
         raft.propose(put()).await.unwrap();
@@ -135,10 +146,12 @@ async fn a_new_leader_asks_each_follower_once_for_the_end_of_its_log() {
     .await;
 
     raft.campaign(&raft.election_state().0).await.unwrap();
+    until("the first commit", || raft.committed_index() > index).await;
+    followers.has_committed.send_replace(true);
     until("the first entry of the new term on all nodes", || {
         let matched = raft.status().matched;
         matched.len() == 3 && matched.values().all(|at| *at > Some(index))
     })
     .await;
-    assert_eq!(followers.searches.load(Ordering::Relaxed), 2);
+    assert_eq!(followers.searches.load(Ordering::Relaxed), 1);
 }

@@ -35,6 +35,7 @@ async fn a_leader_whose_links_drop_large_messages_is_replaced_despite_its_heartb
     })
     .await;
     assert_eq!(world.term(), 1, "the leader still reaches a quorum");
+    scripted::until("detour", || world.group.is_degraded()).await;
 
     world.others.drop_probes.store(false, Ordering::Relaxed);
     let condition = Some(peer::Condition {
