@@ -117,6 +117,15 @@ impl ElectionState {
         }
     }
 
+    /// Returns the request for a vote for `me` in the next term. Voters grant it despite the leader's lease.
+    pub fn vote_request(self, group_id: GroupId, me: NodeId) -> peer::VoteRequest {
+        peer::VoteRequest {
+            pre_vote: false,
+            leadership_transfer: true,
+            ..self.pre_vote(group_id, me)
+        }
+    }
+
     /// Answers a Pre-Vote request, for a voter that has no leader. Only the logs count: a candidate whose term is too
     /// low learns that from its campaign.
     pub(super) fn answer_pre_vote(self, their_end: Option<peer::LogId>) -> peer::VoteResponse {

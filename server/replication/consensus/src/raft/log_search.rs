@@ -6,7 +6,7 @@
 //! ```text
 //!   openraft ── step 1 ──▶ sent without its entries ──▶ follower: "my log ends at (term, index)"
 //!            ── steps 2 … n ──▶ answered here
-//!            ── the entries after the last common one ──▶ follower
+//!            ── the entries after the last common one, in a pipeline ──▶ follower
 //! ```
 //!
 //! - An answer from here covers only entries on the follower's disk, and only those of earlier terms. Such entries
@@ -53,6 +53,8 @@ enum State {
     Found {
         /// The last entry that both logs have.
         common: LogId,
+        /// openraft has been told that the follower lacks the next entry.
+        is_end_told: bool,
     },
     Ended,
 }
@@ -73,11 +75,22 @@ impl Search {
             return Step::Send;
         }
         let last = request.entries.last().map(|entry| entry.log_id);
-        match *self.state.lock() {
+        match &mut *self.state.lock() {
             State::NotAsked if !is_confirmed || last.is_none() => Step::Ask,
-            State::Found { common } => {
-                let answer = known_answer(common, request.prev_log_id, last);
-                answer.map_or(Step::Send, Step::Answer)
+            State::Found {
+                common,
+                is_end_told,
+            } => {
+                if let Some(answer) = known_answer(*common, request.prev_log_id, last) {
+                    return Step::Answer(answer);
+                }
+                // While openraft thinks that the follower may have more, it awaits the sync of each message.
+                match request.entries.first() {
+                    Some(first) if !std::mem::replace(is_end_told, true) => {
+                        Step::Answer(Err(StreamAppendError::Conflict(first.log_id)))
+                    }
+                    _ => Step::Send,
+                }
             }
             _ => Step::Send,
         }
@@ -87,7 +100,10 @@ impl Search {
     pub(super) fn answered(&self, term: u64, end: Option<peer::LogId>) {
         let earlier = end.filter(|end| end.term < term);
         let common = earlier.and_then(|end| last_common(&self.log.term_starts(), end));
-        let found = common.map(|common| State::Found { common });
+        let found = common.map(|common| State::Found {
+            common,
+            is_end_told: false,
+        });
         *self.state.lock() = found.unwrap_or(State::Ended);
     }
 

@@ -400,7 +400,16 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             term: upto.leader_id.term,
             index: upto.index,
         };
+        let keeps_the_end = self
+            .log
+            .state()
+            .last
+            .is_some_and(|last| last.index >= pos.index);
         self.log.purge(pos, done).await?;
+        // openraft does nothing else while it waits. A crash before this sync only brings back entries that are applied.
+        if keeps_the_end {
+            return Ok(());
+        }
         flushed.await
     }
 }

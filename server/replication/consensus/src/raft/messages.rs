@@ -166,15 +166,27 @@ impl RaftGroup {
     ) -> Result<Option<String>, MessageError> {
         #[cfg(feature = "planted-bugs")]
         let request = crate::planted::placement::without_the_end_of_the_log(request);
+        let term = self.term();
+        let is_chosen = request.to_node == self.node_id
+            && request.from_leader.is_some_and(|it| it.term == term);
         let request = TransferLeaderRequest::new(
             codec::vote_from_wire(request.from_leader)?,
             request.to_node,
             request.last_log_id.map(codec::log_id_from_wire),
         );
         self.check_running()?;
+        if is_chosen {
+            // Polls must show this campaign, or another voter may begin one in the same term.
+            self.timing.campaign(term, false);
+        }
         match self.raft.handle_transfer_leader(request).await {
             Ok(Ok(())) => Ok(None),
-            Ok(Err(refused)) => Ok(Some(refused.to_string())),
+            Ok(Err(refused)) => {
+                if is_chosen {
+                    self.abandon_campaign();
+                }
+                Ok(Some(refused.to_string()))
+            }
             Err(e) => Err(MessageError::Stopped(e.to_string())),
         }
     }

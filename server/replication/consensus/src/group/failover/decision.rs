@@ -27,7 +27,7 @@ pub(super) enum Decision {
     Held(NodeId),
     /// A voter has just voted for a candidate.
     ElectionUnderWay,
-    /// This voter cannot win an election, because too many others have longer logs.
+    /// Too many others have longer logs, or this voter is sick and a healthy one can win.
     Behind,
     /// This voter can win an election. It campaigns after the better candidates have had their turns.
     Stand {
@@ -92,8 +92,9 @@ impl Answers<'_> {
             return (self.is_dead)(node, term);
         };
         let may_grant = |voter| match self.elections.get(&voter) {
-            Some(it) if it.ballot.term >= term => (it.ballot.term, it.ballot.node) == (term, node),
+            // Such a voter may show the candidate's ballot, because it has copied it from an answer.
             Some(it) if it.log_end > candidate.log_end => false,
+            Some(it) if it.ballot.term >= term => (it.ballot.term, it.ballot.node) == (term, node),
             _ => !(self.is_dead)(voter, term),
         };
         !self.voters.is_quorum(may_grant)
@@ -124,7 +125,12 @@ impl Answers<'_> {
         if self.of_voters().any(|(_, election)| election.settling) {
             return Decision::ElectionUnderWay;
         }
-        if !self.is_quorum(|election| election.log_end <= mine.log_end) {
+        let can_win = |it: &ElectionState| self.is_quorum(|other| other.log_end <= it.log_end);
+        // openraft does not let a leader campaign.
+        let is_healthy_rival = |(node, it): (NodeId, &ElectionState)| {
+            !(self.is_sick)(node) && can_win(it) && !(it.ballot.committed && it.ballot.node == node)
+        };
+        if !can_win(mine) || ((self.is_sick)(self.me) && self.of_voters().any(is_healthy_rival)) {
             return Decision::Behind;
         }
         // Candidates are ranked by: health; the longest log; the highest term, because no voter rejects that candidate
@@ -373,7 +379,13 @@ mod tests {
             };
             answers.is_vote_lost()
         };
-        for refuses in [follower(8), voted_for(2, 6, 7), voted_for(1, 7, 7)] {
+        let has_copied = voted_for(1, 6, 8);
+        for refuses in [
+            follower(8),
+            has_copied,
+            voted_for(2, 6, 7),
+            voted_for(1, 7, 7),
+        ] {
             assert!(is_lost(&[(2, refuses)], &[LEADER]));
             assert!(!is_lost(&[(2, refuses)], &[]), "node 3 may still grant it");
             let granted = (LEADER, voted_for(1, 6, 7));
@@ -389,12 +401,15 @@ mod tests {
     }
 
     #[test]
-    fn a_stalled_voter_campaigns_last() {
+    fn a_stalled_voter_campaigns_only_if_no_healthy_one_can_win() {
         let answers = [(1, follower(9)), (2, follower(9))];
         let of = |me, sick: &[NodeId]| decision_with(me, &[1, 2, 3], &answers, &[LEADER], sick);
-        assert_eq!(of(1, &[1]), stand(1));
+        assert_eq!(of(1, &[1]), Decision::Behind);
         assert_eq!(of(2, &[1]), stand(0));
         assert_eq!(of(1, &[1, 2]), stand(0), "all are stalled");
+        let longer = [(1, follower(10)), (2, follower(9))];
+        let decision = decision_with(1, &[1, 2, 3], &longer, &[LEADER], &[1]);
+        assert_eq!(decision, stand(1));
     }
 
     #[test]

@@ -280,6 +280,7 @@ impl Failover {
         let cause = asked.cause;
         tracing::info!(group, ?cause, term = term + 1, "standing for election");
         let mut leadership = asked.group.leadership();
+        self.ask_for_votes_early(asked);
         if let Err(error) = raft.campaign(election).await {
             tracing::debug!(group, %error, "the campaign did not start");
             return;
@@ -289,6 +290,24 @@ impl Failover {
         // A timeout needs no handling: the next failover check sees that there is no leader.
         let timeout = raft.pace().settles_within();
         let _ = tokio::time::timeout(timeout, decided).await;
+    }
+
+    /// Lets the voters sync their votes while this node syncs its own. openraft asks only afterwards. By then, a leader
+    /// that still runs would have made their logs longer than this node's.
+    ///
+    /// The answers do not count. openraft asks again, and a voter that has voted answers at once.
+    fn ask_for_votes_early(&self, asked: &Asked) {
+        let (now, surroundings) = asked.group.raft().election_state();
+        if now.ballot != asked.election.ballot {
+            return;
+        }
+        let request = now.vote_request(asked.id, self.me);
+        for voter in asked.voters.iter().filter(|voter| **voter != self.me) {
+            let answer = self
+                .transport
+                .vote(*voter, request, surroundings.settles_within);
+            holdfast_host::task::spawn(async move { drop(answer.await) });
+        }
     }
 }
 

@@ -11,7 +11,7 @@
 //! - A poll is cheap and may be needless. A campaign needs a decision that allows it.
 //! - The n-th best voter campaigns n turns after it first learned that it may. The count restarts when a candidate
 //!   asks for its vote or a leader appears.
-//! - A voter whose campaign failed also waits for a turn. Each failure doubles the length of its turns.
+//! - Each failed campaign doubles the length of a voter's turns. After the second, it also lets the next voter go first.
 
 use std::time::{Duration, Instant};
 
@@ -208,7 +208,8 @@ impl LeaderSuspicion {
         };
         let since = *episode.eligible_since.get_or_insert(now);
         let rank = u32::try_from(rank).unwrap_or(u32::MAX);
-        let turns = rank.saturating_add(campaigns.min(1));
+        // One turn would make it campaign together with the next voter.
+        let turns = rank.saturating_add(if campaigns > 1 { 2 } else { 0 });
         let due = since + turn(pace, campaigns) * turns.min(limits::CAMPAIGN_TURNS_MAX);
         if now < due {
             // Poll again before the turn: entries in flight can still extend logs, and so change the order of the
