@@ -181,6 +181,8 @@ pub struct RaftGroup {
     incoming_dir: PathBuf,
     /// The last installed snapshot. Locked while a snapshot is received, so that only one arrives at a time.
     receiving: Arc<tokio::sync::Mutex<Option<snapshot_receiver::Received>>>,
+    /// The highest term of a leader that has begun to send a snapshot to this replica.
+    snapshot_term: watch::Sender<u64>,
     /// The applied index when the group started or last began to receive a snapshot. Once the group is past it, the
     /// file of a partly received snapshot is obsolete. `None` after that cleanup.
     spooled_at: Arc<Mutex<Option<u64>>>,
@@ -198,6 +200,8 @@ pub struct RaftGroup {
     log: GroupLog,
     flushed: Arc<log_store::Flushed>,
     sync_timer: Arc<pace::SyncTimer>,
+    /// The term of the last vote for itself that this node has begun to write.
+    own_vote: watch::Receiver<u64>,
     timing: Arc<timing::Timing>,
     /// Closes when the state machine is dropped.
     machine: watch::Receiver<()>,
@@ -209,7 +213,7 @@ crate::thread_safe! {
     RaftGroup {
         id, node_id, raft, shared, leadership, sharing, disk_space, incoming_dir, receiving, spooled_at, installing,
         switching, snapshot_stall_max, snapshot_rate, sending, acks, synced, acked_states, timing, machine, log_left,
-        log, flushed, sync_timer
+        log, flushed, sync_timer, own_vote, snapshot_term
     }
 }
 
@@ -296,6 +300,7 @@ impl RaftGroup {
             let synced = Arc::new(synced::Synced::new(node_id));
             let log_store = LogStore::new(log.clone()).reporting_to(synced.clone());
             let (flushed, sync_timer) = (log_store.flushed(), log_store.sync_timer());
+            let own_vote = log_store.own_vote();
             let observer = Observer {
                 group_id,
                 acked_states: acked_states.clone(),
@@ -322,6 +327,7 @@ impl RaftGroup {
                 disk_space,
                 incoming_dir,
                 receiving: Arc::default(),
+                snapshot_term: watch::Sender::default(),
                 spooled_at: Arc::new(Mutex::new(Some(applied))),
                 installing: Arc::default(),
                 switching: Arc::default(),
@@ -334,6 +340,7 @@ impl RaftGroup {
                 log,
                 flushed,
                 sync_timer,
+                own_vote,
                 timing,
                 machine: life,
                 log_left,

@@ -73,6 +73,7 @@ impl Group {
         let links = Links::new(suspicions, &blocked, voters);
         if let Some(leader) = leader
             && suspicions.suspicion(self.node_id, leader).is_none()
+            && !self.raft.misses_leader()
         {
             return self.is_blocked_from(leader) && links.has_detour(leader);
         }

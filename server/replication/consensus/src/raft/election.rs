@@ -211,6 +211,12 @@ impl RaftGroup {
         (election, surroundings)
     }
 
+    /// Returns whether the leader that this node follows has gone silent. It may have a successor that this node cannot hear.
+    pub(crate) fn misses_leader(&self) -> bool {
+        let age = self.timing.heard_age(self.term());
+        age.is_some_and(|age| age > self.timing.heard_age_max())
+    }
+
     /// Sets the measured speed of the voters. The times of elections and transfers grow with it.
     pub(crate) fn set_pace(&self, pace: Pace) {
         self.timing.set_pace(pace);
@@ -322,6 +328,20 @@ impl RaftGroup {
             // The vote has changed, or is still being written to disk.
             Ok(Ok(Err(_))) | Err(_) => Ok(()),
             Ok(Err(e)) => Err(stopped(&e)),
+        }
+    }
+
+    /// Waits until openraft is a candidate in `term`, and has begun to write its vote.
+    pub(crate) async fn until_voting_for_itself(&self, term: u64) {
+        if self
+            .own_vote
+            .clone()
+            .wait_for(|it| *it == term)
+            .await
+            .is_err()
+        {
+            // The group has stopped.
+            std::future::pending().await
         }
     }
 

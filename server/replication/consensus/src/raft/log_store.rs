@@ -28,7 +28,7 @@ use openraft::{
     LogState, OptionalSend, RaftLogReader,
     storage::{IOFlushed, RaftLogStorage},
 };
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 
 use super::{
     codec::{
@@ -82,6 +82,8 @@ pub struct LogStore {
     left: Arc<AtomicBool>,
     synced: Arc<Synced>,
     sync_timer: Arc<SyncTimer>,
+    /// The term of the last vote for itself that this node has begun to write.
+    own_vote: watch::Sender<u64>,
     /// The last saved vote. openraft saves a leader's vote before it appends that leader's entries.
     vote: Option<Vote>,
 }
@@ -118,6 +120,7 @@ impl LogStore {
             left: Arc::default(),
             synced: Arc::default(),
             sync_timer: Arc::default(),
+            own_vote: watch::Sender::default(),
             vote,
         }
     }
@@ -133,6 +136,10 @@ impl LogStore {
 
     pub(super) fn sync_timer(&self) -> Arc<SyncTimer> {
         self.sync_timer.clone()
+    }
+
+    pub(super) fn own_vote(&self) -> watch::Receiver<u64> {
+        self.own_vote.subscribe()
     }
 
     /// Returns the flag that is set when the group has stopped. Reads then fail, because a restarted instance of the
@@ -313,6 +320,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // durable, and the log writes it before any entry of the winner. Not waiting saves two syncs of an election.
         if before.is_some_and(|it| !it.committed && it.leader_id == vote.leader_id) {
             return Ok(());
+        }
+        if vote.leader_id.voted_for == self.synced.me {
+            self.own_vote.send_replace(vote.leader_id.term);
         }
         let _syncing = self.sync_timer.begin();
         flushed.await

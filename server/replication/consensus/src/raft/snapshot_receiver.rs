@@ -59,6 +59,9 @@ pub enum ReceiveError {
     /// The group has stopped on this node.
     #[error("the group has stopped on this node: {0}")]
     Stopped(String),
+    /// A later leader has begun to send a snapshot.
+    #[error("a later leader sends a snapshot")]
+    Overtaken,
     /// The group was dropped or the node is stopping, so the snapshot is no longer needed.
     #[error("the group is no longer needed on this node")]
     GivenUp,
@@ -77,6 +80,9 @@ impl RaftGroup {
         // Refuse an undecodable snapshot header before any chunk is transferred.
         decode_applied(&header.applied_record)?;
         let id = header.snapshot_id;
+        let term = vote.leader_id.term;
+        self.snapshot_term
+            .send_modify(|highest| *highest = term.max(*highest));
         // One transfer at a time: a sender that reconnects waits for its old stream to end.
         let lock = self.receiving.lock();
         let mut received = self
@@ -91,9 +97,9 @@ impl RaftGroup {
         let mut spool = blocking(move || SnapshotFile::open_or_resume(&path, &spool_id)).await?;
         send_ack(&acks, due(spool.next_seq())).await?;
         if header.chunks == 0 || header.chunks != spool.next_seq() {
-            let stopped = async { ReceiveError::Stopped(self.has_stopped().await) };
+            let given_up = self.until_transfer_is_useless(term);
             spool =
-                spool_chunks(spool, &mut chunks, Some(&acks), &self.disk_space, stopped).await?;
+                spool_chunks(spool, &mut chunks, Some(&acks), &self.disk_space, given_up).await?;
         }
         let spool = fitting(spool, &self.disk_space)?;
         let chunks = spool.next_seq();
@@ -110,6 +116,16 @@ impl RaftGroup {
         // Record the result before sending it, because a disconnected sender may come back to ask for it.
         *received = Some(Received { id, ack });
         send_ack(&acks, ack).await
+    }
+
+    /// Waits until the transfer from the leader of `term` must end. The connection of a lost leader can stay open for long,
+    /// and its successor may need this replica for a quorum.
+    async fn until_transfer_is_useless(&self, term: u64) -> ReceiveError {
+        let mut highest = self.snapshot_term.subscribe();
+        tokio::select! {
+            why = self.has_stopped() => ReceiveError::Stopped(why),
+            _ = highest.wait_for(|highest| *highest > term) => ReceiveError::Overtaken,
+        }
     }
 
     fn spool_path(&self) -> PathBuf {

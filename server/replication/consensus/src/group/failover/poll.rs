@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -280,7 +281,6 @@ impl Failover {
         let cause = asked.cause;
         tracing::info!(group, ?cause, term = term + 1, "standing for election");
         let mut leadership = asked.group.leadership();
-        self.ask_for_votes_early(asked);
         if let Err(error) = raft.campaign(election).await {
             tracing::debug!(group, %error, "the campaign did not start");
             return;
@@ -289,25 +289,28 @@ impl Failover {
         let decided = leadership.wait_for(|now| now.leader.is_some() && now.term > term);
         // A timeout needs no handling: the next failover check sees that there is no leader.
         let timeout = raft.pace().settles_within();
-        let _ = tokio::time::timeout(timeout, decided).await;
+        tokio::select! {
+            _ = tokio::time::timeout(timeout, decided) => {}
+            never = self.ask_for_votes_early(asked) => match never {},
+        }
     }
 
     /// Lets the voters sync their votes while this node syncs its own. openraft asks only afterwards. By then, a leader
     /// that still runs would have made their logs longer than this node's.
     ///
     /// The answers do not count. openraft asks again, and a voter that has voted answers at once.
-    fn ask_for_votes_early(&self, asked: &Asked) {
-        let (now, surroundings) = asked.group.raft().election_state();
-        if now.ballot != asked.election.ballot {
-            return;
+    async fn ask_for_votes_early(&self, asked: &Asked) -> Infallible {
+        let (raft, before) = (asked.group.raft(), asked.election.ballot);
+        // Not earlier: the campaign may not begin, and openraft cannot handle a vote for itself that is above its term.
+        raft.until_voting_for_itself(before.term + 1).await;
+        let (now, surroundings) = raft.election_state();
+        if now.ballot == before {
+            let request = now.vote_request(asked.id, self.me);
+            let others = asked.voters.iter().filter(|voter| **voter != self.me);
+            let timeout = surroundings.settles_within;
+            join_all(others.map(|voter| self.transport.vote(*voter, request, timeout))).await;
         }
-        let request = now.vote_request(asked.id, self.me);
-        for voter in asked.voters.iter().filter(|voter| **voter != self.me) {
-            let answer = self
-                .transport
-                .vote(*voter, request, surroundings.settles_within);
-            holdfast_host::task::spawn(async move { drop(answer.await) });
-        }
+        std::future::pending().await
     }
 }
 
