@@ -14,7 +14,10 @@
 //! - openraft takes such an answer as a sign of life. Reads do not, because it bypasses `acks.rs`.
 //! - The search ends before entries or a snapshot are sent, because they outdate what the follower has said.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
 
 use holdfast_proto::peer;
 use holdfast_wal::{GroupLog, LogPos};
@@ -45,6 +48,8 @@ pub(super) struct Search {
     /// The number of snapshot transfers that had begun before the search.
     snapshots: u64,
     state: Mutex<State>,
+    /// openraft has been told that the follower lacks the entry after the last common one.
+    is_end_told: AtomicBool,
 }
 
 #[derive(Clone, Copy)]
@@ -53,8 +58,6 @@ enum State {
     Found {
         /// The last entry that both logs have.
         common: LogId,
-        /// openraft has been told that the follower lacks the next entry.
-        is_end_told: bool,
     },
     Ended,
 }
@@ -66,31 +69,30 @@ impl Search {
             snapshots: sending.begun(),
             sending,
             state: Mutex::new(State::NotAsked),
+            is_end_told: AtomicBool::new(false),
         }
     }
 
     /// Decides about a request. `is_confirmed` means that the follower has acknowledged the entry before it.
     pub(super) fn step(&self, request: &AppendEntriesRequest, is_confirmed: bool) -> Step {
-        if self.sending.begun() != self.snapshots {
-            return Step::Send;
-        }
         let last = request.entries.last().map(|entry| entry.log_id);
-        match &mut *self.state.lock() {
-            State::NotAsked if !is_confirmed || last.is_none() => Step::Ask,
-            State::Found {
-                common,
-                is_end_told,
-            } => {
-                if let Some(answer) = known_answer(*common, request.prev_log_id, last) {
+        let has_no_snapshot = self.sending.begun() == self.snapshots;
+        let continues_log = match *self.state.lock() {
+            State::NotAsked if has_no_snapshot && (!is_confirmed || last.is_none()) => {
+                return Step::Ask;
+            }
+            State::Found { common } if has_no_snapshot => {
+                if let Some(answer) = known_answer(common, request.prev_log_id, last) {
                     return Step::Answer(answer);
                 }
-                // While openraft thinks that the follower may have more, it awaits the sync of each message.
-                match request.entries.first() {
-                    Some(first) if !std::mem::replace(is_end_told, true) => {
-                        Step::Answer(Err(StreamAppendError::Conflict(first.log_id)))
-                    }
-                    _ => Step::Send,
-                }
+                true
+            }
+            _ => is_confirmed,
+        };
+        // While openraft thinks that the follower may have further entries, it awaits the sync of each message.
+        match request.entries.first() {
+            Some(first) if continues_log && !self.is_end_told.swap(true, Ordering::Relaxed) => {
+                Step::Answer(Err(StreamAppendError::Conflict(first.log_id)))
             }
             _ => Step::Send,
         }
@@ -100,10 +102,7 @@ impl Search {
     pub(super) fn answered(&self, term: u64, end: Option<peer::LogId>) {
         let earlier = end.filter(|end| end.term < term);
         let common = earlier.and_then(|end| last_common(&self.log.term_starts(), end));
-        let found = common.map(|common| State::Found {
-            common,
-            is_end_told: false,
-        });
+        let found = common.map(|common| State::Found { common });
         *self.state.lock() = found.unwrap_or(State::Ended);
     }
 

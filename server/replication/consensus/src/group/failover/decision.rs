@@ -1,10 +1,11 @@
 //! Decides from the answers to a poll whether a group has a leader, and if not, whether this voter campaigns.
 //!
 //! A vote for a leader gives it a leader lease, during which the voter elects no other node. Failover treats that lease
-//! as *void* in two cases:
+//! as *void* in three cases:
 //!
 //! - A majority of the voters suspects that the leader has failed.
 //! - The leader reports that it does not lead in that term, or that it stays out of the cluster.
+//! - The leader does not answer this voter, and the others of a quorum have never heard of its term.
 //!
 //! When every lease in the answers is void, the voter with the longest log campaigns. The others wait for their turn.
 //! Voters that have the same answers compute the same order.
@@ -69,7 +70,11 @@ impl Answers<'_> {
             return Ok(true);
         }
         let Some(own) = self.elections.get(&leader) else {
-            return Ok(false);
+            let is_unreached = |voter| {
+                let election = self.elections.get(&voter);
+                voter == self.me || election.is_some_and(|it| it.ballot.term < term)
+            };
+            return Ok(self.voters.is_quorum(is_unreached));
         };
         // The node answered as a candidate, but may have won the election since.
         if own.settling && own.ballot.term == term {
@@ -322,6 +327,12 @@ mod tests {
         // The leader is stalled, but still answers the poll.
         let answers = [(1, follower(7)), (2, follower(7)), (LEADER, leads)];
         assert_eq!(decision(1, &answers, &[LEADER]), stand(0));
+    }
+
+    #[test]
+    fn a_silent_leader_whose_term_no_other_voter_knows_is_replaced() {
+        let answers = [(1, follower(7)), (2, voted_for(2, 4, 6))];
+        assert_eq!(decision(1, &answers, &[]), stand(0));
     }
 
     #[test]
