@@ -3,7 +3,7 @@
 use std::{
     num::{NonZeroU64, NonZeroUsize},
     process::Command,
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::atomic::{AtomicU64, Ordering},
     thread,
     time::{Duration, Instant},
 };
@@ -28,33 +28,36 @@ pub struct Options {
     /// Leave out the second phase of each run, in which faults last
     #[arg(long)]
     no_liveness: bool,
+    /// Go on after a seed has failed, and count the failures
+    #[arg(long)]
+    keep_going: bool,
 }
 
 pub fn run(options: &Options) -> Result<()> {
     let jobs = options
         .jobs
         .map_or_else(thread::available_parallelism, Ok)?;
-    let (start, started, has_failed) = (Instant::now(), AtomicU64::new(0), AtomicBool::new(false));
+    let (start, started, failed) = (Instant::now(), AtomicU64::new(0), AtomicU64::new(0));
     let next = |count| {
         let has_time = count == 0 || options.time.is_none_or(|time| start.elapsed() < time);
-        let goes_on =
-            has_time && count < options.seeds.get() && !has_failed.load(Ordering::Relaxed);
-        goes_on.then(|| count + 1)
+        let is_wanted = options.keep_going || failed.load(Ordering::Relaxed) == 0;
+        (has_time && is_wanted && count < options.seeds.get()).then(|| count + 1)
     };
     let work = || {
         while let Ok(count) = started.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next) {
-            let passed = run_seed(options.from.wrapping_add(count), options);
-            passed.inspect_err(|_| has_failed.store(true, Ordering::Relaxed))?;
+            if let Err(error) = run_seed(options.from.wrapping_add(count), options) {
+                failed.fetch_add(1, Ordering::Relaxed);
+                eprintln!("{error:#}");
+            }
         }
-        anyhow::Ok(())
     };
     thread::scope(|scope| {
-        let workers = Vec::from_iter((0..jobs.get()).map(|_| scope.spawn(work)));
-        workers
-            .into_iter()
-            .try_for_each(|it| it.join().expect("a worker does not panic"))
-    })?;
-    let (seeds, took) = (started.into_inner(), start.elapsed());
+        for _ in 0..jobs.get() {
+            scope.spawn(work);
+        }
+    });
+    let (seeds, failed, took) = (started.into_inner(), failed.into_inner(), start.elapsed());
+    ensure!(failed == 0, "{failed} of {seeds} seeds failed");
     println!("{seeds} seeds passed in {took:.0?}, {jobs} at a time.");
     Ok(())
 }

@@ -399,11 +399,11 @@ async fn deliver(group: &RaftGroup, bytes: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_snapshot_of_a_later_leader_does_not_wait_for_a_silent_transfer() {
     let (to, _dir) = receiver(Slow::default(), false).await;
-    let (opening, _lost_dir) = begun(100, 0).await;
+    let (opening, _lost_dir) = begun(limits::SNAPSHOT_CHUNK_BYTES, 0).await;
     let mut silent = receive(to.group(), Box::pin(opening.chain(stream::pending())));
     silent.recv().await.unwrap();
 
-    let (chunks, _later_dir) = begun(100, usize::MAX).await;
+    let (chunks, _later_dir) = begun(limits::SNAPSHOT_CHUNK_BYTES, usize::MAX).await;
     let of_later_leader = chunks.map(|mut chunk| {
         if let Some(header) = &mut chunk.header {
             (header.vote, header.snapshot_id) = (Some(scripted::vote(3, 2)), "two".into());
