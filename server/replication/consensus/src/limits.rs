@@ -126,8 +126,8 @@ pub const APPEND_SILENCES_DOUBLED_MAX: u32 = 3;
 /// The most timeouts that are added to the wait for an acknowledgement while data still reaches the peer.
 pub const APPEND_SILENCES_WITH_PROGRESS_MAX: u32 = 8;
 /// Longest time that the news of a commit waits for the next entries. At the bound: it is sent alone. It may be fixed,
-/// because it waits for local entries, and for no peer or disk.
-pub const COMMIT_LINGER_MAX: Duration = Duration::from_millis(1);
+/// because it serves only near clients. It spans the apply on a follower, its answer, and the client's next write.
+pub const COMMIT_LINGER_MAX: Duration = Duration::from_millis(2);
 /// Commits wait only after this many in a row were followed by entries within [`COMMIT_LINGER_MAX`].
 pub const COMMIT_LINGER_STREAK_MIN: u32 = 16;
 /// First pause before an unreachable peer is tried again. Each further pause doubles.
