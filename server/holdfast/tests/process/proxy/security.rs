@@ -133,7 +133,10 @@ fn a_client_certificate_serves_loopback_and_callers_with_certificates() {
 fn the_log_says_why_no_node_is_reached() {
     run(async |rng| {
         let cluster = secure_cluster(rng).await;
-        let proxy = Proxy::start(&cluster);
+        let ca = cluster.node(1).client_tls.clone().unwrap().ca.unwrap();
+        let proxy = Proxy::start_with(&cluster, |without_certificate| {
+            without_certificate.arg("--cacert").arg(ca);
+        });
         until("the cause", PATIENCE, async || {
             let log = proxy.log();
             let has_cause = |line: &str| line.contains("probe") && line.contains("certificate");

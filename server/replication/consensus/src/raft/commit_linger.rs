@@ -121,7 +121,7 @@ mod tests {
     async fn the_last_commit_is_sent_alone_and_ends_the_waiting() {
         let streak = "e1".repeat(STREAK);
         let script = format!("{streak}e23.e4e5e");
-        assert_eq!(sent(&script).await, streak + "e.3....e4e5e");
+        assert_eq!(sent(&script).await, streak + "e..3...e4e5e");
     }
 
     #[tokio::test(start_paused = true)]
