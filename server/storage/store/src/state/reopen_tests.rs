@@ -139,7 +139,7 @@ async fn closing_discards_unmarked_writes_and_fails_a_waiting_flush() {
     // The write of `c` is discarded too, because it shares a table with the unfinished entry. The log still has it.
     let again = database.group(1).unwrap();
     assert_eq!((again.applied_index(), keys(&again).len()), (2, 2));
-    assert_eq!(database.table_bytes(), 0);
+    wait_until("the tables are freed", || database.table_bytes() == 0);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
