@@ -29,7 +29,7 @@ use super::{
 use crate::{
     checker::{Anomaly, Finding},
     history::{History, Kind, NodeId},
-    nemesis::radius::{may_depose, taken_by_name},
+    nemesis::radius::{causes_hand_over, may_depose, taken_by_name},
 };
 
 const NAME: &str = "expected";
@@ -172,7 +172,11 @@ impl Election<'_> {
             let until = fault.healed_ns.map_or(u64::MAX, |at| at + SEEN_WITHIN_NS);
             fault.applied() && (fault.begin_ns..=until).contains(&self.after.led.at_ns)
         });
-        there.any(|fault| may_depose(&fault.nemesis, &fault.nodes, nodes, self.leader))
+        there.any(|fault| {
+            let (name, hit) = (&fault.nemesis, &fault.nodes);
+            may_depose(name, hit, nodes, self.leader)
+                || causes_hand_over(name, hit, self.leader, self.after.led.leader)
+        })
     }
 
     fn anomaly(&self, faults: &[FaultReport]) -> Anomaly {

@@ -147,6 +147,22 @@ pub fn may_depose(name: &str, nodes: &[NodeId], count: u64, leader: Option<NodeI
     leader.is_some_and(|leader| hit.contains(&leader))
 }
 
+/// Returns whether the fault `name` cuts the link between `nodes`, so that `leader` must hand over to `successor`: a node
+/// that still reaches both ends. `successor` is `None` during the election.
+pub fn causes_hand_over(
+    name: &str,
+    nodes: &[NodeId],
+    leader: Option<NodeId>,
+    successor: Option<NodeId>,
+) -> bool {
+    let cuts_one_link = matches!(
+        known(name),
+        Some(Fault::DirectionFollowers | Fault::DirectionFromLeader | Fault::DirectionToLeader)
+    );
+    let is_an_end = |node: Option<NodeId>| node.is_some_and(|node| nodes.contains(&node));
+    cuts_one_link && is_an_end(leader) && !is_an_end(successor)
+}
+
 /// Returns the unavailable nodes: those in `gone`, and those cut off from the clients or from the best-connected node.
 /// `cut` says whether one direction of a link is cut.
 pub(super) fn taken(

@@ -173,7 +173,13 @@ fn a_leader_that_a_fault_has_taken_may_be_replaced() {
 }
 
 #[test]
-fn a_link_that_is_cut_in_one_direction_is_no_excuse() {
+fn a_leader_with_a_cut_link_may_hand_over_to_the_node_that_reaches_all() {
+    assert_eq!(beside("direction-to-leader", &[1, 3]), valid());
+    assert_eq!(beside("direction-followers", &[2, 3]), invalid("deposed"));
+}
+
+#[test]
+fn the_other_end_of_a_cut_link_must_not_depose_the_leader() {
     for nemesis in [
         "direction-followers",
         "direction-from-leader",
