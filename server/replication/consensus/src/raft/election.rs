@@ -375,7 +375,7 @@ pub(super) fn follow_leadership(raft: &Raft, timing: Arc<Timing>) -> watch::Rece
                 let server = server.borrow_and_update();
                 (server.vote, server.current_leader)
             };
-            // The full metrics follow a moment later. Whoever hears of a leader must find its members in the status.
+            // openraft updates the full metrics a moment later. Wait for them, so that the status is as new as the leadership.
             let is_behind = whole.borrow_and_update().vote != vote;
             if is_behind && whole.changed().await.is_ok() {
                 continue;
