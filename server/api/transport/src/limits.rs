@@ -83,6 +83,8 @@ pub const ANSWER_REMEMBERED_FOR: Duration = Duration::from_secs(4);
 pub const STRANGER_REMEMBERED_FOR: Duration = Duration::from_secs(2);
 /// Terms of a group whose first index is remembered. At the bound, the oldest is forgotten.
 pub const TERMS_REMEMBERED_MAX: usize = 64;
+/// Sessions of other nodes that are remembered to have another history. At the bound, the oldest is forgotten.
+pub const OTHER_HISTORIES_REMEMBERED_MAX: usize = 64;
 /// Unverified nodes that are remembered. At the bound, further ones are ignored.
 pub const STRANGERS_REMEMBERED_MAX: usize = 64;
 

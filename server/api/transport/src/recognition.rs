@@ -126,7 +126,19 @@ impl Recognition {
         self.presence(theirs.map(|theirs| self.history(Some(theirs))))
     }
 
+    /// Returns whether the two nodes have committed different entries.
+    ///
+    /// The last entries show that only for a while: both histories can go on in terms with the same number. So the
+    /// verdict holds for the other node's whole session.
     fn differs(&self, own: &[CommittedLog], theirs: &History) -> bool {
+        let is_visible = theirs.differs || self.conflicts_now(own, theirs);
+        match theirs.session_nonces.last() {
+            Some(session) => self.contacts.has_other_history(*session, is_visible),
+            None => is_visible,
+        }
+    }
+
+    fn conflicts_now(&self, own: &[CommittedLog], theirs: &History) -> bool {
         theirs.committed.iter().any(|entry| {
             let position = LogPos {
                 term: entry.term,
@@ -182,9 +194,7 @@ impl Recognition {
             _ => {}
         }
         match history.zip(self.logs()) {
-            Some((theirs, own)) if theirs.differs || self.differs(&own, theirs) => {
-                Relation::OtherHistory
-            }
+            Some((theirs, own)) if self.differs(&own, theirs) => Relation::OtherHistory,
             Some((theirs, _)) if has_sessions && !theirs.is_partial => Relation::Member,
             _ => Relation::Unknown,
         }

@@ -98,6 +98,8 @@ mod slow {
             site.play(Mistake::PutBack, &[0]).await;
             site.until_stays_out(0, "has another history").await;
             site.play(Mistake::PutBack, &[1]).await;
+            // If both histories go on in the same term, their last entries no longer tell them apart.
+            site.keep_serving(&[0, 1]).await;
             site.finish().await;
         });
     }

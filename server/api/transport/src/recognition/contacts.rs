@@ -1,9 +1,9 @@
 //! Remembers which process has answered at each member's address, and which unverified nodes are running.
 //!
-//! Nothing here is written to disk. An entry expires unless a roster exchange renews it.
+//! Nothing here is written to disk. An entry about a running node expires unless a roster exchange renews it.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
     time::Instant,
 };
@@ -52,6 +52,8 @@ struct Tables {
     rivals: BTreeMap<u64, (Instant, Presence)>,
     /// The peer URLs of unknown nodes that have a quorum and a newer roster of this cluster.
     newer_rosters: BTreeMap<String, Instant>,
+    /// The nonces of the sessions that have shown another history, oldest first.
+    other_histories: VecDeque<u64>,
 }
 
 impl Contacts {
@@ -163,6 +165,18 @@ impl Contacts {
             let entry = (Instant::now(), presence.clone());
             tables.rivals.insert(presence.process_id, entry);
         }
+    }
+
+    /// Returns whether a session of another node shows another history now, or has ever shown one.
+    pub(crate) fn has_other_history(&self, session_nonce: u64, is_visible: bool) -> bool {
+        let known = &mut self.0.lock().other_histories;
+        if is_visible && !known.contains(&session_nonce) {
+            if known.len() == limits::OTHER_HISTORIES_REMEMBERED_MAX {
+                known.pop_front();
+            }
+            known.push_back(session_nonce);
+        }
+        known.contains(&session_nonce)
     }
 
     pub(crate) fn rival(&self) -> Option<Presence> {

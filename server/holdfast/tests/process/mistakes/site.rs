@@ -471,6 +471,18 @@ impl Site {
         .await
     }
 
+    /// Writes to the real cluster for a while, and checks that none of these machines leaves it.
+    pub async fn keep_serving(&mut self, machines: &[usize]) {
+        self.must_write().await;
+        let begun = Instant::now();
+        while begun.elapsed() < WATCHED_MAX {
+            self.write().await;
+            let states = self.states().await;
+            let has_left = |machine: &usize| matches!(states[*machine], State::StaysOut(_));
+            assert!(!machines.iter().any(has_left), "{states:#?}");
+        }
+    }
+
     pub async fn write_to_second_cluster(&self, machine: usize, writes: usize) {
         for _ in 0..writes {
             until("a write", PATIENCE, async || {
