@@ -133,12 +133,31 @@ where
                         taken += bytes(&more) as u64;
                         done.push(more);
                     }
-                    if tx.send(Ok(pack(done))).await.is_err() {
-                        return;
-                    }
+                    // The requests that have begun go on. The leader would refuse a copy of a write that it dropped.
+                    open &= tx.send(Ok(pack(done))).await.is_ok();
                 }
             }
         }
     });
     Box::pin(ReceiverStream::new(rx))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_broken_stream_cancels_no_request_that_has_begun() {
+        let (release_quick, quick) = oneshot::channel::<()>();
+        let (release_slow, slow) = oneshot::channel();
+        let requests = stream::iter([vec![quick, slow]]).chain(stream::pending());
+        drop(serve_batches(requests, |released| released, |_| 1, drop));
+        release_quick.send(()).unwrap();
+        // This runtime has one thread, so the server tries to send the first reply now.
+        tokio::task::yield_now().await;
+        assert_eq!(release_slow.send(()), Ok(()));
+    }
 }
