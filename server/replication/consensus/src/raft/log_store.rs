@@ -130,6 +130,20 @@ impl LogStore {
         Self { synced, ..self }
     }
 
+    /// Removes the entries up to `upto`. Returns a future that ends when this is on disk.
+    pub(super) async fn begin_purge(
+        &self,
+        upto: LogId,
+    ) -> io::Result<impl Future<Output = io::Result<()>> + use<>> {
+        let (done, flushed) = completion();
+        let pos = LogPos {
+            term: upto.leader_id.term,
+            index: upto.index,
+        };
+        self.log.purge(pos, done).await?;
+        Ok(flushed)
+    }
+
     pub(super) fn flushed(&self) -> Arc<Flushed> {
         self.flushed.clone()
     }
@@ -405,17 +419,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        let (done, flushed) = completion();
-        let pos = LogPos {
-            term: upto.leader_id.term,
-            index: upto.index,
-        };
-        let keeps_the_end = self
-            .log
-            .state()
-            .last
-            .is_some_and(|last| last.index >= pos.index);
-        self.log.purge(pos, done).await?;
+        let last = self.log.state().last;
+        let keeps_the_end = last.is_some_and(|last| last.index >= upto.index);
+        let flushed = self.begin_purge(upto).await?;
         // openraft does nothing else while it waits. A crash before this sync only brings back entries that are applied.
         if keeps_the_end {
             return Ok(());

@@ -93,10 +93,12 @@ pub async fn purge_applied(log: &GroupLog, store: &StateStore) -> io::Result<()>
     let Some(record) = store.applied_record() else {
         return Ok(());
     };
-    match decode_applied(&record)?.applied {
-        Some(applied) => LogStore::new(log.clone()).purge(applied).await,
-        None => Ok(()),
-    }
+    let Some(applied) = decode_applied(&record)?.applied else {
+        return Ok(());
+    };
+    // Without the state, nothing would repeat a purge that a crash has undone.
+    let flushed = LogStore::new(log.clone()).begin_purge(applied).await?;
+    flushed.await
 }
 
 #[cfg(test)]
