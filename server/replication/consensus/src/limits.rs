@@ -30,6 +30,9 @@ pub const LAST_ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Time without a confirmed quorum after which the leader counts as lost, if it is also unknown, suspected or cut off.
 /// The expected time of an election is added.
 pub const LEADER_LOSS_SHOWN_AFTER: Duration = Duration::from_millis(200);
+/// Longest time in which connected voters replace a leader that still answers, plus twice the pace. At the bound: the
+/// streams that require a leader end.
+pub const GREY_FAILOVER_MAX: Duration = Duration::from_secs(5);
 /// Interval at which a waiting request checks whether the leader is lost. The check is local, so it may be fixed.
 pub const LEADER_LOSS_CHECK_EVERY: Duration = Duration::from_millis(20);
 /// Interval at which a leader asks a quorum again to confirm a read, plus two round trips. Also the time after which it
@@ -189,6 +192,9 @@ pub const CAMPAIGN_TURN_MIN: Duration = Duration::from_millis(60);
 /// Longest time that a voter leaves to each better candidate, plus four round trips. That time doubles with each failed
 /// campaign of the voter.
 pub const CAMPAIGN_TURN_MAX: Duration = Duration::from_secs(1);
+/// Most time by which a voter's round trip may exceed that of the nearest quorum, and still lengthen the turns. A
+/// candidate that is farther away would lose against the next one anyway.
+pub const CAMPAIGN_TURN_DETOUR_MAX: Duration = Duration::from_millis(100);
 /// Most better candidates that a voter waits for before it campaigns.
 pub const CAMPAIGN_TURNS_MAX: u32 = 8;
 
@@ -219,13 +225,13 @@ pub const POWERLESS_AFTER: Duration = Duration::from_millis(200);
 /// Interval between two failover checks while work waits. After one without progress, plus a round trip, the link is
 /// probed.
 pub const STANDSTILL_CHECK_EVERY: Duration = Duration::from_millis(250);
-/// Longest time in which a leader commits nothing and no byte reaches a follower, plus twice the pace. At the bound: it
-/// gives way.
+/// Longest time in which a leader commits nothing and no byte reaches a follower, plus a round trip and four syncs. At
+/// the bound: it gives way.
 pub const COMMIT_STANDSTILL_MAX: Duration = Duration::from_millis(2_500);
 /// Size of the probe of a link. It fills a jumbo frame, and fits into TCP's first window.
 pub const LINK_PROBE_BYTES: usize = 10 * KIB as usize;
-/// Time without an answer to a probe after which a link is blocked, plus four round trips and twice the time of the last
-/// answer.
+/// Time without an answer to a probe after which a link is blocked, plus three round trips or twice the time of the last
+/// answer, whichever is longer.
 pub const LINK_PROBE_WAIT_MIN: Duration = Duration::from_secs(1);
 /// Longest wait for the answer to one probe. It only frees the place for the next, so it is far above any round trip.
 pub const LINK_PROBE_WAIT_MAX: Duration = Duration::from_secs(10);

@@ -108,6 +108,8 @@ struct Watched {
     /// When this node last tried to transfer its leadership because of a stall.
     handed_over_at: Option<Instant>,
     standstills: Standstills,
+    /// The term in which this node, as the leader, asks the other voters to replace it.
+    gave_way_in: Option<u64>,
     succession: Succession,
     election_timeout: ElectionTimeout,
 }
@@ -130,6 +132,16 @@ impl View {
     /// Returns whether `node` is healthy and reaches a quorum.
     fn can_lead(&self, node: NodeId) -> bool {
         health::is_well(&self.suspicions, node) && self.links().reaches_quorum(node)
+    }
+
+    /// Returns whether another voter reaches a healthy quorum that leaves out `node`.
+    fn can_do_without(&self, node: NodeId) -> bool {
+        let counts = |voter| voter != node && health::is_well(&self.suspicions, voter);
+        let has_quorum = |candidate| {
+            let follows = |voter| counts(voter) && self.links().works(candidate, voter);
+            counts(candidate) && self.voters.is_quorum(follows)
+        };
+        self.voters.iter().copied().any(has_quorum)
     }
 
     /// Returns whether `node` answers, but cannot lead: it reaches no quorum, or it has stalled for too long without

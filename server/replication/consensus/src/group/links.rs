@@ -87,6 +87,13 @@ impl Group {
         is_blocked(&self.blocked_links.read(), self.node_id, peer)
     }
 
+    /// Returns whether this node exchanges messages of every size with a quorum of the voters.
+    pub(super) fn reaches_quorum(&self) -> bool {
+        let suspicions = self.suspicions.borrow().clone();
+        let (blocked, voters) = (self.blocked_links(), self.raft.voters());
+        Links::new(&suspicions, &blocked, &voters).reaches_quorum(self.node_id)
+    }
+
     pub(super) fn blocked_links(&self) -> Blocked {
         self.blocked_links.read().clone()
     }

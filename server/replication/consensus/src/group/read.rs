@@ -100,6 +100,14 @@ impl Group {
                 && (unconfirmed > self.failover_time() || self.sees_no_quorum()))
     }
 
+    /// Returns whether the leader is lost, and no failover can be expected to help this node: it reaches no quorum, or
+    /// even the slowest failover would be over.
+    pub fn leader_stays_lost(&self) -> bool {
+        let unconfirmed = self.confirmation.lock().unconfirmed(self.proof_age_max);
+        let is_overdue = unconfirmed > limits::GREY_FAILOVER_MAX + 2 * self.raft.pace().two_steps();
+        self.leader_is_lost() && (is_overdue || !self.reaches_quorum())
+    }
+
     /// Returns how long an ordinary failover leaves reads unconfirmed. No request should fail within it.
     fn failover_time(&self) -> Duration {
         limits::LEADER_LOSS_SHOWN_AFTER + self.raft.pace().settles_within()

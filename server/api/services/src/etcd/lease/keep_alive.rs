@@ -131,7 +131,7 @@ impl Keyspace {
     async fn has_leader(&self) -> bool {
         let group = self.context.keyspaces.by_name(&self.name);
         if let Some(group) = group.filter(|group| !group.is_degraded()) {
-            return !group.leader_is_lost();
+            return !group.leader_stays_lost();
         }
         let known = self.context.registry.known();
         let group_id = known.and_then(|known| Some(known.keyspaces.get(&self.name)?.group_id));

@@ -177,7 +177,7 @@ impl Session {
                     Ok(())
                 }
                 _ = leader_checks.tick(), if self.target.wants_leader => {
-                    let is_leaderless = source.leader_is_lost();
+                    let is_leaderless = source.leader_stays_lost();
                     if std::mem::replace(&mut was_leaderless, is_leaderless) && is_leaderless {
                         return Interrupted::Fatal(status::no_leader());
                     }

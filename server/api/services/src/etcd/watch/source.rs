@@ -92,12 +92,7 @@ impl Target {
     /// Opens a source of events: the local replica, or a relay to another node. Retries until a timeout.
     pub async fn open(&self) -> Result<Source, Status> {
         let context = &self.context;
-        let patience: Duration = if self.wants_leader {
-            2 * limits::watch::WATCH_LEADER_CHECK_INTERVAL
-        } else {
-            limits::REQUEST_TIMEOUT_DEFAULT
-        };
-        let deadline = Instant::now() + patience;
+        let begun = Instant::now();
         loop {
             if context.port.phase() >= Phase::Out {
                 return Err(status::not_served("this node is stopping or stays out"));
@@ -124,10 +119,20 @@ impl Target {
             if let Some(relay) = Relay::open(context, &self.keyspace).await {
                 return Ok(Source::Relay(Box::new(relay)));
             }
-            if Instant::now() >= deadline {
+            if begun.elapsed() >= self.patience() {
                 return Err(status::no_leader());
             }
             tokio::time::sleep(limits::PASSED_AGAIN_AFTER).await;
+        }
+    }
+
+    /// Returns how long to look for a source. In a failover, all replicas can be degraded for a moment.
+    fn patience(&self) -> Duration {
+        let replica = self.context.keyspaces.by_id(self.group_id);
+        if self.wants_leader && replica.is_none_or(|group| group.leader_stays_lost()) {
+            2 * limits::watch::WATCH_LEADER_CHECK_INTERVAL
+        } else {
+            limits::REQUEST_TIMEOUT_DEFAULT
         }
     }
 }
@@ -177,10 +182,10 @@ impl Source {
         }
     }
 
-    /// Returns whether the local replica has lost its leader. Always false for a relay, whose remote node closes the
+    /// Returns whether the local replica has lost its leader for good. Always false for a relay, whose remote node closes the
     /// stream instead.
-    pub fn leader_is_lost(&self) -> bool {
-        matches!(self, Source::Local { group, .. } if group.leader_is_lost())
+    pub fn leader_stays_lost(&self) -> bool {
+        matches!(self, Source::Local { group, .. } if group.leader_stays_lost())
     }
 
     /// Returns whether the source can accept more watch requests now.

@@ -92,10 +92,10 @@ impl LinkProbe {
             doubt.arrived = Some(observed.arrived);
             doubt.waited = Duration::ZERO;
         }
-        // A new connection takes a round trip each for TCP, TLS, the probe and TCP's slow start.
+        // A new connection takes a round trip each for TCP, TLS and the probe.
         let usual = self.answered.map_or(Duration::ZERO, |(_, took)| took);
-        doubt.is_blocked |=
-            doubt.waited >= limits::LINK_PROBE_WAIT_MIN + 4 * observed.round_trip + 2 * usual;
+        let expected = (3 * observed.round_trip).max(2 * usual);
+        doubt.is_blocked |= doubt.waited >= limits::LINK_PROBE_WAIT_MIN + expected;
 
         let is_due = |at| now >= at + limits::STANDSTILL_CHECK_EVERY;
         let sends = !self.is_in_flight && doubt.sent_at.is_none_or(is_due);
@@ -220,7 +220,7 @@ mod tests {
         let round_trip = Duration::from_millis(500);
         assert_eq!(
             blocked_after(|_| Observed { round_trip, ..NEAR }),
-            Some(3_000)
+            Some(2_500)
         );
     }
 

@@ -5,7 +5,10 @@ use std::time::{Duration, Instant};
 use holdfast_detector::RoundTripTimes;
 
 use super::{Failover, conditions::Exchange, link_probe::LinkProbe};
-use crate::{limits, raft::NodeId};
+use crate::{
+    limits,
+    raft::{NodeId, Voters},
+};
 
 /// The state of one peer.
 #[derive(Default)]
@@ -82,5 +85,19 @@ impl Failover {
         let of_voters = voters.iter().filter_map(|voter| peers.get(voter));
         let heard = of_voters.filter(|peer| !peer.suspected);
         heard.map(Peer::answers_after).max().unwrap_or_default()
+    }
+
+    /// Returns the time in which the nearest quorum of unsuspected voters answers, if there is one.
+    pub(super) fn round_trip_of_quorum(&self, voters: &Voters) -> Option<Duration> {
+        let peers = self.peers.lock();
+        let time_of = |voter| match peers.get(&voter) {
+            Some(peer) if voter != self.me => (!peer.suspected).then(|| peer.answers_after()),
+            _ => Some(Duration::ZERO),
+        };
+        let times = voters.iter().filter_map(|voter| time_of(*voter));
+        let is_enough = |time: &Duration| {
+            voters.is_quorum(|voter| time_of(voter).is_some_and(|it| it <= *time))
+        };
+        times.filter(is_enough).min()
     }
 }

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     group::Group,
     limits,
-    raft::{ElectionState, GroupId, NodeId, Voters},
+    raft::{ElectionState, GroupId, NodeId, Pace, Voters},
 };
 
 /// A group whose leader is suspected.
@@ -171,7 +171,9 @@ impl Failover {
             elections.insert(self.me, group.election);
             let is_dead = |node, term| {
                 let suspects = Some(&polled.suspects);
-                polled.out.contains(&node) || self.is_void(&view, &group, node, term, suspects)
+                polled.out.contains(&node)
+                    || has_given_way(&group, node, &elections)
+                    || self.is_void(&view, &group, node, term, suspects)
             };
             let answers = decision::Answers {
                 group: group.id,
@@ -199,6 +201,7 @@ impl Failover {
                 standings = ?elections,
                 "survey"
             );
+            let pace = self.pace_of_turns(&view);
             let mut groups = self.groups.lock();
             let Some(watched) = groups.get_mut(&group.id) else {
                 continue;
@@ -208,7 +211,7 @@ impl Failover {
             }
             if watched
                 .suspicion
-                .judge(group.election.ballot, decision, view.pace, view.now)
+                .judge(group.election.ballot, decision, pace, view.now)
             {
                 group.group.raft().queue_campaign(&group.election);
                 drop(groups);
@@ -216,6 +219,16 @@ impl Failover {
             }
         }
         election
+    }
+
+    /// Returns the pace at which the candidates take turns. A minority that is far away does not slow it down.
+    fn pace_of_turns(&self, view: &View) -> Pace {
+        let longest = view.pace.round_trip;
+        let of_quorum = self.round_trip_of_quorum(&view.voters).unwrap_or(longest);
+        Pace {
+            round_trip: longest.min(of_quorum + limits::CAMPAIGN_TURN_DETOUR_MAX),
+            ..view.pace
+        }
     }
 
     /// Returns whether `node` has failed as the leader of `term`, so that voters may ignore its leader lease.
@@ -312,6 +325,16 @@ impl Failover {
         }
         std::future::pending().await
     }
+}
+
+/// Returns whether `node` is the leader that this voter has heard, and answers that it no longer leads. openraft does not
+/// let such a leader campaign, so no voter may wait for it.
+fn has_given_way(group: &Asked, node: NodeId, elections: &BTreeMap<NodeId, ElectionState>) -> bool {
+    let ballot = group.election.ballot;
+    let (_, surroundings) = group.group.raft().election_state();
+    let has_followed = ballot.committed && ballot.node == node && surroundings.heard_age.is_some();
+    let answer = elections.get(&node);
+    has_followed && answer.is_some_and(|it| it.ballot == ballot && !it.leads)
 }
 
 fn suspects(suspicions: &Suspicions) -> Vec<NodeId> {

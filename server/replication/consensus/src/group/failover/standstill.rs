@@ -13,7 +13,11 @@ use std::{
 use holdfast_planted::planted;
 
 use super::{Failover, View, Watched};
-use crate::{group::Group, limits, raft::NodeId};
+use crate::{
+    group::Group,
+    limits,
+    raft::{NodeId, Pace},
+};
 
 /// The nodes for which work waits in one group.
 #[derive(Debug, Default)]
@@ -70,10 +74,12 @@ impl Failover {
                 peers.entry(node).or_default().link.doubt(view.now);
             }
         }
-        let patience = limits::COMMIT_STANDSTILL_MAX + 2 * view.pace.two_steps();
-        let is_other_leader = |voter| voter != self.me && view.can_lead(voter);
-        let gives_way =
-            watched.standstills.of(self.me) >= patience && view.voters.is_quorum(is_other_leader);
+        let term = group.leadership().borrow().term;
+        // A lossy link lets a commit through now and then. That must not call off the election.
+        let has_failed = watched.standstills.of(self.me) >= patience(view.pace)
+            || watched.gave_way_in == Some(term);
+        let gives_way = has_failed && view.can_do_without(self.me);
+        watched.gave_way_in = gives_way.then_some(term);
         group.raft().set_gives_way(gives_way);
         (!waiting.is_empty()).then(|| view.now + limits::STANDSTILL_CHECK_EVERY)
     }
@@ -96,6 +102,16 @@ impl Failover {
         }
         waiting
     }
+}
+
+/// Returns how long a leader may commit nothing. It can wait for several syncs in a row, but for only one round trip,
+/// because bytes that arrive count as progress.
+fn patience(pace: Pace) -> Duration {
+    let of_disks = Pace {
+        round_trip: Duration::ZERO,
+        ..pace
+    };
+    limits::COMMIT_STANDSTILL_MAX + pace.round_trip + 2 * of_disks.two_steps()
 }
 
 #[cfg(test)]

@@ -62,6 +62,31 @@ async fn a_leader_that_commits_nothing_gives_way() {
     })
     .await;
     assert!(world.group.blocked_peers().is_empty(), "probes pass");
+
+    world.others.drop_entries.store(false, Ordering::Relaxed);
+    world.write().await;
+    world.failover.check();
+    let (election, _) = world.group.raft().election_state();
+    assert!(!election.leads, "a late commit changes nothing");
+
+    world.report(link_down(LEADER, THIRD));
+    world.failover.check();
+    let (election, _) = world.group.raft().election_state();
+    assert!(election.leads, "the others have no quorum of their own");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_reaches_a_quorum_waits_for_a_slow_failover() {
+    let world = World::following().await;
+    world.report(all_well());
+    world.group.leader_polled();
+    scripted::until("loss of the leader", || world.group.leader_is_lost()).await;
+    assert!(!world.group.leader_stays_lost());
+
+    world.report(link_down(ME, LEADER).with_suspicion(ME, THIRD, suspicion()));
+    assert!(world.group.leader_stays_lost());
+    world.report(all_well());
+    scripted::until("the end of the wait", || world.group.leader_stays_lost()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
