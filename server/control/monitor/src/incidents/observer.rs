@@ -360,14 +360,10 @@ impl Monitor {
     /// this node no longer has a replica.
     async fn probe(&self, stopped: Stopped) -> (Stopped, Option<(u64, NodeId)>) {
         let (shortest, longest) = limits::PROBE_PAUSE;
+        let mut stalled_leader = None;
         while let Some(group) = self.sources.keyspaces.by_id(stopped.group) {
-            // A stalled leader may still confirm reads, and probes would add to its load.
-            let suspicions = &self.sources.suspicions;
-            let works = |it: &NodeId| suspicions.borrow().stalled(*it).is_none();
-            let is_read = leader_of(&group).is_none_or(|it| works(&it))
-                && group.linearizable(self.probe_deadline()).await.is_ok();
+            let leader = self.working_leader(&group, &mut stalled_leader).await;
             let elapsed = stopped.since.elapsed();
-            let leader = leader_of(&group).filter(|it| is_read && works(it));
             drop(group);
             if let Some(leader) = leader {
                 if stopped.downtime.is_some() {
@@ -381,5 +377,25 @@ impl Monitor {
             tokio::time::sleep((elapsed / 50).clamp(shortest, longest)).await;
         }
         (stopped, None)
+    }
+
+    /// Returns the leader if it confirms a read and takes writes.
+    ///
+    /// A stalled leader may confirm reads and still take no write. But on slow disks, every leader is stalled. So such a
+    /// leader has to commit after its first read. `stalled_leader` keeps it with the commit index of that read.
+    async fn working_leader(
+        &self,
+        group: &Group,
+        stalled_leader: &mut Option<(NodeId, u64)>,
+    ) -> Option<NodeId> {
+        let is_stalled = |node| self.sources.suspicions.borrow().stalled(node).is_some();
+        let known = stalled_leader.filter(|(node, _)| leader_of(group) == Some(*node));
+        if let Some((leader, committed)) = known.filter(|(node, _)| is_stalled(*node)) {
+            return (group.status().committed_index > committed).then_some(leader);
+        }
+        group.linearizable(self.probe_deadline()).await.ok()?;
+        let leader = leader_of(group)?;
+        *stalled_leader = is_stalled(leader).then(|| (leader, group.status().committed_index));
+        stalled_leader.is_none().then_some(leader)
     }
 }
