@@ -129,13 +129,13 @@ impl Recognition {
     /// Returns whether the two nodes have committed different entries.
     ///
     /// The last entries show that only for a while: both histories can go on in terms with the same number. So the
-    /// verdict holds for the other node's whole session.
+    /// verdict holds for the other node's session, and for all that follow from it.
     fn differs(&self, own: &[CommittedLog], theirs: &History) -> bool {
         let is_visible = theirs.differs || self.conflicts_now(own, theirs);
-        match theirs.session_nonces.last() {
-            Some(session) => self.contacts.has_other_history(*session, is_visible),
-            None => is_visible,
+        if is_visible && let Some(session) = theirs.session_nonces.last() {
+            self.contacts.note_other_history(*session);
         }
+        is_visible || self.contacts.has_other_history(&theirs.session_nonces)
     }
 
     fn conflicts_now(&self, own: &[CommittedLog], theirs: &History) -> bool {

@@ -167,16 +167,22 @@ impl Contacts {
         }
     }
 
-    /// Returns whether a session of another node shows another history now, or has ever shown one.
-    pub(crate) fn has_other_history(&self, session_nonce: u64, is_visible: bool) -> bool {
+    /// Records that a session of another node has shown another history.
+    pub(crate) fn note_other_history(&self, session_nonce: u64) {
         let known = &mut self.0.lock().other_histories;
-        if is_visible && !known.contains(&session_nonce) {
-            if known.len() == limits::OTHER_HISTORIES_REMEMBERED_MAX {
-                known.pop_front();
-            }
-            known.push_back(session_nonce);
+        if known.contains(&session_nonce) {
+            return;
         }
-        known.contains(&session_nonce)
+        if known.len() == limits::OTHER_HISTORIES_REMEMBERED_MAX {
+            known.pop_front();
+        }
+        known.push_back(session_nonce);
+    }
+
+    /// Returns whether one of these sessions has shown another history.
+    pub(crate) fn has_other_history(&self, session_nonces: &[u64]) -> bool {
+        let known = &self.0.lock().other_histories;
+        known.iter().any(|nonce| session_nonces.contains(nonce))
     }
 
     pub(crate) fn rival(&self) -> Option<Presence> {
