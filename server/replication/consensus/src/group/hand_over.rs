@@ -135,6 +135,7 @@ impl Group {
             self.check_transfer(to)?;
             let last = self.status().last_log_index;
             planted!(ArbiterPassesBlindly => return Ok(Vec::from_iter(to)));
+            planted!(LeaderReturnedLagging => return Ok(Vec::from_iter(to)));
             let Some(&best) = self.successors(to).first() else {
                 break;
             };

@@ -105,7 +105,10 @@ impl Group {
     pub fn leader_stays_lost(&self) -> bool {
         let unconfirmed = self.confirmation.lock().unconfirmed(self.proof_age_max);
         let is_overdue = unconfirmed > limits::GREY_FAILOVER_MAX + 2 * self.raft.pace().two_steps();
-        self.leader_is_lost() && (is_overdue || !self.reaches_quorum())
+        // Small messages confirm a leader whose entries do not arrive.
+        let leader = self.leadership().borrow().leader;
+        let is_lost = self.leader_is_lost() || leader.is_some_and(|it| self.is_blocked_from(it));
+        is_lost && (is_overdue || !self.reaches_quorum())
     }
 
     /// Returns how long an ordinary failover leaves reads unconfirmed. No request should fail within it.

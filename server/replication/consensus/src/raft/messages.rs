@@ -51,7 +51,9 @@ impl RaftGroup {
         let (mine, surroundings) = self.election_state();
         if surroundings.unled_for.is_some() {
             if request.pre_vote {
-                return Ok(mine.answer_pre_vote(request.last_log_id));
+                return Ok(
+                    mine.answer_pre_vote(rpc.last_log_id.as_ref().map(codec::log_id_to_wire))
+                );
             }
             rpc.leadership_transfer = true;
         }
