@@ -108,7 +108,7 @@ pub(super) const BUGS: &[Bug] = &[
     bug(
         "leader-returned-lagging",
         "leadership moves home at once, to a node that lacks entries, and its log is treated as complete",
-        "keyspaces-zone-kill+slow",
+        "keyspaces-zone-cut+slow",
     ),
     bug(
         "lease-ends-early",
@@ -296,8 +296,8 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         "lease-kill-leader" => (Lease, "kill-leader", &[][..], slow),
         "lock-kill-leader" => (Lock, "kill-leader", &[][..], usual),
         "keyspaces-by-host" => (Register, "kill-one", &[][..], usual),
-        // A slow zone lags behind the leader's log for as long as the fault lasts.
-        "keyspaces-zone-kill+slow" => (Register, "zone-kill,zone-slow", &[][..], rare),
+        // A zone that was cut off lacks entries, and gets them late if it is slow too.
+        "keyspaces-zone-cut+slow" => (Register, "zone-cut,zone-slow", &[][..], rare),
         "keyspaces-move" => (Register, "move-home", &[][..], moves),
         "keyspaces-move-short-log" => (Register, "move-home", short_log, moves),
         _ => bail!("unknown scenario for planted bugs: {name}"),
@@ -308,7 +308,7 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         // node.
         "keyspaces-by-host" => (6, 3, 36),
         "keyspaces-move" | "keyspaces-move-short-log" => (6, 3, 18),
-        "keyspaces-zone-kill+slow" => (3, 3, 9),
+        "keyspaces-zone-cut+slow" => (3, 3, 9),
         _ => (3, 0, 10),
     };
     let backup = name.starts_with("backup-");
