@@ -91,14 +91,15 @@ async fn a_follower_that_reaches_a_quorum_waits_for_a_slow_failover() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_whose_links_all_drop_large_messages_has_lost_its_leader() {
-    let world = World::following().await;
+    let world = World::follower().await;
     world.report(all_well());
     world.others.drop_probes.store(true, Ordering::Relaxed);
     for peer in [LEADER, THIRD] {
         let mut peers = world.failover.peers.lock();
         peers.entry(peer).or_default().link.doubt(Instant::now());
     }
-    scripted::until("the verdict", || world.group.leader_stays_lost()).await;
+    world.watch();
+    scripted::until("verdict on the links", || world.group.leader_stays_lost()).await;
     assert!(!world.group.leader_is_lost(), "no read has failed");
 }
 
