@@ -192,9 +192,9 @@ pub const CAMPAIGN_TURN_MIN: Duration = Duration::from_millis(60);
 /// Longest time that a voter leaves to each better candidate, plus four round trips. That time doubles with each failed
 /// campaign of the voter.
 pub const CAMPAIGN_TURN_MAX: Duration = Duration::from_secs(1);
-/// Most time by which a voter's round trip may exceed that of the nearest quorum, and still lengthen the turns. A
-/// candidate that is farther away would lose against the next one anyway.
-pub const CAMPAIGN_TURN_DETOUR_MAX: Duration = Duration::from_millis(100);
+/// Turns follow the longest round trip to a voter, up to this much more than the nearest quorum's. At the bound: a near
+/// candidate may campaign before a better one that is far away.
+pub const CAMPAIGN_TURN_BEYOND_QUORUM_MAX: Duration = Duration::from_millis(100);
 /// Most better candidates that a voter waits for before it campaigns.
 pub const CAMPAIGN_TURNS_MAX: u32 = 8;
 

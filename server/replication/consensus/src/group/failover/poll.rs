@@ -226,7 +226,7 @@ impl Failover {
         let longest = view.pace.round_trip;
         let of_quorum = self.round_trip_of_quorum(&view.voters).unwrap_or(longest);
         Pace {
-            round_trip: longest.min(of_quorum + limits::CAMPAIGN_TURN_DETOUR_MAX),
+            round_trip: longest.min(of_quorum + limits::CAMPAIGN_TURN_BEYOND_QUORUM_MAX),
             ..view.pace
         }
     }
