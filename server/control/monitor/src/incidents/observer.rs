@@ -2,7 +2,8 @@
 //!
 //! An outage begins when the leader, or the quorum, was last known to work. It ends when a linearizable read succeeds
 //! again, because such a read needs a leader that has committed an entry. So outages are measured even if no client
-//! writes. After its own restart or pause, a node measures the time until each of its keyspaces works.
+//! writes. Only a stalled leader must also commit a write. After its own restart or pause, a node measures the time
+//! until each of its keyspaces works.
 //!
 //! A leader also confirms each keyspace that a fault has not stopped, because a replica elsewhere may see it otherwise.
 
