@@ -21,7 +21,7 @@ pub mod framing;
 #[cfg(feature = "grpc")]
 pub mod gathering;
 pub mod metadata;
-mod roster;
+pub mod roster;
 
 /// Users, roles and permissions of the etcd v3 API.
 pub mod authpb {

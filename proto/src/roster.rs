@@ -2,6 +2,9 @@
 
 use crate::v1::{Keyspace, Member, MemberRole, MemberState, Roster};
 
+/// The feature of a cluster that has used authentication.
+pub const AUTH_FEATURE: &str = "auth";
+
 impl Roster {
     /// Returns the member with this id, in any state.
     pub fn member(&self, id: u64) -> Option<&Member> {
@@ -28,6 +31,17 @@ impl Roster {
     /// Returns whether this cluster has the id `cluster_id`, or was recovered from a cluster with that id.
     pub fn continues(&self, cluster_id: u64) -> bool {
         self.cluster_id == cluster_id || self.former_cluster_ids.contains(&cluster_id)
+    }
+
+    /// Returns whether this roster and a node both have a cluster id, and the ids differ.
+    pub fn excludes(&self, cluster_id: u64) -> bool {
+        self.cluster_id != 0 && cluster_id != 0 && cluster_id != self.cluster_id
+    }
+
+    /// Returns the places that a recovery has reserved for its lost members.
+    pub fn lost_members(&self) -> impl Iterator<Item = &Member> {
+        let reserved = self.members.iter().filter(|member| !member.has_started());
+        reserved.filter(|member| member.first_id != member.id)
     }
 
     /// Returns whether the feature `name` is enabled.

@@ -20,7 +20,7 @@ pub const ROLES: &str = "roles";
 /// The cluster has used authentication. The first `auth enable` sets it, so it is not in [`ALL`].
 ///
 /// A node has its roster before it has any replica. So it knows from its start that it must load the users.
-pub const AUTH: &str = "auth";
+pub const AUTH: &str = holdfast_proto::roster::AUTH_FEATURE;
 
 /// The name and description of each feature. Each feature needs those before it.
 pub const ALL: &[(&str, &str)] = &[
