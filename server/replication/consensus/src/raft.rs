@@ -61,8 +61,6 @@ pub(crate) mod planted {
         type_config::{LeaderId, Membership, Vote},
     };
 }
-#[cfg(test)]
-pub(crate) use self::election::LogEnd;
 
 #[cfg(test)]
 pub(crate) mod scripted;
@@ -107,7 +105,7 @@ pub(crate) use self::{
     announced::Announced,
     awaited::{Committed, Fate, Wait},
     config_change::MembersError,
-    election::{ElectionState, Surroundings},
+    election::{ElectionState, LogEnd, Surroundings},
     lease_observer::LeaseChange,
     pace::SyncTime,
     propose::ProposeError,

@@ -147,9 +147,15 @@ impl View {
     /// Returns whether `node` answers, but cannot lead: it reaches no quorum, or it has stalled for too long without
     /// transferring its leadership.
     fn is_unfit(&self, node: NodeId) -> bool {
-        health::is_overdue(&self.suspicions, node, &self.voters)
-            || health::hears_no_quorum(&self.suspicions, node, &self.voters)
-            || (self.links().is_blocked_off(node) && self.can_lead(self.suspicions.me()))
+        // A stalled leader has had its time to transfer the leadership.
+        if health::is_overdue(&self.suspicions, node, &self.voters) {
+            return true;
+        }
+        if health::hears_no_quorum(&self.suspicions, node, &self.voters) {
+            return true;
+        }
+        // Its links drop large messages. A node that cannot lead either may itself be the cause of that.
+        self.links().is_blocked_off(node) && self.can_lead(self.suspicions.me())
     }
 
     /// Returns whether other voters may campaign against `node`.
@@ -376,16 +382,20 @@ impl Failover {
         group.raft().set_silent(surroundings.is_silent);
         let has_no_lease = surroundings.quorum_age.is_some() && surroundings.unled_for.is_some();
         let reached = |node| view.suspicions.suspicion(self.me, node).is_none();
-        let visible = view.voters.is_quorum(reached);
-        let quorum_age = surroundings.quorum_age.filter(|_| !visible);
-        let Some(quorum_age) = quorum_age else {
+        let detector_reaches_quorum = view.voters.is_quorum(reached);
+        // Only a leader has a quorum's age. While its detector reaches a quorum, the lease alone decides.
+        let quorum_age = surroundings.quorum_age.filter(|_| !detector_reaches_quorum);
+        let Some(unheard_by_raft) = quorum_age else {
             watched.unheard_since = None;
             group.set_powerless(has_no_lease);
             return has_no_lease.then(|| view.now + limits::POWERLESS_AFTER / 2);
         };
         let since = *watched.unheard_since.get_or_insert(view.now);
-        let silent = view.now.duration_since(since).min(quorum_age);
-        let powerless = has_no_lease || silent >= limits::POWERLESS_AFTER + view.pace.two_steps();
+        let unheard_by_detector = view.now.duration_since(since);
+        // An answer on either path shows that the quorum is there.
+        let unheard_for = unheard_by_detector.min(unheard_by_raft);
+        let powerless =
+            has_no_lease || unheard_for >= limits::POWERLESS_AFTER + view.pace.two_steps();
         group.set_powerless(powerless);
         // Send a heartbeat: Raft's connections may still work while those of the failure detector are cut.
         let probed = group.clone();

@@ -5,21 +5,18 @@
 //!                         syncs it ── notice ───────▶ two of three have it: applies it, and answers its client
 //! ```
 //!
-//! An entry is committed when a quorum has synced it in the term of its leader. These conditions make that exact:
+//! An entry is committed when a quorum has synced it in the term of its leader. [`proven`] has the rules. They rely on
+//! two facts: a node sends a notice only after its sync, and with the term in which it accepted the entries.
 //!
-//! 1. A node sends a notice only after its sync, and with the term in which it accepted the entries.
-//! 2. The follower counts itself only for entries that it has accepted from this leader, and has synced.
-//! 3. Only an entry of the leader's term commits. Earlier ones commit with it (Raft paper, figure 8).
-//! 4. The membership is committed and not joint. Learners never count.
-//! 5. The follower commits nothing beyond the leader's notice. The leader's read indexes cover all that a follower can
-//!    have committed (`announced.rs`), because a client may have its answer before the leader knows of the commit.
+//! A client may have its answer before the leader knows of the commit. So the leader's read indexes cover all that a
+//! follower can have committed by its notices (`announced.rs`).
 //!
 //! A leader of an older version sends no notices. So its followers wait for it, and its read indexes stay valid.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering},
-};
+#[cfg(feature = "planted-bugs")]
+mod planted;
+
+use std::sync::{Arc, atomic::Ordering};
 
 use holdfast_planted::planted;
 use holdfast_proto::peer;
@@ -46,55 +43,86 @@ impl Facts {
     /// Extracts the vote, the commit position and the membership. Returns `None` during an election or a change of the
     /// members.
     fn of(state: &RaftState<TypeConfig>) -> Option<Self> {
+        let vote = *state.vote_ref();
+        // No leader has won this term yet.
+        if !vote.committed {
+            return None;
+        }
+        // During a change, this node and the leader may count different voters.
+        let membership = settled_membership(state)?;
         Some(Self {
-            vote: Some(*state.vote_ref()).filter(|vote| vote.committed)?,
+            vote,
             committed: state.local_committed().copied(),
-            membership: settled_membership(state)?,
+            membership,
         })
     }
 }
 
 /// Returns the last entry that the voters' synced log positions prove to be committed under the leader of `vote`.
 fn proven(me: NodeId, vote: &Vote, voters: &Voters, positions: &Positions) -> Option<LogId> {
-    let (term, leader) = (vote.leader_id.term, vote.leader_id.voted_for);
-    let synced = |node| Some(positions.get(&node).filter(|it| it.term == term)?.entry);
-    let limit = synced(me)?.min(synced(leader)?);
-    let has_quorum = |entry: &LogId| {
-        planted!(LearnerCommits => {
-            let nodes = positions.keys().filter(|node| synced(**node) >= Some(*entry));
-            return 2 * nodes.count() > voters.len();
-        });
-        voters.is_quorum(|node| synced(node) >= Some(*entry))
+    let leader_term = vote.leader_id.term;
+    // A position from another term describes the log of another leader.
+    let synced = |node| {
+        let position = positions.get(&node)?;
+        (position.term == leader_term).then_some(position.entry)
     };
-    let entries = voters.iter().filter_map(|node| synced(*node));
-    let entry = entries.map(|it| it.min(limit)).filter(has_quorum).max();
-    planted!(FollowerCommitsOldTerm => return entry);
-    entry.filter(|entry| entry.leader_id.term == term)
+    // Only voters count, never learners.
+    let has_quorum = |entry: &LogId| voters.is_quorum(|voter| synced(voter) >= Some(*entry));
+    let synced_by_voters = voters.iter().filter_map(|voter| synced(*voter));
+    let synced_by_quorum = synced_by_voters.filter(has_quorum).max()?;
+    // This node's log is known to match the leader's only as far as it has accepted and synced it.
+    let synced_here = synced(me)?;
+    // The leader's read indexes cover only what it has announced.
+    let announced_by_leader = synced(vote.leader_id.voted_for)?;
+
+    let candidate = synced_by_quorum.min(synced_here).min(announced_by_leader);
+    // An entry of an earlier term can still be overwritten (Raft paper, figure 8). It commits with a later entry.
+    if candidate.leader_id.term != leader_term {
+        return None;
+    }
+    debug_assert!(candidate <= synced_here, "{candidate} is not on this disk");
+    debug_assert!(
+        has_quorum(&candidate),
+        "no quorum of {voters:?} has {candidate}: {positions:?}"
+    );
+    Some(candidate)
 }
 
 /// Returns the followers that can commit sooner if `me` tells them how far it has synced its log.
 fn recipients(me: NodeId, leader: NodeId, membership: &Membership) -> Vec<NodeId> {
-    planted!(LearnerCommits => return membership.nodes().map(|(id, _)| *id).filter(|id| *id != me).collect());
     let voters = voters_of(membership);
-    let zones: BTreeMap<_, _> = membership.nodes().map(|(id, it)| (*id, &it.zone)).collect();
-    let helps = |to: NodeId| {
-        // Sync notices from the leader's zone and the recipient's own zone arrive at about the same time as the entry.
-        let is_on_the_way = |node| [zones.get(&leader), zones.get(&to)].contains(&zones.get(&node));
-        voters.contains(&me)
-            && !voters.is_quorum(|node| node == leader || node == to)
-            && zones.get(&to) != zones.get(&leader)
-            && (is_on_the_way(me) || !voters.is_quorum(is_on_the_way))
+    let zone_of = |node| membership.get_node(&node).map(|it| &it.zone);
+    let needs_notice = |follower: NodeId| {
+        // A follower commits nothing without the leader's notice.
+        if me == leader {
+            return true;
+        }
+        // A learner's sync does not count.
+        if !voters.contains(&me) {
+            return false;
+        }
+        // The follower needs no third node.
+        if voters.is_quorum(|voter| voter == leader || voter == follower) {
+            return false;
+        }
+        // In the leader's zone, the leader's own news of the commit arrives as soon as a notice.
+        if zone_of(follower) == zone_of(leader) {
+            return false;
+        }
+        // Notices from the leader's zone and the follower's own zone arrive at about the same time as the entry. A
+        // notice from a third zone helps only if those two zones have no quorum.
+        let is_on_the_way = |node| [zone_of(leader), zone_of(follower)].contains(&zone_of(node));
+        is_on_the_way(me) || !voters.is_quorum(is_on_the_way)
     };
-    let followers = voters
-        .iter()
-        .copied()
-        .filter(|to| ![me, leader].contains(to));
-    followers.filter(|to| me == leader || helps(*to)).collect()
+    let is_other_follower = |voter: &NodeId| *voter != me && *voter != leader;
+    let followers = voters.iter().copied().filter(is_other_follower);
+    followers
+        .filter(|follower| needs_notice(*follower))
+        .collect()
 }
 
 /// Returns whether so little data waits for its commit, up to `entry`, that a read may wait for it too.
 fn commits_soon(log: &GroupLog, committed: Option<LogId>, entry: LogId) -> bool {
-    planted!(ReadIndexCoversAllSynced => return true);
     let first = committed.map_or(0, |it| it.index + 1);
     log.is_within(first..entry.index + 1, limits::ANNOUNCED_BYTES_MAX)
 }
@@ -137,25 +165,36 @@ impl RaftGroup {
         is_up: impl Fn(NodeId) -> bool,
         send: impl Fn(NodeId, peer::Synced),
     ) {
+        #[cfg(feature = "planted-bugs")]
+        use self::planted::{commits_soon, proven, recipients};
+
+        let me = self.node_id;
         // Copy the synced log positions first. The membership is then at least as new as every entry that this node has
         // synced.
-        let (me, positions) = (self.node_id, self.synced.positions.lock().clone());
+        let positions = self.synced.positions.lock().clone();
         let Ok(Some(facts)) = self.raft.with_raft_state(Facts::of).await else {
             return;
         };
-        let (term, leader) = (facts.vote.leader_id.term, facts.vote.leader_id.voted_for);
+        let term = facts.vote.leader_id.term;
+        let leader = facts.vote.leader_id.voted_for;
         let membership = facts.membership.membership();
+        // A sync from an earlier term says nothing about this leader's log.
         let Some(own) = positions.get(&me).filter(|own| own.term == term) else {
             return;
         };
+        // Between near voters, notices cost more than they save. Each position is considered once.
         if self.is_distant() && self.synced.sent.lock().replace(*own) != Some(*own) {
             let mut recipients = recipients(me, leader, membership);
             recipients.retain(|node| is_up(*node));
+            debug_assert!(!recipients.contains(&me), "{me} notifies itself");
             if me == leader {
+                // Reads wait for all that is announced, and must not wait for a large backlog.
                 if !commits_soon(log, facts.committed, own.entry) {
                     return;
                 }
-                let (mut announced, voters) = (self.synced.announced.lock(), voters_of(membership));
+                // Record before sending, so that no read index misses a notice that a follower already has.
+                let voters = voters_of(membership);
+                let mut announced = self.synced.announced.lock();
                 let all =
                     Announced::record(announced.take(), term, voters, &recipients, own.entry.index);
                 *announced = Some(all);
@@ -169,8 +208,12 @@ impl RaftGroup {
                 send(to, notice);
             }
         }
+        // openraft decides the leader's own commits.
+        if me == leader {
+            return;
+        }
         let entry = proven(me, &facts.vote, &voters_of(membership), &positions);
-        if me != leader && entry > facts.committed {
+        if entry > facts.committed {
             // openraft commits at once, but answers only after its pending syncs. The next notice must not wait for them.
             let group = self.clone();
             holdfast_host::task::spawn(async move {
@@ -228,6 +271,8 @@ impl RaftGroup {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
     use crate::raft::Voter;
 

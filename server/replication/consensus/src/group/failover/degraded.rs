@@ -128,14 +128,23 @@ impl Failover {
     fn needed_transfer(&self, group: &Group, view: &View) -> Option<(Part, NodeId)> {
         let stalled = view.suspicions.stalled(self.me)?;
         let is_sick = view.now.duration_since(stalled.since) >= limits::SICK_AFTER;
-        if !is_sick || group.leadership().borrow().leader != Some(self.me) {
+        let leads = group.leadership().borrow().leader == Some(self.me);
+        // A short stall costs clients less than a transfer.
+        if !is_sick || !leads {
             return None;
         }
         let status = group.status();
-        let well = |node: NodeId| status.voters.contains(&node) && view.can_lead(node);
-        let (&target, _) = (status.matched.iter())
-            .filter(|(node, _)| **node != self.me && well(**node) && !group.is_arbiter(**node))
-            .max_by_key(|(_, matched)| **matched)?;
+        let is_successor = |node: NodeId| {
+            let is_other_voter = node != self.me && status.voters.contains(&node);
+            // An arbiter would only pass the leadership on.
+            is_other_voter && view.can_lead(node) && !group.is_arbiter(node)
+        };
+        let successors = status
+            .matched
+            .iter()
+            .filter(|(node, _)| is_successor(**node));
+        // The longest log catches up first.
+        let (&target, _) = successors.max_by_key(|(_, matched)| **matched)?;
         Some((stalled.part, target))
     }
 }

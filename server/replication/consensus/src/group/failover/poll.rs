@@ -64,7 +64,9 @@ impl Failover {
                 };
                 watched.peer_states.insert(from, theirs);
                 let follows = mine.ballot.committed && mine.ballot.node == from;
-                if follows && !theirs.leads && theirs.ballot.term >= mine.ballot.term {
+                // A poll from before the leader's term proves nothing.
+                let is_current = theirs.ballot.term >= mine.ballot.term;
+                if follows && is_current && !theirs.leads {
                     watched.resigned = Some(mine.ballot.term);
                 }
             }
@@ -213,6 +215,11 @@ impl Failover {
                 .suspicion
                 .judge(group.election.ballot, decision, pace, view.now)
             {
+                debug_assert!(
+                    matches!(decision, Decision::Stand { .. }),
+                    "a campaign after {decision:?}"
+                );
+                debug_assert_ne!(group.cause, Cause::Powerless, "a leader campaigns");
                 group.group.raft().queue_campaign(&group.election);
                 drop(groups);
                 election.push(group);
@@ -243,28 +250,36 @@ impl Failover {
         if node == self.me {
             return false;
         }
-        // A leader that has restarted has lost the leadership of that term, even if it is healthy now.
         let (election, surroundings) = group.group.raft().election_state();
-        let heard = surroundings
+        let heard_at = surroundings
             .heard_age
             .and_then(|age| Instant::now().checked_sub(age));
-        if term <= election.ballot.term && heard.is_some_and(|at| self.restarted_since(node, at)) {
+        // A leader that has restarted has lost the leadership of that term, even if it is healthy now. It may have won a
+        // later term since.
+        let is_known_term = term <= election.ballot.term;
+        if is_known_term && heard_at.is_some_and(|at| self.restarted_since(node, at)) {
             return true;
         }
+        // An unfit leader still answers, so no voter suspects it.
         if view.is_unfit(node) {
             return true;
         }
-        // The voters must confirm the suspicion in this poll, because the failure detector's reports may be older.
-        let agree = |suspects: &BTreeMap<NodeId, BTreeSet<NodeId>>| {
-            group.voters.is_quorum(|voter| {
-                if voter == self.me {
-                    return view.suspicions.suspicion(self.me, node).is_some();
-                }
-                let theirs = suspects.get(&voter);
-                voter != node && theirs.is_some_and(|theirs| theirs.contains(&node))
-            })
+        if !view.is_dead(node) {
+            return false;
+        }
+        // Just before a campaign, there is no new poll. The detector's reports decide alone.
+        let Some(suspects) = suspects else {
+            return true;
         };
-        view.is_dead(node) && suspects.is_none_or(agree)
+        // The voters must confirm the suspicion in this poll, because the failure detector's reports may be older.
+        let confirms = |voter| {
+            if voter == self.me {
+                return view.suspicions.suspicion(self.me, node).is_some();
+            }
+            let theirs = suspects.get(&voter);
+            voter != node && theirs.is_some_and(|theirs| theirs.contains(&node))
+        };
+        group.voters.is_quorum(confirms)
     }
 
     /// Campaigns in a group, unless its leader has recovered meanwhile.

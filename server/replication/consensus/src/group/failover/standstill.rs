@@ -75,10 +75,15 @@ impl Failover {
             }
         }
         let term = group.leadership().borrow().term;
+        let commits_stand_still = watched.standstills.of(self.me) >= patience(view.pace);
         // A lossy link lets a commit through now and then. That must not call off the election.
-        let has_failed = watched.standstills.of(self.me) >= patience(view.pace)
-            || watched.gave_way_in == Some(term);
+        let has_failed = commits_stand_still || watched.gave_way_in == Some(term);
+        // If every quorum needs this node, another leader would commit nothing either.
         let gives_way = has_failed && view.can_do_without(self.me);
+        debug_assert!(
+            !gives_way || view.voters.iter().any(|voter| *voter != self.me),
+            "the only voter gives way"
+        );
         watched.gave_way_in = gives_way.then_some(term);
         group.raft().set_gives_way(gives_way);
         (!waiting.is_empty()).then(|| view.now + limits::STANDSTILL_CHECK_EVERY)

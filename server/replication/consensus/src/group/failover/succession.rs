@@ -6,15 +6,16 @@
 //! A voter serves its clients only while it reaches the leader. So when a link breaks, the leadership moves to a voter
 //! that reaches both of its ends. [`Group::hand_over`] refuses to move it back until the link works again.
 
+#[cfg(feature = "planted-bugs")]
+mod planted;
+
 use std::{
     cmp::Reverse,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use holdfast_planted::planted;
-
-use super::{Failover, View, Watched};
+use super::{Failover, View, Watched, decision::place_in};
 use crate::{
     group::{Group, HandOverError, health::is_well},
     limits,
@@ -36,15 +37,20 @@ impl Succession {
     /// Records that a better leader is there. Returns whether to begin a transfer, once that has held for `steady`.
     fn begins(&mut self, steady: Duration, now: Instant) -> bool {
         let since = *self.wanted_since.get_or_insert(now);
-        let is_due = now >= since + steady && self.not_before.is_none_or(|at| now >= at);
-        let begins = is_due && !self.is_running;
-        self.is_running |= begins;
-        begins
+        // A link that comes and goes must not move the leadership each time.
+        if now < since + steady {
+            return false;
+        }
+        let is_backing_off = self.not_before.is_some_and(|at| now < at);
+        if is_backing_off || self.is_running {
+            return false;
+        }
+        self.is_running = true;
+        true
     }
 
     fn ended(&mut self, outcome: &Result<NodeId, HandOverError>, now: Instant) {
         self.is_running = false;
-        planted!(ArbiterPassesBlindly => return);
         match outcome {
             Ok(_) => self.failures = 0,
             Err(HandOverError::TimedOut) => {
@@ -66,6 +72,9 @@ impl Failover {
         group: &Arc<Group>,
         view: &View,
     ) -> Option<Instant> {
+        #[cfg(feature = "planted-bugs")]
+        use self::planted::better_leader;
+
         let leads = group.leadership().borrow().leader == Some(self.me);
         let is_arbiter = group.is_arbiter(self.me);
         let keeps_up = |node| {
@@ -77,6 +86,8 @@ impl Failover {
             watched.succession.wanted_since = None;
             return (leads && is_arbiter).then(|| view.now + limits::STALL_CHECK_EVERY);
         };
+        debug_assert_ne!(target, self.me, "a leader is not its own successor");
+        // An arbiter serves no clients, so it does not wait.
         let steady = if is_arbiter {
             Duration::ZERO
         } else {
@@ -104,6 +115,8 @@ impl Failover {
                 tracing::debug!(group = group.id(), %error, "the leadership was not passed on")
             }
         }
+        #[cfg(feature = "planted-bugs")]
+        let outcome = planted::outcome(outcome, target);
         if let Some(watched) = self.groups.lock().get_mut(&group.id()) {
             watched.succession.ended(&outcome, Instant::now());
         }
@@ -118,24 +131,32 @@ fn better_leader(
     order: &[NodeId],
     is_ready: impl Fn(NodeId) -> bool,
 ) -> Option<NodeId> {
-    let (me, links) = (view.suspicions.me(), view.links());
+    let me = view.suspicions.me();
+    let links = view.links();
     let own_reach = links.reach(me);
+    // A full node that reaches all voters cannot be bettered.
     if !is_arbiter && own_reach == view.voters.len() {
         return None;
     }
-    let place = |node: NodeId| {
-        order
-            .iter()
-            .position(|it| *it == node)
-            .unwrap_or(usize::MAX)
+    let is_better = |node: &NodeId| {
+        // The successor must get this node's last entries, and then the votes of a quorum.
+        if !links.works(me, *node) || !links.reaches_quorum(*node) {
+            return false;
+        }
+        // Each transfer between full nodes gains a voter, so the leadership comes to rest.
+        is_arbiter || links.reach(*node) > own_reach
     };
-    let others = view.voters.iter().copied().filter(|node| *node != me);
-    let ready = others.filter(|node| is_ready(*node) && is_well(&view.suspicions, *node));
-    planted!(ArbiterPassesBlindly => if is_arbiter { return ready.min_by_key(|node| place(*node)) });
-    ready
-        .filter(|node| links.works(me, *node) && links.reaches_quorum(*node))
-        .filter(|node| is_arbiter || links.reach(*node) > own_reach)
-        .min_by_key(|node| (Reverse(links.reach(*node)), place(*node)))
+    let better = ready_voters(view, is_ready).filter(is_better);
+    let best = better.min_by_key(|node| (Reverse(links.reach(*node)), place_in(order, *node)))?;
+    debug_assert!(view.can_lead(best), "{best} cannot lead {:?}", view.voters);
+    Some(best)
+}
+
+/// Returns the other voters that are ready and healthy.
+fn ready_voters(view: &View, is_ready: impl Fn(NodeId) -> bool) -> impl Iterator<Item = NodeId> {
+    let me = view.suspicions.me();
+    let others = view.voters.iter().copied().filter(move |node| *node != me);
+    others.filter(move |node| is_ready(*node) && is_well(&view.suspicions, *node))
 }
 
 #[cfg(test)]

@@ -57,32 +57,29 @@ impl Known<'_> {
         } = self;
         let ballot = election.ballot;
         let voters = &surroundings.voters;
+        let until_settled = surroundings
+            .settles_within
+            .saturating_sub(surroundings.ballot_age);
+        // A learner never campaigns, and a leader with a quorum has no reason to.
         if !voters.contains(&self.me) || election.leads {
             return None;
         }
+        // A single voter has no other node to wait for.
         if voters.len() == 1 {
             return Some((Cause::Leaderless, Duration::ZERO));
         }
+        // This node was elected, but has no quorum. A new leader needs a moment to hear from its followers.
         if surroundings.quorum_age.is_some() {
-            // A newly elected leader needs a moment to hear from its followers.
-            let wait = surroundings
-                .settles_within
-                .saturating_sub(surroundings.ballot_age);
-            return Some((Cause::Powerless, wait));
+            return Some((Cause::Powerless, until_settled));
+        }
+        // The candidate that has this node's vote gets the time to win.
+        if !ballot.committed {
+            return Some((Cause::Leaderless, until_settled));
         }
         let leader = ballot.node;
-        if !ballot.committed || leader == self.me {
-            let settling = surroundings
-                .settles_within
-                .saturating_sub(surroundings.ballot_age);
-            // A committed vote for this node was read from disk after a restart. No election is running, so do not
-            // wait.
-            let wait = if ballot.committed {
-                Duration::ZERO
-            } else {
-                settling
-            };
-            return Some((Cause::Leaderless, wait));
+        // A committed vote for this node was read from disk after a restart. No election is running, so do not wait.
+        if leader == self.me {
+            return Some((Cause::Leaderless, Duration::ZERO));
         }
         if (self.is_dead)(leader) {
             return Some((Cause::Dead(leader), Duration::ZERO));
@@ -90,10 +87,14 @@ impl Known<'_> {
         if self.resigned {
             return Some((Cause::Resigned(leader), Duration::ZERO));
         }
-        match surroundings.heard_age {
-            Some(age) if age <= surroundings.heard_age_max => None,
-            _ => Some((Cause::Unheard(leader), Duration::ZERO)),
+        // The detector's heartbeats prove nothing about the path of Raft's messages.
+        let is_heard = surroundings
+            .heard_age
+            .is_some_and(|age| age <= surroundings.heard_age_max);
+        if !is_heard {
+            return Some((Cause::Unheard(leader), Duration::ZERO));
         }
+        None
     }
 }
 
@@ -150,7 +151,8 @@ impl LeaderSuspicion {
             return Action::Settled;
         };
         let ballot = known.election.ballot;
-        if self.episode.as_ref().is_none_or(|e| e.ballot != ballot) {
+        // What the polls have shown under another vote no longer holds.
+        if self.episode.as_ref().is_none_or(|it| it.ballot != ballot) {
             self.episode = Some(Episode {
                 ballot,
                 asking: false,
@@ -192,24 +194,30 @@ impl LeaderSuspicion {
         now: Instant,
     ) -> bool {
         let campaigns = self.campaigns;
+        // The vote has changed or a leader has appeared during the poll, so its answers are out of date.
         let Some(episode) = self.episode.as_mut().filter(|e| e.ballot == ballot) else {
             return false;
         };
         episode.asking = false;
         let Decision::Stand { rank } = decision else {
             episode.eligible_since = None;
-            episode.ask_at = now
-                + match decision {
-                    Decision::Led(_) => limits::POLL_PAUSE_MAX,
-                    Decision::ElectionUnderWay => pace.settles_within().min(limits::POLL_PAUSE_MAX),
-                    _ => pause(pace, episode.asked),
-                };
+            let pause = match decision {
+                Decision::Led(_) => limits::POLL_PAUSE_MAX,
+                Decision::ElectionUnderWay => pace.settles_within().min(limits::POLL_PAUSE_MAX),
+                _ => pause(pace, episode.asked),
+            };
+            debug_assert!(
+                pause <= limits::POLL_PAUSE_MAX,
+                "no poll for {pause:?} after {decision:?}"
+            );
+            episode.ask_at = now + pause;
             return false;
         };
         let since = *episode.eligible_since.get_or_insert(now);
         let rank = u32::try_from(rank).unwrap_or(u32::MAX);
-        // One turn would make it campaign together with the next voter.
-        let turns = rank.saturating_add(if campaigns > 1 { 2 } else { 0 });
+        // After two failed campaigns, the next voter goes first. One turn would make both campaign together.
+        let turns_yielded = if campaigns > 1 { 2 } else { 0 };
+        let turns = rank.saturating_add(turns_yielded);
         let due = since + turn(pace, campaigns) * turns.min(limits::CAMPAIGN_TURNS_MAX);
         if now < due {
             // Poll again before the turn: entries in flight can still extend logs, and so change the order of the
