@@ -7,9 +7,12 @@
 //!
 //! A leader also confirms each keyspace that a fault has not stopped, because a replica elsewhere may see it otherwise.
 
+mod probes;
+#[cfg(test)]
+mod tests;
+
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -46,9 +49,19 @@ struct Stopped {
     downtime: Option<usize>,
 }
 
-/// `unmet_min` is the time that a peer gets for its first heartbeat.
+/// Returns whether a node with this fault still runs and answers, but is slow.
+fn is_stall(cause: Cause) -> bool {
+    matches!(cause, Cause::Stalled | Cause::DiskStalled)
+}
+
+/// Returns whether a node with this fault no longer counts for a quorum.
+fn is_down(cause: Cause) -> bool {
+    matches!(cause, Cause::Silent | Cause::Gone)
+}
+
+/// Returns the cause and the age of a node's fault. `unmet_min` is the time that a peer gets for its first heartbeat.
 fn fault_of(report: &Report, unmet_min: Duration) -> Option<(Cause, Duration)> {
-    let since = report.since?;
+    let reported_for = report.since?;
     let cause = match report.state {
         State::Suspected(Evidence::Gone) => Cause::Gone,
         State::Suspected(Evidence::Silent) => Cause::Silent,
@@ -56,24 +69,49 @@ fn fault_of(report: &Report, unmet_min: Duration) -> Option<(Cause, Duration)> {
         State::Sick(_) => Cause::Stalled,
         State::Alive | State::NotMet => return None,
     };
-    match (cause, report.heard) {
-        (Cause::Stalled | Cause::DiskStalled, _) => {
-            (since >= limits::STALL_MIN).then_some((cause, since))
-        }
-        (_, None) => (since >= unmet_min).then_some((cause, since)),
-        // The node failed between its last heartbeat and the next one, so assume the midpoint.
-        (Cause::Silent, Some(heard)) => Some((cause, heard.saturating_sub(BEAT_INTERVAL / 2))),
-        _ => Some((cause, since)),
+    // Short stalls are normal on a busy machine.
+    if is_stall(cause) {
+        return (reported_for >= limits::STALL_MIN).then_some((cause, reported_for));
     }
+    debug_assert!(is_down(cause), "no rule gives the age of {cause:?}");
+    // A peer that was never heard may still be starting.
+    let Some(unheard_for) = report.heard else {
+        return (reported_for >= unmet_min).then_some((cause, reported_for));
+    };
+    // The node failed between its last heartbeat and the next one, so assume the midpoint.
+    if cause == Cause::Silent {
+        return Some((cause, unheard_for.saturating_sub(BEAT_INTERVAL / 2)));
+    }
+    Some((cause, reported_for))
 }
 
-fn ending(fault: &Fault, roster: &Roster) -> Ending {
-    match roster.node(fault.node_id) {
-        Some(_) if fault.cause() == Cause::Gone => Ending::Restarted,
-        Some(_) => Ending::Recovered,
-        None if roster.nodes().any(|it| it.name == fault.name) => Ending::Rejoined,
-        None => Ending::Removed,
+/// Returns the fault of this node, if it has not run for `paused`. `uptime` is the time since the observer started.
+fn fault_of_pause(paused: Duration, uptime: Duration) -> Option<Cause> {
+    // The peers have seen this node as silent.
+    if paused >= limits::PAUSE_SILENT_MIN {
+        return Some(Cause::Silent);
     }
+    // A node that starts is busy, so its stalls do not count.
+    if uptime < limits::START_GRACE {
+        return None;
+    }
+    (paused >= limits::STALL_MIN).then_some(Cause::Stalled)
+}
+
+/// Returns how a fault has ended, now that the node no longer has it.
+fn ending(fault: &Fault, roster: &Roster) -> Ending {
+    if roster.node(fault.node_id).is_none() {
+        // A node that joins again keeps its name, and gets a new member id.
+        if roster.nodes().any(|member| member.name == fault.name) {
+            return Ending::Rejoined;
+        }
+        return Ending::Removed;
+    }
+    // Only this cause proves that the process had ended.
+    if fault.cause() == Cause::Gone {
+        return Ending::Restarted;
+    }
+    Ending::Recovered
 }
 
 fn leader_of(group: &Group) -> Option<NodeId> {
@@ -83,7 +121,8 @@ fn leader_of(group: &Group) -> Option<NodeId> {
 impl Monitor {
     pub(crate) async fn observe_faults(&self, restart: Option<Restart>) {
         let mut suspicions = self.sources.suspicions.clone();
-        let (mut probes, mut confirmations) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut probes = FuturesUnordered::new();
+        let mut confirmations = FuturesUnordered::new();
         let unmet_min = match restart {
             Some(_) => limits::UNMET_AFTER_RESTART_MIN,
             None => limits::UNMET_SILENCE_MIN,
@@ -91,7 +130,8 @@ impl Monitor {
         let after_restart = restart.map(|it| self.add_downtime(Cause::Gone, it));
         probes.extend(after_restart.into_iter().flatten().map(|it| self.probe(it)));
         let mut last_pass = Instant::now();
-        let (mut leaders, started) = (Leaders::new(), Instant::now());
+        let mut leaders = Leaders::new();
+        let started = Instant::now();
         let mut tick = tokio::time::interval(limits::SAMPLE_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -107,13 +147,7 @@ impl Monitor {
             let gap = std::mem::replace(&mut last_pass, Instant::now()).elapsed();
             // The pause began between two ticks, so assume the midpoint.
             let paused = gap.saturating_sub(limits::SAMPLE_INTERVAL / 2);
-            let is_stall = paused >= limits::STALL_MIN && started.elapsed() >= limits::START_GRACE;
-            let cause = if paused >= limits::PAUSE_SILENT_MIN {
-                Some(Cause::Silent)
-            } else {
-                is_stall.then_some(Cause::Stalled)
-            };
-            if let Some(cause) = cause {
+            if let Some(cause) = fault_of_pause(paused, started.elapsed()) {
                 let pause = Restart {
                     stopped_at_ms: wall_clock_ms().saturating_sub(paused.as_millis() as u64),
                     is_planned: false,
@@ -145,7 +179,8 @@ impl Monitor {
 
     /// Records that this node did not run until now. Returns its keyspaces, which must be probed.
     fn add_downtime(&self, cause: Cause, stop: Restart) -> Vec<Stopped> {
-        let (roster, now_ms) = (self.sources.registry.members.now(), wall_clock_ms());
+        let roster = self.sources.registry.members.now();
+        let now_ms = wall_clock_ms();
         let Some(me) = roster.node(self.sources.node) else {
             return Vec::new();
         };
@@ -246,11 +281,12 @@ impl Monitor {
     ) -> Option<Vec<Stopped>> {
         let roster = self.sources.registry.members.now();
         let mut active_faults = self.active_faults(&roster, unmet_min);
+        // Nodes that start are busy, so their stalls do not count.
         if started.elapsed() < limits::START_GRACE {
-            active_faults
-                .retain(|_, (cause, _)| !matches!(cause, Cause::Stalled | Cause::DiskStalled));
+            active_faults.retain(|_, (cause, _)| !is_stall(*cause));
         }
-        let (now, now_ms, me) = (Instant::now(), wall_clock_ms(), self.sources.node);
+        let now = Instant::now();
+        let now_ms = wall_clock_ms();
         let mut open = self.incidents.open.lock();
         let mut stopped = None;
         for member in roster.nodes() {
@@ -272,19 +308,31 @@ impl Monitor {
                 noticed_at_ms: now_ms,
                 ..Default::default()
             });
-            if !is_new || cause < Cause::Stalled || member.id == me {
+            // The outages of a known fault are measured already.
+            if !is_new {
+                continue;
+            }
+            // A node whose disk is full or whose replica differs stops no keyspace.
+            if !is_stall(cause) && !is_down(cause) {
+                continue;
+            }
+            // The peers measure the outages that this node causes. It records its own pauses as downtimes.
+            if member.id == self.sources.node {
                 continue;
             }
             let stopped = stopped.get_or_insert_with(Vec::new);
-            if cause >= Cause::Silent {
+            // The clients of a node that is down must move to other nodes.
+            if is_down(cause) {
                 episode.add_failed_node(self.peer_clients.of(member));
             }
             for (group, outage) in self.hit_by(member.id, &active_faults, leaders) {
                 let keyspace = outage.keyspace.clone();
-                if episode.begin_outage(Outage {
+                let outage = Outage {
                     began_at_ms,
                     ..outage
-                }) {
+                };
+                // A keyspace has one probe, however many faults stop it.
+                if episode.begin_outage(outage) {
                     let since = now.checked_sub(age).unwrap_or(now);
                     stopped.push(Stopped {
                         group,
@@ -296,11 +344,16 @@ impl Monitor {
             }
         }
         if let Some(episode) = &mut *open {
-            episode.end_faults(|it| {
-                (!active_faults.contains_key(&it.node_id)).then(|| ending(it, &roster))
+            episode.end_faults(|fault| {
+                let has_ended = !active_faults.contains_key(&fault.node_id);
+                has_ended.then(|| ending(fault, &roster))
             });
         }
         if let Some(episode) = open.take_if(|it| it.is_over()) {
+            debug_assert!(
+                stopped.as_ref().is_none_or(Vec::is_empty),
+                "an episode ends before the probes of its outages"
+            );
             self.incidents.queue(episode.observation());
         }
         stopped
@@ -314,89 +367,30 @@ impl Monitor {
         leaders: &Leaders,
     ) -> Vec<(GroupId, Outage)> {
         let contents = self.sources.registry.known().unwrap_or_default();
-        let works = |id| active_faults.get(&id).is_none_or(|it| it.0 < Cause::Silent);
+        debug_assert!(active_faults.contains_key(&node), "{node} has no fault");
+        // A stalled voter still counts for a quorum.
+        let works = |voter| {
+            active_faults
+                .get(&voter)
+                .is_none_or(|(cause, _)| !is_down(*cause))
+        };
         let groups = self.sources.keyspaces.served();
         let hit = groups.iter().filter_map(|group| {
             let keyspace = contents.keyspaces.get(group.keyspace())?;
             let lacked_quorum = !group.raft().voters().is_quorum(works);
             let has_led = leader_of(group) == Some(node) || leaders.get(&group.id()) == Some(&node);
+            // The loss of a follower stops nothing while a quorum remains.
+            if !has_led && !lacked_quorum {
+                return None;
+            }
             let outage = Outage {
                 keyspace: keyspace.name.clone(),
                 rto_objective_ms: keyspace.settings.as_ref().map_or(0, |it| it.rto_ms),
                 lacked_quorum,
                 ..Default::default()
             };
-            (has_led || lacked_quorum).then_some((group.id(), outage))
+            Some((group.id(), outage))
         });
         hit.collect()
-    }
-
-    /// Returns the keyspaces that this node leads. A stalled leader has none, because it may confirm reads and still take
-    /// no write.
-    fn led_here(&self) -> impl Iterator<Item = Arc<Group>> {
-        let me = self.sources.node;
-        let works = self.sources.suspicions.borrow().stalled(me).is_none();
-        let groups = self.sources.keyspaces.served().into_iter();
-        groups.filter(move |it| works && it.id() != SYSTEM_GROUP && leader_of(it) == Some(me))
-    }
-
-    /// Records that a keyspace works, if one read succeeds.
-    async fn confirm(&self, group: Arc<Group>) {
-        // The quorum answers after this time. At the end of the read, it may have failed already.
-        let asked_at_ms = wall_clock_ms();
-        let is_read = group.linearizable(self.probe_deadline()).await.is_ok();
-        if is_read
-            && leader_of(&group) == Some(self.sources.node)
-            && let Some(episode) = &mut *self.incidents.open.lock()
-        {
-            episode.confirm(group.keyspace(), asked_at_ms);
-        }
-    }
-
-    fn probe_deadline(&self) -> Instant {
-        self.sources.reporter.deadline(limits::PROBE_WAIT_MAX)
-    }
-
-    /// Waits until a keyspace is available again. Returns the duration of the outage and the new leader, or `None` if
-    /// this node no longer has a replica.
-    async fn probe(&self, stopped: Stopped) -> (Stopped, Option<(u64, NodeId)>) {
-        let (shortest, longest) = limits::PROBE_PAUSE;
-        let mut stalled_leader = None;
-        while let Some(group) = self.sources.keyspaces.by_id(stopped.group) {
-            let leader = self.working_leader(&group, &mut stalled_leader).await;
-            let elapsed = stopped.since.elapsed();
-            drop(group);
-            if let Some(leader) = leader {
-                if stopped.downtime.is_some() {
-                    // The outage is judged by the keyspace's objective, and this node may not have applied the newest
-                    // one yet. If `system` has no quorum, the known objective has to do.
-                    let deadline = Instant::now() + limits::OBJECTIVES_WAIT_MAX;
-                    let _ = self.sources.registry.read(deadline).await;
-                }
-                return (stopped, Some((elapsed.as_millis() as u64, leader)));
-            }
-            tokio::time::sleep((elapsed / 50).clamp(shortest, longest)).await;
-        }
-        (stopped, None)
-    }
-
-    /// Returns the leader if it confirms a read and takes writes.
-    ///
-    /// A stalled leader may confirm reads and still take no write. But on slow disks, every leader is stalled. So such a
-    /// leader has to commit after its first read. `stalled_leader` keeps it with the commit index of that read.
-    async fn working_leader(
-        &self,
-        group: &Group,
-        stalled_leader: &mut Option<(NodeId, u64)>,
-    ) -> Option<NodeId> {
-        let is_stalled = |node| self.sources.suspicions.borrow().stalled(node).is_some();
-        let known = stalled_leader.filter(|(node, _)| leader_of(group) == Some(*node));
-        if let Some((leader, committed)) = known.filter(|(node, _)| is_stalled(*node)) {
-            return (group.status().committed_index > committed).then_some(leader);
-        }
-        group.linearizable(self.probe_deadline()).await.ok()?;
-        let leader = leader_of(group)?;
-        *stalled_leader = is_stalled(leader).then(|| (leader, group.status().committed_index));
-        stalled_leader.is_none().then_some(leader)
     }
 }
