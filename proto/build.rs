@@ -43,11 +43,63 @@ const SERDE: &str = "#[derive(serde::Serialize, serde::Deserialize)] #[serde(def
 /// Implements each service trait for `Arc<dyn Trait>`. `async_trait` must be expanded first.
 const FOR_ARC: &str = "#[async_trait] #[auto_impl::auto_impl(Arc)]";
 
+/// The package of the calls between nodes. The services of all other packages are on the client port.
+const PEER_PACKAGE: &str = "holdfast.peer.v1";
+
+/// The package, service and name of each method of the client port that a library defines.
+const LIBRARY_METHODS: [[&str; 3]; 3] = [
+    ["grpc.health.v1", "Health", "Check"],
+    ["grpc.health.v1", "Health", "Watch"],
+    ["grpc.reflection.v1", "ServerReflection", "ServerReflectionInfo"],
+];
+
+/// Returns the source of the enum `Rpc`, with a variant for each of these methods.
+fn rpc_enum(methods: &[[&str; 3]]) -> String {
+    let [mut variants, mut all, mut paths, mut by_path] = [const { String::new() }; 4];
+    for [package, service, method] in methods {
+        let path = format!("/{package}.{service}/{method}");
+        let name = if method.starts_with(service) {
+            method.to_string()
+        } else {
+            service.replace("KV", "Kv") + method
+        };
+        variants += &format!("/// `{path}`\n{name},\n");
+        all += &format!("Self::{name},\n");
+        paths += &format!("Self::{name} => {path:?},\n");
+        by_path += &format!("{path:?} => Some(Self::{name}),\n");
+    }
+    format!(
+        "/// A gRPC method of the client port. Later versions add variants.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        pub enum Rpc {{ {variants} }}
+
+        impl Rpc {{
+            /// All methods of the client port.
+            pub const ALL: &[Self] = &[{all}];
+
+            /// Returns the path of a request for this method.
+            pub const fn path(self) -> &'static str {{ match self {{ {paths} }} }}
+
+            /// Returns the method that has exactly this path.
+            pub fn from_path(path: &str) -> Option<Self> {{ match path {{ {by_path} _ => None }} }}
+        }}"
+    )
+}
+
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile([ETCD_FILES, HOLDFAST_FILES].concat(), ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    let mut methods = Vec::new();
+    for file in descriptors.file.iter().filter(|file| file.package() != PEER_PACKAGE) {
+        for service in &file.service {
+            let names = service.method.iter().map(|method| method.name());
+            methods.extend(names.map(|name| [file.package(), service.name(), name]));
+        }
+    }
+    methods.extend(LIBRARY_METHODS);
+    fs::write(out.join("rpc.rs"), rpc_enum(&methods))?;
     let services = env::var_os("CARGO_FEATURE_GRPC").is_some();
     let generator = tonic_prost_build::configure()
         .build_client(services)

@@ -6,6 +6,8 @@
 //! - [`v1`]: the administrative API, which has no equivalent in etcd (zones, groups, events);
 //! - [`peer`] and [`command`]: the calls between nodes, and the commands in the Raft log.
 //!
+//! [`Rpc`] names each method that clients can call.
+//!
 //! Without the feature `grpc` only the messages are compiled, without tonic.
 
 #![allow(
@@ -80,6 +82,8 @@ pub use holdfast::peer::v1 as peer;
 pub use holdfast::registry::v1 as registry;
 pub use holdfast::snapshot::v1 as snapshot;
 pub use holdfast::v1;
+
+include!(concat!(env!("OUT_DIR"), "/rpc.rs"));
 
 /// The encoded `FileDescriptorSet` of all the services, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
