@@ -50,7 +50,11 @@ const PEER_PACKAGE: &str = "holdfast.peer.v1";
 const LIBRARY_METHODS: [[&str; 3]; 3] = [
     ["grpc.health.v1", "Health", "Check"],
     ["grpc.health.v1", "Health", "Watch"],
-    ["grpc.reflection.v1", "ServerReflection", "ServerReflectionInfo"],
+    [
+        "grpc.reflection.v1",
+        "ServerReflection",
+        "ServerReflectionInfo",
+    ],
 ];
 
 /// Returns the source of the enum `Rpc`, with a variant for each of these methods.
@@ -92,7 +96,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let mut methods = Vec::new();
-    for file in descriptors.file.iter().filter(|file| file.package() != PEER_PACKAGE) {
+    for file in descriptors
+        .file
+        .iter()
+        .filter(|file| file.package() != PEER_PACKAGE)
+    {
         for service in &file.service {
             let names = service.method.iter().map(|method| method.name());
             methods.extend(names.map(|name| [file.package(), service.name(), name]));
