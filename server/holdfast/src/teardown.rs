@@ -12,7 +12,7 @@
 //! QEMU's `async-teardown` works in the same way.
 
 use std::{
-    ffi::{c_int, c_long, c_void},
+    ffi::{CStr, c_int, c_long, c_void},
     io::{self, PipeWriter},
     mem::MaybeUninit,
     os::fd::AsRawFd,
@@ -20,6 +20,9 @@ use std::{
 };
 
 const STACK_BYTES: usize = 64 * 1024;
+/// The name of the second process. The OOM killer may log it in place of the node's, so it names the program.
+const NAME: &CStr = c"holdfast-memory";
+const _: () = assert!(NAME.count_bytes() <= 15, "Linux cuts a longer name");
 
 /// The process that shares this one's memory. Dropping the value ends it.
 pub struct Teardown {
@@ -88,11 +91,16 @@ extern "C" fn wait_for_the_end(memory: *mut c_void) -> c_int {
     // SAFETY: `memory` outlives this process, and its descriptors never change. They are this process's own copies.
     // Rust has opened the three standard ones if they were closed. The texts end with a zero.
     unsafe {
-        // If a signal to the node's group paused this process, it would keep the memory after the node's end.
+        // If this process is paused when the node ends, it must continue, or it keeps the memory. SIGCONT does that even
+        // while it is blocked. SIGKILL would come too early: it is sent when the node's first thread ends, and another
+        // thread would then free the memory before the sockets close.
+        let (on_death, resume) = (libc::PR_SET_PDEATHSIG, c_long::from(libc::SIGCONT));
+        libc::syscall(libc::SYS_prctl, c_long::from(on_death), resume);
+        // A signal to the node's group, as from a terminal, is not meant for this process.
         libc::syscall(libc::SYS_setsid);
         // The node's working directory may be on a volume that is unmounted right after its end.
         libc::syscall(libc::SYS_chdir, c"/".as_ptr());
-        let name = c"teardown".as_ptr();
+        let name = NAME.as_ptr();
         libc::syscall(libc::SYS_prctl, c_long::from(libc::PR_SET_NAME), name);
         for descriptor in [0, 1, 2, (*memory).write_end] {
             libc::syscall(libc::SYS_close, c_long::from(descriptor));

@@ -1,6 +1,6 @@
 //! A second process frees the memory of a killed node, and never outlives its node for long.
 
-use std::{fs, net::TcpStream};
+use std::{fs, net::TcpStream, os::unix::fs::FileTypeExt};
 
 use crate::harness::{Cluster, Node, PATIENCE, run, signal, until};
 
@@ -22,8 +22,18 @@ fn teardown_of(node: &Node) -> u32 {
     let parent = Some(node.pid().to_string());
     let children = Vec::from_iter(pids.filter(|pid| status(*pid, "PPid:") == parent));
     assert_eq!(children.len(), 1, "{children:?}");
-    assert_eq!(status(children[0], "Name:").unwrap(), "teardown");
+    assert_eq!(status(children[0], "Name:").unwrap(), "holdfast-memory");
     children[0]
+}
+
+/// Opens each pipe of a process for writing. The process then reads no end of file while the result lives.
+fn hold_pipes_open(pid: u32) -> Vec<fs::File> {
+    let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
+    let paths = descriptors.map(|entry| entry.unwrap().path());
+    paths
+        .filter(|path| fs::metadata(path).unwrap().file_type().is_fifo())
+        .map(|path| fs::File::options().write(true).open(path).unwrap())
+        .collect()
 }
 
 async fn until_holds(what: &str, holds: impl Fn() -> bool) {
@@ -37,14 +47,33 @@ fn a_killed_node_closes_its_ports_before_its_memory_is_freed() {
         let mut cluster = Cluster::start(rng).await;
         let node = cluster.node_mut(1);
         let teardown = teardown_of(node);
+        let pipes = hold_pipes_open(teardown);
+        node.kill9();
+        let connection = TcpStream::connect(node.peer_url().trim_start_matches("http://"));
+        assert!(connection.is_err(), "{connection:?}");
+        assert!(has_memory(teardown));
+        drop(pipes);
+        until_holds("the memory is freed", || !has_memory(teardown)).await;
+    });
+}
+
+#[test]
+fn a_paused_second_process_ends_with_its_node() {
+    run(async |rng| {
+        let mut cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let node = cluster.node_mut(1);
+        let teardown = teardown_of(node);
+        node.pause();
         signal(teardown, libc::SIGSTOP);
         let is_paused = || status(teardown, "State:").unwrap().starts_with('T');
         until_holds("the second process pauses", is_paused).await;
         node.kill9();
-        let connection = TcpStream::connect(node.peer_url().trim_start_matches("http://"));
-        let had_memory = has_memory(teardown);
-        signal(teardown, libc::SIGCONT);
-        assert!(connection.is_err() && had_memory, "{connection:?}");
+        // Linux resumes the process before it reports the node's end.
+        let stays_paused = status(teardown, "State:").is_some_and(|state| state.starts_with('T'));
+        if stays_paused {
+            signal(teardown, libc::SIGKILL);
+        }
+        assert!(!stays_paused, "the second process keeps the memory");
         until_holds("the memory is freed", || !has_memory(teardown)).await;
     });
 }
