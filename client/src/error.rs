@@ -358,7 +358,12 @@ impl fmt::Display for Error {
         if self.0.budget_spent {
             write!(f, "; not sent again: the retry budget is spent")?;
         }
-        if self.0.effect == Effect::Unknown {
+        // The text of a timeout ends with that of the last failure, which may have the note already.
+        let has_note = matches!(
+            &self.0.kind,
+            ErrorKind::DeadlineExceeded { last: Some(last), .. } if last.effect() == Effect::Unknown
+        );
+        if self.0.effect == Effect::Unknown && !has_note {
             write!(
                 f,
                 " (effect unknown: the request may have been carried out)"

@@ -209,3 +209,13 @@ fn only_the_outcome_metadata_proves_that_a_write_had_no_effect() {
         assert_eq!(judged(code, message, said), expected, "{message}: {said:?}");
     }
 }
+
+#[test]
+fn a_timeout_mentions_an_unknown_effect_once() {
+    for effect in [Effect::None, Effect::Unknown] {
+        let last = crate::Error::new(ErrorKind::NoLeader, effect);
+        let timeout = std::time::Duration::from_secs(1);
+        let text = crate::Error::deadline(timeout, Some(last), Effect::Unknown, 2).to_string();
+        assert_eq!(text.matches("effect unknown").count(), 1, "{text}");
+    }
+}
