@@ -139,6 +139,23 @@ fn a_node_outside_the_zones_of_a_keyspace_has_no_complaint() {
 }
 
 #[test]
+fn a_voter_of_a_keyspace_without_a_quorum_can_go_only_after_that_keyspace() {
+    let mut cluster = Cluster::start(&["a", "a", "b", "b", "c"]);
+    cluster.until_ok("holdfastctl keyspace create local --home a --survive node");
+    cluster.stop_node(1);
+    cluster.stop_node(2);
+    cluster.until("holdfastctl node list", |ran| {
+        ran.stdout.matches("down").count() == 2
+    });
+    let remove = "holdfastctl node remove node-1 --force";
+    let is_refusal = |stderr: &str| stderr.contains(r#""local" has 1 working voters of 3"#);
+    cluster.until(remove, |ran| is_refusal(&ran.stderr));
+    cluster.exits(1, remove);
+    cluster.until_ok("holdfastctl keyspace drop local --confirm local --force");
+    cluster.until_ok(remove);
+}
+
+#[test]
 fn the_removal_of_a_node_that_never_started_is_recorded_under_its_name() {
     let cluster = Cluster::start(&["a"]);
     let peer = free_address();

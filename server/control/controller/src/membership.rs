@@ -44,8 +44,8 @@
 //!   `holdfast recover`, which makes a new cluster id.
 //! - A member id is never reused. A node that has lost data never votes under its old id: it joins with a new one.
 //! - A node is not admitted in place of a member that is running, or that a keyspace needs for its quorum.
-//! - A drain or removal is refused if a keyspace would lose its quorum. Without `force`, it is also refused if a
-//!   working voter has no replacement.
+//! - A drain or removal is refused if a keyspace has lost its quorum, or would. Without `force`, it is also refused if
+//!   a working voter has no replacement.
 //! - A new replica catches up as a learner before it votes. Voters change by joint consensus, and only if both the old
 //!   and the new voters have a quorum.
 //! - An outage never lowers the number of voters. A dead voter is only exchanged for a new one.

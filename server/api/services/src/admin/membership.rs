@@ -37,7 +37,7 @@ pub(crate) fn refused(error: MembershipError) -> Status {
             Status::invalid_argument(why)
         }
         MembershipError::Rule(RuleError::NotFound(_)) => Status::not_found(why),
-        MembershipError::Leaderless(_) => Status::unavailable(why),
+        MembershipError::Leaderless(_) => status::not_served(error),
         _ => Status::failed_precondition(why),
     }
 }
@@ -239,5 +239,22 @@ impl Membership for MembershipService {
             self.enable(&names, deadline).await?;
         }
         Ok(Response::new(EnableFeatureResponse {}))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::metadata::{OUTCOME, outcome};
+
+    use super::*;
+
+    #[test]
+    fn a_refusal_during_an_election_says_that_it_had_no_effect() {
+        let status = refused(MembershipError::Leaderless("orders".to_owned()));
+        assert_eq!(status.code(), tonic::Code::Unavailable);
+        assert_eq!(
+            status.metadata().get(OUTCOME).unwrap(),
+            outcome::NOT_APPENDED
+        );
     }
 }

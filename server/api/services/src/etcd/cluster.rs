@@ -257,7 +257,9 @@ fn refused(error: MembershipError) -> Status {
             return Status::not_found("etcdserver: member not found");
         }
         MembershipError::Rule(RuleError::Taken { .. }) => "Peer URLs already exists",
-        MembershipError::Rule(RuleError::LastMember(_)) | MembershipError::NoQuorum { .. } => {
+        MembershipError::Rule(RuleError::LastMember(_))
+        | MembershipError::QuorumLost { .. }
+        | MembershipError::NoQuorum { .. } => {
             "re-configuration failed due to not enough started members"
         }
         MembershipError::NoLearner(_) => "can only promote a learner member",

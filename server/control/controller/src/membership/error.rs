@@ -36,6 +36,20 @@ pub enum MembershipError {
     /// The named keyspace has no leader, or no quorum without the member.
     #[error("keyspace {0:?} has no leader")]
     Leaderless(String),
+    /// A keyspace in which the member votes has no quorum now, so its voters cannot change.
+    #[error(
+        "keyspace {keyspace:?} has {working} working voters of {voters}, which is no quorum, so its voters cannot \
+         change. Bring its nodes back. If they are lost, drop the keyspace and restore it from a backup, or keep what \
+         has survived with `holdfast recover`"
+    )]
+    QuorumLost {
+        /// The name of the keyspace.
+        keyspace: String,
+        /// The number of voters that are up.
+        working: usize,
+        /// The number of voters.
+        voters: usize,
+    },
     /// The change would leave a keyspace without a quorum.
     #[error(
         "keyspace {keyspace:?} would have {working} working voters of {voters}, which is no quorum; bring nodes back, \

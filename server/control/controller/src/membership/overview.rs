@@ -122,8 +122,22 @@ impl Overview {
         found.map(|(keyspace, _)| keyspace.name.as_str())
     }
 
-    /// Fails if removing the replicas of `node` would cost a keyspace its quorum or, without `force`, a working voter.
+    /// Fails if a keyspace of `node` has no quorum, before or after its replica goes. Without `force`, also fails if a
+    /// keyspace would lose a working voter.
     pub(super) fn check_can_go(&self, node: NodeId, force: bool) -> Result<(), MembershipError> {
+        // Only a person can end the loss of a quorum, so this refusal is final.
+        for (keyspace, seen) in self.all().filter(|(_, seen)| seen.voters.contains(&node)) {
+            let working = seen.voters.iter().filter(|id| self.is_up(**id)).count();
+            let voters = seen.voters.len();
+            if 2 * working <= voters {
+                return Err(MembershipError::QuorumLost {
+                    keyspace: keyspace.name.clone(),
+                    working,
+                    voters,
+                });
+            }
+        }
+        // A quorum without a leader will elect one, so the caller may try again.
         if let Some(keyspace) = self.leaderless_with(node) {
             return Err(MembershipError::Leaderless(keyspace.to_owned()));
         }
@@ -232,8 +246,8 @@ mod tests {
 
     use super::*;
 
-    /// Checks a new role of node 3. The nodes 1 to 3 vote in a keyspace, and node 4 is a spare. Each has its own zone.
-    fn check(settings: KeyspaceSettings, role: MemberRole) -> Result<(), MembershipError> {
+    /// The nodes 1 to 3 vote in a keyspace, and node 4 is a spare. Each has its own zone.
+    fn overview(settings: KeyspaceSettings) -> Overview {
         let mut observed = Observed::default();
         for (id, zone) in (1..).zip(["a", "b", "c", "d"]) {
             let (zone, health) = (zone.to_owned(), Health::Healthy);
@@ -251,7 +265,33 @@ mod tests {
             keyspaces,
             observed,
         }
-        .check_role(3, role)
+    }
+
+    /// Checks a new role of node 3.
+    fn check(settings: KeyspaceSettings, role: MemberRole) -> Result<(), MembershipError> {
+        overview(settings).check_role(3, role)
+    }
+
+    #[test]
+    fn a_lost_quorum_refuses_a_removal_and_an_election_only_delays_it() {
+        let remove = |node, down: &[NodeId], leader| {
+            let mut overview = overview(KeyspaceSettings::default());
+            let Observed { cluster, keyspaces } = &mut overview.observed;
+            for id in down {
+                cluster.nodes.get_mut(id).unwrap().health = Health::Down { since: cluster.now };
+            }
+            keyspaces.get_mut(&0).unwrap().leader = leader;
+            overview.check_can_go(node, true)
+        };
+        // A leader may not have noticed yet that its quorum is gone.
+        for leader in [None, Some(3)] {
+            let refused = remove(1, &[1, 2], leader);
+            assert!(matches!(refused, Err(MembershipError::QuorumLost { .. })));
+        }
+        let delayed = remove(1, &[1], None);
+        assert!(matches!(delayed, Err(MembershipError::Leaderless(_))));
+        assert!(remove(1, &[1], Some(3)).is_ok());
+        assert!(remove(4, &[1, 2], None).is_ok(), "the spare has no vote");
     }
 
     #[test]
