@@ -5,6 +5,7 @@
 //!   the dead node may return with data that the others lose next.
 //! - An excluded voter goes even without a replacement, because an operator asked for it.
 //! - A single voter gets a second one only at an operator's request, because the loss of either then stops the keyspace.
+//! - Arbiters are not left as the only voters while another node may vote, because they are not meant to lead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,6 +49,10 @@ pub(crate) fn next_voters(
         let cluster = index.cluster;
         let stays = |node: &NodeId| cluster.may_vote(*node);
         let mut staying: BTreeSet<NodeId> = voters.iter().copied().filter(stays).collect();
+        let has_only_arbiters = staying.iter().all(|node| index.is_arbiter(*node));
+        if has_only_arbiters {
+            staying.extend(spares(voters, index).find(|node| !index.is_arbiter(*node)));
+        }
         if staying.len() == 1 {
             staying.extend(spares(voters, index).find(|node| cluster.must_vote.contains(node)));
         }

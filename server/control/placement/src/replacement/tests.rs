@@ -96,3 +96,12 @@ fn the_second_node_votes_only_on_request_and_then_stays() {
     world.observed.cluster.must_vote.clear();
     assert_eq!(steps(&mut world, 2), [""; 0]);
 }
+
+#[test]
+fn an_arbiter_does_not_stay_the_only_voter_beside_a_full_node() {
+    let mut world = world("a: 1, c: 2", &[2]);
+    world.observed.cluster.arbiters.insert(2);
+    world.run(secs(60));
+    assert_eq!(world.seen(7).voters, [1, 2].into());
+    assert_eq!(world.seen(7).leader, Some(1));
+}
