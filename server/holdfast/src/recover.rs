@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, bail};
-use holdfast_recovery::Plan;
+use holdfast_recovery::{Access, Plan};
 
 const CONFIRMATION: &str = "accept the loss";
 
@@ -76,8 +76,44 @@ fn describe(plan: &Plan) -> std::io::Result<()> {
     )?;
     for outcome in &plan.outcomes {
         writeln!(out, "  {}: {}", outcome.keyspace, outcome.loss)?;
+        if outcome.lacks_full_node {
+            writeln!(
+                out,
+                "    No active full node survives in its zones. Add one there."
+            )?;
+        }
+    }
+    if !plan.promoted_members.is_empty() {
+        let names = plan.promoted_members.join(", ");
+        writeln!(
+            out,
+            "No survivor may lead, so these become active full nodes: {names}"
+        )?;
+    }
+    if let Some(access) = &plan.outdated_access {
+        describe_access(&mut out, access)?;
     }
     out.flush()
+}
+
+/// A lost change can be one that took a right away. Only the operator knows, so this shows what will hold.
+fn describe_access(out: &mut impl Write, access: &Access) -> std::io::Result<()> {
+    if !access.is_protected {
+        writeln!(
+            out,
+            "Authentication will be off. If it was on at the loss, enable it before clients connect."
+        )?;
+    }
+    if !access.users.is_empty() {
+        writeln!(
+            out,
+            "A deleted user, an old password or a revoked permission may work again. Check these users:"
+        )?;
+    }
+    for (name, roles) in &access.users {
+        writeln!(out, "  {name:?} with the roles {roles:?}")?;
+    }
+    Ok(())
 }
 
 fn ask() -> anyhow::Result<String> {

@@ -10,8 +10,10 @@
 //! - Any other keyspace keeps the longest log. Its revision jumps far above the revisions that may be lost, so no
 //!   revision is used twice, and watchers get a compaction error.
 //! - The group `system` is always reduced to one voter, because the recovery's records must be appended to its log.
+//! - `choice.rs` decides which log is kept, and which survivors may lead.
 //! - Planning changes no file. An interrupted recovery is safe to repeat.
 
+mod choice;
 mod error;
 mod new_members;
 mod registry;
@@ -34,11 +36,11 @@ use holdfast_proto::{
 };
 use holdfast_wal::LogPos;
 
+use self::{choice::Candidate, new_members::Recovered, replay::Replay, survivor::Survivor};
 pub use self::{
     error::RecoveryError,
-    registry::{Loss, Outcome},
+    registry::{Access, Loss, Outcome},
 };
-use self::{replay::Replay, survivor::Survivor};
 
 /// The revisions that a recovered keyspace skips if the wall clock gives no upper bound for its lost revisions. This
 /// covers hours of lost writes at 100,000 writes per second.
@@ -56,8 +58,12 @@ pub struct Plan {
     pub former_cluster_id: u64,
     /// The names of the members that are not among the survivors.
     pub lost_members: Vec<String>,
+    /// The names of the survivors that become active full nodes, because no other survivor could lead.
+    pub promoted_members: Vec<String>,
     /// The possible data loss of each keyspace.
     pub outcomes: Vec<Outcome>,
+    /// Who has access after the recovery, if later changes of users may be lost.
+    pub outdated_access: Option<Access>,
 }
 
 /// A group that the recovery reduces to a single voter.
@@ -75,35 +81,37 @@ struct Best<'a> {
     is_complete: bool,
 }
 
-async fn best_replica(
-    survivors: &[Survivor],
+/// Reads the surviving replicas of a group, and chooses one. `roster` has the roles that decide between equal logs.
+async fn best_replica<'a>(
+    survivors: &'a [Survivor],
     group: GroupId,
-) -> Result<Option<Best<'_>>, RecoveryError> {
-    let mut replicas = Vec::new();
+    roster: &Roster,
+) -> Result<Option<Best<'a>>, RecoveryError> {
+    let (mut candidates, mut replicas) = (Vec::new(), BTreeMap::new());
     for survivor in survivors.iter().filter(|survivor| survivor.holds(group)) {
-        replicas.extend(
-            survivor
-                .replica(group)
-                .await?
-                .map(|replica| (survivor, replica)),
-        );
-    }
-    let trusted = replicas
-        .iter()
-        .filter(|(survivor, _)| !survivor.node.was_refused);
-    let trusted: BTreeSet<NodeId> = trusted.map(|(survivor, _)| survivor.node.node_id).collect();
-    let best = replicas
-        .into_iter()
-        .max_by_key(|(_, replica)| (replica.last.term, replica.last.index, replica.committed));
-    Ok(best.map(|(survivor, replica)| {
-        let is_quorum = |voters: &holdfast_consensus::raft::Voters| {
-            voters.is_quorum(|node| trusted.contains(&node))
+        let Some(replica) = survivor.replica(group).await? else {
+            continue;
         };
-        Best {
-            survivor,
-            is_complete: !replica.voters.is_empty() && replica.voters.iter().all(is_quorum),
-            replica,
-        }
+        candidates.push(Candidate {
+            node: survivor.node.node_id,
+            last: replica.last,
+            committed: replica.committed,
+            voters: replica.voters.clone(),
+            is_trusted: !survivor.node.was_refused,
+        });
+        replicas.insert(survivor.node.node_id, (survivor, replica));
+    }
+    let Some(choice) = choice::choose(&candidates, roster) else {
+        return Ok(None);
+    };
+    let (survivor, mut replica) = replicas
+        .remove(&choice.source)
+        .expect("the source is one of the candidates");
+    replica.committed = choice.committed;
+    Ok(Some(Best {
+        survivor,
+        replica,
+        is_complete: choice.is_complete,
     }))
 }
 
@@ -142,7 +150,8 @@ impl Plan {
             survivors.push(Survivor::open(dir)?);
         }
         survivor::check_one_cluster(&survivors)?;
-        let system = best_replica(&survivors, SYSTEM_GROUP)
+        // The roles are among the records, so they are not known yet. Any of the longest logs has the same records.
+        let system = best_replica(&survivors, SYSTEM_GROUP, &Roster::default())
             .await?
             .ok_or(RecoveryError::NoRegistry)?;
         let (records, _) = Replay::run(system.survivor, SYSTEM_GROUP, &system.replica)?;
@@ -152,11 +161,17 @@ impl Plan {
             records.read(&[])?.recorded_roster(),
             &system.replica.nodes,
         );
-        let (roster, lost_members) = new_members::recovered(&former, &survivors)?;
+        let incarnations = survivor::incarnations(&survivors, &former)?;
+        let cluster_id = rand::random_range(1..=u64::MAX);
+        let Recovered {
+            roster,
+            lost: lost_members,
+            promoted: promoted_members,
+        } = new_members::recovered(&former, &incarnations, cluster_id);
         let (mut takeovers, mut outcomes) = (Vec::new(), Vec::new());
         for mut keyspace in records.keyspaces(&former.founders, &survivors)? {
             let group = keyspace.group_id;
-            let loss = match best_replica(&survivors, group).await? {
+            let loss = match best_replica(&survivors, group, &roster).await? {
                 None => Loss::Everything,
                 Some(best) if best.is_complete => Loss::Nothing,
                 Some(Best {
@@ -183,18 +198,25 @@ impl Plan {
                 }
             };
             records.settle(&keyspace, loss, &former.founders)?;
+            let zones = keyspace.settings.unwrap_or_default().zones;
             outcomes.push(Outcome {
                 keyspace: keyspace.name,
+                lacks_full_node: loss != Loss::Everything
+                    && !choice::has_leader_in(&roster, &zones),
                 loss,
             });
         }
-        let loss = if system.is_complete {
-            Loss::Nothing
+        let system = best_replica(&survivors, SYSTEM_GROUP, &roster)
+            .await?
+            .ok_or(RecoveryError::NoRegistry)?;
+        let (loss, outdated_access) = if system.is_complete {
+            (Loss::Nothing, None)
         } else {
-            Loss::LatestSettings
+            (Loss::LatestSettings, Some(records.access()?))
         };
         outcomes.push(Outcome {
             keyspace: SYSTEM.to_owned(),
+            lacks_full_node: false,
             loss,
         });
         let voter = system.survivor.node.node_id;
@@ -210,7 +232,9 @@ impl Plan {
             roster,
             former_cluster_id: former.cluster_id,
             lost_members,
+            promoted_members,
             outcomes,
+            outdated_access,
         })
     }
 

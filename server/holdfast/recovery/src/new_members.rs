@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use holdfast_consensus::raft::{NodeId, Voter};
 use holdfast_keyspace::roster::{changes::default_name, features};
-use holdfast_proto::v1::{Member, MemberRole, MemberState, Roster};
+use holdfast_proto::v1::{Member, MemberState, Roster};
 
-use crate::{error::RecoveryError, survivor::Survivor};
+use crate::{choice, survivor::Survivor};
 
 /// The member ids that a recovery skips, because the lost nodes may have assigned ids that no survivor knows.
 const SKIPPED_IDS: u64 = 100;
@@ -47,22 +47,26 @@ pub(crate) fn former(
         })
 }
 
-/// Returns the roster of the recovered cluster, and the names of the lost members.
+/// The members of the recovered cluster.
+pub(crate) struct Recovered {
+    pub roster: Roster,
+    /// The names of the members that are given up.
+    pub lost: Vec<String>,
+    /// The names of the survivors that become active full nodes.
+    pub promoted: Vec<String>,
+}
+
+/// Returns the members of the recovered cluster. `survivors` has the incarnation of each surviving member.
 ///
 /// A lost member's id is never used again. A new id is reserved for its address, so the machine can rejoin if it
-/// returns. If only arbiters and readers have survived, they become full members.
+/// returns.
 pub(crate) fn recovered(
     former: &Roster,
-    survivors: &[Survivor],
-) -> Result<(Roster, Vec<String>), RecoveryError> {
-    if let Some(non_member) = survivors
-        .iter()
-        .find(|survivor| former.node(survivor.node.node_id).is_none())
-    {
-        return Err(RecoveryError::NoMember(non_member.dir.clone()));
-    }
+    survivors: &BTreeMap<NodeId, u64>,
+    cluster_id: u64,
+) -> Recovered {
     let mut roster = Roster {
-        cluster_id: rand::random_range(1..=u64::MAX),
+        cluster_id,
         version: former.version + 1,
         next_id: former.next_id + SKIPPED_IDS,
         features: if former.has_feature(features::AUTH) {
@@ -75,24 +79,14 @@ pub(crate) fn recovered(
         ..former.clone()
     };
     holdfast_planted::planted!(RecoveryKeepsClusterId => roster.cluster_id = former.cluster_id);
-    let role = |survivor: &Survivor| former.node(survivor.node.node_id).map(Member::role);
-    let can_lead = survivors
-        .iter()
-        .any(|it| role(it) == Some(MemberRole::Full));
     let mut reserved = Vec::new();
     for member in roster
         .members
         .iter_mut()
         .filter(|member| member.has_started())
     {
-        if let Some(survivor) = survivors
-            .iter()
-            .find(|survivor| survivor.node.node_id == member.id)
-        {
-            member.incarnation = survivor.node.incarnation;
-            if !can_lead {
-                member.set_role(MemberRole::Full);
-            }
+        if let Some(&incarnation) = survivors.get(&member.id) {
+            member.incarnation = incarnation;
             continue;
         }
         if !member.is_departing() {
@@ -106,7 +100,12 @@ pub(crate) fn recovered(
         }
         member.set_state(MemberState::Replaced);
     }
-    let names = reserved.iter().map(|member| member.name.clone()).collect();
+    let lost = reserved.iter().map(|member| member.name.clone()).collect();
     roster.members.append(&mut reserved);
-    Ok((roster, names))
+    let promoted = choice::ensure_leader(&mut roster);
+    Recovered {
+        roster,
+        lost,
+        promoted,
+    }
 }

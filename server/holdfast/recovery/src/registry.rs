@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fmt};
 
 use holdfast_consensus::raft::NodeId;
 use holdfast_keyspace::{
-    Contents, SYSTEM_GROUP,
+    Contents, Registry, SYSTEM_GROUP,
     events::{self, Kind},
 };
 use holdfast_proto::{
@@ -57,7 +57,10 @@ impl fmt::Display for Loss {
                 "everything is lost, and the keyspace is dropped: no survivor has a replica"
             ),
             Self::LatestSettings => {
-                write!(f, "the latest changes of keyspaces and members may be lost")
+                write!(
+                    f,
+                    "the latest changes of keyspaces, members, users and permissions may be lost"
+                )
             }
         }
     }
@@ -70,6 +73,17 @@ pub struct Outcome {
     pub keyspace: String,
     /// The data that the keyspace may lose.
     pub loss: Loss,
+    /// True if the keyspace's zones have no surviving node that may lead, so that it stays on an arbiter or a reader.
+    pub lacks_full_node: bool,
+}
+
+/// Who can use the recovered cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Access {
+    /// Whether authentication is on.
+    pub is_protected: bool,
+    /// The names of the roles of each user.
+    pub users: BTreeMap<String, Vec<String>>,
 }
 
 /// The system keyspace, and the commands that the recovery adds to it.
@@ -95,6 +109,19 @@ impl<'a> Records<'a> {
         let records = holdfast_mvcc::range(&self.replay.state, revisions, &Contents::all_records())
             .map_err(unusable)?;
         Contents::from_records(&records.kvs, revisions.current, founders).map_err(unusable)
+    }
+
+    /// Returns the users that the surviving records have.
+    pub fn access(&self) -> Result<Access, RecoveryError> {
+        let (state, revisions) = (&self.replay.state, self.replay.revisions());
+        let found = holdfast_mvcc::range(state, revisions, &Registry::policy_request())
+            .map_err(unusable)?;
+        let policy = Registry::policy_from(found.kvs).map_err(unusable)?;
+        let users = policy.users.into_iter();
+        Ok(Access {
+            is_protected: policy.is_enabled,
+            users: users.map(|(name, user)| (name, user.roles)).collect(),
+        })
     }
 
     fn add(&mut self, op: Op) -> Result<(), RecoveryError> {

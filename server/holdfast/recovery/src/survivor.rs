@@ -8,7 +8,8 @@ use std::{
     sync::Arc,
 };
 
-use holdfast_consensus::raft::{GroupId, offline::Replica};
+use holdfast_consensus::raft::{GroupId, NodeId, offline::Replica};
+use holdfast_proto::v1::Roster;
 use holdfast_server::StoppedNode;
 use holdfast_store::state::{StoredState, inspect};
 use holdfast_wal::{GroupLog, Log, LogOptions, files::DiskFiles};
@@ -104,6 +105,21 @@ impl Survivor {
             .await
             .map_err(self.failed())
     }
+}
+
+/// Returns the incarnation of each survivor by its member id. Fails if one is not a member.
+pub(crate) fn incarnations(
+    survivors: &[Survivor],
+    roster: &Roster,
+) -> Result<BTreeMap<NodeId, u64>, RecoveryError> {
+    let mut incarnations = BTreeMap::new();
+    for Survivor { dir, node, .. } in survivors {
+        if roster.node(node.node_id).is_none() {
+            return Err(RecoveryError::NoMember(dir.clone()));
+        }
+        incarnations.insert(node.node_id, node.incarnation);
+    }
+    Ok(incarnations)
 }
 
 /// Fails if the directories belong to different clusters, or if two belong to the same member.

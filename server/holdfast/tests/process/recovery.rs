@@ -8,7 +8,12 @@ use std::{
     sync::Arc,
 };
 
-use holdfast_client::proto::v1::KeyspaceSettings;
+use holdfast_client::{
+    Password,
+    proto::v1::{GroupsResponse, KeyspaceSettings, MemberRole},
+};
+use holdfast_server::config::Role;
+use holdfast_testing::wait::holds_in;
 use parking_lot::Mutex;
 use rand::{RngExt, rngs::StdRng, seq::SliceRandom};
 
@@ -185,5 +190,75 @@ fn the_dead_return_as_new_members_of_the_recovered_cluster() {
         let orders = cluster.client(2).await.keyspace("orders").unwrap();
         assert_eq!(orders.get("order").await.unwrap().kvs.len(), 1);
         cluster.same_hash(&[1, 2, 3]).await;
+    });
+}
+
+/// `system` always gets a single voter, so three nodes show what happens to each keyspace without a quorum.
+#[test]
+fn a_full_node_leads_again_although_only_the_arbiter_had_the_longest_log() {
+    run(async |rng| {
+        let mut cluster = Cluster::down(rng, |_| {});
+        cluster
+            .node_mut(3)
+            .configure(|it| it.node.role = Role::Arbiter);
+        cluster.start_all_and_wait().await;
+        let client = cluster.client(2).await;
+        until("the role is recorded", PATIENCE, async || {
+            let listed = cluster.node(2).members().await?;
+            let members = listed.members.iter().flat_map(|it| &it.member);
+            let arbiters = members.filter(|it| it.role() == MemberRole::Arbiter);
+            holds_in(arbiters.count() == 1, &listed)
+        })
+        .await;
+        cluster.until_caught_up(&[1, 2, 3]).await;
+        cluster.node_mut(1).kill9();
+        client.put("late", "1").await.unwrap();
+        client.role_add("late").await.unwrap();
+        cluster.kill_others(1);
+
+        let (is_ok, done) = recover(&cluster, &[1, 3], &CONFIRM);
+        assert!(is_ok, "{done}");
+        cluster.node_mut(1).start();
+        cluster.node_mut(3).start();
+        cluster.until_voters(1, &[1, 3]).await;
+        let leads_all = |report: &GroupsResponse| report.groups.iter().all(|it| it.leader == 1);
+        cluster.node(1).until_groups(leads_all).await;
+        let client = cluster.client(1).await;
+        assert_eq!(client.get("late").await.unwrap().kvs.len(), 1);
+        assert_eq!(client.role_list().await.unwrap(), ["late"]);
+    });
+}
+
+#[test]
+fn the_plan_names_a_deleted_user_that_returns() {
+    run(async |rng| {
+        let mut cluster = Cluster::start(rng).await;
+        let client = cluster.client(1).await;
+        client
+            .user_add("bob", Password::Text("secret"))
+            .await
+            .unwrap();
+        // The answer is linearizable, so node 3 has the user afterwards.
+        let users = cluster.client(3).await.user_list().await.unwrap();
+        assert_eq!(users, ["bob"]);
+        cluster.until_caught_up(&[1, 2, 3]).await;
+        cluster.node_mut(3).kill9();
+        until("the user is deleted", PATIENCE, async || {
+            let deleted = client.user_delete("bob").await;
+            let users = client.user_list().await.map_err(|it| it.to_string())?;
+            holds_in(users.is_empty(), deleted)
+        })
+        .await;
+        cluster.kill_others(3);
+
+        let (_, plan) = recover(&cluster, &[3], &["--dry-run"]);
+        for part in ["A deleted user", "\"bob\"", "Authentication will be off"] {
+            assert!(plan.contains(part), "{plan}");
+        }
+        let (_, plan) = recover(&cluster, &[1, 3], &["--dry-run"]);
+        assert!(
+            plan.contains("system: nothing is lost") && !plan.contains("bob"),
+            "{plan}"
+        );
     });
 }

@@ -11,7 +11,7 @@
 use std::time::Instant;
 
 use holdfast_consensus::group::Group;
-use holdfast_proto::{mvccpb::KeyValue, registry::PolicyRecord};
+use holdfast_proto::{etcdserverpb::RangeRequest, mvccpb::KeyValue, registry::PolicyRecord};
 use prost::Message;
 
 use super::{ChangeError, ReadError, Registry, records};
@@ -48,6 +48,19 @@ impl Registry {
         };
         let written_at = kv.mod_revision;
         Ok(Some((decode(kv)?, written_at)))
+    }
+
+    /// Returns the request that reads the record of users and roles from a state of `system`.
+    pub fn policy_request() -> RangeRequest {
+        RangeRequest {
+            key: POLICY.into(),
+            ..RangeRequest::default()
+        }
+    }
+
+    /// Decodes the answer to [`Self::policy_request`]. A cluster that never had a user gets an empty record.
+    pub fn policy_from(mut found: Vec<KeyValue>) -> Result<PolicyRecord, ReadError> {
+        Ok(found.pop().map(decode).transpose()?.unwrap_or_default())
     }
 
     /// Returns whether authentication is on. Without a readable record, returns whether it was ever used.
