@@ -31,6 +31,9 @@ pub const VALIDITY: Duration = DAY.saturating_mul(365);
 /// New certificates are backdated by this time, so that they also work on a machine whose clock is behind.
 const BACKDATED_BY: Duration = DAY;
 const CA: &str = "ca";
+/// A DNS name in the certificate of every node, and of no client. A list of peers with this name stays right when nodes
+/// are added. It never resolves, and no public CA issues it (RFC 2606).
+pub const PEER_HOST: &str = "peer.holdfast.invalid";
 
 /// Returns the paths of the certificate, key and CA files for the node or client `name` in `dir`.
 pub fn files(dir: &Path, name: &str) -> Files {
@@ -68,7 +71,7 @@ fn paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
 /// The kind of holder that a certificate is issued to.
 #[derive(Clone, Copy, Debug)]
 pub enum Holder<'a> {
-    /// A node, with the DNS names and IP addresses at which it is reached. Loopback is always added.
+    /// A node, with the DNS names and IP addresses at which it is reached. Loopback and [`PEER_HOST`] are always added.
     Node(&'a [String]),
     /// A client. Its certificate does not allow server authentication, so it cannot pose as a node.
     Client,
@@ -128,7 +131,7 @@ impl Authority {
         if let Holder::Node(given) = holder {
             usages.push(ExtendedKeyUsagePurpose::ServerAuth);
             hosts.extend_from_slice(given);
-            hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+            hosts.extend(["localhost", "127.0.0.1", "::1", PEER_HOST].map(str::to_owned));
         }
         let mut params = params(name, hosts, until).map_err(failed)?;
         params.is_ca = IsCa::ExplicitNoCa;

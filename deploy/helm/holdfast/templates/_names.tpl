@@ -18,6 +18,17 @@
 {{ include "holdfast.name" . }}.{{ .Release.Namespace }}.svc
 {{- end }}
 
+{{/*
+The host that the certificates of peers must have, or nothing. Certificates that cert-manager did not make may lack it.
+So a release that was installed without the list stays so, and a list in `config` or `env` takes its place.
+*/}}
+{{- define "holdfast.peerHost" -}}
+{{- $installed := lookup "v1" "ConfigMap" .Release.Namespace (include "holdfast.name" .) }}
+{{- $isUnlisted := and $installed (not (dig "data" "peer-host" "" $installed)) }}
+{{- $hasOwnList := regexMatch "(?im)^[^#\\n]*peer_cert_allowed_" (printf "%s\n%s" .Values.config (toYaml .Values.env)) }}
+{{- if or .Values.tls.issuer.name (not (or $isUnlisted $hasOwnList)) }}{{ include "holdfast.clientHost" . }}{{ end }}
+{{- end }}
+
 {{/* The role of a zone, or nothing. Takes (list $ ZONE). */}}
 {{- define "holdfast.role" -}}
 {{ get ((first .).Values.roles | default dict) (last .) }}

@@ -8,3 +8,5 @@ data:
   holdfast.toml: {{ quote .Values.config }}
   # An upgrade is refused if it would change this list.
   founders: {{ include "holdfast.founders" . | quote }}
+  # An upgrade reads from this whether the release has the list of peers.
+  peer-host: {{ include "holdfast.peerHost" . | quote }}

@@ -116,9 +116,9 @@ spec:
             - {name: HOLDFAST_TLS_PEER_CERT_FILE, value: "$(HOLDFAST_TLS_CERT_FILE)"}
             - {name: HOLDFAST_TLS_PEER_KEY_FILE, value: "$(HOLDFAST_TLS_KEY_FILE)"}
             - {name: HOLDFAST_TLS_PEER_TRUSTED_CA_FILE, value: "/etc/holdfast/tls/$(POD_NAME)/ca.crt"}
-            {{- if $tls.issuer.name }}
-            # Only the Certificates of this release have this host. Others of the same issuer cannot use the peer port.
-            - {name: HOLDFAST_TLS_PEER_CERT_ALLOWED_HOSTNAME, value: {{ include "holdfast.clientHost" $ | quote }}}
+            {{- with include "holdfast.peerHost" $ }}
+            # Only the certificates of this release have this host. Others of the same CA cannot use the peer port.
+            - {name: HOLDFAST_TLS_PEER_CERT_ALLOWED_HOSTNAME, value: {{ quote . }}}
             {{- end }}
             {{- if $tls.clientCertAuth }}
             - {name: HOLDFAST_TLS_TRUSTED_CA_FILE, value: "$(HOLDFAST_TLS_PEER_TRUSTED_CA_FILE)"}

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use holdfast_server::config::{Config, Role};
+use holdfast_tls::authority::PEER_HOST;
 use toml::{Table, Value};
 
 use super::{host, machine::Machine};
@@ -137,7 +138,11 @@ pub fn node_section_of(
 /// Returns [`Cluster::other_sections`] for a new cluster.
 pub fn other_sections(backup_to: Option<&str>) -> String {
     let backup = backup_to.map(|to| format!("\n[backup]\nto = {}\n", Value::from(to.trim())));
-    [TLS, &backup.unwrap_or_default()].concat()
+    let peers = format!(
+        "# Only nodes have this name in their certificates. No other certificate can join.\n\
+         peer_cert_allowed_hostname = [\"{PEER_HOST}\"]\n"
+    );
+    [TLS, &peers, &backup.unwrap_or_default()].concat()
 }
 
 /// Returns [`Cluster::other_sections`] from the settings of an existing node.

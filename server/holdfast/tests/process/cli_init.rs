@@ -85,7 +85,10 @@ impl Desk {
         let certificate = credentials.certificate().unwrap();
         credentials.check_both_sides(&certificate).unwrap();
         assert!(certificate.has_name(name));
-        (Config::from_toml(&text).unwrap(), certificate)
+        let config = Config::from_toml(&text).unwrap();
+        let peers = &config.tls.peer_cert_allowed_hostname;
+        assert!(matches!(&peers[..], [host] if certificate.is_for_host(host)));
+        (config, certificate)
     }
 }
 
