@@ -3,6 +3,8 @@
 //! A reload replaces all three or none, so a new certificate is not used before its key has been written. The
 //! revocation lists are reloaded apart, so that a bad list delays no renewal, and a bad certificate no revocation.
 
+mod issuers;
+
 use std::{
     fmt, io,
     path::{Path, PathBuf},
@@ -152,8 +154,8 @@ impl Credentials {
     /// Returns whether a server with this CA file may accept a client's certificate. The CAs of `other` may serve as
     /// intermediates.
     ///
-    /// Callers take `false` as proof that the certificate was not issued for a client of this server. So the result is
-    /// `true` for a revoked certificate, and if the search for a chain stopped at its limit.
+    /// The result is `true` for a revoked certificate, and if the search for a chain stopped at its limit. `false` is no
+    /// proof that the certificate was not issued for a client: [`Self::excludes_issuers_of`] gives that.
     pub fn trusts_client(&self, certificate: &Certificate, other: &Self) -> bool {
         let mut chain = certificate.intermediates.to_vec();
         let others = other.authorities();

@@ -209,7 +209,9 @@ impl Node {
                 started,
             }),
         });
+        let access = Access::new(&config, registry.clone())?;
         let gossip = Arc::new(Gossip {
+            audit: access.audit.clone(),
             sender,
             recognition,
             former_founding_ids: identity.former_founding_ids.clone(),
@@ -242,7 +244,7 @@ impl Node {
         let context = Arc::new(ServiceContext {
             integrity,
             monitor: Arc::new(Monitor::new(sources, Traces::new(&config)?)),
-            access: Access::new(&config, registry.clone())?,
+            access,
             config,
             data: data.clone(),
             keyspaces,

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 /// Encoded size of all users, roles and permissions: about 8,000 users. At the bound: a change that adds is refused.
 pub const POLICY_BYTES_MAX: usize = 1 << 20;
+/// The names of deleted users in that record: about 4,000. At the bound: further names are not kept, and a certificate
+/// that only looks like a node's no longer joins.
+pub const DELETED_USERS_BYTES_MAX: usize = 64 << 10;
 /// Length of the name of a user or a role. At the bound: refused.
 pub const NAME_BYTES_MAX: usize = 512;
 /// Length of a password. bcrypt reads no more. At the bound: refused.

@@ -133,6 +133,10 @@ impl Acceptor {
                     let Some(slot) = self.limiter.enter(()) else {
                         continue;
                     };
+                    slot.admission
+                        .0
+                        .address
+                        .get_or_init(|| stream.peer_addr().ok());
                     if self.tls.credentials.is_none() && self.detector.is_none() {
                         let stream = Revocable::new(Either::Left(stream), Revocation::default());
                         return slot.with(stream);
@@ -223,6 +227,7 @@ impl ConnectionLimiter {
             number,
             settled: AtomicBool::new(false),
             certificate: OnceLock::new(),
+            address: OnceLock::new(),
         }));
         Some(Connection {
             socket,
@@ -246,6 +251,7 @@ struct Slot {
     number: u64,
     settled: AtomicBool,
     certificate: OnceLock<Certificate>,
+    address: OnceLock<Option<SocketAddr>>,
 }
 
 /// A handle to a connection's slot in the limiter. It is attached to every request on that connection.
@@ -267,6 +273,11 @@ impl Admission {
     /// Returns the certificate that the remote side presented. On a port that requires one, every connection has it.
     pub fn certificate(&self) -> Option<&Certificate> {
         self.0.certificate.get()
+    }
+
+    /// Returns the remote address, unless the connection was closed before it was accepted.
+    pub fn address(&self) -> Option<SocketAddr> {
+        *self.0.address.get()?
     }
 
     fn is_settled(&self) -> bool {

@@ -143,6 +143,9 @@ impl ServiceContext {
             let warning = "authentication is on, but the peer port has no TLS, so anyone who can reach it can pose as a node; see docs/security.md";
             warnings.push(warning.to_owned());
         }
+        if self.access.policies.known().is_enabled() {
+            warnings.extend(self.gossip.transport.trust.weak_rule_warning());
+        }
         warnings.extend(self.backups.warnings());
         let dropped = self.access.audit.as_deref().map_or(0, AuditLog::dropped);
         warnings.extend((dropped > 0).then(|| format!("the audit log has lost {dropped} lines")));

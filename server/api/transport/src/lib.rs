@@ -31,6 +31,7 @@ mod gate;
 mod heard;
 mod hello;
 mod integrity;
+mod joins;
 pub mod leader_poll;
 pub mod limits;
 mod link;
@@ -45,6 +46,7 @@ mod signature;
 mod tests;
 pub mod traffic;
 pub mod trust;
+mod zones;
 
 use futures_util::Stream;
 use tonic::Streaming;

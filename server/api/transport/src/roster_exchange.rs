@@ -13,9 +13,10 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
+use holdfast_access::audit::AuditLog;
 use holdfast_consensus::raft::{NodeId, TransportError};
 use holdfast_controller::membership::{Membership, MembershipError};
-use holdfast_keyspace::roster::{Members, features};
+use holdfast_keyspace::roster::{Members, changes, features};
 use holdfast_net::listener::Admission;
 use holdfast_proto::{
     peer::{Presence, RosterNews, rosters_client::RostersClient, rosters_server::Rosters},
@@ -54,6 +55,8 @@ pub struct Gossip {
     pub transport: Arc<GrpcTransport>,
     /// Answers requests to join.
     pub membership: Arc<Membership>,
+    /// Gets a line for each request to join. `None` if auditing is off.
+    pub audit: Option<Arc<AuditLog>>,
 }
 
 impl Gossip {
@@ -360,8 +363,12 @@ impl Gossip {
         is_duplicate.then_some(other.presence.peer_url)
     }
 
-    /// Answers a request to join. `Unavailable` tells the node to ask again soon.
-    pub async fn answer_join(&self, request: &JoinRequest) -> Result<JoinResponse, Status> {
+    /// Admits a node if `may_join` agrees. `Unavailable` tells the node to ask again soon.
+    pub(crate) async fn admit(
+        &self,
+        request: &JoinRequest,
+        may_join: &(dyn Fn(changes::Admission, &Roster) -> bool + Sync),
+    ) -> Result<JoinResponse, Status> {
         let process_id = request.former.as_ref().map_or(0, |it| it.process_id);
         let contacts = &self.recognition.contacts;
         let answers_for = |member| process_id == 0 || contacts.answers_for(process_id, member);
@@ -369,8 +376,8 @@ impl Gossip {
         let work = self.transport.patience(limits::JOIN_ANSWER_MAX);
         let work = self.transport.patience(work);
         let deadline = Instant::now() + work;
-        let joined = self.membership.join(request, &answers_for, deadline).await;
-        let mut response = joined.map_err(refusal)?;
+        let joined = (self.membership).join(request, may_join, &answers_for, deadline);
+        let mut response = joined.await.map_err(refusal)?;
         let sessions = self.recognition.data.last_sessions().into_iter();
         let sessions = sessions.filter(|(id, _)| self.members().now().node(*id).is_some());
         let sessions = sessions.map(|(member_id, session)| MemberSession {
@@ -452,12 +459,6 @@ impl Rosters for Gossip {
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
-        let trust = &self.transport.trust;
-        let checked = trust.check_applicant(&request, self.sender.cluster_id);
-        checked.map_err(Status::failed_precondition)?;
-        trust
-            .check_right_to_join(&request, &self.membership)
-            .await?;
-        self.answer_join(request.get_ref()).await.map(Response::new)
+        self.answer_peer_join(&request).await.map(Response::new)
     }
 }

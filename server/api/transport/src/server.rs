@@ -27,7 +27,7 @@ use super::{
     gate::{Gate, UNSURE},
     hello, leader_poll,
     trust::Trust,
-    until_error,
+    until_error, zones,
 };
 use crate::limits;
 use crate::roster_exchange::Gossip;
@@ -344,14 +344,14 @@ impl Peer for PeerServer {
         &self,
         request: Request<peer::FetchSnapshotRequest>,
     ) -> Reply<Self::FetchSnapshotStream> {
-        let peer = self
-            .gossip
-            .transport
-            .peer(self.check_incarnation(&request)?);
+        let from = self.check_incarnation(&request)?;
+        let peer = self.gossip.transport.peer(from);
         let compress = peer
             .map_err(|e| Status::unavailable(e.to_string()))?
             .compressor();
         let group = self.group(request.get_ref().group_id)?;
+        let allowed = zones::check(&self.gossip.membership.registry, &group, from);
+        allowed.map_err(Status::permission_denied)?;
         let chunks = group.raft().stream_snapshot().await.map_err(status)?;
         let chunks = chunks.map(move |chunk| {
             chunk
@@ -422,6 +422,16 @@ impl Peer for PeerServer {
         request: Request<peer::ChangeMembersRequest>,
     ) -> Reply<peer::ChangeMembersResponse> {
         self.check_incarnation(&request)?;
+        let change = request.get_ref();
+        if let Some(peer::change_members_request::Change::AddLearner(new)) = &change.change
+            && let Some(group) = self.keyspaces.by_id(change.group_id)
+            && let Err(refused_because) =
+                zones::check(&self.gossip.membership.registry, &group, new.node_id)
+        {
+            return Ok(Response::new(peer::ChangeMembersResponse {
+                refused_because,
+            }));
+        }
         let answer = placement::change_members_here(&self.keyspaces, request.into_inner()).await;
         Ok(Response::new(answer))
     }

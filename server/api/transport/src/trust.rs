@@ -9,11 +9,12 @@
 //! A certificate with `CA:TRUE` lets its holder issue one with any name. So a certificate that a client or a node may
 //! have signed belongs to a member only if that member serves with a certificate of the same signer.
 //!
-//! Clients may have certificates of the same CA. [`newcomers`] keeps them from joining, and [`clients`] reports
-//! those that the peer port does not refuse in its handshake.
+//! Clients may have certificates of the same CA. [`newcomers`] and [`proof`] keep them from joining, and
+//! [`clients`] reports those that the peer port does not refuse in its handshake.
 
 mod clients;
 mod newcomers;
+pub(crate) mod proof;
 #[cfg(test)]
 mod rights_tests;
 
@@ -181,12 +182,18 @@ impl Trust {
         served.or_else(|| own().filter(|own| check(own, member, roster).is_ok()))
     }
 
-    /// Returns whether the settings rule out that a client has this certificate. The peer port must have accepted it
-    /// already.
+    /// Returns whether the settings show that no client has this certificate.
     fn excludes_clients(&self, certificate: &Certificate) -> bool {
+        self.is_listed(certificate) || self.has_issuer_for_nodes(certificate)
+    }
+
+    fn is_listed(&self, certificate: &Certificate) -> bool {
+        !matches!(self.tls.allowed, Allowed::Any) && self.tls.check_peer(certificate).is_ok()
+    }
+
+    fn has_issuer_for_nodes(&self, certificate: &Certificate) -> bool {
         let ports = self.client_port.as_ref().zip(self.tls.credentials.as_ref());
-        !matches!(self.tls.allowed, Allowed::Any)
-            || ports.is_some_and(|(clients, peers)| !clients.trusts_client(certificate, peers))
+        ports.is_some_and(|(clients, peers)| clients.excludes_issuers_of(certificate, peers))
     }
 }
 
@@ -230,7 +237,7 @@ fn dialer(tls: &PortTls, url: &str, check: Check) -> Dialer {
     }
 }
 
-fn shown<T>(request: &Request<T>) -> Option<&Certificate> {
+pub(crate) fn shown<T>(request: &Request<T>) -> Option<&Certificate> {
     request.extensions().get::<Admission>()?.certificate()
 }
 

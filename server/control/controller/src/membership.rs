@@ -23,7 +23,7 @@
 //! | --- | --- |
 //! | `services/admin/membership.rs` | The Membership service, which operators call |
 //! | `node/node/admission.rs`, `node/node/rejoin.rs` | Asks for a member id, as a new node or after a data loss |
-//! | `transport/trust/newcomers.rs` | Decides who may join while authentication is on |
+//! | `transport/joins.rs`, `transport/trust/proof.rs` | Authorizes and audits a request to join |
 //! | `controller/membership.rs`, `controller/membership/overview.rs` | Checks a request and writes the roster |
 //! | `keyspace/roster/changes.rs` | The pure rules: member states, ids, unique names and URLs |
 //! | `keyspace/roster.rs` | A node's copy of the roster |
@@ -103,9 +103,12 @@ struct Draft {
 
 impl Membership {
     /// Assigns a member id to a joining node. `answers_for` returns whether that node answers at a member's peer URL.
+    ///
+    /// `may_join` authorizes an admission. It gets the roster that the admission changes, after a linearizable read.
     pub async fn join(
         &self,
         request: &JoinRequest,
+        may_join: &(dyn Fn(Admission, &Roster) -> bool + Sync),
         answers_for: &(dyn Fn(NodeId) -> bool + Sync),
         deadline: Instant,
     ) -> Result<JoinResponse, MembershipError> {
@@ -121,12 +124,18 @@ impl Membership {
         // An existing member that is only waiting for its peers is answered from the local member list, without a
         // quorum.
         let mut known = (*self.registry.members.now()).clone();
-        if changes::admit(&mut known, request, self.founding_id) == Ok(Admission::NotNeeded) {
+        if changes::admit(&mut known, request, self.founding_id) == Ok(Admission::NotNeeded)
+            && may_join(Admission::NotNeeded, &known)
+        {
             return Ok(answer(0, known));
         }
         loop {
             let mut draft = self.draft(deadline).await?;
-            let (id, text) = match changes::admit(&mut draft.roster, request, self.founding_id)? {
+            let admission = changes::admit(&mut draft.roster, request, self.founding_id)?;
+            if !may_join(admission, &draft.read.0) {
+                return Err(MembershipError::NoProof);
+            }
+            let (id, text) = match admission {
                 Admission::NotNeeded => return Ok(answer(0, draft.roster)),
                 Admission::Repeated(id) => return Ok(answer(id, draft.roster)),
                 Admission::Joined(id) => (id, format!("joined as member {id}")),

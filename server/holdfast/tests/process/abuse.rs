@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use holdfast_proto::peer::{
-    AppendRequest, Forward, ForwardBatch, HelloRequest, ReadIndex, VoteRequest, forward,
+    AppendRequest, ChangeMembersRequest, FetchSnapshotRequest, Forward, ForwardBatch, HelloRequest,
+    NewMember, ReadIndex, VoteRequest, change_members_request::Change, forward,
     peer_client::PeerClient,
 };
 use holdfast_server::config::Config;
@@ -17,7 +18,7 @@ use tonic::{Code, Request};
 
 use crate::{
     harness::{Cluster, Node, PATIENCE, channel, run, until},
-    protocol::requests::{fails, succeeds},
+    protocol::requests::{fails, succeeds, with_replicas},
 };
 
 /// The first bytes of every HTTP/2 connection (RFC 9113, section 3.4).
@@ -80,6 +81,49 @@ impl Signature {
         metadata.insert("holdfast-to-node", self.to.into());
         request
     }
+}
+
+#[test]
+fn a_node_gets_no_copy_of_a_keyspace_whose_zones_exclude_it() {
+    run(async |rng| {
+        let cluster = Cluster::start(rng).await;
+        let (holder, far) = (cluster.node(1), cluster.node(2));
+        let mut settings = with_replicas(1);
+        settings.zones = vec![holder.config.node.zone.clone()];
+        let client = cluster.client(1).await;
+        client.create_keyspace("orders", settings).await.unwrap();
+        let orders = client.keyspace("orders").unwrap();
+        orders.put("a", "b").await.unwrap();
+        let group_id = client.describe_keyspace("orders").await.unwrap().0.group_id;
+
+        let as_far = Signature {
+            cluster: holder.identity("cluster_id"),
+            from: 2,
+            incarnation: far.identity("incarnation"),
+            to: 1,
+        };
+        let mut peer = PeerClient::new(channel(&holder.peer_url()));
+        let fetch = |group_id| as_far.sign(FetchSnapshotRequest { group_id });
+        succeeds(peer.fetch_snapshot(fetch(2))).await;
+        let refusal = fails(peer.fetch_snapshot(fetch(group_id))).await;
+        assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}");
+
+        // The zone in the request does not count.
+        let learner = NewMember {
+            node_id: 2,
+            zone: holder.config.node.zone.clone(),
+            peer_url: far.peer_url(),
+            client_url: far.client_url(),
+        };
+        let add = as_far.sign(ChangeMembersRequest {
+            group_id,
+            voters: vec![1],
+            learners: vec![],
+            change: Some(Change::AddLearner(learner)),
+        });
+        let why = succeeds(peer.change_members(add)).await.refused_because;
+        assert!(why.contains("zones of the keyspace exclude"), "{why:?}");
+    });
 }
 
 #[test]

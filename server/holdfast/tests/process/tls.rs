@@ -293,6 +293,7 @@ fn the_common_name_of_a_certificate_is_a_user() {
         let dir = certs(&cluster);
         for node in &mut cluster.nodes {
             node.config.tls.client_cert_auth = true;
+            node.config.tls.peer_cert_allowed_hostname = vec![authority::PEER_HOST.to_owned()];
             node.config.auth.bcrypt_cost = 4;
             node.connect_with(issue(&dir, "root", Holder::Client));
             node.start();

@@ -98,6 +98,9 @@ impl Membership for MembershipService {
                 ..JoinResponse::default()
             }));
         }
+        if let Some(member) = &request.get_ref().member {
+            Caller::of(request.extensions()).is_about(&member.peer_url);
+        }
         self.0
             .gossip
             .answer_join(request.get_ref())

@@ -1,135 +1,123 @@
-//! With authentication on, decides which nodes may join or send a roster. This matters because a member can read all
-//! data.
+//! With authentication on, checks nodes that ask to join or send a roster. This module gathers the evidence from the
+//! certificate, the roster and the users, and [`proof`] decides.
 //!
 //! ```text
-//!   request                       needs a certificate that no client can have, or
+//!   request                       needs a certificate that is a proof by itself, or
 //!   join as a new member ───────▶ root's announcement, which the certificate must fit
 //!   replace a member ───────────▶ a certificate of that member
 //!   send a roster ──────────────▶ a certificate of any member
 //! ```
 //!
-//! A client cannot have a certificate that is on the list of allowed peers, or that the client port would refuse. Any
-//! other certificate must have the usage server authentication, and must not name a user. A certificate that a client
-//! may have signed proves nothing, even if it is on the list.
-//!
 //! A connection without TLS proves nothing, so it can pose as a member. It still needs an announcement to join as a new
 //! member.
 
-use std::time::Instant;
-
-use holdfast_controller::membership::Membership;
 use holdfast_keyspace::{
     Registry,
-    roster::{
-        changes::{self, Admission},
-        features,
-    },
+    roster::{changes::Admission, features},
 };
+use holdfast_net::tls::Allowed;
 use holdfast_proto::{
     peer::RosterNews,
     registry::PolicyRecord,
-    v1::{JoinRequest, Member, Roster},
+    v1::{Member, Roster},
 };
 use holdfast_tls::Certificate;
 use tonic::{Request, Status};
 
-use super::{Trust, check, host, is_loopback, member, shown};
-use crate::limits;
-
-/// A join request, with the roster and the user records that are needed to authorize it.
-pub(super) struct Application<'a> {
-    pub(super) request: &'a JoinRequest,
-    pub(super) certificate: Option<&'a Certificate>,
-    pub(super) founding_id: u64,
-    pub(super) roster: &'a Roster,
-    /// `None` while this node has no copy of the users.
-    pub(super) policy: Option<&'a PolicyRecord>,
-}
+use super::{
+    Trust, check, host, is_loopback,
+    proof::{self, Evidence, Place, Proof, Refusal, Shown},
+    shown,
+};
 
 impl Trust {
-    /// With authentication on, refuses a join request whose sender has no right to become a member.
-    pub(crate) async fn check_right_to_join(
+    /// Authorizes the admission of a node to `roster`. Returns no proof if authentication is off.
+    pub(crate) fn check_right_to_join(
         &self,
-        request: &Request<JoinRequest>,
-        membership: &Membership,
-    ) -> Result<(), Status> {
-        let (registry, roster) = (&membership.registry, self.members.now());
+        certificate: Option<&Certificate>,
+        admission: Admission,
+        roster: &Roster,
+        registry: &Registry,
+    ) -> Result<Option<Proof>, Refusal> {
         if !roster.has_feature(features::AUTH) {
-            return Ok(());
+            return Ok(None);
         }
-        let judge = |roster: &Roster, policy: Option<&PolicyRecord>| {
-            self.judge(&Application {
-                request: request.get_ref(),
-                certificate: shown(request),
-                founding_id: membership.founding_id,
-                roster,
-                policy,
-            })
-        };
-        if judge(&roster, local_policy(registry).as_ref()).is_ok() {
-            return Ok(());
+        // Users that cannot be read do not show that authentication is off.
+        let users = local_users(registry);
+        if users.as_ref().is_some_and(|users| !users.is_enabled) {
+            return Ok(None);
         }
-        // Retry after a linearizable read: the local copy may lack a new announcement, or authentication may be off
-        // again.
-        let unknown = |why: &dyn std::fmt::Display| {
-            Status::unavailable(format!("the right to join cannot be checked: {why}"))
+        let place = self.place(certificate, admission, roster);
+        self.judge(certificate, place, users.as_ref()).map(Some)
+    }
+
+    /// Returns the entry of the roster that an admission takes, if the certificate fits it.
+    pub(super) fn place(
+        &self,
+        certificate: Option<&Certificate>,
+        admission: Admission,
+        roster: &Roster,
+    ) -> Place {
+        let (place, fits) = match admission {
+            Admission::Joined(id) => {
+                let fits =
+                    |entry| certificate.is_none_or(|it| fits_announcement(it, entry, roster));
+                (Place::Announced, roster.member(id).is_some_and(fits))
+            }
+            Admission::Replaces { old, .. } => {
+                let fits =
+                    |old| certificate.is_none_or(|it| self.check_caller(it, old, roster).is_ok());
+                (Place::Member, roster.member(old).is_some_and(fits))
+            }
+            Admission::Repeated(_) | Admission::NotNeeded => {
+                let fits = certificate.is_none_or(|it| self.is_of_any_member(it, roster));
+                (Place::Member, fits)
+            }
         };
-        let read = registry
-            .read(Instant::now() + limits::JOIN_ANSWER_MAX)
-            .await;
-        read.map_err(|error| unknown(&error))?;
-        let system = registry.system();
-        let system = system.ok_or_else(|| unknown(&"the keyspace system has stopped"))?;
-        let policy = Registry::policy_after(&system, 0).map_err(|error| unknown(&error))?;
-        let Some((policy, _)) = policy.filter(|(policy, _)| policy.is_enabled) else {
-            return Ok(());
-        };
-        // The linearizable read has also updated the member list.
-        judge(&self.members.now(), Some(&policy)).map_err(|why| {
-            tracing::warn!(why, "a request to join was refused");
-            Status::failed_precondition(why)
+        if fits { place } else { Place::None }
+    }
+
+    /// Checks a certificate, and applies the rule for joining.
+    pub(super) fn judge(
+        &self,
+        certificate: Option<&Certificate>,
+        place: Place,
+        users: Option<&PolicyRecord>,
+    ) -> Result<Proof, Refusal> {
+        proof::decide(&Evidence {
+            place,
+            certificate: certificate.map(|it| self.examine(it)),
+            users,
         })
     }
 
-    /// Authorizes a join request, assuming that authentication is on.
-    pub(super) fn judge(&self, application: &Application<'_>) -> Result<(), String> {
-        let Application {
-            request,
-            certificate,
-            founding_id,
-            roster,
-            policy,
-        } = *application;
-        let admitted = changes::admit(&mut roster.clone(), request, founding_id);
-        let admitted = admitted.map_err(|error| error.to_string())?;
-        let reason = match certificate {
-            Some(certificate) => match self.why_may_be_client(certificate, policy) {
-                Some(reason) => {
-                    format!("the certificate of {:?} {reason}", certificate.common_name)
-                }
-                None => return Ok(()),
-            },
-            None => "this node shows no certificate".to_owned(),
-        };
-        let has_right = match admitted {
-            Admission::Joined(id) => roster.member(id).is_some_and(|announced| {
-                certificate.is_none_or(|it| fits_announcement(it, announced, roster))
+    fn examine<'a>(&self, certificate: &'a Certificate) -> Shown<'a> {
+        let (peers, clients) = (self.tls.credentials.as_ref(), self.client_port.as_ref());
+        Shown {
+            common_name: &certificate.common_name,
+            is_in_force: peers.is_some_and(|peers| {
+                peers.check_both_sides(certificate).is_ok() && !peers.is_revoked(certificate)
             }),
-            Admission::Replaces { old, .. } => {
-                let old = member(roster, old)?;
-                certificate.is_none_or(|it| self.check_caller(it, old, roster).is_ok())
-            }
-            Admission::Repeated(_) | Admission::NotNeeded => {
-                certificate.is_none_or(|it| self.is_of_any_member(it, roster))
-            }
-        };
-        if has_right {
-            return Ok(());
+            has_real_signers: certificate.leaf_signers.is_empty(),
+            is_listed: self.is_listed(certificate),
+            has_issuer_for_nodes: self.has_issuer_for_nodes(certificate),
+            has_host: !certificate.hosts.is_empty(),
+            has_usage_of_node: clients.is_none() || certificate.is_made_for_server(),
+            is_unrevoked_for_clients: clients.is_none_or(|it| !it.is_revoked(certificate)),
         }
-        Err(format!(
-            "authentication is on, and {reason}. Let root announce the node with `holdfastctl node add PEER_URL --name \
-             NAME`, or give it a certificate that no client can have; see docs/security.md"
-        ))
+    }
+
+    /// Returns a warning if this node has only the weak rule for some certificates. It matters only while
+    /// authentication is on.
+    pub fn weak_rule_warning(&self) -> Option<String> {
+        let peers = self.tls.credentials.as_ref()?;
+        let has_list = !matches!(self.tls.allowed, Allowed::Any);
+        let clients = self.client_port.as_ref();
+        let has_own_cas = clients.is_some_and(|it| it.excludes_authorities_of(peers));
+        let warning = "authentication is on, but there is no list of peers, so any certificate that looks like a \
+                       node's can join and read all data. Set --peer-cert-allowed-hostname or \
+                       --peer-cert-allowed-cn; see docs/security.md";
+        (!has_list && !has_own_cas).then(|| warning.to_owned())
     }
 
     /// Returns whether the roster and the address in a roster exchange can be trusted. An error refuses the call.
@@ -169,38 +157,15 @@ impl Trust {
         let Some(certificate) = certificate.filter(|it| !self.is_of_any_member(it, &roster)) else {
             return Ok(());
         };
+        let judged = self.judge(
+            Some(certificate),
+            Place::None,
+            local_users(registry).as_ref(),
+        );
         let name = &certificate.common_name;
-        let reason = self.why_may_be_client(certificate, local_policy(registry).as_ref());
-        reason.map_or(Ok(()), |reason| {
-            Err(format!("the certificate of {name:?} {reason}"))
-        })
-    }
-
-    /// Returns the reason why this certificate could belong to a client, or `None` if it cannot.
-    fn why_may_be_client(
-        &self,
-        certificate: &Certificate,
-        policy: Option<&PolicyRecord>,
-    ) -> Option<&'static str> {
-        if !certificate.leaf_signers.is_empty() {
-            return Some(
-                "may have been signed by a client, because its CA lacks the key usage keyCertSign",
-            );
-        }
-        if self.excludes_clients(certificate) {
-            return None;
-        }
-        if certificate.hosts.is_empty() {
-            return Some("may be a client's, because it has no host");
-        }
-        if self.client_port.is_some() && !certificate.is_made_for_server() {
-            return Some("may be a client's, because it lacks the usage server authentication");
-        }
-        let Some(policy) = policy else {
-            return Some("may be a user's, and this node does not know the users yet");
-        };
-        let is_user = policy.users.contains_key(&certificate.common_name);
-        is_user.then_some("is that of a user")
+        judged
+            .map(drop)
+            .map_err(|refusal| format!("the certificate of {name:?} {refusal}"))
     }
 
     fn is_of_any_member(&self, certificate: &Certificate, roster: &Roster) -> bool {
@@ -218,9 +183,10 @@ fn fits_announcement(certificate: &Certificate, announced: &Member, roster: &Ros
         || (announced.name.is_empty() && host(announced).is_some_and(fits_host))
 }
 
-/// Reads the users from this node's replica of `system`, which may be stale.
-fn local_policy(registry: &Registry) -> Option<PolicyRecord> {
+/// Reads the users from this node's replica of `system`. They are current only after a linearizable read.
+fn local_users(registry: &Registry) -> Option<PolicyRecord> {
     let system = registry.system()?;
-    let (policy, _) = Registry::policy_after(&system, 0).ok()??;
-    Some(policy)
+    let stored = Registry::policy_after(&system, 0).ok()?;
+    // A replica that is being rebuilt lacks the record too.
+    stored.map(|(users, _)| users)
 }

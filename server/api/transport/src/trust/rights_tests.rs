@@ -1,15 +1,20 @@
 //! Tests the rights of certificates in a cluster with users. Clients and nodes share a CA unless a test says otherwise.
 
+use std::time::{Duration, SystemTime};
+
 use holdfast_config::Config;
 use holdfast_proto::{
     registry::PolicyRecord,
     v1::{FormerMember, MemberState},
 };
 use holdfast_testing::certificates::{Ca, Usage, write_recipes};
-use holdfast_tls::Files;
+use holdfast_tls::{
+    Files,
+    authority::{self, Authority, Holder},
+};
 use tempfile::TempDir;
 
-use super::{newcomers::Application, *};
+use super::*;
 
 const FOUNDING_ID: u64 = 7;
 
@@ -88,14 +93,12 @@ impl Fixture {
     fn admits(&self, certificate: Option<&Certificate>, request: &JoinRequest) -> bool {
         let mut policy = PolicyRecord::default();
         policy.users.insert("ann".to_owned(), Default::default());
-        let judged = self.trust.judge(&Application {
-            request,
-            certificate,
-            founding_id: FOUNDING_ID,
-            roster: &self.trust.members.now(),
-            policy: Some(&policy),
-        });
-        judged.is_ok()
+        let roster = self.trust.members.now();
+        let judged = changes::admit(&mut (*roster).clone(), request, FOUNDING_ID);
+        judged.is_ok_and(|admission| {
+            let place = self.trust.place(certificate, admission, &roster);
+            self.trust.judge(certificate, place, Some(&policy)).is_ok()
+        })
     }
 }
 
@@ -144,6 +147,66 @@ fn a_ca_below_that_of_the_clients_is_not_the_peers_own() {
     assert!(!fixture.admits(Some(&ann), &request("ann", 3)));
 }
 
+#[test]
+fn a_certificate_that_expires_after_the_handshake_gains_no_right() {
+    let fixture = Fixture::new(|tls| {
+        tls.trusted_ca_file.set_file_name("shared/ca.pem");
+        tls.peer_trusted_ca_file.set_file_name("shared/ca.pem");
+        Authority::open(tls.trusted_ca_file.parent().unwrap()).unwrap();
+    });
+    let ca = Authority::open(&fixture.dir.path().join("shared")).unwrap();
+    let (now, hour) = (SystemTime::now(), Duration::from_secs(3600));
+    for (name, until, wanted) in [
+        ("db-3", now + hour, true),
+        ("ann", now + hour, false),
+        ("ann", now - hour, false),
+        ("db-3", now - hour, false),
+    ] {
+        let files = ca.issue(name, Holder::Node(&[]), until).unwrap();
+        let certificate = Credentials::load(files).unwrap().certificate().unwrap();
+        let is_admitted = fixture.admits(Some(&certificate), &request(name, 3));
+        assert_eq!(is_admitted, wanted, "{name} until {until:?}");
+        assert!(!fixture.trust.excludes_clients(&certificate));
+    }
+}
+
+#[test]
+fn a_ca_that_has_expired_or_was_removed_is_no_ca_for_nodes() {
+    let mut fixture = Fixture::new(|_| {});
+    let path = |name: &str| fixture.dir.path().join(name);
+    fixture.ca = Ca::valid_between(fixture.dir.path(), "old", 2000, 2001);
+    let ann = fixture.issue("ann", Usage::Unset, &[]);
+    assert!(!fixture.trust.excludes_clients(&ann));
+
+    std::fs::copy(path("old.pem"), path("ca.pem")).unwrap();
+    let ports = [&fixture.trust.client_port, &fixture.trust.tls.credentials];
+    for port in ports.into_iter().flatten() {
+        assert!(port.reload().unwrap());
+    }
+    assert!(!fixture.trust.excludes_clients(&ann));
+}
+
+#[test]
+fn two_cas_with_one_name_are_told_apart_by_their_keys() {
+    let fixture = Fixture::new(|tls| {
+        tls.trusted_ca_file.set_file_name("clients/ca.pem");
+        Ca::new(tls.trusted_ca_file.parent().unwrap(), "ca");
+    });
+    let node = fixture.issue("db-3", Usage::Unset, &[]);
+    assert!(fixture.admits(Some(&node), &request("db-3", 3)));
+}
+
+#[test]
+fn a_node_warns_while_the_form_of_a_certificate_can_admit_it() {
+    let warns = |change: fn(&mut holdfast_config::TlsConfig)| {
+        Fixture::new(change).trust.weak_rule_warning().is_some()
+    };
+    assert!(warns(|_| {}));
+    assert!(warns(|tls| tls.trusted_ca_file.clear()));
+    assert!(!warns(|tls| tls.trusted_ca_file.set_file_name("other.pem")));
+    assert!(!warns(|tls| tls.peer_cert_allowed_cn = vec!["db-1".into()]));
+}
+
 /// The view of `node-1`, whose certificate is of version 1. `node-2` has `CA:TRUE`, and `node-3` is self-signed.
 fn with_recipes(change: impl FnOnce(&mut holdfast_config::TlsConfig)) -> Fixture {
     Fixture::new(|tls| {
@@ -158,7 +221,7 @@ fn with_recipes(change: impl FnOnce(&mut holdfast_config::TlsConfig)) -> Fixture
 
 /// Returns a certificate as the peer port sees it.
 fn shown_at(fixture: &Fixture, name: &str) -> Certificate {
-    let holder = Credentials::load(holdfast_tls::authority::files(fixture.dir.path(), name));
+    let holder = Credentials::load(authority::files(fixture.dir.path(), name));
     let own = fixture.trust.tls.credentials.as_ref().unwrap();
     own.with_signers(holder.unwrap().certificate().unwrap())
 }

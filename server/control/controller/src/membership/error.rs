@@ -22,6 +22,9 @@ pub enum MembershipError {
     /// The joining node expects another cluster name. The value is this cluster's name.
     #[error("this cluster is named {0:?}; check --cluster-name and the addresses")]
     OtherCluster(String),
+    /// The joining node has no right to become a member.
+    #[error("this node has no right to join")]
+    NoProof,
     /// Automatic actions are paused, so a node cannot rejoin. The value is the remaining time in seconds.
     #[error(
         "automatic actions are paused for {0} s more; `holdfastctl autopilot resume` ends the pause"

@@ -27,6 +27,7 @@ async fn start(rng: &mut StdRng, nodes: usize, change: impl Fn(&mut TlsConfig)) 
         secure(node, authority::files(&dir, &name));
         node.config.cluster.members.truncate(nodes);
         node.config.tls.client_cert_auth = true;
+        node.config.audit.to = node.config.node.data_dir.with_extension("audit");
         change(&mut node.config.tls);
         node.connect_with(authority::files(&dir, "root"));
         node.start();
@@ -115,13 +116,14 @@ fn with_users_a_client_stays_out_and_nodes_join() {
         let (mut cluster, ca) = start(rng, 1, |_| {}).await;
         let (dir, root) = (certs(&cluster), cluster.client(1).await);
         crate::users::enable(&root).await;
-        until_warnings(cluster.node(1), &[]).await;
+        until_warnings(cluster.node(1), &["no list of peers"]).await;
 
         let ann = applicant(&mut cluster, rng, "ann");
         ann.start();
         assert!(!ann.exit(PATIENCE).await.success());
         assert!(ann.log().contains(r#""ann" may be a client's"#));
-        until_warnings(cluster.node(1), &["could join the cluster"]).await;
+        let warnings = ["could join the cluster", "no list of peers"];
+        until_warnings(cluster.node(1), &warnings).await;
         cluster
             .until_logged(1, 0, &["could join the cluster"])
             .await;
@@ -138,6 +140,44 @@ fn with_users_a_client_stays_out_and_nodes_join() {
         root.add_node("db-3", &url).await.unwrap();
         announced.start();
         until_member(&cluster, "db-3").await;
+    });
+}
+
+#[test]
+fn a_deleted_user_stays_out_until_root_announces_it_and_each_join_is_audited() {
+    run(async |rng| {
+        let (mut cluster, ca) = start(rng, 1, |_| {}).await;
+        let root = cluster.client(1).await;
+        crate::users::enable(&root).await;
+        root.user_delete("ann").await.unwrap();
+        ca.issue("ann", "ann", Usage::Both, &["127.0.0.1"]);
+        let ann = applicant(&mut cluster, rng, "ann");
+        ann.start();
+        assert!(!ann.exit(PATIENCE).await.success());
+
+        let url = ann.peer_url().replace("http:", "https:");
+        root.add_node("ann", &url).await.unwrap();
+        ann.start();
+        until_member(&cluster, "ann").await;
+        for (result, cause) in [
+            ("FailedPrecondition", "is that of a deleted user"),
+            ("OK", "is member 2, because root has announced it"),
+        ] {
+            until("the join is audited", PATIENCE, async || {
+                let log = fs::read_to_string(&cluster.node(1).config.audit.to).unwrap();
+                let result = format!(r#""result":"{result}""#);
+                let parts = [
+                    r#""user":"ann","from":"127.0.0.1:"#,
+                    "Rosters/Join",
+                    &url,
+                    cause,
+                    &result,
+                ];
+                let has_all = |line: &str| parts.iter().all(|part| line.contains(part));
+                ensure(log.lines().any(has_all), &log)
+            })
+            .await;
+        }
     });
 }
 

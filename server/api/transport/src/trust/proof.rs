@@ -1,0 +1,155 @@
+//! The rule for joining while authentication is on. It is strict because a member can read all data.
+//!
+//! ```text
+//!   Evidence ─▶ decide ─┬─▶ Proof: an announcement, a member's certificate, the list of peers, a CA only for nodes
+//!                       ├─▶ Proof::Form, the weak rule: the certificate looks like a node's, and never was a user's
+//!                       └─▶ Refusal
+//! ```
+//!
+//! Each flag of the evidence is true only if a check has succeeded, and the rule never asks for a false one. A deleted
+//! user stays on record. So no deletion, revocation, expiry or failed check turns a refusal into a proof.
+
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+use holdfast_proto::registry::PolicyRecord;
+
+/// All that is known about a node that asks to join.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Evidence<'a> {
+    pub place: Place,
+    /// `None` for a connection without TLS.
+    pub certificate: Option<Shown<'a>>,
+    /// `None` if this node cannot read the users.
+    pub users: Option<&'a PolicyRecord>,
+}
+
+/// The entry of the roster that the node asks for and that its certificate fits. Without TLS, every entry fits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    None,
+    /// Root has announced the node.
+    Announced,
+    /// The node is a member, or takes the place of one.
+    Member,
+}
+
+/// The results of the checks of a certificate.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shown<'a> {
+    pub common_name: &'a str,
+    /// The peer port would accept it now. The handshake may have been long ago.
+    pub is_in_force: bool,
+    /// Each of its signers is a real CA, and not the certificate of a client or a node.
+    pub has_real_signers: bool,
+    /// The peer port has a list of peers, and the certificate is on it.
+    pub is_listed: bool,
+    /// It is from a CA of the peer port, and the CA file of the client port has none of its signers.
+    pub has_issuer_for_nodes: bool,
+    pub has_host: bool,
+    /// It lists the usage server authentication, or the client port takes no certificates.
+    pub has_usage_of_node: bool,
+    /// The revocation lists of the client port do not have it.
+    pub is_unrevoked_for_clients: bool,
+}
+
+/// Why a node may join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Proof {
+    Announcement,
+    Member,
+    List,
+    Issuer,
+    /// The weak rule, for clusters whose clients and nodes share a CA and that have no list of peers.
+    Form,
+}
+
+impl fmt::Display for Proof {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Announcement => "root has announced it",
+            Self::Member => "it is a member",
+            Self::List => "it is on the list of peers",
+            Self::Issuer => "its CA is only for nodes",
+            Self::Form => "its certificate looks like a node's",
+        })
+    }
+}
+
+/// Why a node may not join.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("is missing")]
+    NoCertificate,
+    #[error("has expired or is revoked, or its CA is no longer trusted")]
+    NotInForce,
+    #[error("may have been signed by a client, because its CA lacks the key usage keyCertSign")]
+    DoubtfulSigner,
+    #[error("may be a client's, because it has no host")]
+    NoHost,
+    #[error("may be a client's, because it lacks the usage server authentication")]
+    NoUsage,
+    #[error("is revoked for the client port")]
+    RevokedClient,
+    /// The only refusal that ends by itself.
+    #[error("may be a user's, and this node does not know the users yet")]
+    UsersUnknown,
+    #[error("is that of a user")]
+    User,
+    #[error("is that of a deleted user")]
+    DeletedUser,
+    #[error("may be that of a deleted user, because too many were deleted to remember them all")]
+    DeletedUsersUnknown,
+}
+
+/// Decides whether a node may join.
+pub(super) fn decide(evidence: &Evidence<'_>) -> Result<Proof, Refusal> {
+    // Connections outlive their certificates.
+    if evidence.certificate.is_some_and(|it| !it.is_in_force) {
+        return Err(Refusal::NotInForce);
+    }
+    match evidence.place {
+        Place::Announced => return Ok(Proof::Announcement),
+        Place::Member => return Ok(Proof::Member),
+        Place::None => {}
+    }
+    let certificate = evidence.certificate.ok_or(Refusal::NoCertificate)?;
+    // A client that can sign gives itself any name, also one on the list.
+    if !certificate.has_real_signers {
+        return Err(Refusal::DoubtfulSigner);
+    }
+    if certificate.is_listed {
+        return Ok(Proof::List);
+    }
+    if certificate.has_issuer_for_nodes {
+        return Ok(Proof::Issuer);
+    }
+    decide_by_form(&certificate, evidence.users)
+}
+
+/// The weak rule. It admits a client whose certificate was made for a server too, and whose name never was a user's.
+fn decide_by_form(certificate: &Shown<'_>, users: Option<&PolicyRecord>) -> Result<Proof, Refusal> {
+    if !certificate.has_host {
+        return Err(Refusal::NoHost);
+    }
+    if !certificate.has_usage_of_node {
+        return Err(Refusal::NoUsage);
+    }
+    if !certificate.is_unrevoked_for_clients {
+        return Err(Refusal::RevokedClient);
+    }
+    let users = users.ok_or(Refusal::UsersUnknown)?;
+    let name = certificate.common_name;
+    if users.users.contains_key(name) {
+        return Err(Refusal::User);
+    }
+    if users.deleted_users.iter().any(|deleted| deleted == name) {
+        return Err(Refusal::DeletedUser);
+    }
+    if users.has_more_deleted_users {
+        return Err(Refusal::DeletedUsersUnknown);
+    }
+    Ok(Proof::Form)
+}
