@@ -45,12 +45,6 @@ pub const PEER_PORT_UNVERIFIED_MAX: u64 = 16;
 /// How long new nodes wait to be contacted by a cluster that they belonged to, before they found a new cluster. It is
 /// fixed because no round trip to that cluster is known. A later contact shows as a conflict.
 pub const FOUNDERS_WAIT: Duration = Duration::from_secs(1);
-/// Time between two checks for a conflict with another cluster.
-pub const CONFLICT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Pause before a node asks for a member id again.
-pub const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
-/// Pause before a node asks for a member id again after a refusal that only an operator can resolve.
-pub const JOIN_REFUSED_INTERVAL: Duration = Duration::from_secs(3);
 /// How long a node with damaged files asks for a new member id. At the bound: it exits. It is fixed because the next
 /// start asks again.
 pub const REJOIN_AFTER_DAMAGE_MAX: Duration = Duration::from_secs(10);

@@ -39,23 +39,22 @@ use holdfast_monitor::{Monitor, Sources, traces::Traces};
 use holdfast_net::{Serving, tls::NodeTls};
 use holdfast_store::state::Database;
 use holdfast_transport::{
-    Gate, GrpcTransport, Participation, PeerPort, PeerServer, Sender, leader_poll,
-    reachability::watch, recognition::DetectorTrust, roster_exchange::Gossip, trust::Trust,
+    GrpcTransport, Participation, PeerPort, PeerServer, Sender, evidence::Examiner, leader_poll,
+    participation::DetectorTrust, reachability::watch, roster_exchange::Gossip, trust::Trust,
 };
 use holdfast_wal::Log;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{descriptors, limits, stop::Step};
 use holdfast_api::{
-    Access, AccessError, Forwarder, MetricsPort, Phase, ServiceContext, WatchBudget, serve_clients,
-    serve_forwarded,
+    Access, AccessError, Forwarder, MetricsPort, PortState, ServiceContext, WatchBudget,
+    serve_clients, serve_forwarded,
 };
 
 mod admission;
 mod assigned;
 mod client_port;
-mod conflicts;
 mod disk_space;
 mod error;
 mod follow_roster;
@@ -68,8 +67,8 @@ mod lost_files;
 mod opening;
 mod quarantine;
 mod refusals;
-mod rejoin;
 mod renaming;
+mod standing;
 mod starting;
 mod stop_tasks;
 mod stopped;
@@ -106,8 +105,6 @@ struct Inner {
     versions: Arc<MemberVersions>,
     suspicions: watch::Receiver<Arc<Suspicions>>,
     failover: Arc<Failover>,
-    /// Decides whether the node may vote and acknowledge entries.
-    gate: Arc<Gate>,
     /// Closed last at shutdown, because the groups write to it.
     log: Mutex<Option<Log>>,
     database: Mutex<Option<Database>>,
@@ -119,8 +116,6 @@ struct Inner {
     disk_space: Arc<DiskSpace>,
     version_cache: Arc<VersionCache>,
     failed: watch::Sender<Option<NodeFailure>>,
-    /// The reason why the node needs a new member id, or `None` while it does not.
-    loss: watch::Sender<Option<String>>,
     /// Detects a stalled log, state machine or event loop on this node.
     stall_monitor: Arc<StallMonitor>,
 }
@@ -151,8 +146,7 @@ impl Node {
         // The cluster may have assigned an id that differs from the configured one.
         config.node.id = identity.node_id;
         let roster = members.now();
-        let gate = Arc::new(Gate::default());
-        let stays_out = Arc::new(RwLock::new(None));
+        let outward = watch::Sender::default();
         let sender = Sender {
             cluster_id: identity.founding_id,
             node_id: identity.node_id,
@@ -168,7 +162,7 @@ impl Node {
             sender,
             limits::PEER_CONNECT_MAX,
             queue_max,
-            gate.clone(),
+            outward.subscribe(),
             trust.clone(),
         ));
         transport.set_peers(follow_roster::connected_peers(&config, &roster))?;
@@ -180,9 +174,15 @@ impl Node {
             keyspaces.clone(),
             members.clone(),
         ));
-        let recognition =
-            conflicts::recognition(&config, sender, &data, &registry, &keyspaces, &gate);
-        let detector_trust = DetectorTrust(trust.clone(), recognition.contacts.clone());
+        let own = standing::own(&config, sender, &data);
+        let (standing, actions) = Participation::start(
+            own,
+            outward,
+            registry.clone(),
+            keyspaces.clone(),
+            transport.clone(),
+        );
+        let detector_trust = DetectorTrust(trust.clone(), standing.clone());
         let watched = Watched {
             cluster_id: identity.founding_id,
             me: identity.node_id,
@@ -209,15 +209,14 @@ impl Node {
                 started,
             }),
         });
-        let access = Access::new(&config, registry.clone())?;
+        let access = Access::new(&config, registry.clone(), standing.subscribe())?;
         let gossip = Arc::new(Gossip {
             audit: access.audit.clone(),
             sender,
-            recognition,
-            former_founding_ids: identity.former_founding_ids.clone(),
-            is_superseded: watch::Sender::default(),
+            peer_url: config.node.advertise_peer_url.clone(),
+            participation: standing.clone(),
+            examiner: Examiner::new(data.clone(), standing.clone()),
             is_url_recorded: false.into(),
-            claim: watch::Sender::default(),
             transport: transport.clone(),
             membership: Arc::new(Membership {
                 cluster_name: config.cluster.name.clone(),
@@ -248,9 +247,9 @@ impl Node {
             config,
             data: data.clone(),
             keyspaces,
-            stays_out: stays_out.clone(),
             reporter: detector.reporter(),
-            port: Arc::default(),
+            port: Arc::new(PortState::new(standing.subscribe())),
+            standing,
             stopping: watch::channel(false).0,
             lifecycle: std::sync::OnceLock::new(),
             registry,
@@ -265,10 +264,6 @@ impl Node {
             backups,
             tls: tls.clone(),
         });
-        let participation = Participation {
-            gate: gate.clone(),
-            stays_out,
-        };
         // Count `system`, and `default`, which is not yet assigned at the first start.
         let groups = 1 + Assigned::read(data.path())?.groups().count().max(1);
         let shares = descriptors::take(&context.config, roster.nodes().count(), groups);
@@ -282,15 +277,8 @@ impl Node {
             suspicions.clone(),
             Box::new(move || reporter.round_trips()),
         );
-        let peer_server = PeerServer::new(
-            gossip,
-            here,
-            versions.clone(),
-            trust,
-            failover.clone(),
-            participation,
-        )
-        .with_traces(context.monitor.traces.clone());
+        let peer_server = PeerServer::new(gossip, here, versions.clone(), trust, failover.clone())
+            .with_traces(context.monitor.traces.clone());
         let peers = serve_forwarded(PeerPort::new(peer_server), &context)
             .serve(
                 peer_addr,
@@ -315,7 +303,6 @@ impl Node {
             versions,
             suspicions,
             failover,
-            gate,
             log: Mutex::new(None),
             database: Mutex::default(),
             states: Mutex::default(),
@@ -324,7 +311,6 @@ impl Node {
             disk_space: Arc::new(DiskSpace::new(context.config.storage.reserve_bytes)),
             version_cache: Arc::default(),
             failed: watch::channel(None).0,
-            loss: watch::channel(None).0,
             stall_monitor,
         });
         let handle = lifecycle::Handle(Arc::downgrade(&inner));
@@ -335,7 +321,8 @@ impl Node {
                 tokio::join!(
                     inner.clone().join(),
                     inner.follow_members(peer_list),
-                    inner.rejoin_if_needed(),
+                    inner.follow_standing(actions),
+                    inner.report_able_to_answer(),
                     tls.follow_files(|| inner.transport.trust.client_warning()),
                     inner.context.access.policies.follow(),
                 );
@@ -382,7 +369,7 @@ impl Node {
             futures_util::future::join_all(groups.iter().map(|group| leave(group, deadline))).await;
             step.send_replace(Step::DrainClients);
             self.failing_over.abort();
-            self.context.port.set(Phase::Closed);
+            self.context.port.close();
             self.context.stopping.send_replace(true);
             let drained_by = Instant::now() + limits::DRAIN_MAX;
             self.clients.stop(limits::DRAIN_MAX).await;

@@ -24,7 +24,8 @@ use holdfast_access::{KeyError, Passwords, Quotas, Tokens, audit::AuditLog};
 use holdfast_config::Config;
 use holdfast_gateway::Budget;
 use holdfast_keyspace::Registry;
-use tokio::sync::Semaphore;
+use holdfast_standing::Outward;
+use tokio::sync::{Semaphore, watch};
 
 use self::policies::Policies;
 pub(super) use self::{
@@ -65,9 +66,13 @@ pub struct Access {
 
 impl Access {
     /// Loads the token keys and opens the audit log.
-    pub fn new(config: &Config, registry: Arc<Registry>) -> Result<Self, AccessError> {
+    pub fn new(
+        config: &Config,
+        registry: Arc<Registry>,
+        standing: watch::Receiver<Outward>,
+    ) -> Result<Self, AccessError> {
         Ok(Self {
-            policies: Policies::new(registry, config.auth.staleness_max_ms),
+            policies: Policies::new(registry, standing, config.auth.staleness_max_ms),
             audit: AuditLog::open(&config.audit, config.node.id)?.map(Arc::new),
             tokens: Tokens::load(&config.auth)?,
             passwords: Passwords::new(config.auth.bcrypt_cost),

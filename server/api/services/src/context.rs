@@ -7,7 +7,7 @@ mod authority;
 mod fuzz;
 
 use std::{
-    sync::{Arc, OnceLock, atomic::Ordering},
+    sync::{Arc, OnceLock},
     time::{Instant, SystemTime},
 };
 
@@ -29,9 +29,9 @@ use holdfast_proto::{
     etcdserverpb::ResponseHeader,
     metadata::{CLIENT_ID, HAS_LEADER, KEYSPACE, REQUEST_SEQ, RETRY},
 };
-use holdfast_transport::roster_exchange::Gossip;
+use holdfast_standing::Standing;
+use holdfast_transport::{Participation, roster_exchange::Gossip};
 use http::{Extensions, HeaderMap};
-use parking_lot::RwLock;
 use tokio::sync::watch;
 use tonic::{Request, Status, metadata::MetadataMap};
 
@@ -62,8 +62,8 @@ pub struct ServiceContext {
     pub data: Arc<DataDir>,
     /// The keyspaces whose groups run on this node.
     pub keyspaces: Arc<Keyspaces>,
-    /// The reason why this node refuses to vote and serve, such as lost data. `None` in normal operation.
-    pub stays_out: Arc<RwLock<Option<String>>>,
+    /// Whether this node votes and serves, and why not.
+    pub standing: Arc<Participation>,
     /// Reports the failure detector's state of each peer.
     pub reporter: Reporter,
     /// Whether the client port takes new work.
@@ -104,7 +104,7 @@ pub struct ServiceContext {
 
 holdfast_consensus::thread_safe! {
     ServiceContext {
-        config, data, keyspaces, stays_out, reporter, port, stopping, lifecycle, registry, placement, membership,
+        config, data, keyspaces, standing, reporter, port, stopping, lifecycle, registry, placement, membership,
         gossip, started, reads, metrics, forwarder, watches, integrity, backups, tls, access, monitor
     }
 }
@@ -136,9 +136,7 @@ impl ServiceContext {
         let mut warnings = self.tls.warnings();
         warnings.extend(self.gossip.transport.trust.own_problem(self.config.node.id));
         warnings.extend(self.gossip.transport.trust.client_warning());
-        if self.stays_out.read().is_none() {
-            warnings.extend(self.gossip.recognition.rival());
-        }
+        warnings.extend(self.standing.read(Standing::warnings));
         if self.access.policies.known().is_enabled() && !self.tls.peers.is_required() {
             let warning = "authentication is on, but the peer port has no TLS, so anyone who can reach it can pose as a node; see docs/security.md";
             warnings.push(warning.to_owned());
@@ -186,8 +184,8 @@ impl ServiceContext {
     pub(super) async fn group<T: Sync>(&self, request: &Request<T>) -> Result<Arc<Group>, Status> {
         let headers = request.metadata().as_ref();
         let name = self.named(headers, request.extensions())?;
-        // The node has an identity conflict with its peers. Its groups still run, but their data may be wrong.
-        if self.gossip.recognition.is_held.load(Ordering::Relaxed) {
+        // During a conflict the groups still run, but their data may be wrong.
+        if self.standing.outward().stays_out() {
             return Err(self.unknown_keyspace(name));
         }
         let group = self.keyspaces.by_name(name);
@@ -381,7 +379,7 @@ impl ServiceContext {
     }
 
     pub(super) fn unknown_keyspace(&self, name: &str) -> Status {
-        if let Some(why) = self.stays_out.read().as_deref() {
+        if let Some(why) = self.standing.outward().stays_out_because() {
             return status::not_served(format_args!("this node stays out: {why}"));
         }
         let none = self.keyspaces.is_empty();

@@ -30,9 +30,6 @@ pub use self::{
     context::ServiceContext,
     etcd::watch::budget::WatchBudget,
     forward::connections::Forwarder,
-    port::{
-        metrics_port::MetricsPort,
-        phase::{Phase, PortState},
-    },
+    port::{metrics_port::MetricsPort, phase::PortState},
     server::{serve_clients, serve_forwarded},
 };

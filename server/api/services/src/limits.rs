@@ -18,6 +18,7 @@ pub use holdfast_host::limits::*;
 pub use holdfast_identity::limits::*;
 pub use holdfast_keyspace::limits::*;
 pub use holdfast_net::limits::*;
+pub use holdfast_standing::limits::*;
 pub use holdfast_store::limits::*;
 pub use holdfast_transport::limits::*;
 pub use holdfast_wal::limits::*;

@@ -11,8 +11,11 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::gate::UNSURE;
 use crate::limits;
+
+/// The error that a peer gets while this node is still verifying that it has lost no data.
+pub(super) const UNSURE: &str =
+    "this node does not participate until peers have confirmed its data";
 
 /// The result of a gRPC method.
 pub(super) type Reply<T> = Result<tonic::Response<T>, Status>;

@@ -16,14 +16,15 @@ use holdfast_consensus::raft::{
 use holdfast_detector::{PeerTrust, Reporter};
 use holdfast_monitor::traces::Span;
 use holdfast_proto::peer::{self, forward::Request};
+use holdfast_standing::Outward;
 use parking_lot::RwLock;
 use tokio::sync::watch;
 use tonic::{Status, Streaming, transport::Error};
 
 pub use super::connections::PeerAddress;
 use super::{
-    Gate, carried::Messages, compression::Compressible, connections::PeerConnection,
-    signature::Sender, traffic::Traffic, trust::Trust, until_error,
+    carried::Messages, compression::Compressible, connections::PeerConnection, signature::Sender,
+    traffic::Traffic, trust::Trust, until_error,
 };
 use crate::{heard::Heard, limits};
 
@@ -36,7 +37,7 @@ pub struct GrpcTransport {
     connect_timeout: Duration,
     forward_queue_max: usize,
     /// Limits the peers to which this node sends vote requests and appends.
-    gate: Arc<Gate>,
+    standing: watch::Receiver<Outward>,
     /// Dials peers and verifies their certificates.
     pub trust: Trust,
     /// When each peer last called this node. The peer port records it.
@@ -58,7 +59,7 @@ impl GrpcTransport {
         sender: Sender,
         connect_timeout: Duration,
         forward_queue_max: usize,
-        gate: Arc<Gate>,
+        standing: watch::Receiver<Outward>,
         trust: Trust,
     ) -> Self {
         Self {
@@ -67,7 +68,7 @@ impl GrpcTransport {
             sender,
             connect_timeout,
             forward_queue_max,
-            gate,
+            standing,
             trust,
             heard: Heard::default(),
             reporter: Arc::default(),
@@ -151,7 +152,7 @@ impl GrpcTransport {
     ) -> Result<Option<peer::LeadingResponse>, TransportError> {
         let connection = self.peer(to)?;
         let mut client = connection.client.clone();
-        let shares_history = self.gate.lets(to);
+        let shares_history = self.standing.borrow().lets(to);
         let asked = client.leading(peer::LeadingRequest {});
         let answer = asked.map(|answer| match answer {
             Err(e) if e.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
@@ -189,7 +190,7 @@ impl GrpcTransport {
 
     /// Returns the connections to a peer. Fails unless that peer has confirmed that this node has lost no data.
     pub(super) fn member(&self, to: NodeId) -> Result<Arc<PeerConnection>, TransportError> {
-        if self.gate.lets(to) {
+        if self.standing.borrow().lets(to) {
             return self.peer(to);
         }
         Err(TransportError::Unreachable {
@@ -283,7 +284,7 @@ impl PeerTransport for GrpcTransport {
     ) -> BoxFuture<Result<peer::SurveyMessage, TransportError>> {
         let has_confirmed = self.member(to).map(drop);
         // A peer that has withdrawn from the cluster confirms no node's data. Still accept its reply that says so.
-        let asked = if self.gate.is_open() {
+        let asked = if self.standing.borrow().takes_part() {
             self.peer(to)
         } else {
             self.member(to)

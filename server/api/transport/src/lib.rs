@@ -10,9 +10,8 @@
 //! ```
 //!
 //! Every call names its sender and its receiver. A message is refused unread if it is from another cluster, for another
-//! node, or from a node that has lost data. Until a node knows that its own data is complete, its [`Gate`] is closed:
-//! it neither votes nor acknowledges. With TLS, the sender must be the holder of the certificate ([`trust`]).
-//! [`recognition`] distinguishes members from copies, and from other clusters with the same settings.
+//! node, or from a node that has lost data. A node gives votes and acknowledgements only where its standing allows that
+//! ([`participation`]). With TLS, the sender must be the holder of the certificate ([`trust`]).
 
 mod activity;
 pub mod applying;
@@ -24,10 +23,10 @@ pub mod client;
 mod compression;
 mod connections;
 mod each_peer;
+pub mod evidence;
 mod forward;
 #[cfg(test)]
 mod fuzz;
-mod gate;
 mod heard;
 mod hello;
 mod integrity;
@@ -35,10 +34,10 @@ mod joins;
 pub mod leader_poll;
 pub mod limits;
 mod link;
+pub mod participation;
 mod placement;
 mod port;
 pub mod reachability;
-pub mod recognition;
 pub mod roster_exchange;
 pub mod server;
 mod signature;
@@ -57,10 +56,10 @@ pub use tonic::transport::Error as AddressError;
 pub use self::{
     client::GrpcTransport,
     forward::{Forwarded, Narrow},
-    gate::Gate,
-    hello::{DataLoss, Introduction},
+    hello::Introduction,
+    participation::Participation,
     port::PeerPort,
-    server::{Participation, PeerServer},
+    server::PeerServer,
     signature::Sender,
 };
 

@@ -76,17 +76,11 @@ pub const HELLO_GRACE: Duration = Duration::from_millis(500);
 /// Timeout of the check for a duplicate process, which calls a member's recorded address, plus the distance. After it
 /// the address counts as unused, unless it has answered recently.
 pub const CALL_BACK_MAX: Duration = Duration::from_secs(1);
-/// How long a reply from a member's address stays valid. It covers one roster exchange interval plus one timeout.
-pub const ANSWER_REMEMBERED_FOR: Duration = Duration::from_secs(4);
-/// How long an unverified node counts as running after its last message. It covers one roster exchange interval plus a
-/// long round trip.
-pub const STRANGER_REMEMBERED_FOR: Duration = Duration::from_secs(2);
 /// Terms of a group whose first index is remembered. At the bound, the oldest is forgotten.
 pub const TERMS_REMEMBERED_MAX: usize = 64;
-/// Sessions of other nodes that are remembered to have another history. At the bound, the oldest is forgotten.
-pub const OTHER_HISTORIES_REMEMBERED_MAX: usize = 64;
-/// Unverified nodes that are remembered. At the bound, further ones are ignored.
-pub const STRANGERS_REMEMBERED_MAX: usize = 64;
+/// Actions of the standing that wait for the node. Each kind waits at most once, and a refusal once for each member. So
+/// the bound is never reached.
+pub const ACTIONS_WAITING_MAX: usize = 64;
 
 /// Interval between two exchanges of rosters with a peer.
 pub const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);

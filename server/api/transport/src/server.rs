@@ -16,16 +16,17 @@ use holdfast_proto::{
     metadata,
     peer::{self, peer_server::Peer},
 };
-use parking_lot::RwLock;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    batches::{Replies, Reply, answer_forward, answer_heartbeat, forwarded_bytes, serve_batches},
+    batches::{
+        Replies, Reply, UNSURE, answer_forward, answer_heartbeat, forwarded_bytes, serve_batches,
+    },
     compression::Compressible,
-    gate::{Gate, UNSURE},
     hello, leader_poll,
+    participation::Participation,
     trust::Trust,
     until_error, zones,
 };
@@ -41,18 +42,15 @@ pub struct PeerServer {
     versions: Arc<MemberVersions>,
     trust: Trust,
     failover: Arc<Failover>,
-    participation: Participation,
+    participation: Arc<Participation>,
     traces: Traces,
 }
 
-/// Whether the node takes part in its cluster.
-#[derive(Clone)]
-pub struct Participation {
-    /// Decides which peers may get votes and acknowledgements from this node. While it is closed, no peer does.
-    pub gate: Arc<Gate>,
-    /// The reason why the node neither votes nor serves, if that is the case.
-    pub stays_out: Arc<RwLock<Option<String>>>,
-}
+const MISMATCH_AT_FOUNDING: &str = "One of them has a wrong cluster.name, or a wrong id, zone or peer address of a \
+     member: correct its list of members and start it again. A node that has not voted or acknowledged yet founds its \
+     cluster again with the corrected list";
+const MISMATCH_WITH_SERVING_CLUSTER: &str = "This cluster serves, so the sender has a wrong data directory or other \
+     settings. A member that has lost both its data and its address needs --join, its --name and an empty data directory";
 
 impl PeerServer {
     /// Creates a server that accepts the members known to `trust`.
@@ -62,17 +60,16 @@ impl PeerServer {
         versions: Arc<MemberVersions>,
         trust: Trust,
         failover: Arc<Failover>,
-        participation: Participation,
     ) -> Self {
         Self {
-            data: gossip.recognition.data.clone(),
+            data: gossip.examiner.data.clone(),
+            participation: gossip.participation.clone(),
             gossip,
             keyspaces: here.keyspaces().clone(),
             here,
             versions,
             trust,
             failover,
-            participation,
             traces: Traces::default(),
         }
     }
@@ -96,12 +93,14 @@ impl PeerServer {
                 ours = founding_id,
                 "refused a peer of another cluster"
             );
+            let steps = if self.participation.cluster_serves() {
+                MISMATCH_WITH_SERVING_CLUSTER
+            } else {
+                MISMATCH_AT_FOUNDING
+            };
             return Err(Status::failed_precondition(format!(
-                "etcdserver: cluster ID mismatch: node {} is of the cluster {:016x}, the sender of \
-                 {cluster:016x}. One of them has a wrong cluster.name, or a wrong id, zone or \
-                 peer address of a member: correct its list of members and start it again. A node \
-                 that has not voted or acknowledged yet founds its cluster again with the corrected list",
-                me, founding_id
+                "etcdserver: cluster ID mismatch: node {me} is of the cluster {founding_id:016x}, the sender of \
+                 {cluster:016x}. {steps}"
             )));
         }
         let to = field(metadata::TO_NODE)?;
@@ -143,25 +142,25 @@ impl PeerServer {
     /// that has run in another network sends them without a startup handshake.
     fn check_process<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let from = self.check_incarnation(request)?;
-        let contacts = &self.gossip.recognition.contacts;
-        match number(request, metadata::PROCESS_ID) {
-            Some(process_id) if contacts.knows_other_process(from, process_id) => Err(
-                Status::unavailable(format!("another process is known as node {from}")),
-            ),
-            _ => Ok(from),
+        if self.copy_check(from, request)() {
+            let why = format!("another process is known as node {from}");
+            return Err(Status::unavailable(why));
         }
+        Ok(from)
     }
 
     /// Returns a function that tells whether the sender of a stream is by then known to be a duplicate process.
     fn copy_check<T>(&self, from: NodeId, request: &Request<T>) -> impl Fn() -> bool + use<T> {
         let process_id = number(request, metadata::PROCESS_ID);
-        let contacts = self.gossip.recognition.contacts.clone();
-        move || process_id.is_some_and(|id| contacts.knows_other_process(from, id))
+        let participation = self.participation.clone();
+        move || {
+            process_id.is_some_and(|id| participation.recall(|it| it.knows_other_process(from, id)))
+        }
     }
 
     /// Returns the Raft group for a vote or append. Fails if this node may not vote for or acknowledge the sender.
     fn voting_group(&self, from: NodeId, id: GroupId) -> Result<Arc<Group>, Status> {
-        if !self.participation.gate.lets(from) {
+        if !self.participation.outward().lets(from) {
             return Err(Status::unavailable(UNSURE));
         }
         self.group(id)
@@ -224,13 +223,13 @@ impl Peer for PeerServer {
 
     async fn survey(&self, request: Request<peer::SurveyMessage>) -> Reply<peer::SurveyMessage> {
         let from = self.check_process(&request)?;
-        if self.participation.stays_out.read().is_some() {
+        if self.participation.outward().stays_out() {
             return Ok(Response::new(peer::SurveyMessage {
                 stays_out: true,
                 ..Default::default()
             }));
         }
-        if !self.participation.gate.lets(from) {
+        if !self.participation.outward().lets(from) {
             return Err(Status::unavailable(UNSURE));
         }
         Ok(Response::new(self.failover.answer(from, request.get_ref())))
@@ -275,7 +274,7 @@ impl Peer for PeerServer {
         let is_copy = self.copy_check(from, &request);
         let is_known = move |_: &peer::HeartbeatBatch| std::future::ready(!is_copy());
         let keyspaces = self.keyspaces.clone();
-        let gate = self.participation.gate.clone();
+        let gate = self.participation.subscribe();
         let acked_states = self.data.acked().clone();
         let batches = until_error(request.into_inner()).take_while(is_known);
         let requests = batches.map(|batch| batch.heartbeats);
@@ -284,12 +283,12 @@ impl Peer for PeerServer {
             move |heartbeat| {
                 // Record nothing for a group that does not run here, or for a leader whose log may have diverged.
                 if let Some(request) = &heartbeat.request
-                    && gate.lets(from)
+                    && gate.borrow().lets(from)
                     && keyspaces.by_id(request.group_id).is_some()
                 {
                     keep_flushed(&acked_states, from, request.group_id, request);
                 }
-                answer_heartbeat(gate.lets(from), keyspaces.clone(), heartbeat)
+                answer_heartbeat(gate.borrow().lets(from), keyspaces.clone(), heartbeat)
             },
             |_| 0,
             |responses| peer::HeartbeatBatchResponse { responses },
@@ -380,7 +379,7 @@ impl Peer for PeerServer {
     ) -> Reply<peer::LeadingResponse> {
         let from = self.check_incarnation(&request)?;
         // Report no leaderships to a peer that has not confirmed that this node has lost no data.
-        let mut answer = if self.participation.gate.lets(from) {
+        let mut answer = if self.participation.outward().lets(from) {
             leader_poll::led_here(&self.keyspaces)
         } else {
             peer::LeadingResponse::default()
@@ -392,7 +391,7 @@ impl Peer for PeerServer {
 
     async fn placed(&self, request: Request<peer::PlacedRequest>) -> Reply<peer::PlacedResponse> {
         let from = self.check_incarnation(&request)?;
-        let answer = if self.participation.gate.lets(from) {
+        let answer = if self.participation.outward().lets(from) {
             self.here.placed()
         } else {
             peer::PlacedResponse::default()
@@ -461,7 +460,7 @@ impl Peer for PeerServer {
         request: Request<Streaming<peer::ForwardBatch>>,
     ) -> Reply<Self::ForwardStream> {
         let from = self.check_incarnation(&request)?;
-        let (gate, keyspaces) = (self.participation.gate.clone(), self.keyspaces.clone());
+        let (gate, keyspaces) = (self.participation.subscribe(), self.keyspaces.clone());
         let (traces, is_copy) = (self.traces.clone(), self.copy_check(from, &request));
         let requests = until_error(request.into_inner()).map(|batch| batch.requests);
         let replies = serve_batches(
@@ -475,7 +474,7 @@ impl Peer for PeerServer {
                 let parent = Some(&*request.traceparent).filter(|it| !it.is_empty());
                 let span = parent.and_then(|_| traces.start("propose", parent));
                 answer_forward(
-                    gate.lets(from),
+                    gate.borrow().lets(from),
                     keyspaces.clone(),
                     span,
                     request.decompressed(),

@@ -18,10 +18,9 @@ use holdfast_proto::peer::{
 use tonic::{Request, Response, Status, Streaming, transport::server::TcpIncoming};
 
 use super::{
-    Gate,
+    batches::UNSURE,
     batches::{Replies, Reply, answer_forward},
     client::{GrpcTransport, PeerAddress},
-    gate::UNSURE,
     signature::Sender,
 };
 use crate::{limits, port::peer_builder};
@@ -169,7 +168,7 @@ impl Peer for PartlyStalled {
     }
 }
 
-async fn transport(gate: Gate) -> GrpcTransport {
+async fn transport(confirmed_by: &[u64]) -> GrpcTransport {
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let url = format!("http://{}", incoming.local_addr().unwrap());
     let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
@@ -186,7 +185,11 @@ async fn transport(gate: Gate) -> GrpcTransport {
         process_id: 1,
     };
     let peers = [PeerAddress { id: TO, url }];
-    let gate = Arc::new(gate);
+    let gate = Some(confirmed_by.iter().copied().collect());
+    let (_, gate) = tokio::sync::watch::channel(holdfast_standing::Outward {
+        gate,
+        ..Default::default()
+    });
     let members = holdfast_keyspace::roster::Members::new(Default::default());
     let trust = super::trust::Trust::new(&Default::default(), Arc::new(members));
     let transport = GrpcTransport::new(sender, Duration::from_secs(60), 16, gate, trust);
@@ -213,7 +216,7 @@ async fn within_a_minute<T>(what: &str, done: impl Future<Output = T>) -> T {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_that_is_not_read_holds_up_no_other() {
-    let transport = transport(Gate::open_to([TO])).await;
+    let transport = transport(&[TO]).await;
     // Open several streams that the peer does not read, and fill their windows.
     let mut stuck = Vec::new();
     for _ in 0..3 {
@@ -269,7 +272,7 @@ fn read_index_request() -> peer::Forward {
 
 #[tokio::test]
 async fn a_peer_that_may_have_another_history_is_not_asked_for_a_read_index() {
-    let transport = transport(Gate::open_to([])).await;
+    let transport = transport(&[]).await;
     let answer = transport.forward(TO, read_index_request()).await;
     assert!(
         matches!(&answer, Err(TransportError::Unreachable { why, .. }) if why.contains("not confirmed")),
@@ -285,7 +288,7 @@ async fn a_peer_that_may_have_another_history_gets_no_read_index() {
 
 #[tokio::test]
 async fn a_poll_gives_a_read_index_only_from_a_peer_of_the_same_history() {
-    for (gate, read_index) in [(Gate::open_to([TO]), 7), (Gate::open_to([]), 0)] {
+    for (gate, read_index) in [(&[TO][..], 7), (&[], 0)] {
         let transport = transport(gate).await;
         let answer = transport.leading(TO).await.unwrap().unwrap();
         assert_eq!(answer.groups[0].read_index, read_index);

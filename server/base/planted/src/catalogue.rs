@@ -59,6 +59,9 @@ bugs! {
     FollowerCommitsBeforeSync = "follower-commits-before-sync":
         "a follower counts itself for a commit before it has synced the entry",
     FollowerCommitsOldTerm = "follower-commits-old-term": "a follower commits an earlier leader's entry by counting copies",
+    FoundsAlthoughClaimed = "founds-although-claimed": "empty founders found a cluster although a running one claims them",
+    HealedByAnyCluster = "healed-by-any-cluster": "a directory with data gives way to another cluster with the same name",
+    LastCopySetAside = "last-copy-set-aside": "a directory gives way to a quorum of old copies",
     LeaderIgnoresStalledCommits = "leader-ignores-stalled-commits":
         "a leader stays as long as its heartbeats pass, even if its entries do not",
     LeaderReturnedLagging = "leader-returned-lagging":
@@ -69,6 +72,7 @@ bugs! {
     LeaseRevived = "lease-revived": "a new leader renews leases that have ended, as if it had not loaded them yet",
     LockWithTwoHolders = "lock-with-two-holders": "every waiter takes the lock when its holder leaves",
     LogPurgedPastDurable = "log-purged-past-durable": "the log is purged up to what is applied, durable or not",
+    NeededVoterReplaced = "needed-voter-replaced": "a member gets a new id although a keyspace has no quorum without it",
     NoticeBeforeSync = "notice-before-sync": "a leader tells followers that it has synced an entry before it has",
     OldVotersGoOn = "old-voters-go-on": "replaced voters are not informed, and continue with the other old voters",
     OnlyFirstOperationChecked = "only-first-operation-checked":
@@ -86,10 +90,12 @@ bugs! {
     RetryTableLostOnSnapshot = "retry-table-lost-on-snapshot": "snapshots leave the retry table out",
     SerializableGoesBack = "serializable-goes-back":
         "serializable reads use a state that each thread keeps for a while",
+    ServingQuorumGivesWay = "serving-quorum-gives-way": "nodes that serve give their data up when they hear of a recovery",
     SnapshotWithoutTombstones = "snapshot-without-tombstones": "snapshots leave deletions out",
     StaleAfterRejoin = "stale-after-rejoin":
         "reads use the read index of an earlier round when the leader does not answer",
     StaleCachedValue = "stale-cached-value": "a deletion leaves the old value in the cache of latest values",
+    StrangerMovesAddress = "stranger-moves-address": "a member's address is taken from any node that uses its id",
     TornBatch = "torn-batch": "the applied position is written to the checkpoint before its data",
     TruncateIgnored = "truncate-ignored": "a follower keeps entries that conflict with the leader's",
     TwoReplacementsAtOnce = "two-replacements-at-once": "all lost voters of a keyspace are replaced at the same time",

@@ -22,14 +22,14 @@
 //! | file | part |
 //! | --- | --- |
 //! | `services/admin/membership.rs` | The Membership service, which operators call |
-//! | `node/node/admission.rs`, `node/node/rejoin.rs` | Asks for a member id, as a new node or after a data loss |
+//! | `node/node/admission.rs`, `node/node/standing.rs` | Asks for a member id, as a new node or after a data loss |
 //! | `transport/joins.rs`, `transport/trust/proof.rs` | Authorizes and audits a request to join |
 //! | `controller/membership.rs`, `controller/membership/overview.rs` | Checks a request and writes the roster |
 //! | `keyspace/roster/changes.rs` | The pure rules: member states, ids, unique names and URLs |
 //! | `keyspace/roster.rs` | A node's copy of the roster |
 //! | `transport/roster_exchange.rs` | Spreads the roster between nodes, and receives join requests |
-//! | `transport/recognition.rs` | Distinguishes members from other clusters and from copies |
-//! | `transport/hello.rs`, `identity/peers.rs` | Detects at a node's start that it has lost data |
+//! | `standing/standing.rs` | Decides whether a node may vote, and distinguishes members from other clusters and copies |
+//! | `transport/hello.rs`, `identity/records.rs` | Detects at a node's start that it has lost data |
 //! | `placement/replacement.rs` | Chooses the next voters when some must go |
 //! | `controller/placement/move_replicas.rs` | Performs the steps for a keyspace, in its group and in the registry |
 //! | `controller/placement/system.rs` | Adds members to `system`; removes departed ones from it and from the roster |
@@ -59,6 +59,7 @@ mod readiness;
 mod simulation;
 
 use std::{
+    collections::BTreeMap,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -77,7 +78,7 @@ use holdfast_keyspace::{
     placement_history,
     roster::{
         changes::{self, Admission, RuleError},
-        features,
+        features, healing,
     },
 };
 
@@ -292,16 +293,17 @@ impl Membership {
             && self.placement.observer.cluster().is_up(id)
     }
 
-    /// Changes the name, zone or URLs of a member.
+    /// Changes the name, zone or URLs of a member. [`healing::relocate`] explains `stated`.
     pub async fn update(
         &self,
         id: NodeId,
         change: impl Fn(&mut Member),
+        stated: &BTreeMap<NodeId, String>,
         deadline: Instant,
     ) -> Result<(), MembershipError> {
         loop {
             let mut draft = self.draft(deadline).await?;
-            changes::update(&mut draft.roster, id, &change)?;
+            healing::relocate(&mut draft.roster, id, &change, stated)?;
             if draft.roster == draft.read.0 {
                 return Ok(());
             }

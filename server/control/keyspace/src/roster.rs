@@ -15,6 +15,7 @@
 
 pub mod changes;
 pub mod features;
+pub mod healing;
 
 use std::{collections::BTreeMap, sync::Arc};
 

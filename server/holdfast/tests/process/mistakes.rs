@@ -7,8 +7,10 @@
 //! - No second cluster serves beside a quorum that can reach it.
 //! - With all right directories back, every node serves every acknowledged write of the real cluster.
 
+mod addresses;
 mod machines;
 mod plan;
+mod recoveries;
 mod site;
 
 use self::{

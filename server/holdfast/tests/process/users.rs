@@ -2,6 +2,7 @@
 
 mod audit;
 mod default_keyspaces;
+mod empty_founder;
 mod floods;
 mod leases;
 mod limits;

@@ -102,6 +102,7 @@ pub(super) enum Answer {
 }
 
 /// A node that asks for a member id.
+#[derive(Clone)]
 pub(super) struct Applicant<'a> {
     config: &'a Config,
     tls: &'a NodeTls,

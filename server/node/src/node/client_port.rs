@@ -1,22 +1,18 @@
-//! Decides when the node takes clients, and lets their writes finish before it stops a group.
+//! Finds out when the node can answer clients, and lets their writes finish before it stops a group.
 //!
 //! A starting node takes clients once it has caught up with a quorum. Without a quorum it takes them after a short
 //! wait, because serializable reads, status and snapshots need none.
-//!
-//! A member sends its clients away as soon as its removal is recorded. It is still a member then, so their requests in
-//! flight succeed.
 
 use std::{
-    pin::pin,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use holdfast_api::Phase;
 use holdfast_config::Config;
 use holdfast_consensus::group::Group;
 use holdfast_keyspace::DEFAULT;
 use holdfast_net::tls::PortTls;
+use holdfast_standing::{Event, Outward};
 use holdfast_tls::{Credentials, FileError, Files};
 
 use super::Inner;
@@ -26,38 +22,12 @@ use crate::limits;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Inner {
-    /// Keeps the phase of the client port up to date. Never returns.
-    pub(super) async fn steer_clients(&self) {
-        let context = &self.context;
-        let (mut rosters, mut losses) =
-            (context.registry.members.subscribe(), self.loss.subscribe());
-        let (mut start, mut has_started) = (pin!(self.until_able_to_answer()), false);
-        loop {
-            let roster = rosters.borrow_and_update().clone();
-            let me = roster.member(context.config.node.id);
-            let is_departing = me.is_some_and(|member| member.is_departing());
-            let phase = if losses.borrow_and_update().is_some() {
-                Phase::Out
-            } else if is_departing || context.stays_out.read().is_some() {
-                Phase::Suspended
-            } else if has_started {
-                Phase::Serving
-            } else {
-                Phase::Starting
-            };
-            if context.port.set(phase) {
-                match phase {
-                    Phase::Serving => tracing::info!("this node serves clients"),
-                    Phase::Starting => {}
-                    _ => tracing::info!("this node sends its clients to other nodes"),
-                }
-            }
-            tokio::select! {
-                () = &mut start, if !has_started => has_started = true,
-                _ = rosters.changed() => {}
-                _ = losses.changed() => {}
-                () = tokio::time::sleep(limits::CONFLICT_CHECK_INTERVAL) => {}
-            }
+    /// Tells the standing when the node can answer clients.
+    pub(super) async fn report_able_to_answer(&self) {
+        let standing = &self.context.standing;
+        tokio::select! {
+            () = self.until_able_to_answer() => standing.step(Event::CanAnswer),
+            () = standing.until(Outward::has_withdrawn) => {}
         }
     }
 
@@ -65,14 +35,14 @@ impl Inner {
         // A node that joins knows no voters until the leader of `system` has added it. It can answer nothing before.
         let knows_voters = |group: &Arc<Group>| !group.status().voters.is_empty();
         until(|| self.context.keyspaces.all().iter().any(knows_voters)).await;
-        let (since, recognition) = (Instant::now(), &self.context.gossip.recognition);
+        let (since, standing) = (Instant::now(), &self.context.standing);
         let has_waited = || {
             let waited = since.elapsed();
-            (waited >= limits::START_QUORUM_WAIT_MAX && !recognition.cluster_serves())
-                || (waited >= limits::START_CATCH_UP_MAX && self.gate.is_open())
+            (waited >= limits::START_QUORUM_WAIT_MAX && !standing.cluster_serves())
+                || (waited >= limits::START_CATCH_UP_MAX && standing.outward().takes_part())
         };
         let caught_up = async {
-            self.gate.opened().await;
+            standing.until(Outward::takes_part).await;
             // A group that fetches a lost state can take long. Other nodes answer for it meanwhile.
             let started = until(|| self.starts.have_all_ended());
             let _ = tokio::time::timeout(limits::START_QUORUM_WAIT_MAX, started).await;

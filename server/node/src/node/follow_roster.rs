@@ -2,7 +2,7 @@
 //!
 //! It also records the node's own name, zone, role and addresses in the roster, because they may change with a restart.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering, time::Instant};
+use std::{sync::atomic::Ordering, time::Instant};
 
 use futures_util::future::join_all;
 use holdfast_config::Config;
@@ -11,12 +11,10 @@ use holdfast_controller::membership::MembershipError;
 use holdfast_detector::PeerList;
 use holdfast_keyspace::roster::{configured_role, features};
 use holdfast_proto::v1::{Member, Roster};
+use holdfast_standing::{Outward, Standing};
 use holdfast_transport::client::PeerAddress;
 
-use super::{
-    Inner,
-    admission::{Applicant, configured_peer_urls},
-};
+use super::Inner;
 use crate::limits;
 
 /// Returns the address at which this node reaches a member. A configured route to a node's first id also applies to its
@@ -55,13 +53,10 @@ impl Inner {
     pub(super) async fn follow_members(&self, detector: PeerList) {
         tokio::join!(
             self.connect_to_members(),
-            self.watch_for_conflicts(detector),
-            self.stay_out_if_duplicate(),
-            self.steer_clients(),
+            self.watch_members(detector),
             self.store_rosters(),
             self.context.gossip.run(),
-            self.find_moved_peers(),
-            self.stay_out_if_superseded(),
+            self.claim_lost_members(),
             self.record_own_addresses(),
             self.record_own_role(),
         );
@@ -76,9 +71,6 @@ impl Inner {
                 tracing::error!(%error, "the peer URL of a member is not usable");
             }
             self.versions.allow(features::state_version(&roster));
-            if roster.node(config.node.id).is_none() {
-                self.stay_out_as_removed().await;
-            }
             // The wait cannot fail, because the registry owns the channel's sender.
             let _ = rosters.changed().await;
         }
@@ -105,51 +97,51 @@ impl Inner {
         }
     }
 
-    /// Searches for members that no longer answer at their recorded addresses.
-    ///
-    /// If several nodes have moved, the new addresses are only in the configurations. If all members were replaced, the
-    /// new addresses are only in the messages of the new members.
-    async fn find_moved_peers(&self) {
-        let (gossip, members) = (&self.context.gossip, &self.context.registry.members);
-        let recognition = &gossip.recognition;
-        let (mut has_met_all, mut searched_at) = (false, Instant::now());
+    /// Keeps the failure detector's peers up to date.
+    async fn watch_members(&self, detector: PeerList) {
+        let context = &self.context;
+        let (mut rosters, mut standing) = (
+            context.registry.members.subscribe(),
+            context.standing.subscribe(),
+        );
+        let mut watched = None;
         loop {
-            tokio::time::sleep(limits::JOIN_RETRY_INTERVAL).await;
-            if members.cluster_id() == 0 {
-                continue;
+            let roster = rosters.borrow_and_update().clone();
+            let peers = if standing.borrow_and_update().is_silent {
+                Vec::new()
+            } else {
+                watched_peers(&context.config, &roster)
+            };
+            if watched.as_ref() != Some(&peers) {
+                detector.set(peers.clone());
+                watched = Some(peers);
             }
-            let moves = recognition.contacts.take_moves();
-            join_all(moves.iter().map(|url| gossip.look_for_member_at(url))).await;
-            has_met_all |= self.reaches_all_members();
-            let is_serving = recognition.cluster_serves();
-            if !is_serving && (recognition.has_listened() || self.gate.is_closed()) {
-                let newer = recognition.contacts.newer_rosters();
-                join_all(newer.iter().map(|url| gossip.exchange_at(url))).await;
-            }
-            let is_due = !has_met_all && searched_at.elapsed() >= limits::JOIN_REFUSED_INTERVAL;
-            if !is_serving || is_due {
-                self.search_configured_urls().await;
-                searched_at = Instant::now();
+            tokio::select! {
+                _ = rosters.changed() => {}
+                _ = standing.changed() => {}
             }
         }
     }
 
-    fn reaches_all_members(&self) -> bool {
-        let contacts = &self.context.gossip.recognition.contacts;
-        let peers = self.transport.peer_ids();
-        peers.into_iter().all(|peer| contacts.is_answering(peer))
-    }
-
-    async fn search_configured_urls(&self) {
-        let (config, gossip) = (&self.context.config, &self.context.gossip);
-        let mut urls: BTreeSet<String> = configured_peer_urls(config).collect();
-        if !config.cluster.join.is_empty() {
-            let applicant = Applicant::new(config, &self.context.tls);
-            urls.extend(applicant.find_peers(&self.context.data.identity()).await);
+    /// Sends the roster to the addresses of the members that a recovery has given up. Founders that are set up again
+    /// there know only each other, and would found a second cluster.
+    async fn claim_lost_members(&self) {
+        let mut rosters = self.context.registry.members.subscribe();
+        let keep_claiming = async |url: String| loop {
+            self.context.gossip.exchange_at(&url).await;
+            tokio::time::sleep(limits::GOSSIP_RETRY_INTERVAL).await;
+        };
+        loop {
+            let roster = rosters.borrow_and_update().clone();
+            let lost = roster.lost_members();
+            let urls: Vec<String> = lost
+                .map(|it| address(&self.context.config, it).url)
+                .collect();
+            tokio::select! {
+                _ = join_all(urls.iter().cloned().map(&keep_claiming)), if !urls.is_empty() => {}
+                _ = rosters.changed() => {}
+            }
         }
-        let known = connected_peers(config, &self.context.registry.members.now());
-        urls.retain(|url| known.iter().all(|peer| peer.url != *url));
-        join_all(urls.iter().map(|url| gossip.look_for_member_at(url))).await;
     }
 
     /// Asks for the configured role until the cluster grants it. Retries after a refusal too, because the members may
@@ -159,7 +151,7 @@ impl Inner {
         let (me, Some(role)) = (context.config.node.id, configured_role(&context.config)) else {
             return;
         };
-        self.gate.opened().await;
+        self.context.standing.until(Outward::takes_part).await;
         loop {
             let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
             let Err(error) = context.membership.set_role(me, role, deadline).await else {
@@ -187,7 +179,7 @@ impl Inner {
         let mut rosters = self.context.registry.members.subscribe();
         let _ = rosters.wait_for(|roster| roster.version > 0).await;
         // Wait until peers accept this data directory, so that an old copy cannot overwrite the member's addresses.
-        self.gate.opened().await;
+        self.context.standing.until(Outward::takes_part).await;
         let own_values = |member: &mut Member| {
             if !node.name.is_empty() {
                 member.name.clone_from(&node.name);
@@ -196,22 +188,28 @@ impl Inner {
             member.peer_url.clone_from(&node.advertise_peer_url);
             member.client_url.clone_from(&node.advertise_client_url);
         };
+        let mut logged = String::new();
         loop {
             let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
-            match self
-                .context
-                .membership
-                .update(node.id, own_values, deadline)
+            let stated = self.context.standing.recall(Standing::stated_addresses);
+            let membership = &self.context.membership;
+            let pause = match membership
+                .update(node.id, own_values, &stated, deadline)
                 .await
             {
                 Ok(()) => break,
+                // The member that had this address may still show up at another one. Until then, the node announces
+                // its address directly to its peers.
                 Err(MembershipError::Rule(error)) => {
-                    tracing::warn!(%error, "the name and addresses of this node were not recorded");
-                    // The node keeps announcing its address directly to its peers.
-                    return;
+                    if logged != error.to_string() {
+                        logged = error.to_string();
+                        tracing::warn!(%error, "the name and addresses of this node are not recorded yet");
+                    }
+                    limits::GOSSIP_INTERVAL
                 }
-                Err(_) => tokio::time::sleep(limits::JOIN_RETRY_INTERVAL).await,
-            }
+                Err(_) => limits::JOIN_RETRY_INTERVAL,
+            };
+            tokio::time::sleep(pause).await;
         }
         self.context
             .gossip

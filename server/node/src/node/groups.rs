@@ -267,7 +267,7 @@ impl Inner {
         let serves = id == SYSTEM_GROUP || voters.contains(&config.node.id);
         self.context.keyspaces.add(group, serves);
         // A peer may have rejected this node while the group was starting.
-        if self.gate.is_closed() {
+        if self.context.standing.outward().has_withdrawn() {
             self.stop_groups().await;
         }
         Ok(())

@@ -1,24 +1,20 @@
-//! Decides whether the node takes part in its cluster or stays out.
-//!
-//! The node describes its data to its peers before it votes or acknowledges anything. It stays out if a peer's record
-//! shows that it has lost data.
+//! Takes a node from its data directory to its running groups, and introduces it to its peers on the way.
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant};
+use std::{collections::BTreeSet, sync::Arc};
 
 use futures_util::FutureExt;
-use holdfast_consensus::raft::{GroupId, NodeId, Reach, reach_of};
+use holdfast_consensus::raft::{CommittedLog, GroupId, Reach, reach_of};
 use holdfast_controller::placement::Controller;
 use holdfast_identity::DataSummary;
 use holdfast_keyspace::{AutoCompactor, EventRecorder, Reconciler, roster::features};
-use holdfast_transport::{DataLoss, Introduction};
+use holdfast_proto::peer::HelloResponse;
+use holdfast_standing::{Event, Outward};
+use holdfast_transport::Introduction;
 use holdfast_wal::Log;
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 
 use super::{Inner, error::RunError, founding, groups::Opened, lifecycle::Handle, refusals};
 use crate::limits;
-
-const CLAIMED: &str = "its data directory is empty, but a running cluster knows it with another data directory. To found \
-     a new cluster instead, stop that one and start this node again, or choose another cluster.name";
 
 impl Inner {
     /// Joins the cluster and runs the node's groups. On an error, the node stops, or neither votes nor serves.
@@ -31,29 +27,31 @@ impl Inner {
     /// Opens the storage, introduces the node to its peers, and runs the groups, which vote only after peers have
     /// accepted the node's data. A new founder meets the other founders before it creates any data.
     async fn try_join(self: Arc<Self>) -> Result<(), RunError> {
-        let is_founder = self.context.registry.members.cluster_id() == 0;
-        if is_founder {
-            self.found().await?;
+        if self.context.registry.members.cluster_id() == 0 {
+            let answers = tokio::select! {
+                biased;
+                () = self.context.standing.until(Outward::has_withdrawn) => return Ok(()),
+                answers = self.meet_founders() => answers?,
+            };
+            self.found(&answers)?;
         }
         let opened = self.open()?;
-        // A founder has already waited for conflicting clusters since its start.
-        let started = self.context.started;
-        self.share_history(if is_founder { started } else { Instant::now() });
+        self.share_history();
         let summary = self.summary(&opened)?;
+        let peers = self.transport.peer_ids().into_iter();
+        let refused_by = refusals::find(self.context.data.path(), peers);
+        self.context.standing.step(Event::Opened { refused_by });
         // These tasks are aborted with this task. None of them waits for the groups, because a group may wait
         // indefinitely for a peer to send its state.
         let mut tasks = JoinSet::new();
         let (inner, log) = (self.clone(), opened.log.clone());
         let introducing = async move {
             let summary_now = || inner.summary_now(&log, &summary);
-            let error = match inner
-                .introduce(&inner.introduction(&summary, &summary_now))
-                .await
-            {
-                Ok(lost) => inner.objection(&lost),
-                Err(error) => error,
-            };
-            inner.give_up(error).await;
+            let introduction = inner.introduction(&summary, &summary_now);
+            tokio::select! {
+                () = inner.context.standing.until(Outward::has_withdrawn) => {}
+                error = introduction.with_data() => inner.give_up(error.into()).await,
+            }
         };
         tasks.spawn(introducing.boxed());
         tasks.spawn(self.keep_log_within(opened.log.clone()).boxed());
@@ -109,10 +107,10 @@ impl Inner {
         save.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             save.tick().await;
-            let recognition = self.context.gossip.recognition.clone();
+            let gossip = self.context.gossip.clone();
             let saved = tokio::task::spawn_blocking(move || {
-                recognition.remember_terms();
-                recognition.data.save_acked()
+                gossip.examiner.remember_terms();
+                gossip.examiner.data.save_acked()
             });
             let saved = saved.await;
             if let Ok(Err(e)) = saved {
@@ -128,8 +126,7 @@ impl Inner {
         summary_now: &'a (dyn Fn() -> DataSummary + Sync),
     ) -> Introduction<'a> {
         Introduction {
-            transport: &self.transport,
-            recognition: &self.context.gossip.recognition,
+            gossip: &self.context.gossip,
             zone: &self.context.config.node.zone,
             summary,
             summary_now,
@@ -137,19 +134,9 @@ impl Inner {
         }
     }
 
-    fn objection(&self, lost: &DataLoss) -> RunError {
-        let me = self.context.config.node.id;
-        RunError::StaysOut(format!(
-            "node {} knows node {me} with {}",
-            lost.by, lost.why
-        ))
-    }
-
-    /// Meets all other founders, and agrees with them on the first roster. Fails if a running cluster claims this node
-    /// as its member.
-    async fn found(&self) -> Result<(), RunError> {
-        let context = &self.context;
-        let identity = context.data.identity();
+    /// Returns the answers of all other founders. A founder that a running cluster claims never gets them.
+    async fn meet_founders(&self) -> Result<Vec<HelloResponse>, RunError> {
+        let identity = self.context.data.identity();
         let nothing = DataSummary {
             incarnation: identity.incarnation,
             sessions: identity.sessions.clone(),
@@ -157,25 +144,17 @@ impl Inner {
         };
         let summary_now = || nothing.clone();
         let introduction = self.introduction(&nothing, &summary_now);
-        let meet = || async {
-            let answers = introduction.before_anything().await?;
-            answers.map_err(|lost| self.objection(&lost))
-        };
         // Meet all founders, give an existing cluster time to contact them, and meet again. A founder that such a
-        // cluster claims as its member does not answer the second time.
-        let meet_twice = async {
-            meet().await?;
-            tokio::time::sleep(limits::FOUNDERS_WAIT).await;
-            meet().await
-        };
-        let mut claims = context.gossip.claim.subscribe();
-        let claimed = claims.wait_for(Option::is_some).map(drop);
-        let answers = tokio::select! {
-            biased;
-            () = claimed => return Err(RunError::StaysOut(CLAIMED.to_owned())),
-            answers = meet_twice => answers?,
-        };
-        let roster = founding::first_roster(&context.config, &identity, &answers);
+        // cluster claims as its member does not confirm the second time.
+        introduction.before_anything().await?;
+        tokio::time::sleep(limits::FOUNDERS_WAIT).await;
+        Ok(introduction.before_anything().await?)
+    }
+
+    /// Makes the first roster, on which all founders agree.
+    fn found(&self, answers: &[HelloResponse]) -> Result<(), RunError> {
+        let context = &self.context;
+        let roster = founding::first_roster(&context.config, &context.data.identity(), answers);
         if roster.has_feature(features::MEMBERS) {
             tokio::task::block_in_place(|| context.data.set_roster(&roster))?;
         }
@@ -188,44 +167,24 @@ impl Inner {
         Ok(())
     }
 
-    /// Introduces a node that has a log to its peers, and updates the record of refusals. Returns only when a member
-    /// objects.
-    async fn introduce(&self, introduction: &Introduction<'_>) -> Result<DataLoss, RunError> {
-        let dir = self.context.data.path();
-        let refused_by = refusals::find(dir, self.transport.peer_ids().into_iter());
-        let is_enough = |confirmed_by: &BTreeSet<NodeId>| self.is_enough(confirmed_by, &refused_by);
-        let mut objection = std::pin::pin!(introduction.with_data(&self.gate, &is_enough));
-        let lost = tokio::select! {
-            lost = &mut objection => lost?,
-            () = self.gate.opened() => {
-                refusals::clear(dir, &refused_by);
-                objection.await?
-            }
-        };
-        self.gate.close();
-        if let Err(error) = tokio::task::block_in_place(|| refusals::record(dir, lost.by)) {
-            tracing::warn!(%error, "the refusal was not recorded in the data directory");
-        }
-        Ok(lost)
+    /// Lets peers compare their committed log positions with this node's.
+    fn share_history(self: &Arc<Self>) {
+        let inner = Arc::downgrade(self);
+        let read = move || inner.upgrade().map(|it| it.committed()).unwrap_or_default();
+        self.context.gossip.examiner.open(Box::new(read));
     }
 
-    /// Returns whether the node may take part once the given peers have confirmed its data.
-    fn is_enough(&self, confirmed_by: &BTreeSet<NodeId>, refused_by: &[NodeId]) -> bool {
-        let (me, registry) = (self.context.config.node.id, &self.context.registry);
-        let roster = registry.members.now();
-        let confirms = |id: NodeId| id == me || confirmed_by.contains(&id);
-        if refused_by
+    /// Returns the committed log position of each group. Omits a group whose position cannot be read, because that
+    /// group fails anyway.
+    fn committed(&self) -> Vec<CommittedLog> {
+        let Some(log) = self.log.lock().clone() else {
+            return Vec::new();
+        };
+        let states = self.states.lock();
+        let groups = states
             .iter()
-            .any(|id| !confirms(*id) && roster.node(*id).is_some())
-        {
-            return false;
-        }
-        let confirming = roster.nodes().filter(|member| confirms(member.id)).count();
-        let system = registry.system();
-        // A new member id has acknowledged nothing, and learns the voters only after it takes part.
-        let is_new = !roster.founders.contains(&me)
-            && system.is_some_and(|system| system.status().voters.is_empty());
-        self.context.gossip.recognition.is_quorum(confirmed_by) || (is_new && confirming > 1)
+            .filter_map(|(id, open)| CommittedLog::read(log.group(*id).ok()?, &open.store).ok()?);
+        groups.collect()
     }
 
     /// Summarizes the data found at startup: the vote and the last log position of each group.
@@ -269,12 +228,6 @@ impl Inner {
             reaches: reaches.collect(),
             dropped: log.dropped(),
             ..found.clone()
-        }
-    }
-
-    pub(super) async fn stop_groups(&self) {
-        for group in self.context.keyspaces.take_all() {
-            group.raft().shutdown().await;
         }
     }
 }

@@ -116,7 +116,7 @@ impl Lifecycle for Handle {
 
 impl Inner {
     pub(super) fn not_running(&self) -> LifecycleError {
-        let why = self.context.stays_out.read().clone();
+        let why = self.context.standing.outward().stays_out_because();
         let why = why.unwrap_or_else(|| "it does not take part in its cluster yet".into());
         LifecycleError::NotRunning(why)
     }
@@ -132,7 +132,7 @@ impl Inner {
         &self,
     ) -> Result<MappedMutexGuard<'_, Owned>, LifecycleError> {
         let owned = self.change().await?;
-        if self.context.stays_out.read().is_some() {
+        if self.context.standing.outward().stays_out() {
             Err(self.not_running())
         } else {
             Ok(owned)

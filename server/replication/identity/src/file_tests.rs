@@ -23,7 +23,7 @@ fn a_flipped_bit_never_changes_what_is_read() {
             fs::write(&path, flipped).unwrap();
             let read =
                 read_json::<Identity>(&dir.path().join(IDENTITY), FORMAT).and_then(|identity| {
-                    Ok((identity.unwrap(), peers::read(&dir.path().join(PEERS))?.0))
+                    Ok((identity.unwrap(), peers::read(&dir.path().join(PEERS))?))
                 });
             match read {
                 Ok(read) => assert_eq!(read, written, "byte {at} of {name}"),

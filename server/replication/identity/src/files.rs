@@ -209,7 +209,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    pub(super) fn new(cluster_name: &str, founding_id: u64, node_id: NodeId) -> Self {
+    /// Creates the identity of a new data directory, with a random incarnation.
+    pub fn new(cluster_name: &str, founding_id: u64, node_id: NodeId) -> Self {
         Self {
             format: FORMAT_WITHOUT_ROSTER,
             cluster_name: cluster_name.to_string(),

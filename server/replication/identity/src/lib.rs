@@ -18,7 +18,7 @@
 //! recorded the old incarnation and report it to the node.
 //!
 //! The same rule applies to a node whose log does not match its identity, and to an old copy of the whole directory.
-//! [`log_owner`], [`session`] and [`peers`] explain how these cases are detected.
+//! [`log_owner`], [`session`] and [`records`] explain how these cases are detected.
 
 mod checksum;
 mod contents;
@@ -30,12 +30,12 @@ mod fuzz;
 pub mod limits;
 mod log_owner;
 mod peers;
+mod records;
 mod session;
 mod set_aside;
 pub mod stopped;
 
 use std::{
-    collections::BTreeMap,
     fs::{self, File},
     io,
     path::{Path, PathBuf},
@@ -48,7 +48,7 @@ pub use self::files::{read_json, write_json};
 pub use self::{
     contents::Contents,
     files::{FORMAT, Identity, IdentityError},
-    peers::{Contradiction, DataSummary, Recorded},
+    records::{Contradiction, DataSummary, Recorded, Records},
     session::{Session, Sessions},
     set_aside::replace_identity,
 };
@@ -72,11 +72,11 @@ const FOUNDING_FILES: [&str; 3] = ["groups.json", LOG, "state"];
 ///   acknowledgements of peers reach the disk only with [`Self::save_acked`].
 pub struct DataDir {
     path: PathBuf,
-    /// Serializes the read-modify-write of a file. Lock it before `identity` and `peers`. Those two are never held
+    /// Serializes the read-modify-write of a file. Lock it before `identity`, and that before `peers`. Those two are never held
     /// during disk I/O, because every message from a peer reads them.
     changing: Mutex<()>,
     identity: Mutex<Identity>,
-    peers: Mutex<BTreeMap<NodeId, peers::Record>>,
+    peers: Mutex<Records>,
     acked: Arc<AckedStates>,
     lock: File,
 }
@@ -161,7 +161,8 @@ impl DataDir {
             });
         }
         identity.format = identity.format();
-        let (peers, acked) = peers::read(&path.join(PEERS))?;
+        let peers = peers::read(&path.join(PEERS))?;
+        let acked = peers.acked();
         let data = Self {
             path: path.to_path_buf(),
             changing: Mutex::new(()),

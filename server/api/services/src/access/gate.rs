@@ -75,7 +75,8 @@ impl Access {
         !(has_user
             || self.audit.is_some()
             || self.quotas.are_set()
-            || self.policies.may_be_enabled())
+            || self.policies.may_be_enabled()
+            || self.policies.check_knows_cluster().is_err())
     }
 
     /// Checks a request's identity, rate limits and permission for the method. Calls `serve` if they pass, and
@@ -271,6 +272,12 @@ impl Access {
             Who::Observer | Who::RootObserver | Who::Seeker => self.policies.confirm_any().await,
             Who::Rescuer => self.policies.confirm_if_possible().await,
             Who::Watcher | Who::User | Who::Root => self.policies.confirm().await,
+        };
+        let confirmed = match who {
+            Who::Root | Who::RootObserver | Who::Rescuer => {
+                confirmed.and_then(|()| self.policies.check_knows_cluster())
+            }
+            _ => confirmed,
         };
         if confirmed.is_err() {
             let known = self.claim(port, &self.policies.known(), claim.named, headers);

@@ -19,6 +19,7 @@ use holdfast_access::{Change, Identity, Policy, Refusal, limits::POLICY_BYTES_MA
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_keyspace::{ChangeError, Registry, roster::features};
 use holdfast_proto::metadata::CALLER;
+use holdfast_standing::{Outward, Users};
 use http::{HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use prost::Message;
@@ -39,6 +40,8 @@ pub struct Stored {
 /// rebuilt.
 pub struct Policies {
     registry: Arc<Registry>,
+    /// Tells a node without a roster of its own whether its cluster has users.
+    standing: watch::Receiver<Outward>,
     staleness_max: Duration,
     stored: watch::Sender<Stored>,
     /// The revision of the `system` keyspace up to which the local copy of the policy has all changes.
@@ -59,9 +62,14 @@ fn unknown(why: impl std::fmt::Display) -> Status {
 }
 
 impl Policies {
-    pub(super) fn new(registry: Arc<Registry>, staleness_max_ms: u64) -> Self {
+    pub(super) fn new(
+        registry: Arc<Registry>,
+        standing: watch::Receiver<Outward>,
+        staleness_max_ms: u64,
+    ) -> Self {
         Self {
             registry,
+            standing,
             staleness_max: Duration::from_millis(staleness_max_ms),
             stored: watch::Sender::default(),
             read_at: AtomicI64::new(0),
@@ -90,15 +98,33 @@ impl Policies {
     /// Returns true if authentication is on, or if this node cannot yet confirm that it is off.
     pub(crate) fn may_be_enabled(&self) -> bool {
         let is_enabled = self.stored.borrow().policy.is_enabled();
-        is_enabled
-            || (self.registry.members.now().has_feature(features::AUTH)
-                && !self.was_current.load(Ordering::Acquire))
+        let roster = self.registry.members.now();
+        let has_used_auth = match roster.cluster_id {
+            0 => self.standing.borrow().users == Users::Required,
+            _ => roster.has_feature(features::AUTH),
+        };
+        is_enabled || (has_used_auth && !self.was_current.load(Ordering::Acquire))
+    }
+
+    /// Fails while the node is an empty founder that has heard of no cluster. It may have lost its disk, so it cannot
+    /// tell whether there is a `root`.
+    pub(super) fn check_knows_cluster(&self) -> Result<(), Status> {
+        let standing = self.standing.borrow();
+        if standing.users != Users::Unknown {
+            return Ok(());
+        }
+        Err(match standing.stays_out_because() {
+            Some(why) => status::not_served(format_args!("this node stays out: {why}")),
+            None => status::not_served("this node does not take part in its cluster yet"),
+        })
     }
 
     fn system(&self) -> Result<Arc<Group>, Status> {
-        self.registry
-            .system()
-            .ok_or_else(|| unknown(ChangeError::NotRunning))
+        let not_running = || match self.standing.borrow().stays_out_because() {
+            Some(why) => unknown(format_args!("it stays out: {why}")),
+            None => unknown(ChangeError::NotRunning),
+        };
+        self.registry.system().ok_or_else(not_running)
     }
 
     /// Updates the copy of the policy from the local replica of `system`.

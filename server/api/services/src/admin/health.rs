@@ -45,7 +45,7 @@ pub(crate) async fn report(mut reporter: HealthReporter, context: Arc<ServiceCon
     let mut reported = BTreeMap::new();
     let mut leaders = Leaders::default();
     loop {
-        let stays_out = context.stays_out.read().is_some();
+        let stays_out = context.standing.outward().stays_out();
         let groups = context.keyspaces.served();
         if stays_out || groups.is_empty() {
             leaders.forget();

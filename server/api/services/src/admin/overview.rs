@@ -76,7 +76,11 @@ fn groups(context: &ServiceContext) -> GroupsResponse {
         node_id: context.config.node.id,
         log_syncs: groups.first().map_or(0, |group| group.log_syncs()),
         groups: groups.iter().map(|g| describe(g)).collect(),
-        stays_out_because: context.stays_out.read().clone().unwrap_or_default(),
+        stays_out_because: context
+            .standing
+            .outward()
+            .stays_out_because()
+            .unwrap_or_default(),
         next_group_id: context.lifecycle.get().map_or(0, |owner| owner.next_id()),
     }
 }
@@ -98,7 +102,10 @@ fn shape(context: &ServiceContext) -> (Vec<Shape>, Option<String>) {
             voters,
         )
     });
-    (groups.collect(), context.stays_out.read().clone())
+    (
+        groups.collect(),
+        context.standing.outward().stays_out_because(),
+    )
 }
 
 fn describe(group: &Group) -> v1::Group {

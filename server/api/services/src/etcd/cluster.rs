@@ -192,10 +192,12 @@ impl Cluster for ClusterService {
         let deadline = context::deadline(request.metadata());
         let url = only_url(&request.get_ref().peer_ur_ls)?;
         let change = |member: &mut v1::Member| url.clone_into(&mut member.peer_url);
-        let updated = self
-            .context
-            .membership
-            .update(request.get_ref().id, change, deadline);
+        // Only a node itself may move another member, by what that member has told it.
+        let stated = Default::default();
+        let updated =
+            self.context
+                .membership
+                .update(request.get_ref().id, change, &stated, deadline);
         updated.await.map_err(refused)?;
         Ok(Response::new(MemberUpdateResponse {
             header: self.header(&request).await,

@@ -164,7 +164,7 @@ impl Maintenance for MaintenanceService {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Reply<StatusResponse> {
-        if let Some(why) = self.context.stays_out.read().clone() {
+        if let Some(why) = self.context.standing.outward().stays_out_because() {
             return Ok(Response::new(StatusResponse {
                 header: Some(self.context.header(0, 0)),
                 errors: vec![format!("holdfast: this node stays out: {why}")],

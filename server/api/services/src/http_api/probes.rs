@@ -200,7 +200,7 @@ impl<'a> Target<'a> {
                 serves.await.then_some(()).ok_or_else(|| why.to_owned())
             }
             // A node that finds an outdated or damaged data directory refuses to take part in its cluster.
-            Check::DataCorruption => match self.context.stays_out.read().as_deref() {
+            Check::DataCorruption => match self.context.standing.outward().stays_out_because() {
                 Some(why) => Err(format!("this node stays out: {why}")),
                 None => Ok(()),
             },

@@ -116,7 +116,7 @@ pub(crate) async fn serve<I, S, F, B, E>(
             });
         }
     }
-    port.set(Phase::Closed);
+    port.close();
     drop(open);
     all_closed.recv().await;
 }
@@ -166,7 +166,8 @@ mod tests {
             }
         };
         let incoming = stream::iter([Ok((server, service))]).chain(stream::pending());
-        tokio::spawn(serve(incoming, Arc::default(), pending(), || false));
+        let port = Arc::new(PortState::fixed(Phase::Starting));
+        tokio::spawn(serve(incoming, port, pending(), || false));
 
         let mut sent = [PREFACE, &frame(SETTINGS, 0, &[])].concat();
         for id in (0..streams).map(|n| 2 * n + 1) {

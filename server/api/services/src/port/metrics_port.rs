@@ -76,8 +76,7 @@ impl MetricsPort {
                 let incoming = select_all(ports).map(move |opened| Ok((opened?, answer.clone())));
                 run("metrics", |stopped| {
                     Box::pin(async move {
-                        let port = Arc::new(PortState::default());
-                        port.set(Phase::Serving);
+                        let port = Arc::new(PortState::fixed(Phase::Serving));
                         tokio::select! {
                             // No caller is a user here, so the lower bound for request headers applies.
                             () = connections::serve(incoming, port, stopped, || true) => {}

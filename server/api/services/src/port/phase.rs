@@ -1,74 +1,67 @@
-//! Whether the client port takes new work.
-//!
-//! ```text
-//!   Starting ─▶ Serving ◀─▶ Suspended
-//!       └──────────┴────────────┴─▶ Out ─▶ Closed
-//! ```
+//! Whether the client port takes new work. It follows the node's standing until the port closes.
 //!
 //! etcd's Go client spreads calls over all connections that are ready, and never repeats a write that has reached a
 //! server. So it must have a ready connection only while the phase is [`Phase::Serving`].
 
-use std::{
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
-};
+use std::time::Duration;
 
+use holdfast_standing::Outward;
+pub(crate) use holdfast_standing::Phase;
 use tokio::sync::watch;
 
-/// What the client port does with its connections.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
-    /// The node cannot answer yet. Connections and writes wait for it.
-    #[default]
-    Starting,
-    /// The node answers clients.
-    Serving,
-    /// Clients must use other nodes, because this one is being removed or is in conflict with another cluster. Both
-    /// can end.
-    Suspended,
-    /// The node has withdrawn from its cluster, and neither votes nor serves until it restarts.
-    Out,
-    /// The port accepts no connection, and finishes the running requests.
-    Closed,
-}
-
 /// The phase of a port.
-///
-/// - From [`Phase::Out`] on, the phase never goes back.
-#[derive(Default)]
 pub struct PortState {
-    phase: watch::Sender<Phase>,
-    /// A copy of `phase == Serving`, which each request reads without a lock.
-    is_serving: AtomicBool,
+    standing: watch::Receiver<Outward>,
+    has_closed: watch::Sender<bool>,
 }
 
 impl PortState {
-    /// Changes the phase. Returns whether it has changed.
-    pub fn set(&self, next: Phase) -> bool {
-        self.phase.send_if_modified(|phase| {
-            let changes = next != *phase && (*phase < Phase::Out || next > *phase);
-            if changes {
-                *phase = next;
-                let is_serving = next == Phase::Serving;
-                self.is_serving.store(is_serving, Ordering::Release);
-            }
-            changes
-        })
+    /// Creates a port that follows a node's standing.
+    pub fn new(standing: watch::Receiver<Outward>) -> Self {
+        Self {
+            standing,
+            has_closed: watch::Sender::new(false),
+        }
+    }
+
+    /// Creates a port that stays in one phase until it closes.
+    pub(crate) fn fixed(phase: Phase) -> Self {
+        let outward = Outward {
+            phase,
+            ..Outward::default()
+        };
+        Self::new(watch::channel(outward).1)
+    }
+
+    /// Sends all clients away for good.
+    pub fn close(&self) {
+        self.has_closed.send_replace(true);
     }
 
     pub(crate) fn phase(&self) -> Phase {
-        *self.phase.borrow()
+        if *self.has_closed.borrow() {
+            return Phase::Closed;
+        }
+        self.standing.borrow().phase
     }
 
     pub(crate) fn is_serving(&self) -> bool {
-        self.is_serving.load(Ordering::Acquire)
+        self.phase() == Phase::Serving
     }
 
     /// Waits for a phase that `is_wanted`, and returns it.
     pub(crate) async fn until(&self, is_wanted: impl Fn(Phase) -> bool) -> Phase {
-        let mut phases = self.phase.subscribe();
-        let wanted = phases.wait_for(|phase| is_wanted(*phase)).await;
-        *wanted.expect("`self` owns the sender")
+        let (mut standing, mut has_closed) = (self.standing.clone(), self.has_closed.subscribe());
+        loop {
+            let phase = self.phase();
+            if is_wanted(phase) {
+                return phase;
+            }
+            tokio::select! {
+                Ok(()) = standing.changed() => {}
+                _ = has_closed.changed() => {}
+            }
+        }
     }
 
     /// Waits until the start has ended, for at most `time_max`. Returns whether the node serves.
@@ -82,11 +75,17 @@ impl PortState {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_suspension_can_end_but_a_node_that_is_out_never_serves_again() {
-        let port = PortState::default();
-        assert!(port.set(Phase::Suspended) && port.set(Phase::Serving) && port.is_serving());
-        assert!(port.set(Phase::Out) && !port.set(Phase::Serving) && !port.is_serving());
-        assert!(port.set(Phase::Closed) && !port.set(Phase::Out));
+    #[tokio::test]
+    async fn a_port_follows_the_standing_until_it_closes() {
+        let (standing, receiver) = watch::channel(Outward::default());
+        let port = PortState::new(receiver);
+        let serve = async { standing.send_modify(|it| it.phase = Phase::Serving) };
+        assert!(tokio::join!(port.serves_within(Duration::from_secs(60)), serve).0);
+        drop(standing);
+        let sent_away = port.until(|phase| phase != Phase::Serving);
+        assert_eq!(
+            tokio::join!(sent_away, async { port.close() }).0,
+            Phase::Closed
+        );
     }
 }

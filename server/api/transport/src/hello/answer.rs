@@ -6,6 +6,7 @@
 use holdfast_consensus::{group::MemberVersions, raft::NodeId};
 use holdfast_identity::{DataSummary, Sessions};
 use holdfast_proto::peer::{HelloRequest, HelloResponse, Presence};
+use holdfast_standing::{Event, Evidence, Original};
 use tonic::Status;
 
 use super::{dropped_from_wire, reaches_from_wire, reaches_to_wire};
@@ -18,7 +19,7 @@ pub(crate) async fn answer(
     from: NodeId,
     request: HelloRequest,
 ) -> Result<HelloResponse, Status> {
-    let recognition = &gossip.recognition;
+    let examiner = &gossip.examiner;
     if request.node_id != from {
         return Err(Status::invalid_argument(
             "the introduction names another node",
@@ -29,16 +30,16 @@ pub(crate) async fn answer(
             Status::invalid_argument("the session number and nonces are inconsistent")
         })?;
     let theirs = request.presence.unwrap_or_default();
-    let own = recognition.answer_to(Some(&theirs));
-    if recognition.is_of_other_cluster(&theirs) {
+    let evidence = examiner.examine(from, request.incarnation, Some(&theirs));
+    let own = examiner.answer_to(Some(&theirs), &evidence);
+    if gossip.members().now().excludes(theirs.cluster_id) {
         return Err(Status::failed_precondition(format!(
             "etcdserver: cluster ID mismatch: the node at {} is of cluster {:016x}, the sender of cluster {:016x}. One \
              of them has a wrong data directory",
             own.peer_url, own.cluster_id, theirs.cluster_id
         )));
     }
-    let me = recognition.data.identity();
-    let has_same_history = own.history.as_ref().is_none_or(|it| !it.differs);
+    let me = examiner.data.identity();
     let mut response = HelloResponse {
         node_id: me.node_id,
         incarnation: me.incarnation,
@@ -49,7 +50,7 @@ pub(crate) async fn answer(
         presence: Some(own),
         ..HelloResponse::default()
     };
-    let is_on_record = recognition.data.expected_incarnation(from) == Some(request.incarnation);
+    let is_on_record = examiner.data.expected_incarnation(from) == Some(request.incarnation);
     if is_on_record && let Some(original) = original(gossip, from, &theirs).await? {
         tracing::warn!(
             node = from,
@@ -65,7 +66,7 @@ pub(crate) async fn answer(
         reaches: reaches_from_wire(&request.reaches),
         dropped: dropped_from_wire(&request.dropped),
     };
-    let (data, takes_part) = (recognition.data.clone(), request.takes_part);
+    let (data, takes_part) = (examiner.data.clone(), request.takes_part);
     let (memory, met) = tokio::task::spawn_blocking(move || {
         let met = data.meet_peer(from, &memory, takes_part);
         (memory, met)
@@ -73,20 +74,23 @@ pub(crate) async fn answer(
     .await
     .map_err(|e| Status::internal(e.to_string()))?;
     let recorded = met.map_err(|e| Status::internal(e.to_string()))?;
-    match memory.contradicts(&recorded) {
-        Some(why) if !holdfast_planted::skips_data_loss_checks() => tracing::warn!(
+    let contradiction = memory.contradicts(&recorded);
+    let contradiction = contradiction.filter(|_| !holdfast_planted::skips_data_loss_checks());
+    if let Some(why) = &contradiction {
+        tracing::warn!(
             node = from,
-            "a node restarted without its data and must stay out: this node knows it \
-             with {why}"
-        ),
-        _ if has_same_history => {
-            recognition.contacts.set_introduced(from, theirs.process_id);
-            if !theirs.stays_out {
-                gossip.take_address(from, request.incarnation, &theirs.peer_url);
-            }
-        }
-        _ => {}
+            "a node restarted without its data and must stay out: this node knows it with {why}"
+        );
     }
+    gossip.participation.step(Event::Greeted {
+        member: from,
+        incarnation: request.incarnation,
+        presence: &theirs,
+        evidence: Evidence {
+            contradiction,
+            ..evidence
+        },
+    });
     if recorded.incarnation == request.incarnation {
         versions.heard(from, request.version);
     }
@@ -105,28 +109,21 @@ async fn original(
     member: NodeId,
     sender: &Presence,
 ) -> Result<Option<String>, Status> {
-    let contacts = &gossip.recognition.contacts;
-    if contacts.answers_for(sender.process_id, member)
-        || contacts.is_introduced(member, sender.process_id)
-    {
+    let (participation, process_id) = (&gossip.participation, sender.process_id);
+    if participation.recall(|standing| standing.knows_process(member, process_id)) {
         return Ok(None);
     }
-    let has_answered = contacts.is_answering(member);
+    let had_answered = participation.recall(|standing| standing.is_answering(member));
     let asked = gossip.exchange_with(member, u64::MAX);
     let patience = gossip
         .transport
         .patience_with(member, limits::CALL_BACK_MAX);
     let is_in_time = tokio::time::timeout(patience, asked).await.is_ok();
-    let undecided = || Status::unavailable(format!("another process may run as member {member}"));
-    match contacts.answer(member) {
-        Some(answer) if answer.presence.process_id == sender.process_id => Ok(None),
-        Some(answer) if !answer.is_from(member) => Ok(None),
-        Some(answer) if is_in_time && answer.presence.takes_part && sender.process_id != 0 => {
-            Ok(Some(answer.presence.peer_url))
-        }
-        Some(_) => Err(undecided()),
-        // One missed answer does not prove that the original has stopped.
-        None if has_answered => Err(undecided()),
-        None => Ok(None),
+    match participation.recall(|it| it.original(member, process_id, had_answered, is_in_time)) {
+        Original::None => Ok(None),
+        Original::At(peer_url) => Ok(Some(peer_url)),
+        Original::Undecided => Err(Status::unavailable(format!(
+            "another process may run as member {member}"
+        ))),
     }
 }

@@ -8,7 +8,7 @@ use holdfast_proto::v1::{
 
 use super::{Membership, MembershipError};
 use crate::placement::{is_placed, observe::NodeReports, votes};
-use holdfast_keyspace::{ChangeError, SYSTEM_GROUP};
+use holdfast_keyspace::{ChangeError, SYSTEM_GROUP, roster::healing};
 
 pub(super) struct Overview {
     pub(super) keyspaces: Vec<Keyspace>,
@@ -112,13 +112,9 @@ impl Overview {
 
     /// Returns a keyspace whose live voters are no quorum without `node`. Its leader may not have noticed this yet.
     pub(super) fn without_quorum_but_for(&self, node: NodeId) -> Option<&str> {
-        let found = self.all().find(|(_, seen)| {
-            let working = seen
-                .voters
-                .iter()
-                .filter(|id| **id != node && self.is_up(**id));
-            seen.voters.contains(&node) && 2 * working.count() <= seen.voters.len()
-        });
+        let is_needed =
+            |seen: &Observation| healing::is_needed(node, &seen.voters, |id| self.is_up(id));
+        let found = self.all().find(|(_, seen)| is_needed(seen));
         found.map(|(keyspace, _)| keyspace.name.as_str())
     }
 

@@ -61,6 +61,19 @@ pub enum RuleError {
         /// The peer URL of the existing member.
         url: String,
     },
+    /// An empty founder has another peer URL than the member that it has been.
+    #[error(
+        "founder {first_id} is the member {name}, with the peer URL {url}. If this node replaces it, start it with \
+         --join, --name {name} and an empty data directory. Otherwise correct cluster.members"
+    )]
+    FounderElsewhere {
+        /// The id in the node's settings.
+        first_id: NodeId,
+        /// The name of the existing member.
+        name: String,
+        /// The peer URL of the existing member.
+        url: String,
+    },
     /// The node's directory holds data of another cluster.
     #[error(
         "the data directory holds data of cluster {found:016x}, and this is cluster {own:016x}. Put the right data \
@@ -240,9 +253,18 @@ fn give_role(member: &mut Member, role: MemberRole) {
 /// Returns the error for a rejoining node whose peer URL belongs to no member.
 fn no_place(roster: &Roster, former: &FormerMember, founding_id: u64, node: &Member) -> RuleError {
     let is_former = |member: &&Member| former.founding_id == founding_id && member.id == former.id;
-    match staying(roster).find(is_former) {
-        Some(member) => RuleError::Elsewhere {
+    if let Some(member) = staying(roster).find(is_former) {
+        return RuleError::Elsewhere {
             id: member.id,
+            name: member.name.clone(),
+            url: member.peer_url.clone(),
+        };
+    }
+    // An empty founder derives its founding id from its settings, so a new address changes that too.
+    let is_empty = former.cluster_id == 0 && former.log_incarnation == 0;
+    match staying(roster).find(|member| is_empty && member.first_id == former.id) {
+        Some(member) => RuleError::FounderElsewhere {
+            first_id: former.id,
             name: member.name.clone(),
             url: member.peer_url.clone(),
         },
@@ -256,6 +278,7 @@ fn check_may_give_way(
     former: &FormerMember,
     member: &Member,
 ) -> Result<(), RuleError> {
+    holdfast_planted::planted!(HealedByAnyCluster => return Ok(()));
     if former.cluster_id != 0 && !roster.continues(former.cluster_id) {
         return Err(RuleError::OtherCluster {
             found: former.cluster_id,
@@ -351,14 +374,14 @@ pub fn update(
     Ok(())
 }
 
-fn staying(roster: &Roster) -> impl Iterator<Item = &Member> {
+pub(super) fn staying(roster: &Roster) -> impl Iterator<Item = &Member> {
     roster
         .members
         .iter()
         .filter(|member| !member.is_departing())
 }
 
-fn member_mut(roster: &mut Roster, id: NodeId) -> Result<&mut Member, RuleError> {
+pub(super) fn member_mut(roster: &mut Roster, id: NodeId) -> Result<&mut Member, RuleError> {
     let member = roster.members.iter_mut().find(|member| member.id == id);
     member.ok_or(RuleError::NotFound(id))
 }

@@ -1,6 +1,8 @@
 //! Tests the stored records of peers across restarts, old copies of a data directory, and dropped groups.
 
+use holdfast_consensus::raft::Reach;
 use holdfast_testing::wait;
+use holdfast_wal::DroppedGroups;
 
 use super::*;
 

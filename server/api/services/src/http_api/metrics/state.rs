@@ -410,7 +410,7 @@ fn node(families: &mut Families, context: &ServiceContext) {
     families.gauge(
         "holdfast_node_stays_out",
         "1 if the node refuses to take part in its cluster.",
-        Some(context.stays_out.read().is_some().into()),
+        Some(context.standing.outward().stays_out().into()),
     );
     families.gauge(
         "holdfast_autopilot_paused_seconds",

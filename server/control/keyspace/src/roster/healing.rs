@@ -1,0 +1,94 @@
+//! The pure rules by which members record their own addresses, and by which a member may be replaced.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use holdfast_consensus::raft::NodeId;
+use holdfast_proto::v1::{Member, Roster};
+
+use super::changes::{self, RuleError, member_mut, staying};
+
+/// Records the name, zone and URLs with which a member runs. `stated` has the peer URLs that other members state.
+///
+/// Nodes can take each other's addresses, and then none of them could be recorded first. So a member that has left
+/// the address moves in the same change, and so does the member whose address that one has taken.
+pub fn relocate(
+    roster: &mut Roster,
+    id: NodeId,
+    change: impl FnOnce(&mut Member),
+    stated: &BTreeMap<NodeId, String>,
+) -> Result<(), RuleError> {
+    let mut next = roster.clone();
+    let member = member_mut(&mut next, id)?;
+    change(member);
+    let (mut moved, mut taken) = (BTreeSet::from([id]), member.peer_url.clone());
+    loop {
+        let holder = staying(&next).find(|it| !moved.contains(&it.id) && it.is_at(&taken));
+        let Some((&holder, peer_url)) = holder.and_then(|it| stated.get_key_value(&it.id)) else {
+            break;
+        };
+        taken.clone_from(peer_url);
+        member_mut(&mut next, holder)?.peer_url.clone_from(peer_url);
+        moved.insert(holder);
+    }
+    for id in moved {
+        changes::update(&mut next, id, |_| {})?;
+    }
+    *roster = next;
+    Ok(())
+}
+
+/// Returns whether a group cannot work without `member`: the other voters that are up are no majority.
+pub fn is_needed<'a>(
+    member: NodeId,
+    voters: impl IntoIterator<Item = &'a NodeId>,
+    is_up: impl Fn(NodeId) -> bool,
+) -> bool {
+    holdfast_planted::planted!(NeededVoterReplaced => return false);
+    let voters: Vec<NodeId> = voters.into_iter().copied().collect();
+    let working = voters.iter().filter(|id| **id != member && is_up(**id));
+    voters.contains(&member) && 2 * working.count() <= voters.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn url(port: u64) -> String {
+        format!("http://127.0.0.1:{port}")
+    }
+
+    fn ports_after(own_port: u64, stated: &[(NodeId, u64)]) -> Result<Vec<String>, RuleError> {
+        let member = |id| Member {
+            id,
+            peer_url: url(id),
+            ..Member::default()
+        };
+        let mut roster = Roster {
+            members: [1, 2, 3].map(member).into(),
+            ..Roster::default()
+        };
+        let stated = stated.iter().map(|(id, port)| (*id, url(*port))).collect();
+        relocate(&mut roster, 1, |own| own.peer_url = url(own_port), &stated)?;
+        Ok(roster.members.into_iter().map(|it| it.peer_url).collect())
+    }
+
+    #[test]
+    fn members_that_have_taken_each_others_addresses_move_together() {
+        assert_eq!(ports_after(2, &[(2, 1)]), Ok([2, 1, 3].map(url).into()));
+        let rotated = ports_after(2, &[(2, 3), (3, 1)]);
+        assert_eq!(rotated, Ok([2, 3, 1].map(url).into()));
+        let unrelated = ports_after(9, &[(2, 8)]);
+        assert_eq!(unrelated, Ok([9, 2, 3].map(url).into()));
+    }
+
+    #[test]
+    fn an_address_stays_with_a_member_that_is_not_known_to_have_left_it() {
+        for stated in [&[][..], &[(2, 2)], &[(2, 3)]] {
+            let refused = ports_after(2, stated);
+            assert!(
+                matches!(refused, Err(RuleError::Taken { .. })),
+                "{stated:?}"
+            );
+        }
+    }
+}

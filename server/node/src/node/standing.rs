@@ -1,0 +1,184 @@
+//! Performs the actions of the node's standing, and tells it that time passes. [`holdfast_standing`] decides.
+
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use holdfast_config::{Config, Rejoin};
+use holdfast_host::Cause;
+use holdfast_identity::{Contents, DataDir, Identity};
+use holdfast_keyspace::roster::features;
+use holdfast_proto::v1::{FormerMember, Roster};
+use holdfast_standing::{Action, Application, Event, Own, Search, Standing};
+use holdfast_transport::{Sender, applying::Contact};
+use tokio::sync::mpsc;
+
+use super::{
+    Inner, NodeFailure,
+    admission::{Answer, Applicant, configured_peer_urls},
+    error::RunError,
+    follow_roster::connected_peers,
+    refusals,
+};
+use crate::limits;
+
+/// Describes the starting process to its standing.
+pub(super) fn own(config: &Config, sender: Sender, data: &DataDir) -> Own {
+    Own {
+        node_id: sender.node_id,
+        founding_id: sender.cluster_id,
+        former_founding_ids: data.identity().former_founding_ids,
+        incarnation: sender.incarnation,
+        process_id: sender.process_id,
+        cluster_name: config.cluster.name.clone(),
+        name: config.node.name.clone(),
+        peer_url: config.node.advertise_peer_url.clone(),
+        has_configured_id: config.cluster.join.is_empty(),
+        may_rejoin: config.node.rejoin == Rejoin::Auto,
+        has_data: Contents::read(data.path()) != Contents::Nothing,
+    }
+}
+
+impl Inner {
+    /// Runs until the future is dropped.
+    pub(super) async fn follow_standing(&self, actions: mpsc::Receiver<Action>) {
+        tokio::join!(self.tick(), self.perform_all(actions));
+    }
+
+    async fn tick(&self) {
+        let standing = &self.context.standing;
+        let mut rosters = self.context.registry.members.subscribe();
+        loop {
+            standing.step(Event::Tick);
+            let interval = standing.recall(Standing::tick_interval);
+            let _ = tokio::time::timeout(interval, rosters.changed()).await;
+        }
+    }
+
+    /// Performs the actions concurrently, because those that wait for other nodes must not delay a withdrawal.
+    async fn perform_all(&self, mut actions: mpsc::Receiver<Action>) {
+        // All applications name the same new incarnation, so the cluster assigns only one id.
+        let applicant = Applicant::new(&self.context.config, &self.context.tls);
+        let mut running = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                Some(action) = actions.recv() => running.push(self.perform(action, &applicant)),
+                Some(()) = running.next() => {}
+                else => return,
+            }
+        }
+    }
+
+    async fn perform(&self, action: Action, applicant: &Applicant<'_>) {
+        let dir = self.context.data.path();
+        match action {
+            Action::RecordRefusal(member) => {
+                if let Err(error) = tokio::task::block_in_place(|| refusals::record(dir, member)) {
+                    tracing::warn!(%error, "the refusal was not recorded in the data directory");
+                }
+            }
+            Action::ClearRefusals(members) => refusals::clear(dir, &members),
+            Action::Withdraw => {
+                self.stall_monitor.stay_out();
+                self.stop_groups().await;
+            }
+            Action::Apply { former, roster } => {
+                self.apply(applicant.clone(), former, &roster).await
+            }
+            Action::Search(search) => {
+                self.search(search).await;
+                self.context.standing.step(Event::Searched);
+            }
+            Action::AdoptRoster(_) | Action::TakeAddress(..) => {
+                unreachable!("the step itself changes the roster")
+            }
+        }
+    }
+
+    /// Asks for a new member id once. With the new id, the node must restart.
+    async fn apply(&self, mut applicant: Applicant<'_>, former: FormerMember, roster: &Roster) {
+        for peer in connected_peers(&self.context.config, roster) {
+            let contact = Contact::Peer(peer.url);
+            if !applicant.contacts.contains(&contact) {
+                applicant.contacts.push(contact);
+            }
+        }
+        let application = match applicant.ask(Some(former)).await {
+            Answer::Admitted(next) => return self.restart_as(*next).await,
+            Answer::NotNeeded(_) => Application::NotNeeded,
+            Answer::NotYet(why) => Application::NotYet(why),
+            Answer::Refused(why) => Application::Refused(why),
+        };
+        self.context.standing.step(Event::Applied(application));
+    }
+
+    async fn restart_as(&self, next: Identity) {
+        let standing = &self.context.standing;
+        standing.step(Event::Applied(Application::Admitted(next.node_id)));
+        let why = standing.outward().stays_out_because();
+        self.stop_groups().await;
+        match tokio::task::block_in_place(|| self.context.data.replace(next)) {
+            Ok(()) => self.end_with(NodeFailure {
+                cause: Cause::Other,
+                why: why.expect("a replaced member stays out"),
+                needs_restart: true,
+            }),
+            Err(error) => self.fail(&error.into()),
+        }
+    }
+
+    async fn search(&self, search: Search) {
+        let (config, gossip) = (&self.context.config, &self.context.gossip);
+        join_all(
+            search
+                .moved
+                .iter()
+                .map(|url| gossip.look_for_member_at(url)),
+        )
+        .await;
+        join_all(
+            search
+                .newer_rosters
+                .iter()
+                .map(|url| gossip.exchange_at(url)),
+        )
+        .await;
+        if !search.in_settings {
+            return;
+        }
+        let mut urls: Vec<String> = configured_peer_urls(config).collect();
+        if !config.cluster.join.is_empty() {
+            let applicant = Applicant::new(config, &self.context.tls);
+            urls.extend(applicant.find_peers(&self.context.data.identity()).await);
+        }
+        let known = connected_peers(config, &self.context.registry.members.now());
+        urls.retain(|url| known.iter().all(|peer| peer.url != *url));
+        urls.sort_unstable();
+        urls.dedup();
+        join_all(urls.iter().map(|url| gossip.look_for_member_at(url))).await;
+    }
+
+    /// Handles the error that ended the node's attempt to open its data and run its Raft groups.
+    pub(super) async fn give_up(&self, error: RunError) {
+        let standing = &self.context.standing;
+        match &error {
+            RunError::StaysOut(why) => return standing.step(Event::LostData(why.clone())),
+            error if error.is_damage() && self.may_rejoin() => {
+                standing.step(Event::LostData(error.to_string()));
+                tokio::time::sleep(limits::REJOIN_AFTER_DAMAGE_MAX).await;
+            }
+            _ => {}
+        }
+        self.fail(&error);
+    }
+
+    fn may_rejoin(&self) -> bool {
+        let roster = self.context.registry.members.now();
+        self.context.config.node.rejoin == Rejoin::Auto
+            && roster.has_feature(features::MEMBERS)
+            && roster.nodes().count() > 1
+    }
+
+    pub(super) async fn stop_groups(&self) {
+        for group in self.context.keyspaces.take_all() {
+            group.raft().shutdown().await;
+        }
+    }
+}

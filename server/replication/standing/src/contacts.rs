@@ -1,0 +1,131 @@
+//! What a node remembers of other processes. It stores and forgets, and decides nothing.
+//!
+//! Nothing here is written to disk. An entry about a running node expires unless a roster exchange renews it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    time::Duration,
+};
+
+use holdfast_proto::{peer::Presence, v1::Roster};
+
+use crate::{NodeId, limits};
+
+/// What another node is to this one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relation {
+    /// A member of this cluster, with its current data directory.
+    Member,
+    /// It has another cluster id.
+    OtherCluster,
+    /// Its data directory is older than the one on record.
+    OldCopy,
+    /// It has committed other entries.
+    OtherHistory,
+    /// One of the two nodes has no cluster id yet, or has not opened its log.
+    Unknown,
+}
+
+/// The last answer at a member's address.
+#[derive(Clone, Debug)]
+pub(crate) struct Answer {
+    /// The member id of the answering process. It is not the dialed id if another node has taken the address.
+    pub node: NodeId,
+    pub founding_id: u64,
+    /// The process's self-description, without its history. Older versions have the process id 0.
+    pub presence: Presence,
+    pub relation: Relation,
+    pub heard_at: Duration,
+}
+
+/// A node that is not a member.
+#[derive(Clone, Debug)]
+pub(crate) struct Stranger {
+    pub peer_url: String,
+    pub cluster_id: u64,
+    pub heard_at: Duration,
+}
+
+impl Stranger {
+    pub(crate) fn new(presence: &Presence, heard_at: Duration) -> Self {
+        Self {
+            peer_url: presence.peer_url.clone(),
+            cluster_id: presence.cluster_id,
+            heard_at,
+        }
+    }
+}
+
+/// A running cluster that was recovered from this node's cluster.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Successor {
+    pub peer_url: String,
+    /// It has answered at a member's address. A recovered copy elsewhere is only a rehearsal, as far as a node can tell.
+    pub has_taken_a_member: bool,
+    /// This node's cluster has gone on beside it.
+    pub is_outlived: bool,
+    pub heard_at: Duration,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Contacts {
+    /// The last answer from each member's address, keyed by the member that was dialed.
+    pub answers: BTreeMap<NodeId, Answer>,
+    /// The members with whose address an exchange has ended, in any way.
+    pub dialed: BTreeSet<NodeId>,
+    /// For each member, the id of the last process whose introduction was accepted.
+    pub introduced: BTreeMap<NodeId, u64>,
+    /// Possible new peer URLs of members, not verified yet.
+    pub moves: BTreeMap<NodeId, String>,
+    /// Unverified nodes with a quorum of their own that use this cluster's addresses, by process id.
+    pub rivals: BTreeMap<u64, Stranger>,
+    /// Unknown nodes that have a quorum and a newer roster of this cluster, by process id.
+    pub newer_rosters: BTreeMap<u64, Stranger>,
+    pub successor: Option<Successor>,
+    /// A serving node of the cluster from which this one was recovered.
+    pub predecessor: Option<Stranger>,
+    /// When any node with this cluster's name was last heard.
+    pub namesake_heard_at: Option<Duration>,
+    /// When such a node last had a quorum. The start of the process if none has had one.
+    pub quorum_heard_at: Duration,
+    /// The nonces of the sessions that have shown another history, oldest first.
+    other_histories: VecDeque<u64>,
+}
+
+impl Contacts {
+    /// Forgets the processes that have been silent for too long, and the members that have left the roster.
+    pub(crate) fn expire(&mut self, now: Duration, roster: &Roster) {
+        let is_recent = |at: Duration| now < at + limits::STRANGER_REMEMBERED_FOR;
+        self.answers
+            .retain(|_, answer| now < answer.heard_at + limits::ANSWER_REMEMBERED_FOR);
+        self.rivals.retain(|_, it| is_recent(it.heard_at));
+        self.newer_rosters.retain(|_, it| is_recent(it.heard_at));
+        self.successor.take_if(|it| !is_recent(it.heard_at));
+        self.predecessor.take_if(|it| !is_recent(it.heard_at));
+        self.namesake_heard_at.take_if(|at| !is_recent(*at));
+        self.dialed.retain(|id| roster.member(*id).is_some());
+    }
+
+    pub(crate) fn note_other_history(&mut self, session_nonce: u64) {
+        if self.other_histories.contains(&session_nonce) {
+            return;
+        }
+        if self.other_histories.len() == limits::OTHER_HISTORIES_REMEMBERED_MAX {
+            self.other_histories.pop_front();
+        }
+        self.other_histories.push_back(session_nonce);
+    }
+
+    /// Returns whether one of these sessions has shown another history.
+    pub(crate) fn has_other_history(&self, session_nonces: &[u64]) -> bool {
+        let mut known = self.other_histories.iter();
+        known.any(|nonce| session_nonces.contains(nonce))
+    }
+}
+
+/// Inserts into a table that strangers can fill, unless it is full.
+pub(crate) fn remember<T>(table: &mut BTreeMap<u64, T>, key: u64, value: T) {
+    if table.contains_key(&key) || table.len() < limits::STRANGERS_REMEMBERED_MAX {
+        table.insert(key, value);
+    }
+}

@@ -1,0 +1,222 @@
+//! The inputs and the outputs of the state machine.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use holdfast_identity::Contradiction;
+use holdfast_proto::{
+    peer::{Presence, RosterNews},
+    v1::{FormerMember, Roster},
+};
+
+use crate::NodeId;
+
+/// What does not change while the process runs.
+#[derive(Clone, Debug, Default)]
+pub struct Own {
+    /// The member id in the data directory.
+    pub node_id: NodeId,
+    /// The hash of the configuration that founded the cluster.
+    pub founding_id: u64,
+    /// The founding ids from before each recovery.
+    pub former_founding_ids: Vec<u64>,
+    /// The random id of the data directory.
+    pub incarnation: u64,
+    /// Random for each start.
+    pub process_id: u64,
+    /// The setting `cluster.name`.
+    pub cluster_name: String,
+    /// The setting `node.name`. It may be empty.
+    pub name: String,
+    /// The peer URL that the node advertises.
+    pub peer_url: String,
+    /// Whether the settings fix the member id. If so, another member's data directory would have failed to open.
+    pub has_configured_id: bool,
+    /// False with `--rejoin never`.
+    pub may_rejoin: bool,
+    /// Whether the directory had a log or a state at the start.
+    pub has_data: bool,
+}
+
+/// The node's surroundings at the time of a step.
+#[derive(Clone, Copy)]
+pub struct Facts<'a> {
+    /// The time since the process started.
+    pub now: Duration,
+    /// How long a member may need to object. It includes the measured distance.
+    pub grace: Duration,
+    /// The newest roster that the node knows. Its cluster id is 0 until the node has a cluster.
+    pub roster: &'a Roster,
+    /// The Raft groups that run on the node.
+    pub groups: &'a dyn Groups,
+}
+
+/// The voters of the Raft groups that run on a node.
+pub trait Groups {
+    /// Returns whether `system` runs, and has not learned its voters yet.
+    fn system_lacks_voters(&self) -> bool;
+    /// Returns whether `nodes` include a quorum of `system`.
+    fn is_quorum_of_system(&self, nodes: &BTreeSet<NodeId>) -> bool;
+    /// Returns whether `nodes` include a quorum of any group.
+    fn is_quorum_of_any(&self, nodes: &BTreeSet<NodeId>) -> bool;
+}
+
+/// What this node's files say about the sender of a message.
+#[derive(Clone, Debug, Default)]
+pub struct Evidence {
+    /// How the sender's data directory differs from this node's record of it.
+    pub contradiction: Option<Contradiction>,
+    /// Whether the sender has committed an entry that conflicts with this node's log. `None` if the message has no
+    /// history, or if this node is still opening its log.
+    pub logs_conflict: Option<bool>,
+}
+
+/// Something that has happened to the node.
+#[derive(Debug)]
+pub enum Event<'a> {
+    /// Time has passed, or the facts have changed.
+    Tick,
+    /// The log is open, and the node begins to introduce itself.
+    Opened {
+        /// The members that have refused this data directory in an earlier run.
+        refused_by: Vec<NodeId>,
+    },
+    /// The node's own files show that it has lost data.
+    LostData(String),
+    /// The node has caught up far enough to answer clients.
+    CanAnswer,
+    /// An attempt to introduce this node to a member has ended.
+    Introduced {
+        /// The member that was asked.
+        member: NodeId,
+        /// The meaning of its answer.
+        verdict: Verdict,
+    },
+    /// A member has introduced itself to this node.
+    Greeted {
+        /// The member id that it uses.
+        member: NodeId,
+        /// The id of its data directory.
+        incarnation: u64,
+        /// Its description of itself.
+        presence: &'a Presence,
+        /// Here the contradiction also covers what the member has acknowledged.
+        evidence: Evidence,
+    },
+    /// A node has answered a roster exchange at a member's address.
+    Answered {
+        /// The member whose address was dialed. Another node may have taken it.
+        dialed: NodeId,
+        /// The answer.
+        news: &'a RosterNews,
+        /// What the files say about the answering node.
+        evidence: Evidence,
+        /// False if the certificate is not that of the member which the answer names.
+        is_trusted: bool,
+        /// Whether the member had confirmed this process before the exchange began.
+        was_confirmed: bool,
+    },
+    /// A roster exchange with a member's address has failed.
+    Silent(NodeId),
+    /// A node has answered a roster exchange at an address that belongs to no member.
+    Found {
+        /// The address that was dialed.
+        peer_url: &'a str,
+        /// The answer.
+        news: &'a RosterNews,
+        /// What the files say about the answering node.
+        evidence: Evidence,
+    },
+    /// A recognized member was found at a new address, and its old address has been tried since.
+    Moved(&'a RosterNews),
+    /// A node has begun a roster exchange with this one.
+    Asked {
+        /// The request.
+        news: &'a RosterNews,
+        /// What the files say about the sender.
+        evidence: Evidence,
+        /// Whether the sender's certificate is that of a node, of whichever cluster.
+        is_node: bool,
+        /// Whether the sender has this cluster's founding id, and may speak for the member that it names.
+        is_trusted: bool,
+    },
+    /// An [`Action::Search`] has ended.
+    Searched,
+    /// An [`Action::Apply`] has ended.
+    Applied(Application),
+}
+
+/// What a member's answer to this node's introduction means.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// This node's data matches the member's record.
+    Confirms,
+    /// The member's record shows that this node has lost data.
+    Objects(Contradiction),
+    /// Another process already runs with this node's member id, at this peer URL.
+    Duplicate(String),
+    /// The answering node has committed other entries, in the session with this nonce.
+    OtherHistory(u64),
+    /// The answering node is no member, or stays out itself.
+    DoesNotCount,
+    /// There was no answer, or one of the two nodes is still starting.
+    Undecided,
+}
+
+/// Whether another process runs as the member that introduces itself.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Original {
+    /// No other process does.
+    None,
+    /// The process at this peer URL does.
+    At(String),
+    /// One may. The sender must ask again.
+    Undecided,
+}
+
+/// The result of asking for a new member id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Application {
+    /// The cluster has assigned this id. The node now stores its new identity, and restarts.
+    Admitted(NodeId),
+    /// The cluster accepts the node as it is.
+    NotNeeded,
+    /// The request failed for a temporary reason.
+    NotYet(String),
+    /// The request fails until an operator changes something.
+    Refused(String),
+}
+
+/// Something that the node must do.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Action {
+    /// Use this roster, if it is newer.
+    AdoptRoster(Roster),
+    /// Reach a member at this peer URL from now on.
+    TakeAddress(NodeId, String),
+    /// Record durably that this member has refused the data directory.
+    RecordRefusal(NodeId),
+    /// Remove the records of these refusals.
+    ClearRefusals(Vec<NodeId>),
+    /// Stop all groups, and tell the failure detectors of the peers. Happens at most once.
+    Withdraw,
+    /// Ask for a new member id, and report [`Event::Applied`]. At most one application runs at a time.
+    Apply {
+        /// Describes the member that the node has been.
+        former: FormerMember,
+        /// Lists nodes to ask, besides those in the settings.
+        roster: Roster,
+    },
+    /// Look for members at other addresses, and report [`Event::Searched`]. At most one search runs at a time.
+    Search(Search),
+}
+
+/// Where to look for members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Search {
+    /// Peer URLs to which members may have moved.
+    pub moved: Vec<String>,
+    /// Peer URLs of nodes that claim to have a newer roster.
+    pub newer_rosters: Vec<String>,
+    /// Whether to try the addresses in the settings too.
+    pub in_settings: bool,
+}

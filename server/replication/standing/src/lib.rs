@@ -1,0 +1,30 @@
+//! Decides whether a node may vote and serve clients.
+//!
+//! [`Standing`] is a pure state machine: it has no clock, no lock and no I/O. A node gives it each [`Event`] together
+//! with the current [`Facts`], performs the [`Action`]s that it returns, and publishes its [`Outward`] view. The
+//! simulation of an operator's mistakes drives the same code.
+//!
+//! Three files hold the decisions:
+//!
+//! | file | question |
+//! | --- | --- |
+//! | `standing.rs` | Which state is this node in? |
+//! | `standing/recognition.rs` | Who has sent this message, and what may be taken from it? |
+//! | `standing/quorums.rs` | Does this cluster serve, and does another one stand against it? |
+
+mod contacts;
+mod event;
+pub mod limits;
+mod outward;
+mod reasons;
+mod standing;
+
+pub use self::{
+    contacts::Relation,
+    event::{Action, Application, Event, Evidence, Facts, Groups, Original, Own, Search, Verdict},
+    outward::{Outward, Phase, Users},
+    standing::{Standing, sessions_of},
+};
+
+/// A member id.
+pub type NodeId = u64;

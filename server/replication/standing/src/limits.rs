@@ -1,0 +1,32 @@
+//! The bounds of a node's standing.
+
+use std::time::Duration;
+
+/// Time between two ticks while the node waits to vote. It delays the start of a node by at most this much.
+pub const TICK_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// Time between two ticks in all other states.
+pub const TICK_INTERVAL_MAX: Duration = Duration::from_millis(100);
+
+/// How long after its grace time a starting node waits for the first roster exchanges to end. It may be fixed because
+/// each exchange has a timeout of its own. At the bound: the node goes on without them.
+pub const FIRST_EXCHANGES_WAIT_MAX: Duration = Duration::from_secs(3);
+/// How long a waiting node must hear of no quorum before its message mentions `holdfast recover`. It may be fixed
+/// because it changes only a text.
+pub const RECOVERY_ADVISED_AFTER: Duration = Duration::from_secs(3);
+
+/// Pause before a new founder first asks whether a running cluster knows it.
+pub const FIRST_APPLICATION_AFTER: Duration = Duration::from_secs(1);
+/// Pause before a node asks for a member id again, or searches for moved members again.
+pub const JOIN_RETRY_INTERVAL: Duration = Duration::from_millis(300);
+/// Pause before a node asks for a member id again after a refusal that only an operator can resolve.
+pub const JOIN_REFUSED_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How long a reply from a member's address stays valid. It covers one roster exchange interval plus one timeout.
+pub const ANSWER_REMEMBERED_FOR: Duration = Duration::from_secs(4);
+/// How long an unverified node counts as running after its last message. It covers one roster exchange interval plus a
+/// long round trip.
+pub const STRANGER_REMEMBERED_FOR: Duration = Duration::from_secs(2);
+/// Sessions of other nodes that are remembered to have another history. At the bound, the oldest is forgotten.
+pub const OTHER_HISTORIES_REMEMBERED_MAX: usize = 64;
+/// Unverified nodes that are remembered. At the bound, further ones are ignored.
+pub const STRANGERS_REMEMBERED_MAX: usize = 64;

@@ -1,0 +1,87 @@
+//! What the rest of the node sees of its standing. All of it is derived, and nothing else sets it.
+
+use std::collections::BTreeSet;
+
+use crate::NodeId;
+
+/// The consequences of a node's standing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outward {
+    /// The members that may get this node's votes and acknowledgements. `None` while the node takes no part in Raft.
+    pub gate: Option<BTreeSet<NodeId>>,
+    /// What the client port does.
+    pub phase: Phase,
+    /// Why the node serves nothing, with the steps for an operator. `None` in normal operation.
+    pub reason: Option<String>,
+    /// Why a node that needs a new member id has none yet.
+    pub waits_for: Option<String>,
+    /// The node must send no heartbeats, so that no node of another cluster counts it as a working member.
+    pub is_silent: bool,
+    /// What a node without a cluster knows about the users of the cluster that it belongs to.
+    pub users: Users,
+}
+
+impl Outward {
+    /// Returns whether the node takes part in Raft.
+    pub fn takes_part(&self) -> bool {
+        self.gate.is_some()
+    }
+
+    /// Returns whether this node may give votes and acknowledgements to `peer`, and exchange read indexes with it.
+    pub fn lets(&self, peer: NodeId) -> bool {
+        self.gate.as_ref().is_some_and(|it| it.contains(&peer))
+    }
+
+    /// Returns whether the node serves nothing, for now or until it restarts.
+    pub fn stays_out(&self) -> bool {
+        self.reason.is_some()
+    }
+
+    /// Returns whether the node neither votes nor serves until it restarts.
+    pub fn has_withdrawn(&self) -> bool {
+        self.phase == Phase::Out
+    }
+
+    /// Returns the whole explanation of why the node stays out, if it does.
+    pub fn stays_out_because(&self) -> Option<String> {
+        let reason = self.reason.as_ref()?;
+        Some(match &self.waits_for {
+            Some(why) => format!("{reason}. It has no new member id yet: {why}"),
+            None => reason.clone(),
+        })
+    }
+}
+
+/// What the client port does with its connections.
+///
+/// ```text
+///   Starting ─▶ Serving ◀─▶ Suspended
+///       └──────────┴────────────┴─▶ Out ─▶ Closed
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Phase {
+    /// The node cannot answer yet. Connections and writes wait for it.
+    #[default]
+    Starting,
+    /// The node answers clients.
+    Serving,
+    /// Clients must use other nodes, because this one is being removed or is in conflict with another cluster. Both
+    /// can end.
+    Suspended,
+    /// The node has withdrawn from its cluster, and neither votes nor serves until it restarts.
+    Out,
+    /// The port accepts no connection, and finishes the running requests. No standing leads here, only a shutdown.
+    Closed,
+}
+
+/// Whether a node's cluster uses authentication. An empty founder has no roster of its own that could tell.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Users {
+    /// The node has heard of no cluster yet.
+    #[default]
+    Unknown,
+    /// The cluster that the node has heard of has used authentication.
+    Required,
+    /// The node's own roster tells.
+    AsInRoster,
+}

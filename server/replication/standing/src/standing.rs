@@ -1,0 +1,481 @@
+//! The states of a node, and the changes between them.
+//!
+//! ```text
+//!   Founding ── has met all ──▶ Confirming ── a quorum confirms ──▶ Voting
+//!     │  ▲      founders          │  ▲        its data              │  ▲
+//!     │  └────────┐     ┌─────────┘  │                              ▼  │
+//!     └─────────▶   Held   ──────────┘      a conflict, which       Disputed
+//!                                           may end
+//!
+//!   any of these ── lost data, removed, left out of a recovery ──▶ NeedsNewId ── admitted ──▶ Out
+//!                └─ another process runs as this member, or a cluster admits it ─────────────▶ Out
+//! ```
+//!
+//! | state | votes | serves clients | asks for a new member id |
+//! | --- | --- | --- | --- |
+//! | `Founding`, `Confirming` | no | see [`Event::CanAnswer`] | while it has no cluster |
+//! | `Voting` | yes | yes | no |
+//! | `Held` | no | no | while it has no cluster |
+//! | `Disputed` | yes, so that its cluster can serve again | no | no |
+//! | `NeedsNewId` | no | no | if its data may be set aside |
+//! | `Out` | no | no | no |
+//!
+//! # Invariants
+//!
+//! 1. A node votes only with an open log, and only for members that have confirmed its data since it started.
+//! 2. A node that has withdrawn (`NeedsNewId`, `Out`) never votes again in this process.
+//! 3. A node whose cluster serves gives way to no other cluster, not even to a recovered one.
+//! 4. A node sets data aside only for its own cluster while that serves, or for a recovery at a member's address.
+//! 5. A node that a running cluster claims founds no cluster.
+
+#[cfg(feature = "planted-bugs")]
+mod planted;
+mod quorums;
+mod recognition;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeSet, time::Duration};
+
+use holdfast_proto::v1::{FormerMember, Roster};
+
+pub use self::recognition::sessions_of;
+use crate::{
+    Action, Application, Event, Facts, NodeId, Outward, Own, Phase, Users, Verdict,
+    contacts::Contacts,
+    limits,
+    reasons::{self, Conflict, End, Loss},
+};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum State {
+    /// The data directory is new, and the node meets the other founders.
+    Founding,
+    /// The node has a cluster, and asks the members whether it has lost data.
+    Confirming,
+    Voting,
+    /// A conflict keeps the node from beginning to vote.
+    Held(Conflict),
+    /// A conflict has come up while the node voted, and its cluster does not serve.
+    Disputed(Conflict),
+    NeedsNewId(Loss),
+    Out(End),
+}
+
+/// The progress of this node's introduction to the members.
+#[derive(Debug, Default)]
+struct Introduction {
+    /// When the log was open.
+    began_at: Option<Duration>,
+    confirmed_by: BTreeSet<NodeId>,
+    /// The members with which an attempt has ended, in any way.
+    tried: BTreeSet<NodeId>,
+    /// The members that have refused this data directory in an earlier run.
+    refused_by: Vec<NodeId>,
+}
+
+/// Work that the node repeats, one run at a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Repeated {
+    DueAt(Duration),
+    Running,
+}
+
+impl Repeated {
+    fn is_due(self, now: Duration) -> bool {
+        matches!(self, Self::DueAt(at) if at <= now)
+    }
+}
+
+/// Whether a node may vote and serve. The module's header has its states and its invariants.
+#[derive(Debug)]
+pub struct Standing {
+    own: Own,
+    state: State,
+    introduction: Introduction,
+    contacts: Contacts,
+    /// Since when other nodes have been able to tell this one of a conflict.
+    listens_since: Option<Duration>,
+    can_answer: bool,
+    /// The roster of a running cluster that counts this node as a member, while the node has no cluster of its own.
+    claimant: Option<Roster>,
+    users: Users,
+    applying: Repeated,
+    last_application: Option<Application>,
+    searching: Repeated,
+    /// When to try the addresses in the settings again. `None` once every member has answered.
+    settings_due_at: Option<Duration>,
+    /// The actions of the running step.
+    actions: Vec<Action>,
+}
+
+impl Standing {
+    /// Returns the standing of a process that has just started with this roster.
+    pub fn new(own: Own, roster: &Roster) -> Self {
+        let is_founder = roster.cluster_id == 0;
+        Self {
+            own,
+            state: if is_founder {
+                State::Founding
+            } else {
+                State::Confirming
+            },
+            introduction: Introduction::default(),
+            contacts: Contacts::default(),
+            // A founder has no log that others would have to compare first.
+            listens_since: is_founder.then_some(Duration::ZERO),
+            can_answer: false,
+            claimant: None,
+            users: Users::Unknown,
+            applying: Repeated::DueAt(limits::FIRST_APPLICATION_AFTER),
+            last_application: None,
+            searching: Repeated::DueAt(limits::JOIN_RETRY_INTERVAL),
+            settings_due_at: Some(limits::JOIN_REFUSED_INTERVAL),
+            actions: Vec::new(),
+        }
+    }
+
+    /// Processes an event, and returns what the node must do, in this order.
+    pub fn step(&mut self, facts: Facts<'_>, event: Event<'_>) -> Vec<Action> {
+        let had_withdrawn = self.has_withdrawn();
+        #[cfg(feature = "planted-bugs")]
+        let event = self.make_mistakes(facts, event);
+        self.contacts.expire(facts.now, facts.roster);
+        self.handle(facts, event);
+        self.advance(facts);
+        self.apply_if_due(facts);
+        self.search_if_due(facts);
+
+        assert!(
+            self.has_withdrawn() || !had_withdrawn,
+            "a withdrawn node became {:?}",
+            self.state
+        );
+        assert!(
+            !self.takes_part() || self.introduction.began_at.is_some(),
+            "a node without a log became {:?}",
+            self.state
+        );
+        assert!(
+            self.claimant.is_none() || self.has_withdrawn(),
+            "a claimed node is still {:?}",
+            self.state
+        );
+        std::mem::take(&mut self.actions)
+    }
+
+    fn handle(&mut self, facts: Facts<'_>, event: Event<'_>) {
+        match event {
+            Event::Tick => {}
+            Event::Opened { refused_by } => {
+                assert_eq!(self.introduction.began_at, None, "the log opens once");
+                // Confirmations from the founding do not count. The members have not seen this session yet.
+                self.introduction = Introduction {
+                    began_at: Some(facts.now),
+                    refused_by,
+                    ..Introduction::default()
+                };
+                self.listens_since.get_or_insert(facts.now);
+            }
+            Event::LostData(cause) => self.lose(facts, Loss::Data(cause)),
+            Event::CanAnswer => self.can_answer = true,
+            Event::Introduced { member, verdict } => self.on_verdict(facts, member, verdict),
+            Event::Greeted {
+                member,
+                incarnation,
+                presence,
+                evidence,
+            } => self.on_greeting(facts, member, incarnation, presence, &evidence),
+            Event::Answered {
+                dialed,
+                news,
+                evidence,
+                is_trusted,
+                was_confirmed,
+            } => self.on_answer(facts, dialed, news, &evidence, is_trusted, was_confirmed),
+            Event::Silent(member) => self.on_silence(member),
+            Event::Found {
+                peer_url,
+                news,
+                evidence,
+            } => self.on_found(facts, peer_url, news, &evidence),
+            Event::Moved(news) => self.on_move(facts, news),
+            Event::Asked {
+                news,
+                evidence,
+                is_node,
+                is_trusted,
+            } => self.on_request(facts, news, &evidence, is_node, is_trusted),
+            Event::Searched => {
+                self.searching = Repeated::DueAt(facts.now + limits::JOIN_RETRY_INTERVAL);
+            }
+            Event::Applied(application) => self.on_application(facts, application),
+        }
+    }
+
+    fn on_verdict(&mut self, facts: Facts<'_>, member: NodeId, verdict: Verdict) {
+        self.introduction.tried.insert(member);
+        match verdict {
+            Verdict::Confirms => drop(self.introduction.confirmed_by.insert(member)),
+            // An objection counts however late it comes.
+            Verdict::Objects(why) => {
+                // Often only one member knows of the loss. After a restart, the others could answer first.
+                if self.introduction.began_at.is_some() {
+                    self.actions.push(Action::RecordRefusal(member));
+                }
+                let cause = format!("node {member} knows node {} with {why}", self.own.node_id);
+                self.lose(facts, Loss::Data(cause));
+            }
+            Verdict::Duplicate(peer_url) => self.end_as_duplicate(peer_url),
+            Verdict::OtherHistory(session) => self.contacts.note_other_history(session),
+            Verdict::DoesNotCount | Verdict::Undecided => {}
+        }
+    }
+
+    fn on_application(&mut self, facts: Facts<'_>, application: Application) {
+        let pause = match application {
+            Application::Admitted(new) => {
+                let old = self.own.node_id;
+                return self.withdraw(State::Out(End::Replaced { old, new }));
+            }
+            // The request was made before the loss was found.
+            Application::NotNeeded if self.has_withdrawn() => limits::JOIN_RETRY_INTERVAL,
+            Application::NotYet(_) => limits::JOIN_RETRY_INTERVAL,
+            Application::NotNeeded | Application::Refused(_) => limits::JOIN_REFUSED_INTERVAL,
+        };
+        self.applying = Repeated::DueAt(facts.now + pause);
+        self.last_application = Some(application);
+    }
+
+    /// Makes the changes of state that follow from what the node knows now.
+    fn advance(&mut self, facts: Facts<'_>) {
+        if self.has_withdrawn() {
+            return;
+        }
+        if facts.roster.node(self.own.node_id).is_none() {
+            return self.lose(facts, Loss::Removed(self.own.node_id));
+        }
+        if self.takes_part() {
+            // A quorum that serves never gives way. Nor does it later, when it loses its quorum for a while.
+            if self.cluster_serves(facts) {
+                self.outlive_successor();
+            }
+            self.state = self.conflict(facts).map_or(State::Voting, State::Disputed);
+            return;
+        }
+        if self.must_join_successor(facts) {
+            return self.lose(facts, Loss::LeftOut);
+        }
+        if let Some(conflict) = self.conflict(facts) {
+            self.state = State::Held(conflict);
+        } else if facts.roster.cluster_id == 0 {
+            self.state = State::Founding;
+        } else if self.is_confirmed(facts) && self.has_heard_enough(facts) {
+            self.begin_to_vote();
+        } else {
+            self.state = State::Confirming;
+        }
+    }
+
+    /// Returns whether enough members have confirmed this node's data, and the others have had time to object.
+    fn is_confirmed(&self, facts: Facts<'_>) -> bool {
+        let (me, roster) = (self.own.node_id, facts.roster);
+        let introduction = &self.introduction;
+        let Some(began_at) = introduction.began_at else {
+            return false;
+        };
+        let has_confirmed = |id: &NodeId| introduction.confirmed_by.contains(id);
+
+        // A member that has refused this directory must accept it first.
+        let mut refusers = introduction.refused_by.iter();
+        if refusers.any(|id| roster.node(*id).is_some() && !has_confirmed(id)) {
+            return false;
+        }
+        let is_all_tried = self.peers(facts).all(|id| introduction.tried.contains(&id));
+        if !is_all_tried && facts.now < began_at + facts.grace {
+            return false;
+        }
+        // A reader never votes. A new member id has acknowledged nothing, and learns the voters only after it takes
+        // part. So one member is enough for them.
+        let is_reader = roster.node(me).is_some_and(|member| member.is_reader());
+        let is_new = !roster.founders.contains(&me) && facts.groups.system_lacks_voters();
+        if is_reader || is_new {
+            let is_confirmed_once = self.peers(facts).any(|id| has_confirmed(&id));
+            if is_confirmed_once {
+                return true;
+            }
+        }
+        // With fewer than a quorum, the node could make no progress anyway.
+        self.is_quorum(facts, introduction.confirmed_by.clone())
+    }
+
+    /// Returns whether the node would have heard of a conflict by now, and of a newer roster.
+    fn has_heard_enough(&self, facts: Facts<'_>) -> bool {
+        let has_listened = self.returns_to_serving_cluster(facts) || self.has_listened(facts);
+        let is_up_to_date = self.cluster_serves(facts) || self.contacts.newer_rosters.is_empty();
+        has_listened && is_up_to_date
+    }
+
+    fn begin_to_vote(&mut self) {
+        self.state = State::Voting;
+        self.outlive_successor();
+        let refused_by = std::mem::take(&mut self.introduction.refused_by);
+        if !refused_by.is_empty() {
+            self.actions.push(Action::ClearRefusals(refused_by));
+        }
+    }
+
+    fn outlive_successor(&mut self) {
+        if let Some(successor) = &mut self.contacts.successor {
+            successor.is_outlived = true;
+        }
+    }
+
+    /// Gives up the member id. Only the first reason is kept.
+    fn lose(&mut self, facts: Facts<'_>, loss: Loss) {
+        if self.has_withdrawn() {
+            return;
+        }
+        self.withdraw(State::NeedsNewId(loss));
+        self.listens_since.get_or_insert(facts.now);
+        self.last_application = None;
+        if self.applying != Repeated::Running {
+            self.applying = Repeated::DueAt(facts.now);
+        }
+    }
+
+    fn end_as_duplicate(&mut self, peer_url: String) {
+        if !matches!(self.state, State::Out(_)) {
+            let member = self.own.node_id;
+            self.withdraw(State::Out(End::Duplicate { member, peer_url }));
+        }
+    }
+
+    fn withdraw(&mut self, state: State) {
+        if !self.has_withdrawn() {
+            self.actions.push(Action::Withdraw);
+        }
+        self.state = state;
+        assert!(self.has_withdrawn(), "{:?} takes part", self.state);
+    }
+
+    fn apply_if_due(&mut self, facts: Facts<'_>) {
+        if !self.own.may_rejoin || !self.applying.is_due(facts.now) {
+            return;
+        }
+        let (incarnation, reason) = match &self.state {
+            State::NeedsNewId(_) if self.why_data_must_stay(facts).is_some() => return,
+            // The incarnation 0 tells the cluster that the directory is unusable.
+            State::NeedsNewId(loss) => (0, loss.to_string()),
+            // A founder that no peer admits has lost its directory, or has only started early. The cluster can tell.
+            State::Founding | State::Held(Conflict::AlreadyFounded(_)) => {
+                let reason = "its data directory is empty";
+                (self.own.incarnation, reason.to_owned())
+            }
+            _ => return,
+        };
+        assert!(!self.takes_part(), "a voter asks for a new member id");
+        self.applying = Repeated::Running;
+        self.actions.push(Action::Apply {
+            former: FormerMember {
+                id: self.own.node_id,
+                founding_id: self.own.founding_id,
+                incarnation,
+                reason,
+                process_id: self.own.process_id,
+                ..FormerMember::default()
+            },
+            roster: self.claimant.as_ref().unwrap_or(facts.roster).clone(),
+        });
+    }
+
+    /// Returns why the node must keep its data, or `None` if the data may be set aside for a new member id.
+    fn why_data_must_stay(&self, facts: Facts<'_>) -> Option<String> {
+        let has_data = self.own.has_data || self.introduction.began_at.is_some();
+        if !has_data {
+            return None;
+        }
+        // An operator has accepted the loss of any data that the recovered cluster lacks.
+        let successor = self.contacts.successor.as_ref();
+        if successor.is_some_and(|it| it.has_taken_a_member) {
+            return None;
+        }
+        // The cluster that would admit this node may be the wrong one of two.
+        if let Some(rival) = self.rival(facts) {
+            return Some(rival.to_string());
+        }
+        // Only a cluster that serves, with the same history, has all that this directory has acknowledged.
+        if self.cluster_serves(facts) {
+            return None;
+        }
+        Some(match successor {
+            Some(it) => quorums::recovered(it).to_string(),
+            None => reasons::NO_MEMBER_SERVES.to_owned(),
+        })
+    }
+
+    /// Derives the gate, the phase of the client port, and the texts for operators.
+    pub fn outward(&self, facts: Facts<'_>) -> Outward {
+        let me = facts.roster.member(self.own.node_id);
+        let is_departing = me.is_some_and(|member| member.is_departing());
+        let (phase, reason) = match &self.state {
+            State::Held(conflict) | State::Disputed(conflict) => {
+                (Phase::Suspended, Some(conflict.to_string()))
+            }
+            State::NeedsNewId(loss) => (Phase::Out, Some(loss.explain(self.own.may_rejoin))),
+            State::Out(end) => (Phase::Out, Some(end.to_string())),
+            // A member sends its clients away while it is still a member, so that their requests in flight succeed.
+            _ if is_departing => (Phase::Suspended, None),
+            _ if self.can_answer => (Phase::Serving, None),
+            _ => (Phase::Starting, None),
+        };
+        let confirmed_by = || self.introduction.confirmed_by.clone();
+        Outward {
+            gate: self.takes_part().then(confirmed_by),
+            phase,
+            reason,
+            waits_for: self.waits_for(facts),
+            is_silent: matches!(
+                self.state,
+                State::Held(_) | State::Disputed(_) | State::Out(End::Duplicate { .. })
+            ),
+            users: match facts.roster.cluster_id {
+                0 => self.users,
+                _ => Users::AsInRoster,
+            },
+        }
+    }
+
+    fn waits_for(&self, facts: Facts<'_>) -> Option<String> {
+        let is_asking = matches!(self.state, State::NeedsNewId(_)) && self.own.may_rejoin;
+        if !is_asking {
+            return None;
+        }
+        let why = match (self.why_data_must_stay(facts), &self.last_application) {
+            (Some(_), _) if !self.has_listened(facts) => return None,
+            (Some(why), _) => why,
+            (None, Some(Application::NotYet(why) | Application::Refused(why))) => why.clone(),
+            (None, _) => return None,
+        };
+        if self.hears_only_of_minorities(facts) {
+            return Some(format!("{why}. {}", reasons::NO_QUORUM_ADVICE));
+        }
+        Some(why)
+    }
+
+    /// Returns the longest time until the next [`Event::Tick`].
+    pub fn tick_interval(&self) -> Duration {
+        match self.state {
+            State::Confirming => limits::TICK_INTERVAL_MIN,
+            _ => limits::TICK_INTERVAL_MAX,
+        }
+    }
+
+    fn takes_part(&self) -> bool {
+        matches!(self.state, State::Voting | State::Disputed(_))
+    }
+
+    fn has_withdrawn(&self) -> bool {
+        matches!(self.state, State::NeedsNewId(_) | State::Out(_))
+    }
+}

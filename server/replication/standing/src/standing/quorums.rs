@@ -1,0 +1,360 @@
+//! Decides whether this node's cluster serves, and whether another cluster stands against it.
+//!
+//! - A *rival* is a group of unverified nodes with a quorum of their own that uses this cluster's addresses. No rule can
+//!   tell which of the two is real, so a cluster does not begin to serve beside one.
+//! - A *successor* is a cluster that `holdfast recover` made from this one. A node joins it only at its start.
+//! - A cluster that serves stops for neither. Both sides then warn an operator.
+
+use std::collections::BTreeSet;
+
+use holdfast_proto::{
+    peer::{Presence, RosterNews},
+    roster::AUTH_FEATURE,
+    v1::{JoinRequest, Member},
+};
+
+use super::{Repeated, Standing, State};
+use crate::{
+    Action, Application, Facts, NodeId, Relation, Search, Users,
+    contacts::{Stranger, Successor, remember},
+    limits,
+    reasons::{self, Conflict, Loss},
+};
+
+pub(super) fn recovered(successor: &Successor) -> Conflict {
+    let peer_url = successor.peer_url.clone();
+    Conflict::Recovered { peer_url }
+}
+
+impl Standing {
+    /// Describes this node to its peers. The caller adds the history.
+    pub fn presence(&self, facts: Facts<'_>) -> Presence {
+        let conflict = match &self.state {
+            State::Held(conflict) | State::Disputed(conflict) => Some(conflict),
+            _ => None,
+        };
+        // A node in conflict with another cluster has its data, so it counts for its own cluster's quorum.
+        let is_misplaced = matches!(conflict, Some(Conflict::Misplaced { .. }));
+        let may_take_part = !self.has_withdrawn() && !is_misplaced;
+        let serves = self.serves(facts);
+        let could_serve = || {
+            let has_cluster = facts.roster.cluster_id != 0;
+            may_take_part && has_cluster && self.is_quorum(facts, self.members(|_| true))
+        };
+        Presence {
+            cluster_id: facts.roster.cluster_id,
+            cluster_name: self.own.cluster_name.clone(),
+            process_id: self.own.process_id,
+            peer_url: self.own.peer_url.clone(),
+            may_take_part,
+            takes_part: self.takes_part(),
+            stays_out: self.has_withdrawn() || conflict.is_some(),
+            has_quorum: serves || could_serve(),
+            serves,
+            history: None,
+        }
+    }
+
+    /// Returns the ids of the other members.
+    pub(super) fn peers<'a>(&self, facts: Facts<'a>) -> impl Iterator<Item = NodeId> + use<'a> {
+        let me = self.own.node_id;
+        let ids = facts.roster.nodes().map(|member| member.id);
+        ids.filter(move |id| *id != me)
+    }
+
+    /// Returns the recognized members that have their data, answer at their address, and pass a filter.
+    fn members(&self, counts: impl Fn(&Presence) -> bool) -> BTreeSet<NodeId> {
+        let answers = self.contacts.answers.iter().filter(|(dialed, answer)| {
+            let is_member = answer.node == **dialed && answer.relation == Relation::Member;
+            is_member && answer.presence.may_take_part && counts(&answer.presence)
+        });
+        answers.map(|(member, _)| *member).collect()
+    }
+
+    /// Returns whether these peers and this node are a quorum of the cluster.
+    pub(super) fn is_quorum(&self, facts: Facts<'_>, mut nodes: BTreeSet<NodeId>) -> bool {
+        nodes.insert(self.own.node_id);
+        let may_vote = || facts.roster.nodes().filter(|member| !member.is_reader());
+        let counted = may_vote().filter(|member| nodes.contains(&member.id));
+        if 2 * counted.count() > may_vote().count() {
+            return true;
+        }
+        // Spare nodes that are down must not block the voters.
+        facts.groups.is_quorum_of_system(&nodes)
+    }
+
+    /// Returns whether this node is in a working quorum.
+    fn serves(&self, facts: Facts<'_>) -> bool {
+        if !self.takes_part() {
+            return false;
+        }
+        let mut working = self.members(|presence| presence.takes_part);
+        working.insert(self.own.node_id);
+        // Any group counts, because a keyspace keeps working when `system` has lost its quorum.
+        self.is_quorum(facts, working.clone()) || facts.groups.is_quorum_of_any(&working)
+    }
+
+    /// Returns whether this node or a recognized member is in a working quorum.
+    pub fn cluster_serves(&self, facts: Facts<'_>) -> bool {
+        let mut answers = self.contacts.answers.values();
+        answers.any(|answer| answer.relation == Relation::Member && answer.presence.serves)
+            || self.serves(facts)
+    }
+
+    /// Returns whether the node is at its recorded address, and its cluster serves. A node elsewhere may be a copy.
+    pub(super) fn returns_to_serving_cluster(&self, facts: Facts<'_>) -> bool {
+        let me = facts.roster.member(self.own.node_id);
+        let is_at_its_address = me.is_none_or(|member| member.is_at(&self.own.peer_url));
+        is_at_its_address && self.cluster_serves(facts)
+    }
+
+    /// Returns whether other nodes have had the time to reach this one, and it has tried each member's address.
+    pub(super) fn has_listened(&self, facts: Facts<'_>) -> bool {
+        let Some(since) = self.listens_since else {
+            return false;
+        };
+        let has_dialed_all = (self.peers(facts)).all(|id| self.contacts.dialed.contains(&id));
+        let wait = if has_dialed_all {
+            facts.grace
+        } else {
+            facts.grace + limits::FIRST_EXCHANGES_WAIT_MAX
+        };
+        facts.now >= since + wait
+    }
+
+    /// Returns the conflict that an operator must resolve before this node serves.
+    pub(super) fn conflict(&self, facts: Facts<'_>) -> Option<Conflict> {
+        if facts.roster.cluster_id == 0 {
+            return self.already_founded();
+        }
+        if let Some(misplaced) = self.misplaced(facts) {
+            return Some(misplaced);
+        }
+        if self.returns_to_serving_cluster(facts) {
+            return None;
+        }
+        let successor = self.successor_in_charge(facts);
+        successor.map(recovered).or_else(|| self.rival(facts))
+    }
+
+    /// Returns a conflict if the settings belong to one member, and the data directory to another.
+    fn misplaced(&self, facts: Facts<'_>) -> Option<Conflict> {
+        let own = &self.own;
+        let owner = facts.roster.node(own.node_id)?;
+        let is_owner = owner.is_at(&own.peer_url) || owner.name == own.name;
+        if is_owner || own.has_configured_id {
+            return None;
+        }
+        // With a name and an address that no other member has, the node has only moved.
+        let mut others = facts.roster.nodes().filter(|other| other.id != own.node_id);
+        let other = others.find(|other| other.is_at(&own.peer_url) || other.name == own.name)?;
+        Some(Conflict::Misplaced {
+            owner: owner.name.clone(),
+            other: other.name.clone(),
+        })
+    }
+
+    /// Returns a conflict if a founder's address serves a cluster with other founders, and that has refused this node.
+    fn already_founded(&self) -> Option<Conflict> {
+        let Some(Application::Refused(why)) = &self.last_application else {
+            return None;
+        };
+        let mut answers = self.contacts.answers.values();
+        let is_founded = answers
+            .any(|answer| answer.presence.serves && answer.founding_id != self.own.founding_id);
+        is_founded.then(|| Conflict::AlreadyFounded(why.clone()))
+    }
+
+    pub(super) fn rival(&self, facts: Facts<'_>) -> Option<Conflict> {
+        let rival = self.contacts.rivals.values().next()?;
+        let (own_id, peer_url) = (facts.roster.cluster_id, rival.peer_url.clone());
+        Some(if rival.cluster_id == own_id {
+            Conflict::OtherHistory { own_id, peer_url }
+        } else {
+            Conflict::OtherCluster {
+                own_id,
+                other_id: rival.cluster_id,
+                peer_url,
+            }
+        })
+    }
+
+    /// Returns the successor, unless this node's cluster goes on beside it, or may do so.
+    fn successor_in_charge(&self, facts: Facts<'_>) -> Option<&Successor> {
+        let successor = self.contacts.successor.as_ref()?;
+        if successor.is_outlived {
+            return None;
+        }
+        if self.takes_part() {
+            return Some(successor);
+        }
+        // A member that still votes has outlived the recovery. This node may be the one that its quorum lacks.
+        let mut answers = self.contacts.answers.iter();
+        let has_voting_member =
+            answers.any(|(dialed, answer)| answer.is_from(*dialed) && answer.presence.takes_part);
+        (self.has_listened(facts) && !has_voting_member).then_some(successor)
+    }
+
+    /// Returns whether a starting node gives its member id up for a recovered cluster.
+    pub(super) fn must_join_successor(&self, facts: Facts<'_>) -> bool {
+        assert!(!self.takes_part(), "a node that votes never gives way");
+        if self.cluster_serves(facts) {
+            return false;
+        }
+        // A recovered copy at another address may be a rehearsal. It holds the node, and moves no data.
+        let successor = self.successor_in_charge(facts);
+        successor.is_some_and(|it| it.has_taken_a_member)
+    }
+
+    /// Returns why this cluster must not admit a node for now, whatever the roster says.
+    pub fn refusal_of(&self, request: &JoinRequest) -> Option<String> {
+        let former = request.former.as_ref();
+        if former.is_some_and(|former| former.founding_id == self.own.founding_id) {
+            return None;
+        }
+        // A rehearsal of a recovery must not take the nodes of the real cluster, one restart at a time.
+        self.serving_predecessor()
+    }
+
+    fn serving_predecessor(&self) -> Option<String> {
+        let predecessor = self.contacts.predecessor.as_ref()?;
+        Some(reasons::former_cluster_serves(&predecessor.peer_url))
+    }
+
+    /// Returns whether the node hears other nodes, and none of them has had a quorum for some time.
+    pub(super) fn hears_only_of_minorities(&self, facts: Facts<'_>) -> bool {
+        let contacts = &self.contacts;
+        let is_lasting = facts.now >= contacts.quorum_heard_at + limits::RECOVERY_ADVISED_AFTER;
+        is_lasting && contacts.namesake_heard_at.is_some() && contacts.successor.is_none()
+    }
+
+    /// Returns the conflicts that do not stop this node, but need an operator.
+    pub fn warnings(&self, facts: Facts<'_>) -> Vec<String> {
+        if !matches!(self.state, State::Confirming | State::Voting) {
+            return Vec::new();
+        }
+        let successor = self.contacts.successor.as_ref().map(recovered);
+        let conflicts = successor.into_iter().chain(self.rival(facts));
+        let texts = conflicts.map(|conflict| conflict.to_string());
+        texts.chain(self.serving_predecessor()).collect()
+    }
+}
+
+// What do the messages of other clusters mean?
+impl Standing {
+    /// Notes what any node with this cluster's name tells about quorums, recoveries and users.
+    pub(super) fn note_namesake(&mut self, facts: Facts<'_>, news: &RosterNews) {
+        let presence = news.presence.as_ref();
+        self.contacts.namesake_heard_at = Some(facts.now);
+        if presence.is_none_or(|presence| presence.has_quorum) {
+            self.contacts.quorum_heard_at = facts.now;
+        }
+        if let Some(presence) = presence
+            && presence.serves
+            && (facts.roster.former_cluster_ids).contains(&presence.cluster_id)
+        {
+            self.contacts.predecessor = Some(Stranger::new(presence, facts.now));
+        }
+        // A cluster without a recorded roster cannot have users.
+        let has_cluster = presence.is_none_or(|presence| presence.cluster_id != 0);
+        match &news.roster {
+            Some(roster) if roster.has_feature(AUTH_FEATURE) => self.users = Users::Required,
+            _ if self.users == Users::Required => {}
+            Some(_) => self.users = Users::AsInRoster,
+            None if has_cluster && news.version == 0 => self.users = Users::AsInRoster,
+            None => {}
+        }
+    }
+
+    /// Checks whether the sender's cluster counts this node's address, with another data directory, as one of its own.
+    pub(super) fn check_claim(&mut self, facts: Facts<'_>, news: &RosterNews) {
+        let Some(roster) = &news.roster else {
+            return;
+        };
+        let own = &self.own;
+        let is_other_directory =
+            |member: &Member| ![0, own.incarnation].contains(&member.incarnation);
+        let members = roster.nodes().filter(|member| is_other_directory(member));
+        // A recovered cluster claims its lost members too.
+        let mut claimed = members.chain(roster.lost_members());
+        if !claimed.any(|member| member.is_at(&own.peer_url)) {
+            return;
+        }
+        // Founders know only each other. If all lose their disks, only a claim keeps them from founding a second cluster.
+        let own_id = facts.roster.cluster_id;
+        if own_id == 0 {
+            self.claimant = Some(roster.clone());
+            return self.lose(facts, Loss::claimed());
+        }
+        match &news.presence {
+            Some(presence) if roster.former_cluster_ids.contains(&own_id) => {
+                self.on_recovery(facts, &presence.peer_url, false);
+            }
+            Some(presence) if roster.cluster_id != own_id => self.note_unverified(facts, presence),
+            _ => {}
+        }
+    }
+
+    pub(super) fn on_recovery(&mut self, facts: Facts<'_>, peer_url: &str, is_at_member: bool) {
+        // An empty node has nothing to lose, and must found no cluster.
+        if facts.roster.cluster_id == 0 {
+            return self.lose(facts, Loss::LeftOut);
+        }
+        let successor = self.contacts.successor.get_or_insert_with(|| Successor {
+            peer_url: peer_url.to_owned(),
+            ..Successor::default()
+        });
+        successor.has_taken_a_member |= is_at_member;
+        successor.heard_at = facts.now;
+    }
+
+    /// Records a node that uses this cluster's addresses and is no member. It is a rival while it has a quorum.
+    pub(super) fn note_unverified(&mut self, facts: Facts<'_>, presence: &Presence) {
+        // A recovery has decided between this cluster and its former one.
+        let is_former = (facts.roster.former_cluster_ids).contains(&presence.cluster_id);
+        let rivals = &mut self.contacts.rivals;
+        if presence.has_quorum && !is_former {
+            remember(
+                rivals,
+                presence.process_id,
+                Stranger::new(presence, facts.now),
+            );
+        } else {
+            rivals.remove(&presence.process_id);
+        }
+    }
+
+    /// Looks for members that no longer answer at their recorded addresses.
+    pub(super) fn search_if_due(&mut self, facts: Facts<'_>) {
+        if facts.roster.cluster_id == 0 || !self.searching.is_due(facts.now) {
+            return;
+        }
+        if self.peers(facts).all(|id| self.is_answering(id)) {
+            self.settings_due_at = None;
+        }
+        let is_serving = self.cluster_serves(facts);
+        let moves = std::mem::take(&mut self.contacts.moves);
+        let mut search = Search {
+            moved: moves.into_values().collect(),
+            newer_rosters: Vec::new(),
+            // If several nodes have moved at once, their new addresses are only in the settings.
+            in_settings: !is_serving || self.settings_due_at.is_some_and(|at| at <= facts.now),
+        };
+        // If all members were replaced, their addresses are only in the messages of the new ones.
+        if !is_serving && self.has_listened(facts) {
+            let nodes = self.contacts.newer_rosters.values();
+            search.newer_rosters = nodes.map(|node| node.peer_url.clone()).collect();
+        }
+        if search.in_settings
+            && let Some(due_at) = &mut self.settings_due_at
+        {
+            *due_at = facts.now + limits::JOIN_REFUSED_INTERVAL;
+        }
+        if search == Search::default() {
+            self.searching = Repeated::DueAt(facts.now + limits::JOIN_RETRY_INTERVAL);
+        } else {
+            self.searching = Repeated::Running;
+            self.actions.push(Action::Search(search));
+        }
+    }
+}

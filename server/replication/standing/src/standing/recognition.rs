@@ -1,0 +1,496 @@
+//! Decides who has sent a message, and what this node takes from it.
+//!
+//! Equal settings and ids prove nothing, because copies have them too. So each introduction and each roster exchange
+//! carries the sender's [`Presence`], and [`Standing::relation`] classifies the sender.
+//!
+//! - An unverified node confirms nothing, and no address or roster is taken from it.
+//! - A member's address changes only while the member does not answer at the old one.
+//! - A clone of an idle node has the same data as its original. Only the process ids tell them apart.
+
+use std::collections::BTreeMap;
+
+use holdfast_identity::{Contradiction, Sessions};
+use holdfast_proto::{
+    peer::{HelloResponse, History, Presence, RosterNews},
+    v1::Roster,
+};
+
+use super::Standing;
+use crate::{
+    Action, Evidence, Facts, NodeId, Original, Relation, Verdict,
+    contacts::{Answer, Stranger, remember},
+};
+
+/// Returns the starts of the node that has sent this presence, if it lists them.
+pub fn sessions_of(presence: Option<&Presence>) -> Option<Sessions> {
+    let history = presence?.history.as_ref()?;
+    Sessions::from_parts(history.session, history.session_nonces.clone())
+}
+
+fn without_history(presence: &Presence) -> Presence {
+    Presence {
+        cluster_name: presence.cluster_name.clone(),
+        peer_url: presence.peer_url.clone(),
+        history: None,
+        ..*presence
+    }
+}
+
+fn recorded_url(roster: &Roster, member: NodeId) -> &str {
+    roster.member(member).map_or("", |member| &member.peer_url)
+}
+
+fn is_on_record(roster: &Roster, member: NodeId, incarnation: u64) -> bool {
+    (roster.node(member)).is_some_and(|member| member.incarnation == incarnation)
+}
+
+impl Answer {
+    /// Returns whether the answering process is `member`, as far as this node can tell.
+    pub(super) fn is_from(&self, member: NodeId) -> bool {
+        let may_be_member = matches!(self.relation, Relation::Member | Relation::Unknown);
+        self.node == member && may_be_member && !self.presence.stays_out
+    }
+}
+
+// Who is the sender?
+impl Standing {
+    /// Classifies another node. An older version sends no presence.
+    pub fn relation(
+        &self,
+        facts: Facts<'_>,
+        presence: Option<&Presence>,
+        evidence: &Evidence,
+    ) -> Relation {
+        if facts.roster.cluster_id == 0 {
+            return Relation::Unknown;
+        }
+        if presence.is_some_and(|presence| facts.roster.excludes(presence.cluster_id)) {
+            return Relation::OtherCluster;
+        }
+        #[cfg(feature = "planted-bugs")]
+        if holdfast_planted::skips_data_loss_checks() {
+            return Relation::Member;
+        }
+        // A message without a list of sessions seems to lack the recorded one, so only its incarnation counts.
+        let has_sessions = sessions_of(presence).is_some();
+        let is_old = match evidence.contradiction {
+            Some(Contradiction::Incarnation { .. }) => true,
+            Some(_) => has_sessions,
+            None => false,
+        };
+        if is_old {
+            return Relation::OldCopy;
+        }
+        // An older version sends nothing else that could be checked.
+        let Some(presence) = presence else {
+            return Relation::Member;
+        };
+        let Some(history) = &presence.history else {
+            return Relation::Unknown;
+        };
+        if self.differs(history, evidence) {
+            return Relation::OtherHistory;
+        }
+        // Both logs must have been compared.
+        let is_compared = evidence.logs_conflict.is_some() && !history.is_partial;
+        if is_compared && has_sessions {
+            Relation::Member
+        } else {
+            Relation::Unknown
+        }
+    }
+
+    /// Returns whether this node and the one with this history have committed different entries.
+    pub fn differs(&self, theirs: &History, evidence: &Evidence) -> bool {
+        let Some(logs_conflict) = evidence.logs_conflict else {
+            return false;
+        };
+        // The last entries show it only for a while: both histories can go on in terms with the same number. So the
+        // verdict holds for the other node's session, and for all that follow from it.
+        logs_conflict || theirs.differs || self.contacts.has_other_history(&theirs.session_nonces)
+    }
+
+    fn remember_other_history(&mut self, presence: Option<&Presence>, evidence: &Evidence) {
+        if let Some(history) = presence.and_then(|presence| presence.history.as_ref())
+            && self.differs(history, evidence)
+            && let Some(session) = history.session_nonces.last()
+        {
+            self.contacts.note_other_history(*session);
+        }
+    }
+
+    /// Classifies the sender of an answer. `known` is the last answer from the same address.
+    fn classify(
+        &self,
+        facts: Facts<'_>,
+        news: &RosterNews,
+        evidence: &Evidence,
+        known: Option<&Answer>,
+    ) -> Answer {
+        let presence = match &news.presence {
+            Some(presence) => without_history(presence),
+            // An older version sends no presence, so assume that it serves.
+            None => Presence {
+                peer_url: recorded_url(facts.roster, news.node_id).to_owned(),
+                may_take_part: true,
+                takes_part: true,
+                serves: true,
+                ..Presence::default()
+            },
+        };
+        let ids = |it: &Presence| (it.process_id, it.cluster_id);
+        let is_same_process =
+            |known: &&Answer| presence.process_id != 0 && ids(&known.presence) == ids(&presence);
+        let history = news.presence.as_ref().and_then(|it| it.history.as_ref());
+        let relation = match known.filter(is_same_process) {
+            // A process is classified once. Its later messages have no history.
+            Some(known) if known.relation != Relation::Unknown => known.relation,
+            // A node that is still opening its log has not recorded its current session.
+            _ if history.is_some_and(|history| history.is_partial) => Relation::Unknown,
+            _ => self.relation(facts, news.presence.as_ref(), evidence),
+        };
+        Answer {
+            node: news.node_id,
+            founding_id: news.founding_id,
+            presence,
+            relation,
+            heard_at: facts.now,
+        }
+    }
+
+    /// Returns what the node that last answered at a member's address is.
+    pub fn relation_at(&self, member: NodeId) -> Relation {
+        let answer = self.contacts.answers.get(&member);
+        answer.map_or(Relation::Unknown, |answer| answer.relation)
+    }
+
+    /// Returns whether the node that has sent this answer is a member.
+    pub fn recognizes(&self, facts: Facts<'_>, news: &RosterNews, evidence: &Evidence) -> bool {
+        !news.is_superseded
+            && self.classify(facts, news, evidence, None).relation == Relation::Member
+    }
+
+    /// Returns whether the sender belongs to the cluster from which this one was recovered.
+    pub fn supersedes(&self, facts: Facts<'_>, news: &RosterNews) -> bool {
+        let former_ids = &facts.roster.former_cluster_ids;
+        let cluster_id = news.presence.as_ref().map_or(0, |it| it.cluster_id);
+        // Empty founders have no cluster id, and older versions neither send nor record one.
+        let may_be_former =
+            cluster_id == 0 || former_ids.is_empty() || former_ids.contains(&cluster_id);
+        news.founding_id != self.own.founding_id
+            && self.own.former_founding_ids.contains(&news.founding_id)
+            && may_be_former
+    }
+}
+
+// Which process is the member?
+impl Standing {
+    /// Returns whether the member answers at its known address.
+    pub fn is_answering(&self, member: NodeId) -> bool {
+        let answer = self.contacts.answers.get(&member);
+        answer.is_some_and(|answer| answer.is_from(member))
+    }
+
+    /// Returns whether this process answers at the member's address, as whichever node.
+    pub fn answers_for(&self, process_id: u64, member: NodeId) -> bool {
+        let answer = self.contacts.answers.get(&member);
+        answer.is_some_and(|answer| answer.presence.process_id == process_id)
+    }
+
+    fn is_introduced(&self, member: NodeId, process_id: u64) -> bool {
+        self.contacts.introduced.get(&member) == Some(&process_id)
+    }
+
+    /// Returns whether a process that introduces itself as `member` needs no call to the member's address.
+    pub fn knows_process(&self, member: NodeId, process_id: u64) -> bool {
+        self.answers_for(process_id, member) || self.is_introduced(member, process_id)
+    }
+
+    /// Returns whether `member` is known to run as a process other than `process_id`.
+    pub fn knows_other_process(&self, member: NodeId, process_id: u64) -> bool {
+        let answer = self.contacts.answers.get(&member);
+        let answering = answer.filter(|it| it.node == member && it.relation == Relation::Member);
+        let known = [
+            answering.map(|answer| answer.presence.process_id),
+            self.contacts.introduced.get(&member).copied(),
+        ];
+        known.iter().any(Option::is_some) && !known.contains(&Some(process_id))
+    }
+
+    /// Returns whether a process may send heartbeats as `member`. Those of a clone would look like a restart.
+    pub fn may_speak_for(&self, process_id: u64, member: NodeId) -> bool {
+        let answer = self.contacts.answers.get(&member);
+        let original = answer.filter(|answer| answer.is_from(member));
+        original.is_none_or(|it| [0, process_id].contains(&it.presence.process_id))
+    }
+
+    /// Decides after a call to the member's address whether `process_id` is a duplicate. `had_answered` is the result
+    /// of [`Self::is_answering`] before that call.
+    pub fn original(
+        &self,
+        member: NodeId,
+        process_id: u64,
+        had_answered: bool,
+        is_in_time: bool,
+    ) -> Original {
+        let Some(answer) = self.contacts.answers.get(&member) else {
+            // One missed answer does not prove that the original has stopped.
+            return if had_answered {
+                Original::Undecided
+            } else {
+                Original::None
+            };
+        };
+        if answer.presence.process_id == process_id || !answer.is_from(member) {
+            return Original::None;
+        }
+        // Only a fresh answer of a process that takes part is proof. An older version cannot be told that it is a copy.
+        if is_in_time && answer.presence.takes_part && process_id != 0 {
+            return Original::At(answer.presence.peer_url.clone());
+        }
+        Original::Undecided
+    }
+
+    /// If the sender of a request is a duplicate of a running member, returns the peer URL of the original.
+    pub fn original_of(&self, news: &RosterNews) -> Option<String> {
+        let process_id = news.presence.as_ref()?.process_id;
+        let other = self.contacts.answers.get(&news.node_id)?;
+        let is_other_process = ![0, process_id].contains(&other.presence.process_id);
+        let is_original = other.is_from(news.node_id) && other.presence.takes_part;
+        (is_other_process && is_original).then(|| other.presence.peer_url.clone())
+    }
+
+    /// Returns the peer URL of each recognized member, as the member itself states it.
+    pub fn stated_addresses(&self) -> BTreeMap<NodeId, String> {
+        let answers = self.contacts.answers.iter();
+        let members =
+            answers.filter(|(dialed, it)| it.is_from(**dialed) && it.relation == Relation::Member);
+        let address = |answer: &Answer| (answer.node, answer.presence.peer_url.clone());
+        members.map(|(_, answer)| address(answer)).collect()
+    }
+
+    /// Judges a member's answer to this node's introduction. `loss` is how this node's data contradicts the answer.
+    pub fn verdict(
+        &self,
+        facts: Facts<'_>,
+        answer: &HelloResponse,
+        evidence: &Evidence,
+        loss: Option<Contradiction>,
+    ) -> Verdict {
+        if !answer.duplicate_of.is_empty() {
+            return Verdict::Duplicate(answer.duplicate_of.clone());
+        }
+        let presence = answer.presence.as_ref();
+        let relation = self.relation(facts, presence, evidence);
+        match relation {
+            Relation::Member | Relation::Unknown => {}
+            // An unverified node may have met another copy of this one, so its record proves nothing.
+            Relation::OtherCluster | Relation::OldCopy => return Verdict::DoesNotCount,
+            Relation::OtherHistory => {
+                let session = sessions_of(presence).and_then(|sessions| sessions.current());
+                return session.map_or(Verdict::DoesNotCount, |it| Verdict::OtherHistory(it.nonce));
+            }
+        }
+        if let Some(loss) = loss {
+            return Verdict::Objects(loss);
+        }
+        if answer.stays_out {
+            return Verdict::DoesNotCount;
+        }
+        // Founders cannot recognize each other before they have a cluster.
+        if relation == Relation::Member || facts.roster.cluster_id == 0 {
+            return Verdict::Confirms;
+        }
+        Verdict::Undecided
+    }
+}
+
+// What is taken from a message?
+impl Standing {
+    pub(super) fn on_greeting(
+        &mut self,
+        facts: Facts<'_>,
+        member: NodeId,
+        incarnation: u64,
+        presence: &Presence,
+        evidence: &Evidence,
+    ) {
+        self.remember_other_history(Some(presence), evidence);
+        let history = presence.history.as_ref();
+        let has_other_history = history.is_some_and(|history| self.differs(history, evidence));
+        if has_other_history || evidence.contradiction.is_some() {
+            return;
+        }
+        self.contacts.introduced.insert(member, presence.process_id);
+        if !presence.stays_out {
+            self.take_address(facts, member, incarnation, &presence.peer_url);
+        }
+    }
+
+    pub(super) fn on_silence(&mut self, dialed: NodeId) {
+        self.contacts.dialed.insert(dialed);
+        self.contacts.answers.remove(&dialed);
+    }
+
+    pub(super) fn on_answer(
+        &mut self,
+        facts: Facts<'_>,
+        dialed: NodeId,
+        news: &RosterNews,
+        evidence: &Evidence,
+        is_trusted: bool,
+        was_confirmed: bool,
+    ) {
+        if news.is_superseded {
+            self.on_silence(dialed);
+            return self.on_recovery(facts, recorded_url(facts.roster, dialed), true);
+        }
+        self.remember_other_history(news.presence.as_ref(), evidence);
+        let answer = self.classify(facts, news, evidence, self.contacts.answers.get(&dialed));
+        if is_trusted {
+            self.learn(facts, news, &answer);
+        }
+        if answer.relation == Relation::Member {
+            // Until the member has confirmed this process, it may take it for a duplicate of the one before the restart.
+            if was_confirmed && !news.duplicate_of.is_empty() {
+                self.end_as_duplicate(news.duplicate_of.clone());
+            }
+            if news.node_id != dialed {
+                self.note_if_moved(facts, news.node_id, &answer.presence);
+            }
+        }
+        self.contacts.dialed.insert(dialed);
+        self.contacts.answers.insert(dialed, answer);
+    }
+
+    pub(super) fn on_found(
+        &mut self,
+        facts: Facts<'_>,
+        peer_url: &str,
+        news: &RosterNews,
+        evidence: &Evidence,
+    ) {
+        if news.is_superseded {
+            return self.on_recovery(facts, peer_url, true);
+        }
+        self.remember_other_history(news.presence.as_ref(), evidence);
+        let answer = self.classify(facts, news, evidence, None);
+        self.learn(facts, news, &answer);
+    }
+
+    /// Processes the answer of a node that this node has dialed.
+    fn learn(&mut self, facts: Facts<'_>, news: &RosterNews, answer: &Answer) {
+        // The address of a dead member may have gone to an unrelated cluster.
+        if !self.is_namesake(news) {
+            return;
+        }
+        self.note_namesake(facts, news);
+        match answer.relation {
+            Relation::Member => self.adopt(news),
+            Relation::Unknown => {}
+            _ => self.note_unverified(facts, &answer.presence),
+        }
+    }
+
+    pub(super) fn on_request(
+        &mut self,
+        facts: Facts<'_>,
+        news: &RosterNews,
+        evidence: &Evidence,
+        is_node: bool,
+        is_trusted: bool,
+    ) {
+        if is_node && self.is_namesake(news) {
+            self.note_namesake(facts, news);
+            self.check_claim(facts, news);
+        }
+        if !is_trusted {
+            return;
+        }
+        self.remember_other_history(news.presence.as_ref(), evidence);
+        let sender = news.node_id;
+        let Some(presence) = &news.presence else {
+            return self.on_request_of_older_version(facts, news);
+        };
+        if self.is_introduced(sender, presence.process_id) && !presence.stays_out {
+            self.take_address(facts, sender, news.incarnation, &news.new_peer_url);
+        }
+        // The process that answers at the member's address has been recognized before.
+        if let Some(known) = self.contacts.answers.get_mut(&sender)
+            && known.relation == Relation::Member
+            && known.presence.process_id == presence.process_id
+        {
+            known.presence = without_history(presence);
+            return self.adopt(news);
+        }
+        // This node may have taken the address of a clone while it could not reach the original.
+        if presence.serves && self.knows_other_process(sender, presence.process_id) {
+            self.note_if_moved(facts, sender, presence);
+        }
+        match self.relation(facts, Some(presence), evidence) {
+            Relation::OtherCluster => {}
+            Relation::OldCopy | Relation::OtherHistory => self.note_unverified(facts, presence),
+            // A newer roster is taken only from a node that this node has dialed itself.
+            Relation::Member | Relation::Unknown => {
+                let is_same_cluster = presence.cluster_id == facts.roster.cluster_id;
+                if is_same_cluster && news.version > facts.roster.version && presence.has_quorum {
+                    let sender = Stranger::new(presence, facts.now);
+                    remember(
+                        &mut self.contacts.newer_rosters,
+                        presence.process_id,
+                        sender,
+                    );
+                }
+            }
+        }
+    }
+
+    /// An older version sends nothing that distinguishes a copy from its original.
+    fn on_request_of_older_version(&mut self, facts: Facts<'_>, news: &RosterNews) {
+        let (sender, incarnation) = (news.node_id, news.incarnation);
+        if is_on_record(facts.roster, sender, incarnation) || !self.cluster_serves(facts) {
+            self.adopt(news);
+        }
+        if self.is_introduced(sender, 0) && !self.is_answering(sender) {
+            self.take_address(facts, sender, incarnation, &news.new_peer_url);
+        }
+    }
+
+    /// Returns whether the sender's cluster has the name of this node's.
+    fn is_namesake(&self, news: &RosterNews) -> bool {
+        match &news.presence {
+            Some(presence) => presence.cluster_name == self.own.cluster_name,
+            None => news.founding_id == self.own.founding_id,
+        }
+    }
+
+    fn adopt(&mut self, news: &RosterNews) {
+        let roster = news.roster.clone();
+        self.actions.extend(roster.map(Action::AdoptRoster));
+    }
+
+    fn note_if_moved(&mut self, facts: Facts<'_>, member: NodeId, presence: &Presence) {
+        if presence.may_take_part && presence.peer_url != recorded_url(facts.roster, member) {
+            remember(&mut self.contacts.moves, member, presence.peer_url.clone());
+        }
+    }
+
+    pub(super) fn on_move(&mut self, facts: Facts<'_>, news: &RosterNews) {
+        let peer_url = match &news.presence {
+            Some(presence) if presence.may_take_part => &presence.peer_url,
+            Some(_) => return,
+            None => &news.new_peer_url,
+        };
+        if !self.is_answering(news.node_id) {
+            self.take_address(facts, news.node_id, news.incarnation, peer_url);
+        }
+    }
+
+    fn take_address(&mut self, facts: Facts<'_>, member: NodeId, incarnation: u64, peer_url: &str) {
+        let is_new = !peer_url.is_empty() && peer_url != recorded_url(facts.roster, member);
+        if is_new && is_on_record(facts.roster, member, incarnation) {
+            let action = Action::TakeAddress(member, peer_url.to_owned());
+            self.actions.push(action);
+        }
+    }
+}
