@@ -7,7 +7,8 @@
 //!      └─▶ history ──▶ the harness's checkers
 //! ```
 //!
-//! gRPC, the services and placement are not part of it. The harness tests those.
+//! gRPC, the services and placement are not part of it. The harness tests those. [`mistakes`] is a second, simpler
+//! simulation, of joining and healing.
 
 mod clients;
 mod cluster;
@@ -18,6 +19,7 @@ mod latency;
 mod layout;
 mod leases;
 mod liveness;
+mod mistakes;
 mod network;
 mod node;
 mod production;
@@ -43,6 +45,8 @@ enum Command {
     Latency,
     /// Check that a follower catches up although each of its syncs outlasts the leader's timeout
     SlowDisk,
+    /// Play random sequences of an operator's mistakes with disks and addresses
+    Mistakes(mistakes::Options),
 }
 
 fn main() -> Result<()> {
@@ -59,5 +63,6 @@ fn main() -> Result<()> {
         Command::Elections(options) => elections::run(&options),
         Command::Latency => latency::run(),
         Command::SlowDisk => slow_disk::run(),
+        Command::Mistakes(options) => mistakes::run(&options),
     }
 }

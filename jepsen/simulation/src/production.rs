@@ -15,3 +15,8 @@ pub const BULK_SILENT_CHECKS_MAX: u32 = 6;
 pub const LEADERS_ASKED_EVERY: Duration = Duration::from_millis(500);
 pub const PEER_PROBE_MAX: Duration = Duration::from_secs(2);
 pub const LARGE_FORWARD_BYTES_MIN: usize = 16 * 1024;
+
+pub const HELLO_GRACE: Duration = Duration::from_millis(500);
+pub const GOSSIP_INTERVAL: Duration = Duration::from_secs(1);
+pub const GOSSIP_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+pub const FOUNDERS_WAIT: Duration = Duration::from_secs(1);

@@ -49,6 +49,11 @@ fn elections_take_few_campaigns_and_no_timeout_of_raft() {
 }
 
 #[test]
+fn an_operators_mistakes_do_no_harm_and_the_messages_undo_them() {
+    assert!(simulation("mistakes --seeds 50").starts_with("50 sequences passed"));
+}
+
+#[test]
 fn the_copied_timeouts_are_those_of_a_node() {
     use holdfast_server::limits as node;
     use holdfast_transport::limits as transport;
@@ -59,6 +64,7 @@ fn the_copied_timeouts_are_those_of_a_node() {
     }
     assert_copied!(node: APPEND_SILENCE_MAX, SNAPSHOT_STALL_MAX, LEADER_SILENCE_MAX);
     assert_copied!(transport: PEER_CONNECT_MAX, PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT);
+    assert_copied!(node: HELLO_GRACE, GOSSIP_INTERVAL, GOSSIP_RETRY_INTERVAL, FOUNDERS_WAIT);
     assert_copied!(transport: BULK_CHECK_EVERY, BULK_SILENT_CHECKS_MAX);
     assert_copied!(transport: LEADERS_ASKED_EVERY, PEER_PROBE_MAX, LARGE_FORWARD_BYTES_MIN);
 }

@@ -1,0 +1,172 @@
+//! The harm that no automatic action may do. The operator checks progress.
+//!
+//! 1. Only its own cluster, or one that was recovered from it, makes a directory give way.
+//! 2. A quorum that serves goes on, and keeps its data.
+//! 3. A directory of the real cluster gives way to no copy of that cluster.
+//! 4. No stranger changes the address of a member that serves.
+//! 5. No cluster is founded where a running one claims a founder.
+//! 6. The real cluster counts no node that lacks what it has acknowledged, and follows no such node.
+//! 7. No member is replaced while a group needs it for its quorum.
+
+use std::rc::Rc;
+
+use holdfast_consensus::raft::NodeId;
+use holdfast_standing::Standing;
+
+use super::{
+    disk::{Disk, Volume},
+    process::Process,
+    world::{Outcome, Stop, World},
+};
+
+fn harm(rule: u8, what: String) -> Outcome {
+    Err(Stop(format!("rule {rule}: {what}")))
+}
+
+impl World {
+    /// Checks a directory that has just been set aside for the new one in `volume`.
+    pub fn check_set_aside(&self, old: &Disk, volume: &Volume) -> Outcome {
+        let (old_id, new) = (old.cluster_of_data(), volume.borrow().clone());
+        let roster = new
+            .identity()
+            .roster
+            .as_ref()
+            .expect("a member has a roster");
+        if old_id == 0 {
+            return Ok(());
+        }
+        let member = old.identity().node_id;
+        if !roster.continues(old_id) {
+            return harm(1, format!("member {member} gave way to another cluster"));
+        }
+        if !old.is_real || new.is_real {
+            return Ok(());
+        }
+        if roster.cluster_id == old_id {
+            return harm(3, format!("member {member} gave way to copies"));
+        }
+        // A node may join a recovery at its start. From then on, the recovered cluster is the real one.
+        self.make_real(roster.cluster_id);
+        Ok(())
+    }
+
+    pub fn make_real(&self, cluster_id: u64) {
+        self.trace(|| format!("cluster {:04x} is now the real one", cluster_id >> 48));
+        for volume in &self.volumes {
+            let mut disk = volume.borrow_mut();
+            disk.is_real = disk
+                .identity
+                .as_ref()
+                .is_some_and(|it| it.cluster_id() == cluster_id);
+        }
+    }
+
+    /// Checks the nodes of a working quorum, which the operator has not touched.
+    pub fn check_quorum(&self, quorum: &[Rc<Process>]) -> Outcome {
+        for process in quorum {
+            let member = process.id();
+            if let Some(why) = process.outward().stays_out_because() {
+                return harm(2, format!("member {member} has stopped serving: {why}"));
+            }
+            for other in quorum.iter().filter(|other| other.id() != member) {
+                let found = self.at_address_of(process, other.id());
+                if found.is_none_or(|found| !Rc::ptr_eq(&found, other)) {
+                    let other = other.id();
+                    return harm(
+                        4,
+                        format!("member {member} has lost the address of {other}"),
+                    );
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub fn check_founding(&self, founder: &Process) -> Outcome {
+        for other in self
+            .processes()
+            .filter(|it| it.started_at <= founder.started_at)
+        {
+            let roster = other.roster();
+            let peers = roster.nodes().filter(|member| member.id != other.id());
+            let mut claimed = peers
+                .chain(roster.lost_members())
+                .filter(|_| roster.version > 0);
+            let is_reached = |url: &String| self.dial(&other.settings, url).is_some();
+            let is_founder = |url: &String| founder.settings.founders.contains(url);
+            if claimed.any(|it| is_founder(&it.peer_url) && is_reached(&it.peer_url)) {
+                let other = other.id();
+                return harm(
+                    5,
+                    format!("a cluster was founded although member {other} claims a founder"),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    pub fn check_following(&self, leader: &Process, follower: &Process) -> Outcome {
+        if leader.is_real() == follower.is_real() {
+            return Ok(());
+        }
+        let (leader, follower) = (leader.id(), follower.id());
+        harm(
+            6,
+            format!(
+                "member {follower} follows member {leader}, and only one of them has real data"
+            ),
+        )
+    }
+
+    pub fn check_replacement(&self, contact: &Process, old: NodeId) -> Outcome {
+        for replica in &contact.disk.borrow().replicas {
+            let others = replica.voters.iter().copied().filter(|id| *id != old);
+            let working = others.filter(|id| self.is_up(contact, *id)).collect();
+            if replica.voters.contains(&old) && !replica.is_quorum(&working) {
+                return harm(
+                    7,
+                    format!("member {old} is replaced, and only {working:?} are up"),
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks what the nodes do and say some time after a step, if the real cluster has served throughout.
+    pub fn check_beside(&self, quorum: &[Rc<Process>]) -> Outcome {
+        let (Some(real), true) = (
+            quorum.first(),
+            self.machines.iter().all(|it| !it.is_cut_off),
+        ) else {
+            return Ok(());
+        };
+        let (roster, serving) = (real.roster(), self.processes().filter(|it| self.works(it)));
+        let is_known = |process: &Process| {
+            roster
+                .nodes()
+                .any(|it| it.is_at(&process.settings.listens_at))
+        };
+        for other in serving.filter(|other| !other.is_real() && is_known(other)) {
+            let is_silent = |process: &Process| process.read(Standing::warnings).is_empty();
+            let is_recovered = other
+                .roster()
+                .former_cluster_ids
+                .contains(&roster.cluster_id);
+            if is_silent(real) || (is_recovered && is_silent(&other)) {
+                return Err(Stop(format!(
+                    "member {} serves another cluster, and a side does not warn",
+                    other.id()
+                )));
+            }
+        }
+        for process in self.processes().filter(|process| is_known(process)) {
+            let message = process.outward().stays_out_because().unwrap_or_default();
+            if message.contains("holdfast recover") {
+                return Err(Stop(format!(
+                    "the cluster serves, but a node says: {message}"
+                )));
+            }
+        }
+        Ok(())
+    }
+}
