@@ -175,7 +175,7 @@ impl Failover {
                 let suspects = Some(&polled.suspects);
                 polled.out.contains(&node)
                     || has_given_way(&group, node, &elections)
-                    || self.is_void(&view, &group, node, term, suspects)
+                    || self.is_void(&view, &group, node, term, elections.get(&node), suspects)
             };
             let answers = decision::Answers {
                 group: group.id,
@@ -238,13 +238,15 @@ impl Failover {
         }
     }
 
-    /// Returns whether `node` has failed as the leader of `term`, so that voters may ignore its leader lease.
+    /// Returns whether `node` has failed as the leader of `term`, so that voters may ignore its leader lease. `answer`
+    /// is its own answer to the poll.
     fn is_void(
         &self,
         view: &View,
         group: &Asked,
         node: NodeId,
         term: u64,
+        answer: Option<&ElectionState>,
         suspects: Option<&BTreeMap<NodeId, BTreeSet<NodeId>>>,
     ) -> bool {
         if node == self.me {
@@ -254,10 +256,9 @@ impl Failover {
         let heard_at = surroundings
             .heard_age
             .and_then(|age| Instant::now().checked_sub(age));
-        // A leader that has restarted has lost the leadership of that term, even if it is healthy now. It may have won a
-        // later term since.
-        let is_known_term = term <= election.ballot.term;
-        if is_known_term && heard_at.is_some_and(|at| self.restarted_since(node, at)) {
+        // A restart ends a leadership, even if the node is healthy now.
+        let has_restarted = heard_at.is_some_and(|at| self.restarted_since(node, at));
+        if has_restarted && is_ended_by_restart(term, election.ballot.term, answer) {
             return true;
         }
         // An unfit leader still answers, so no voter suspects it.
@@ -301,7 +302,7 @@ impl Failover {
         let (group, term) = (asked.id, election.ballot.term);
         if let Cause::Dead(leader) = asked.cause {
             let view = self.view_now(asked.voters.clone());
-            if !self.is_void(&view, asked, leader, term, None) {
+            if !self.is_void(&view, asked, leader, term, None, None) {
                 raft.abandon_campaign();
                 return;
             }
@@ -342,6 +343,17 @@ impl Failover {
     }
 }
 
+/// Returns whether a node that has restarted has lost the leadership of `term`. `known_term` is this voter's term.
+fn is_ended_by_restart(term: u64, known_term: u64, answer: Option<&ElectionState>) -> bool {
+    // The node may have won a later term since its restart.
+    if term > known_term {
+        return false;
+    }
+    // The detector can report a restart after the new process has won the known term. Only the node's answer shows that.
+    let leads_again = answer.is_some_and(|it| it.leads && it.ballot.term >= known_term);
+    !leads_again
+}
+
 /// Returns whether `node` is the leader that this voter has heard, and answers that it no longer leads. openraft does not
 /// let such a leader campaign, so no voter may wait for it.
 fn has_given_way(group: &Asked, node: NodeId, elections: &BTreeMap<NodeId, ElectionState>) -> bool {
@@ -354,4 +366,37 @@ fn has_given_way(group: &Asked, node: NodeId, elections: &BTreeMap<NodeId, Elect
 
 fn suspects(suspicions: &Suspicions) -> Vec<NodeId> {
     suspicions.suspicions().map(|(node, _)| node).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::raft::{Ballot, LogEnd};
+
+    fn answer(term: u64, leads: bool) -> ElectionState {
+        ElectionState {
+            ballot: Ballot {
+                term,
+                node: 1,
+                committed: true,
+            },
+            log_end: LogEnd::default(),
+            leads,
+            settling: false,
+        }
+    }
+
+    #[test]
+    fn a_restart_ends_a_leadership() {
+        assert!(is_ended_by_restart(2, 2, None));
+        assert!(is_ended_by_restart(2, 2, Some(&answer(2, false))));
+        let outdated = answer(1, true);
+        assert!(is_ended_by_restart(1, 2, Some(&outdated)));
+    }
+
+    #[test]
+    fn a_restart_that_is_reported_late_does_not_end_the_next_leadership() {
+        assert!(!is_ended_by_restart(2, 2, Some(&answer(2, true))));
+        assert!(!is_ended_by_restart(3, 2, None));
+    }
 }
