@@ -39,7 +39,7 @@ pub use self::{
     reply::{JSON, TEXT, whole},
     requests::Bounds,
     responses::error,
-    routes::only_reports,
+    routes::{only_reports, route_of, rpc_of},
     unsent::{Outflow, Unsent},
 };
 use self::{requests::Requests, responses::Messages};

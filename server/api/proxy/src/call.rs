@@ -12,6 +12,7 @@ use holdfast_proto::{
     framing::{PREFIX_BYTES, framed},
     metadata::{HAS_LEADER, KEYSPACE, TIMEOUT},
 };
+use holdfast_rpcs::Rpc;
 use http::{
     HeaderMap, HeaderValue, Request, Response, Uri, header, request::Parts, uri::Authority,
 };
@@ -209,12 +210,12 @@ impl Call {
     /// Like [`Self::send`], for a request that the proxy has made and a response that it reads.
     pub(crate) async fn ask<T: Message + Default + 'static>(
         &mut self,
-        path: &'static str,
+        rpc: Rpc,
         request: &impl Message,
         class: Class,
     ) -> Result<T, Status> {
         let response = self
-            .send(Uri::from_static(path), frame(request), class)
+            .send(Uri::from_static(rpc.path()), frame(request), class)
             .await?;
         let message = responses(response).message().await?;
         message.ok_or_else(|| Status::internal("holdfast: the node's response has no message"))

@@ -45,7 +45,7 @@ impl HttpApi {
             return holdfast_gateway::error(&refusal);
         }
         let path = request.uri().path();
-        if let Some(route) = path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/")) {
+        if let Some(route) = holdfast_gateway::route_of(path) {
             let route = route.to_owned();
             return self.gateway.answer(&route, request).await;
         }

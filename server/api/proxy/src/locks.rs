@@ -8,6 +8,7 @@
 
 use holdfast_client::relay::{Class, read_ahead};
 use holdfast_proto::{
+    Rpc,
     etcdserverpb::{
         Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseGrantResponse, PutRequest, RequestOp,
         TxnRequest, TxnResponse,
@@ -48,8 +49,7 @@ async fn lease(call: &mut Call, given: i64) -> Result<i64, Status> {
         ttl: OWN_LEASE_TTL_SECONDS,
         id: 0,
     };
-    let granted =
-        call.ask::<LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", &grant, Class::Write);
+    let granted = call.ask::<LeaseGrantResponse>(Rpc::LeaseGrant, &grant, Class::Write);
     Ok(granted.await?.id)
 }
 
@@ -117,7 +117,7 @@ async fn write(
         success: vec![RequestOp { request }],
         failure: Vec::new(),
     };
-    let answer = call.ask("/etcdserverpb.KV/Txn", &txn, Class::Write).await;
+    let answer = call.ask(Rpc::KvTxn, &txn, Class::Write).await;
     answer.map_err(as_in_etcd)
 }
 

@@ -3,6 +3,7 @@
 
 use holdfast_client::relay::Class;
 use holdfast_proto::{
+    Rpc,
     etcdserverpb::{Member, MemberListRequest, MemberListResponse},
     v1::{NodesRequest, NodesResponse},
 };
@@ -13,13 +14,13 @@ use crate::{
     settings::Address,
 };
 
-pub(crate) const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
-pub(crate) const NODES: &str = "/holdfast.v1.Admin/Nodes";
-
 pub(crate) async fn list(mut call: Call) -> Reply {
     let request: MemberListRequest = call.message().await?;
     let urls = vec![own_url(&call)];
-    let mut list = match call.ask(MEMBER_LIST, &request, Class::Read).await {
+    let mut list = match call
+        .ask(Rpc::ClusterMemberList, &request, Class::Read)
+        .await
+    {
         // A node's gateway tells its addresses to anyone, because Patroni 4.0.6 lists the members before it signs in.
         Err(status) if call.is_json && lacks_user(&status) => MemberListResponse {
             header: None,
@@ -43,7 +44,7 @@ pub(crate) async fn list(mut call: Call) -> Reply {
 
 pub(crate) async fn nodes(mut call: Call) -> Reply {
     let request: NodesRequest = call.message().await?;
-    let mut list: NodesResponse = call.ask(NODES, &request, Class::Read).await?;
+    let mut list: NodesResponse = call.ask(Rpc::AdminNodes, &request, Class::Read).await?;
     for node in &mut list.nodes {
         node.client_url = own_url(&call);
     }

@@ -1,5 +1,5 @@
-//! Decides how each gRPC method survives the loss of a node. A method that is not listed is sent again only if it
-//! certainly had no effect.
+//! Treats each gRPC method as `holdfast-rpcs` declares, so that it survives the loss of a node. An unknown method is sent
+//! again only if it certainly had no effect.
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -9,6 +9,7 @@ use holdfast_proto::{
     framing::PREFIX_BYTES,
     metadata::{CLIENT_ID, REASON},
 };
+use holdfast_rpcs::{Handler, Proxy, Resend, Rpc, declared};
 use http::Response;
 use prost::Message;
 use tonic::{Status, body::Body, metadata::MetadataValue};
@@ -33,33 +34,38 @@ pub(crate) async fn answer(call: Call) -> Response<Body> {
     }
 }
 
-/// The rarer futures are boxed, so that they do not enlarge that of every call.
-async fn route(call: Call) -> Reply {
-    match call.head.uri.path() {
-        "/etcdserverpb.Watch/Watch" => watch::serve(call),
-        "/etcdserverpb.Lease/LeaseKeepAlive" => keep_alive::serve(call),
-        "/v3lockpb.Lock/Lock" => locks::lock(call).boxed().await,
-        "/v3lockpb.Lock/Unlock" => locks::unlock(call).boxed().await,
-        "/v3electionpb.Election/Campaign" => locks::campaign(call).boxed().await,
-        "/v3electionpb.Election/Proclaim" => locks::proclaim(call).boxed().await,
-        "/v3electionpb.Election/Observe" => locks::observe(call).boxed().await,
-        members::MEMBER_LIST => members::list(call).boxed().await,
-        members::NODES => members::nodes(call).boxed().await,
-        "/etcdserverpb.KV/RangeStream"
-        | "/etcdserverpb.Maintenance/Snapshot"
-        | "/holdfast.v1.Admin/WatchGroups"
-        | "/holdfast.v1.Monitor/WatchPeers"
-        | "/grpc.health.v1.Health/Watch" => download(call).boxed().await,
-        path if path.starts_with("/grpc.reflection.") => Err(Status::unimplemented(
-            "holdfast: the proxy does not serve reflection; ask a node",
-        )),
-        _ => unary(call).await,
+fn treatment(path: &str) -> Proxy {
+    match Rpc::from_path(path) {
+        Some(rpc) => declared(rpc).proxy,
+        // Tools also try older versions of reflection.
+        None if path.starts_with("/grpc.reflection.") => Proxy::Own(Handler::Reflection),
+        None => Proxy::Unary(Resend::IfNoEffect),
     }
 }
 
-async fn unary(mut call: Call) -> Reply {
+/// The rarer futures are boxed, so that they do not enlarge that of every call.
+async fn route(call: Call) -> Reply {
+    match treatment(call.head.uri.path()) {
+        Proxy::Unary(resend) => unary(call, resend).await,
+        Proxy::Download => download(call).boxed().await,
+        Proxy::Own(Handler::Watch) => watch::serve(call),
+        Proxy::Own(Handler::KeepAlive) => keep_alive::serve(call),
+        Proxy::Own(Handler::Lock) => locks::lock(call).boxed().await,
+        Proxy::Own(Handler::Unlock) => locks::unlock(call).boxed().await,
+        Proxy::Own(Handler::Campaign) => locks::campaign(call).boxed().await,
+        Proxy::Own(Handler::Proclaim) => locks::proclaim(call).boxed().await,
+        Proxy::Own(Handler::Observe) => locks::observe(call).boxed().await,
+        Proxy::Own(Handler::MemberList) => members::list(call).boxed().await,
+        Proxy::Own(Handler::Nodes) => members::nodes(call).boxed().await,
+        Proxy::Own(Handler::Reflection) => Err(Status::unimplemented(
+            "holdfast: the proxy does not serve reflection; ask a node",
+        )),
+    }
+}
+
+async fn unary(mut call: Call, resend: Resend) -> Reply {
     let body = call.read().await?;
-    let class = class(call.head.uri.path(), &body);
+    let class = class(resend, &body);
     call.send(call.head.uri.clone(), body, class).await
 }
 
@@ -72,29 +78,17 @@ async fn download(mut call: Call) -> Reply {
 }
 
 /// Returns when a unary call may be sent again.
-fn class(path: &str, body: &Bytes) -> Class {
-    let (service, method) = path.rsplit_once('/').unwrap_or_default();
-    match (service, method) {
-        ("/etcdserverpb.KV", "Put" | "DeleteRange" | "Compact")
-        | ("/etcdserverpb.Lease", "LeaseGrant" | "LeaseRevoke") => Class::Write,
-        ("/etcdserverpb.KV", "Txn") => {
-            plain::<TxnRequest>(body).map_or(Class::Write, |txn| class_of_txn(&txn))
-        }
-        ("/etcdserverpb.KV", "Range")
-        | ("/etcdserverpb.Lease", "LeaseTimeToLive" | "LeaseLeases")
-        | ("/etcdserverpb.Maintenance", "Status" | "Hash" | "HashKV")
-        | ("/etcdserverpb.Auth", "Authenticate" | "AuthStatus")
-        | ("/etcdserverpb.Auth", "UserGet" | "UserList" | "RoleGet" | "RoleList")
-        | ("/v3electionpb.Election", "Leader")
-        | ("/holdfast.v1.Sessions", "Register")
-        | ("/grpc.health.v1.Health", "Check") => Class::Read,
-        ("/etcdserverpb.Maintenance", "Alarm") => match plain::<AlarmRequest>(body) {
+fn class(resend: Resend, body: &Bytes) -> Class {
+    match resend {
+        Resend::Always => Class::Read,
+        Resend::WithRetryId => Class::Write,
+        Resend::Idempotent => Class::Idempotent,
+        Resend::IfNoEffect => Class::Once,
+        Resend::ByTxn => plain::<TxnRequest>(body).map_or(Class::Write, |txn| class_of_txn(&txn)),
+        Resend::ByAlarm => match plain::<AlarmRequest>(body) {
             Some(alarm) if alarm.action() == AlarmAction::Get => Class::Read,
             _ => Class::Once,
         },
-        // It names the revision that created its key, so a late copy cannot end a later leadership.
-        ("/v3electionpb.Election", "Resign") => Class::Idempotent,
-        _ => Class::Once,
     }
 }
 
@@ -121,6 +115,20 @@ mod tests {
 
     use super::*;
     use crate::call::frame;
+
+    fn class(path: &str, body: &Bytes) -> Class {
+        match treatment(path) {
+            Proxy::Unary(resend) => super::class(resend, body),
+            other => panic!("{path} is {other:?}"),
+        }
+    }
+
+    #[test]
+    fn an_unknown_method_is_sent_once_unless_it_is_reflection() {
+        assert_eq!(class("/etcdserverpb.KV/Later", &Bytes::new()), Class::Once);
+        let older = "/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo";
+        assert_eq!(treatment(older), Proxy::Own(Handler::Reflection));
+    }
 
     #[test]
     fn a_transaction_counts_as_a_write_unless_it_is_seen_to_only_read() {

@@ -43,7 +43,8 @@ use holdfast_proto::{
     framing::PREFIX_BYTES,
     metadata::{CLIENT_ID, OUTCOME, RETRY, TIMEOUT, outcome},
 };
-use http::{HeaderMap, HeaderValue, Request, Response};
+use holdfast_rpcs::{Answer, Repeat, Rpc, When, declared};
+use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use prost::Message;
 use tonic::{Code, Status, body::Body};
@@ -60,48 +61,18 @@ use super::{
 use crate::etcd::kv::read_shape::ReadShape;
 use crate::limits;
 
-const RANGE: &str = "/etcdserverpb.KV/Range";
-const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
-const HASH: &str = "/etcdserverpb.Maintenance/Hash";
-const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
-const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
-const BEGIN_RESTORE: &str = "/holdfast.v1.Backups/BeginRestore";
-const RESTORE: &str = "/holdfast.v1.Backups/Restore";
-const RAISE_REVISION: &str = "/holdfast.v1.Backups/RaiseRevision";
-const LOAD: &str = "/holdfast.v1.Backups/Load";
-const SIZES: &str = "/holdfast.v1.Monitor/Sizes";
-const LIST_KEYS: &str = "/holdfast.v1.Reports/ListKeys";
-const TXN: &str = "/etcdserverpb.KV/Txn";
-const REGISTER: &str = "/holdfast.v1.Sessions/Register";
-const OBSERVE: &str = "/v3electionpb.Election/Observe";
-const LEASE_TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
-const LEASE_LEASES: &str = "/etcdserverpb.Lease/LeaseLeases";
-/// The keep-alive method. The Lease service forwards this stream itself, in batches.
-pub(super) const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-
-/// Returns whether calls of this method are forwarded when the keyspace has no local replica. Most other methods
-/// describe the node that receives them.
-pub(super) fn is_forwarded(path: &str) -> bool {
-    path.starts_with("/etcdserverpb.KV/")
-        || (path.starts_with("/v3lockpb.Lock/") && !is_forwarded_as_txn(path))
-        || (path.starts_with("/v3electionpb.Election/") && !is_forwarded_as_txn(path))
-        || matches!(
-            path,
-            REGISTER | HASH | HASH_KV | SNAPSHOT | BEGIN_RESTORE | LOAD | SIZES
-        )
-        || matches!(path, RESTORE | RAISE_REVISION | LIST_KEYS)
-        || (path.starts_with("/etcdserverpb.Lease/") && path != KEEP_ALIVE)
+/// Returns the method of a path, if the port forwards its calls when the keyspace has no local replica. Most other
+/// methods describe the node that receives them.
+pub(super) fn forwardable(path: &str) -> Option<Rpc> {
+    Rpc::from_path(path).filter(|rpc| declared(*rpc).forwarding.when.is_by_port())
 }
 
-/// Returns whether the service of this method forwards the one transaction that it stands for. Unlike the method
-/// itself, a transaction takes a retry id on replicas of every version.
-pub(super) fn is_forwarded_as_txn(path: &str) -> bool {
-    matches!(
-        path,
-        "/v3lockpb.Lock/Unlock"
-            | "/v3electionpb.Election/Proclaim"
-            | "/v3electionpb.Election/Resign"
-    )
+/// Returns whether a call can write to a keyspace, as far as its path shows.
+pub(super) fn may_write(path: &str) -> bool {
+    let Some(rpc) = Rpc::from_path(path) else {
+        return false;
+    };
+    declared(rpc).forwarding.when != When::Never && Kind::of(rpc, &Bytes::new()) == Kind::Write
 }
 
 /// The class of a forwarded request, which decides its target and whether it may be retried.
@@ -117,7 +88,7 @@ pub(super) enum Kind {
 
 impl Kind {
     /// Classifies a call by its method and its gRPC message frame.
-    pub(super) fn of(path: &str, frame: &Bytes) -> Self {
+    pub(super) fn of(rpc: Rpc, frame: &Bytes) -> Self {
         // A compressed message is not decoded.
         let plain = frame.first() == Some(&0) && frame.len() >= PREFIX_BYTES;
         let message = plain.then(|| frame.slice(PREFIX_BYTES..));
@@ -128,21 +99,20 @@ impl Kind {
                 Kind::Read
             }
         };
-        match path {
-            RANGE | RANGE_STREAM => {
+        match declared(rpc).forwarding.repeat {
+            Repeat::OfRange => {
                 let range = message.and_then(|message| RangeRequest::decode(message).ok());
                 range.map_or(Kind::Read, |range| read(ReadShape::of_range(&range)))
             }
-            TXN => {
+            Repeat::OfTxn => {
                 let txn = message.and_then(|message| TxnRequest::decode(message).ok());
                 let txn = txn.filter(mvcc::is_read_only);
                 txn.map_or(Kind::Write, |txn| read(ReadShape::of_txn(&txn)))
             }
-            HASH | HASH_KV | SNAPSHOT | LOAD | RAISE_REVISION | SIZES | LIST_KEYS => Kind::Read,
-            // A registration is safe to repeat, because an unused client id is eventually evicted.
-            REGISTER => Kind::Read,
-            LEASE_TIME_TO_LIVE | LEASE_LEASES | KEEP_ALIVE => Kind::Read,
-            _ => Kind::Write,
+            Repeat::Safe => Kind::Read,
+            Repeat::WithId | Repeat::Once => Kind::Write,
+            // `repeat::is_repeatable_contender` decides whether these are sent again.
+            Repeat::OfLock | Repeat::OfCampaign | Repeat::Onlooker => Kind::Write,
         }
     }
 }
@@ -224,8 +194,8 @@ impl ServiceContext {
 
     /// Returns whether the call is a restore step that this node handles itself, although the keyspace is not served
     /// here.
-    pub(super) fn restores_here(&self, path: &str, keyspace: &str) -> bool {
-        matches!(path, BEGIN_RESTORE | RESTORE | LOAD)
+    pub(super) fn restores_here(&self, rpc: Rpc, keyspace: &str) -> bool {
+        declared(rpc).forwarding.when == When::NotRestoredHere
             && self.registry.known().is_none_or(|contents| {
                 let keyspace = contents.keyspaces.get(keyspace);
                 keyspace.is_none_or(|it| it.is_served_by(self.config.node.id))
@@ -236,31 +206,36 @@ impl ServiceContext {
     /// deadline bounds the whole call. Without a deadline, only the search for a node has a timeout.
     pub(super) async fn forward(
         &self,
-        path: &str,
+        rpc: Rpc,
         elsewhere: &Elsewhere,
         frame: Bytes,
         deadline: Option<Instant>,
     ) -> Response<Body> {
-        let lacks_id = repeat::takes_retry_id(path)
+        debug_assert_ne!(
+            declared(rpc).forwarding.when,
+            When::Never,
+            "{rpc:?} is forwarded"
+        );
+        let lacks_id = repeat::takes_retry_id(rpc)
             && !elsewhere.headers().contains_key(CLIENT_ID)
-            && Kind::of(path, &frame) == Kind::Write;
+            && Kind::of(rpc, &frame) == Kind::Write;
         let forwarded = if lacks_id {
-            Box::pin(self.forward_with_own_id(path, elsewhere, frame, deadline)).await
+            Box::pin(self.forward_with_own_id(rpc, elsewhere, frame, deadline)).await
         } else {
-            self.try_forward(path, elsewhere, frame, deadline).await
+            self.try_forward(rpc, elsewhere, frame, deadline).await
         };
         forwarded.unwrap_or_else(Status::into_http)
     }
 
     async fn try_forward(
         &self,
-        path: &str,
+        rpc: Rpc,
         elsewhere: &Elsewhere,
         frame: Bytes,
         deadline: Option<Instant>,
     ) -> Result<Response<Body>, Status> {
-        let kind = Kind::of(path, &frame);
-        let can_be_large = size::can_be_large(path, kind, &frame);
+        let kind = Kind::of(rpc, &frame);
+        let can_be_large = size::can_be_large(rpc, kind, &frame);
         let Some((place, _room)) = self.forwarder.enter(frame.len(), can_be_large) else {
             return Err(status::group(&GroupError::Overloaded));
         };
@@ -271,18 +246,18 @@ impl ServiceContext {
             self.count_forwarded(elsewhere.keyspace());
         }
         let mut headers = elsewhere.forwarded_headers();
-        let is_contender = repeat::is_repeatable_contender(path, &frame);
+        let is_contender = repeat::is_repeatable_contender(rpc, &frame);
         let may_repeat = kind != Kind::Write || is_contender || headers.contains_key(CLIENT_ID);
         let mut give_up_at = patience(deadline);
         let unknown = || status::group(&GroupError::LeaderLost);
         let mut outcome_unknown = false;
         loop {
             for node in self.candidates(elsewhere.keyspace(), kind) {
-                let call = place.route(call(path, &headers, &frame, deadline));
+                let call = place.route(call(rpc, &headers, &frame, deadline));
                 let answered = tokio::select! {
                     // Prefer a response that has already arrived, even if the node is now suspected.
                     biased;
-                    answered = self.ask(node, path, call) => answered,
+                    answered = self.ask(node, rpc, call) => answered,
                     () = self.given_up(node, may_repeat) => Err(TransportError::Lost {
                         to: node,
                         why: "it is suspected of having failed".into(),
@@ -350,12 +325,12 @@ impl ServiceContext {
     async fn ask(
         &self,
         node: NodeId,
-        path: &str,
+        rpc: Rpc,
         call: Request<Body>,
     ) -> Result<(Response<Body>, Beginning), TransportError> {
         let mut answer = self.forwarder.peers.forward_call(node, call).await?;
         // The next message of these streams can take long.
-        if matches!(path, OBSERVE | RANGE_STREAM | SNAPSHOT) {
+        if declared(rpc).forwarding.answer == Answer::Stream {
             return Ok((answer, Beginning::new()));
         }
         let beginning = body::read_ahead(answer.body_mut()).await;
@@ -428,16 +403,11 @@ impl ServiceContext {
 }
 
 /// Builds the HTTP/2 request that is forwarded to a peer.
-fn call(
-    path: &str,
-    headers: &HeaderMap,
-    frame: &Bytes,
-    deadline: Option<Instant>,
-) -> Request<Body> {
+fn call(rpc: Rpc, headers: &HeaderMap, frame: &Bytes, deadline: Option<Instant>) -> Request<Body> {
     let mut call = Request::new(Body::new(Full::new(frame.clone())));
     *call.method_mut() = http::Method::POST;
     *call.version_mut() = http::Version::HTTP_2;
-    *call.uri_mut() = path.parse().expect("it was the path of a request");
+    *call.uri_mut() = Uri::from_static(rpc.path());
     *call.headers_mut() = headers.clone();
     if let Some(deadline) = deadline {
         let left = deadline.saturating_duration_since(Instant::now());

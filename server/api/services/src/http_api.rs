@@ -38,16 +38,10 @@ pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
                 && !request.headers().contains_key(header::ORIGIN)))
 }
 
-/// Returns the route of a path of the JSON gateway.
-fn gateway_route(path: &str) -> Option<&str> {
-    let route = path.strip_prefix("/v3/");
-    route.or_else(|| path.strip_prefix("/v3beta/"))
-}
-
 /// Returns whether applications call this path. The other paths report on the node, and work in every state of it.
 pub(super) fn needs_serving_node(path: &str) -> bool {
     let reports = |route: &str| route.starts_with("maintenance/") || route.starts_with("holdfast/");
-    gateway_route(path).is_some_and(|route| !reports(route))
+    holdfast_gateway::route_of(path).is_some_and(|route| !reports(route))
 }
 
 /// Serves the HTTP paths.
@@ -61,7 +55,7 @@ impl HttpApi {
     pub(super) async fn answer(&self, request: Request<Body>) -> Response<Body> {
         let version = request.version();
         let request = request.map(|body| Body::new(drain::Drained(body, version)));
-        if let Some(route) = gateway_route(request.uri().path()) {
+        if let Some(route) = holdfast_gateway::route_of(request.uri().path()) {
             let route = route.to_owned();
             return self.call_gateway(&route, request).await;
         }

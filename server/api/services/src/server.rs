@@ -268,7 +268,7 @@ async fn start_serving(
     );
     let both = Arc::new((all, few));
     let routes = tower::service_fn(move |mut request: Request<Body>| {
-        if forward::is_forwarded(request.uri().path()) {
+        if forward::forwardable(request.uri().path()).is_some() {
             request.extensions_mut().insert(AnsweredHere);
         }
         let is_verified = Caller::of(request.extensions()).unverified.is_none();

@@ -19,21 +19,20 @@ use holdfast_access::{
 };
 use holdfast_keyspace::DEFAULT;
 use holdfast_proto::metadata::{CALLER, CALLER_ADDRESS, KEYSPACE, TOKEN};
+use holdfast_rpcs::{Rpc, Who};
 use http::{HeaderMap, HeaderValue, Request, Response, header::AUTHORIZATION, request::Parts};
 use tonic::{Status, body::Body};
 
 use super::{
     Access, Caller, Excuses, Origin,
     audited::Audited,
-    methods::{self, Method, Who},
+    methods::{self, Method},
     valve,
 };
 use crate::status;
 
 /// Clients call this method to check whether a node hangs, so rate limits never delay it.
-const PROBE: &str = "/holdfast.v1.Admin/Nodes";
-/// The Txn method. The headers do not show whether a transaction writes.
-const TXN: &str = "/etcdserverpb.KV/Txn";
+const PROBE: Rpc = Rpc::AdminNodes;
 
 /// The port on which a request arrived.
 #[derive(Clone, Copy)]
@@ -307,7 +306,7 @@ impl Access {
     fn audited(
         &self,
         port: Port<'_>,
-        (path, _, kind): Method,
+        (rpc, _, kind): Method,
         keyspace: &str,
         headers: &HeaderMap,
     ) -> Option<Audited> {
@@ -317,9 +316,11 @@ impl Access {
             // A node's own requests have no client address and are not audited.
             Port::Peers => audit::text(headers.get(CALLER_ADDRESS)?.as_bytes()),
         };
+        let path = rpc.path();
         let method = path.rsplit('.').next().unwrap_or(path);
         let mut entry = Entry::new(kind, method, keyspace, from);
-        entry.may_write = path == TXN;
+        // The headers do not show whether a transaction writes.
+        entry.may_write = rpc == Rpc::KvTxn;
         Some(Audited::new(log, entry))
     }
 

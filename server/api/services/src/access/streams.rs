@@ -14,6 +14,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use holdfast_rpcs::{Rpc, Span, declared};
 use http::{Request, Version};
 use http_body::{Frame, SizeHint};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -39,14 +40,9 @@ pub(crate) struct Place {
 
 /// Returns whether the call with this gRPC or JSON path stays open until its client or another one acts.
 fn is_lasting(path: &str) -> bool {
-    let method = path.rsplit_once('/').map_or(path, |(_, method)| method);
-    matches!(
-        method,
-        "Watch" | "LeaseKeepAlive" | "Observe" | "Lock" | "Campaign" | "WatchGroups" | "WatchPeers"
-    ) || matches!(
-        method,
-        "ServerReflectionInfo" | "watch" | "keepalive" | "observe" | "lock" | "campaign"
-    )
+    let of_json = || holdfast_gateway::rpc_of(holdfast_gateway::route_of(path)?);
+    let rpc = Rpc::from_path(path).or_else(of_json);
+    rpc.is_some_and(|rpc| declared(rpc).span == Span::Lasting)
 }
 
 impl Streams {
@@ -175,7 +171,12 @@ mod tests {
         let admit =
             |streams: &Streams, request: &Request<()>| streams.admit(request, || false, &node);
         let mut open: Vec<_> = (0..max).map(|_| admit(&full, &watch).unwrap()).collect();
-        for path in [WATCH, "/v3/lease/keepalive", "/v3lockpb.Lock/Lock"] {
+        for path in [
+            WATCH,
+            "/v3/lease/keepalive",
+            "/v3/holdfast/report/watch-peers",
+            "/v3lockpb.Lock/Lock",
+        ] {
             let refusal = admit(&full, &request(path)).err().unwrap();
             assert!(refusal.message().contains("a connection can"), "{refusal}");
         }

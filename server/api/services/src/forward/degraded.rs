@@ -7,12 +7,13 @@
 use std::{sync::Arc, time::Instant};
 
 use holdfast_consensus::group::{Group, GroupError};
+use holdfast_rpcs::{Rpc, When, declared};
 use http::{Request, Response};
 use http_body_util::Full;
 use tonic::{Status, body::Body};
 
 use super::{Kind, no_replica::Elsewhere};
-use crate::{context::ServiceContext, forward, status};
+use crate::{context::ServiceContext, status};
 
 /// Returns the status for a request that a degraded replica did not execute. The status is marked so that the fast path
 /// forwards the request.
@@ -30,12 +31,13 @@ pub(crate) fn has_ended_read(group: &Group, error: &GroupError) -> bool {
 }
 
 impl ServiceContext {
-    /// Returns the data needed to forward a request if its local replica is degraded, and otherwise `None`.
-    pub(crate) fn around_degraded(&self, request: &Request<Body>) -> Option<Elsewhere> {
-        let (path, headers) = (request.uri().path(), request.headers());
-        if !forward::is_forwarded(path) || path.starts_with("/etcdserverpb.Maintenance/") {
+    /// Returns the data needed to forward a request if its local replica is degraded, and otherwise `None`. `rpc` must be
+    /// [forwardable](super::forwardable).
+    pub(crate) fn around_degraded(&self, rpc: Rpc, request: &Request<Body>) -> Option<Elsewhere> {
+        if declared(rpc).forwarding.when == When::NoReplica {
             return None;
         }
+        let headers = request.headers();
         let name = self.named(headers, request.extensions()).ok()?;
         let is_degraded = self.keyspaces.by_name(name)?.is_degraded();
         is_degraded.then(|| Elsewhere::new(name, headers.clone()))
@@ -45,6 +47,7 @@ impl ServiceContext {
     /// read as `Ok`, because this node must answer it.
     pub(crate) async fn divert(
         &self,
+        rpc: Rpc,
         request: Request<Body>,
         elsewhere: Elsewhere,
         message_max: usize,
@@ -52,10 +55,10 @@ impl ServiceContext {
     ) -> Result<Request<Body>, Response<Body>> {
         let (parts, body) = request.into_parts();
         let frame = self.whole_frame(body, message_max).await;
-        let (path, frame) = (parts.uri.path(), frame.map_err(Status::into_http)?);
-        if Kind::of(path, &frame) == Kind::Near {
+        let frame = frame.map_err(Status::into_http)?;
+        if Kind::of(rpc, &frame) == Kind::Near {
             return Ok(Request::from_parts(parts, Body::new(Full::new(frame))));
         }
-        Err(self.forward(path, &elsewhere, frame, deadline).await)
+        Err(self.forward(rpc, &elsewhere, frame, deadline).await)
     }
 }

@@ -8,12 +8,13 @@ use holdfast_proto::{
     etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse},
     framing::{PREFIX_BYTES, framed},
 };
+use holdfast_rpcs::Rpc;
 use http::{HeaderMap, HeaderValue, Response, header};
 use http_body_util::BodyExt;
 use prost::Message;
 use tonic::{Code, Status, body::Body};
 
-use super::{RANGE, TXN, no_replica::Elsewhere};
+use super::no_replica::Elsewhere;
 use crate::{context::ServiceContext, limits, port::protocol};
 
 /// Decodes the only message of an uncompressed response, or returns its error.
@@ -55,7 +56,11 @@ impl ServiceContext {
         headers.remove(protocol::ENCODING);
         let elsewhere = Elsewhere::new(elsewhere.keyspace(), headers);
         let frame = framed(txn).expect("a request is far below 4 GiB");
-        decoded(self.forward(TXN, &elsewhere, frame, Some(deadline)).await).await
+        decoded(
+            self.forward(Rpc::KvTxn, &elsewhere, frame, Some(deadline))
+                .await,
+        )
+        .await
     }
 
     /// Fetches the current revision of a keyspace that has no replica on this node.
@@ -79,7 +84,7 @@ impl ServiceContext {
         };
         let elsewhere = Elsewhere::new(keyspace, self.own_headers());
         let frame = framed(&anything).expect("it is small");
-        let answer = self.try_forward(RANGE, &elsewhere, frame, Some(deadline));
+        let answer = self.try_forward(Rpc::KvRange, &elsewhere, frame, Some(deadline));
         let answer: RangeResponse = decoded(answer.await?).await?;
         Ok(answer.header.unwrap_or_default())
     }

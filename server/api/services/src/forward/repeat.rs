@@ -15,34 +15,32 @@ use holdfast_proto::{
     v3electionpb::CampaignRequest,
     v3lockpb::LockRequest,
 };
+use holdfast_rpcs::{Repeat, Rpc, declared};
 use http::{HeaderValue, Response};
 use prost::Message;
 use tonic::{Status, body::Body};
 
-use super::{OBSERVE, REGISTER, no_replica::Elsewhere, own_calls::decoded, patience, refusal};
+use super::{no_replica::Elsewhere, own_calls::decoded, patience, refusal};
 use crate::{context::ServiceContext, limits, status};
 
 /// Returns whether the replica passes the retry id of such a call to the retry table. Every version with registrations
 /// does so.
-pub(super) fn takes_retry_id(path: &str) -> bool {
-    path.starts_with("/etcdserverpb.KV/")
-        || matches!(
-            path,
-            "/etcdserverpb.Lease/LeaseGrant" | "/etcdserverpb.Lease/LeaseRevoke"
-        )
+pub(super) fn takes_retry_id(rpc: Rpc) -> bool {
+    matches!(
+        declared(rpc).forwarding.repeat,
+        Repeat::WithId | Repeat::OfTxn
+    )
 }
 
 /// Returns whether a call of a lock or an election is safe to repeat as it is. Calls with the same lease share one place
 /// in the queue. Without a lease, each call would get its own. A compressed message is not decoded.
-pub(super) fn is_repeatable_contender(path: &str, frame: &Bytes) -> bool {
+pub(super) fn is_repeatable_contender(rpc: Rpc, frame: &Bytes) -> bool {
     let message = frame.get(PREFIX_BYTES..).filter(|_| frame[0] == 0);
-    let lease = match path {
-        "/v3electionpb.Election/Leader" | OBSERVE => return true,
-        "/v3lockpb.Lock/Lock" => message.and_then(|it| Some(LockRequest::decode(it).ok()?.lease)),
-        "/v3electionpb.Election/Campaign" => {
-            message.and_then(|it| Some(CampaignRequest::decode(it).ok()?.lease))
-        }
-        _ => None,
+    let lease = match declared(rpc).forwarding.repeat {
+        Repeat::Onlooker => return true,
+        Repeat::OfLock => message.and_then(|it| Some(LockRequest::decode(it).ok()?.lease)),
+        Repeat::OfCampaign => message.and_then(|it| Some(CampaignRequest::decode(it).ok()?.lease)),
+        Repeat::Safe | Repeat::WithId | Repeat::Once | Repeat::OfRange | Repeat::OfTxn => None,
     };
     lease.is_some_and(|lease| lease != 0)
 }
@@ -57,7 +55,7 @@ impl ServiceContext {
     /// older version, the write is sent only once.
     pub(super) async fn forward_with_own_id(
         &self,
-        path: &str,
+        rpc: Rpc,
         elsewhere: &Elsewhere,
         frame: Bytes,
         deadline: Option<Instant>,
@@ -69,7 +67,7 @@ impl ServiceContext {
             let Some(marked) = self.marked_with(&id, elsewhere) else {
                 break;
             };
-            let answer = self.try_forward(path, &marked, frame.clone(), deadline);
+            let answer = self.try_forward(rpc, &marked, frame.clone(), deadline);
             let answer = answer.await?;
             // If an attempt had got no answer, this refusal would have become an unknown outcome.
             if !is_client_unknown(&answer) {
@@ -77,7 +75,7 @@ impl ServiceContext {
             }
             id.evicted();
         }
-        self.try_forward(path, elsewhere, frame, deadline).await
+        self.try_forward(rpc, elsewhere, frame, deadline).await
     }
 
     /// Returns a retry id that no other write uses. Registers with the keyspace if necessary.
@@ -90,7 +88,7 @@ impl ServiceContext {
             }
             let own = Elsewhere::new(elsewhere.keyspace(), headers);
             let frame = framed(&RegisterRequest::default()).expect("it is small");
-            let answer = self.try_forward(REGISTER, &own, frame, Some(deadline));
+            let answer = self.try_forward(Rpc::SessionsRegister, &own, frame, Some(deadline));
             let registered: RegisterResponse = decoded(answer.await?).await?;
             Ok(Bytes::from(registered.client_id))
         };

@@ -51,10 +51,10 @@ fn requests_are_classified_for_forwarding() {
         serializable,
         ..Default::default()
     };
-    let of = |path: &str, message: &dyn Fn() -> Bytes| Kind::of(path, &message());
+    let of = |rpc, message: &dyn Fn() -> Bytes| Kind::of(rpc, &message());
     let frame = |range: RangeRequest| framed(&range).expect("it is small");
-    assert_eq!(of(RANGE, &|| frame(range(true))), Kind::Near);
-    assert_eq!(of(RANGE, &|| frame(range(false))), Kind::Read);
+    assert_eq!(of(Rpc::KvRange, &|| frame(range(true))), Kind::Near);
+    assert_eq!(of(Rpc::KvRange, &|| frame(range(false))), Kind::Read);
     let txn = |operation| TxnRequest {
         success: vec![RequestOp {
             request: Some(operation),
@@ -64,15 +64,15 @@ fn requests_are_classified_for_forwarding() {
     let reads = txn(Operation::RequestRange(range(true)));
     let writes = txn(Operation::RequestPut(PutRequest::default()));
     let frame = |txn: &TxnRequest| framed(txn).expect("it is small");
-    assert_eq!(of(TXN, &|| frame(&reads)), Kind::Near);
-    assert_eq!(of(TXN, &|| frame(&writes)), Kind::Write);
+    assert_eq!(of(Rpc::KvTxn, &|| frame(&reads)), Kind::Near);
+    assert_eq!(of(Rpc::KvTxn, &|| frame(&writes)), Kind::Write);
     // A compressed or malformed message gets the default class of its method.
     let packed = |txn| [&[1][..], &frame(txn)[1..]].concat().into();
-    assert_eq!(of(TXN, &|| packed(&reads)), Kind::Write);
-    assert_eq!(of(TXN, &Bytes::new), Kind::Write);
-    assert_eq!(of(RANGE, &Bytes::new), Kind::Read);
-    assert_eq!(of(REGISTER, &Bytes::new), Kind::Read);
-    assert_eq!(of("/etcdserverpb.KV/Put", &Bytes::new), Kind::Write);
+    assert_eq!(of(Rpc::KvTxn, &|| packed(&reads)), Kind::Write);
+    assert_eq!(of(Rpc::KvTxn, &Bytes::new), Kind::Write);
+    assert_eq!(of(Rpc::KvRange, &Bytes::new), Kind::Read);
+    assert_eq!(of(Rpc::SessionsRegister, &Bytes::new), Kind::Read);
+    assert_eq!(of(Rpc::KvPut, &Bytes::new), Kind::Write);
 }
 
 #[test]
@@ -141,23 +141,19 @@ fn the_remaining_time_of_a_deadline_round_trips() {
 
 #[test]
 fn a_contender_is_repeated_only_with_a_lease() {
-    let repeats =
-        |path, frame: Option<Bytes>| repeat::is_repeatable_contender(path, &frame.unwrap());
+    let repeats = |rpc, frame: Option<Bytes>| repeat::is_repeatable_contender(rpc, &frame.unwrap());
     for lease in [0, 7] {
         let (name, value) = (Bytes::from("name"), Bytes::from("value"));
         let lock = framed(&LockRequest {
             name: name.clone(),
             lease,
         });
-        assert_eq!(repeats("/v3lockpb.Lock/Lock", lock), lease != 0);
+        assert_eq!(repeats(Rpc::Lock, lock), lease != 0);
         let campaign = framed(&CampaignRequest { name, lease, value });
-        assert_eq!(
-            repeats("/v3electionpb.Election/Campaign", campaign),
-            lease != 0
-        );
+        assert_eq!(repeats(Rpc::ElectionCampaign, campaign), lease != 0);
     }
-    assert!(!repeats("/v3lockpb.Lock/Lock", Some(Bytes::new())));
-    assert!(!repeats(TXN, framed(&TxnRequest::default())));
+    assert!(!repeats(Rpc::Lock, Some(Bytes::new())));
+    assert!(!repeats(Rpc::KvTxn, framed(&TxnRequest::default())));
 }
 
 #[test]

@@ -12,7 +12,6 @@
 
 use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use holdfast_gateway::{Bounds, Conversion, Gateway};
 use holdfast_proto::{FILE_DESCRIPTOR_SET, metadata::CLIENT_ID};
@@ -29,7 +28,7 @@ use crate::{
     access::{Caller, Origin, Place, Port, ViaGateway},
     context::ServiceContext,
     etcd::kv::fast_path::{Answer, FastPath},
-    forward::{self, Kind},
+    forward,
     http_api::{
         self, HttpApi,
         metrics::{
@@ -110,9 +109,8 @@ where
 /// Returns how long a gRPC request waits for a starting node, if it is a write that its client cannot repeat. Other
 /// requests are refused at once, so that their clients ask another node.
 fn hold_time<B>(request: &Request<B>) -> Option<Duration> {
-    let (path, headers) = (request.uri().path(), request.headers());
-    let is_write = forward::is_forwarded_as_txn(path)
-        || (forward::is_forwarded(path) && Kind::of(path, &Bytes::new()) == Kind::Write);
+    let headers = request.headers();
+    let is_write = forward::may_write(request.uri().path());
     // Wait at most half of the client's timeout. The rest is for the write, or for a refusal that gives the reason.
     let half = deadline::timeout(headers).map_or(Duration::MAX, |timeout| timeout / 2);
     (is_write && !headers.contains_key(CLIENT_ID)).then(|| half.min(limits::HELD_MAX))

@@ -27,6 +27,7 @@ use holdfast_proto::{
     framing::framed,
     mvccpb::KeyValue,
 };
+use holdfast_rpcs::Rpc;
 use tokio::{
     sync::oneshot,
     time::{sleep, sleep_until},
@@ -311,12 +312,7 @@ impl Contender {
         }
         let elsewhere = Elsewhere::new(group.keyspace(), context.own_headers());
         let frame = framed(txn).expect("a key is far below 4 GiB");
-        let answer = context.forward(
-            "/etcdserverpb.KV/Txn",
-            &elsewhere,
-            frame,
-            Some(request_deadline()),
-        );
+        let answer = context.forward(Rpc::KvTxn, &elsewhere, frame, Some(request_deadline()));
         // Only an error has its status in the headers.
         status::code_in(answer.await.headers()).is_none()
     }

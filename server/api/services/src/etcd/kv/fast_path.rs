@@ -29,6 +29,7 @@ use holdfast_proto::{
     etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, kv_server},
     framing::{PREFIX_BYTES, framed},
 };
+use holdfast_rpcs::Rpc;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header::CONTENT_TYPE};
 use http_body::{Frame, SizeHint};
 use prost::Message;
@@ -79,12 +80,12 @@ impl Call {
         }
     }
 
-    fn path(self) -> &'static str {
+    fn rpc(self) -> Rpc {
         match self {
-            Call::Put => "/etcdserverpb.KV/Put",
-            Call::Range => "/etcdserverpb.KV/Range",
-            Call::Txn => "/etcdserverpb.KV/Txn",
-            Call::DeleteRange => "/etcdserverpb.KV/DeleteRange",
+            Call::Put => Rpc::KvPut,
+            Call::Range => Rpc::KvRange,
+            Call::Txn => Rpc::KvTxn,
+            Call::DeleteRange => Rpc::KvDeleteRange,
         }
     }
 }
@@ -157,19 +158,23 @@ where
         // Every message that is larger than one frame takes this path, so its memory is charged here.
         let (request, _share) =
             bodies::metered(request.map(Body::new), &self.context.access.bodies);
-        let mut request = if self.runs_here(&request) {
-            request
-        } else {
-            // Boxed, so that this rare and large future does not enlarge the future of every request.
-            match Box::pin(self.elsewhere(request, deadline)).await {
-                Ok(request) => request,
-                Err(answer) => return Ok(answer),
+        let forwardable = forward::forwardable(request.uri().path());
+        let mut request = match forwardable {
+            Some(rpc) if !self.runs_here(rpc, &request) => {
+                // Boxed, so that this rare and large future does not enlarge the future of every request.
+                match Box::pin(self.elsewhere(rpc, request, deadline)).await {
+                    Ok(request) => request,
+                    Err(answer) => return Ok(answer),
+                }
             }
+            _ => request,
         };
-        if let Some(elsewhere) = self.context.around_degraded(&request) {
+        if let Some(rpc) = forwardable
+            && let Some(elsewhere) = self.context.around_degraded(rpc, &request)
+        {
             let diverted = self
                 .context
-                .divert(request, elsewhere, self.message_max, deadline);
+                .divert(rpc, request, elsewhere, self.message_max, deadline);
             request = match Box::pin(diverted).await {
                 Ok(request) => request,
                 Err(answer) => return Ok(answer.map(Answer::Library)),
@@ -181,17 +186,15 @@ where
         Ok(answer.map(Answer::Library))
     }
 
-    /// Returns whether this node handles the request itself: the keyspace runs here, the method is never forwarded, or
-    /// the metadata is too large.
-    fn runs_here<B>(&self, request: &Request<B>) -> bool {
-        !forward::is_forwarded(request.uri().path())
-            || protocol::check_metadata(request.headers()).is_err()
+    /// Returns whether this node handles the request itself: the keyspace runs here, or the metadata is too large.
+    fn runs_here<B>(&self, rpc: Rpc, request: &Request<B>) -> bool {
+        protocol::check_metadata(request.headers()).is_err()
             || self
                 .context
                 .named(request.headers(), request.extensions())
                 .is_ok_and(|name| {
                     self.context.keyspaces.by_name(name).is_some()
-                        || self.context.restores_here(request.uri().path(), name)
+                        || self.context.restores_here(rpc, name)
                 })
     }
 
@@ -199,6 +202,7 @@ where
     /// meanwhile. Otherwise returns another node's response, or a refusal, as `Err`.
     async fn elsewhere<B>(
         &self,
+        rpc: Rpc,
         request: Request<B>,
         deadline: Option<Instant>,
     ) -> Result<Request<B>, Response<Answer>>
@@ -223,8 +227,7 @@ where
         };
         let frame = self.context.whole_frame(Body::new(body), self.message_max);
         let frame = frame.await.map_err(refuse)?;
-        let path = parts.uri.path();
-        let answer = self.context.forward(path, elsewhere, frame, deadline).await;
+        let answer = self.context.forward(rpc, elsewhere, frame, deadline).await;
         Err(answer.map(Answer::Library))
     }
 
@@ -273,9 +276,7 @@ where
     ) -> Response<Body> {
         match (Elsewhere::of(&refusal), frame) {
             (Some(elsewhere), Some(frame)) => {
-                let forwarded = self
-                    .context
-                    .forward(call.path(), elsewhere, frame, deadline);
+                let forwarded = self.context.forward(call.rpc(), elsewhere, frame, deadline);
                 forwarded.await
             }
             _ => refusal.into_http(),

@@ -23,6 +23,7 @@ use holdfast_proto::{
     metadata::HAS_LEADER,
     peer::LeaseQuery,
 };
+use holdfast_rpcs::Rpc;
 use holdfast_transport::Forwarded;
 use http::{HeaderMap, HeaderValue, header};
 use http_body_util::BodyExt;
@@ -32,7 +33,7 @@ use tonic::{Code, Request, Status, Streaming, codegen::BoxStream};
 use crate::{
     access::Caller,
     context::{self, ServiceContext},
-    forward::{KEEP_ALIVE, no_replica::Elsewhere},
+    forward::no_replica::Elsewhere,
     limits::{
         self,
         lease::{KEEP_ALIVE_BATCH_MAX, KEEP_ALIVE_BATCHES_MAX, LEADER_CHECK_INTERVAL},
@@ -235,7 +236,9 @@ impl Keyspace {
             .filter_map(|&id| framed(&LeaseKeepAliveRequest { id }));
         let frames = Bytes::from(frames.collect::<Vec<_>>().concat());
         let call = async {
-            let forwarded = self.context.forward(KEEP_ALIVE, &elsewhere, frames, None);
+            let forwarded = self
+                .context
+                .forward(Rpc::LeaseKeepAlive, &elsewhere, frames, None);
             let (head, body) = forwarded.await.into_parts();
             let status = Status::from_header_map(&head.headers);
             if let Some(status) = status.filter(|status| status.code() != Code::Ok) {

@@ -28,6 +28,7 @@ use holdfast_proto::{
     framing::framed,
     metadata::{HAS_LEADER, KEYSPACE},
 };
+use holdfast_rpcs::Rpc;
 use http::{Request, Version, header};
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -76,7 +77,7 @@ impl Relay {
                 let frames: Vec<Bytes> = requests.iter().filter_map(framed).collect();
                 Ok::<_, Status>(Frame::data(Bytes::from(frames.concat())))
             });
-            let request = Request::post("/etcdserverpb.Watch/Watch")
+            let request = Request::post(Rpc::Watch.path())
                 .version(Version::HTTP_2)
                 .header(header::CONTENT_TYPE, "application/grpc")
                 .header(header::TE, "trailers")

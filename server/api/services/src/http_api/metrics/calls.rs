@@ -80,9 +80,10 @@ impl Calls {
                     (true, true) => "bidi_stream",
                 };
                 let labels = [kind, name, method.name()];
+                let path = format!("/{name}/{}", method.name());
                 let counters = Method {
                     labels: labels.map(str::to_owned),
-                    role: Role::of(name, method.name()),
+                    role: Role::of(&path),
                     started: started.with_label_values(&labels),
                     handled: Default::default(),
                     seconds: OnceLock::new(),
@@ -91,7 +92,7 @@ impl Calls {
                 };
                 // Create the OK series now. Dashboards subtract it from the started calls, so it must exist.
                 counters.handled(Code::Ok);
-                methods.push((format!("/{name}/{}", method.name()), Arc::new(counters)));
+                methods.push((path, Arc::new(counters)));
             }
         }
         Self { methods }

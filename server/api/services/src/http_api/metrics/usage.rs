@@ -8,6 +8,7 @@ use holdfast_monitor::{
     traffic::{Meter, Outcome},
 };
 use holdfast_proto::metadata::{DRILL_AGENT, TRACEPARENT};
+use holdfast_rpcs::Rpc;
 use http::{Request, header::USER_AGENT};
 use tonic::Code;
 
@@ -27,12 +28,12 @@ pub(super) enum Role {
 }
 
 impl Role {
-    pub(super) fn of(service: &str, method: &str) -> Self {
-        match (service, method) {
-            ("etcdserverpb.KV", "Range") => Self::Read,
-            ("etcdserverpb.KV", "Put" | "DeleteRange" | "Txn") => Self::Write,
-            ("etcdserverpb.Watch", _) => Self::Stream(Stream::Watch),
-            (_, "LeaseKeepAlive") => Self::Stream(Stream::KeepAlive),
+    pub(super) fn of(path: &str) -> Self {
+        match Rpc::from_path(path) {
+            Some(Rpc::KvRange) => Self::Read,
+            Some(Rpc::KvPut | Rpc::KvDeleteRange | Rpc::KvTxn) => Self::Write,
+            Some(Rpc::Watch) => Self::Stream(Stream::Watch),
+            Some(Rpc::LeaseKeepAlive) => Self::Stream(Stream::KeepAlive),
             _ => Self::Other,
         }
     }

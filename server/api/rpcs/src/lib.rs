@@ -1,0 +1,187 @@
+//! Declares how each gRPC method of the client port is treated.
+//!
+//! ```text
+//!   .proto files ─▶ enum Rpc ─▶ table.rs: one row per method ─┬─▶ the gate and the audit log
+//!                   (generated)                               ├─▶ forwarding, and the limits of streams
+//!                                                             ├─▶ the JSON gateway
+//!                                                             └─▶ the proxy
+//! ```
+//!
+//! The table is a `match` without a wildcard, and no column has a default. So a method that lacks a row or a column
+//! does not compile.
+
+mod table;
+#[cfg(test)]
+mod tests;
+
+use holdfast_config::AuditKind;
+pub use holdfast_proto::Rpc;
+
+pub use self::table::declared;
+
+/// The row of one method.
+#[derive(Clone, Copy, Debug)]
+pub struct Declaration {
+    /// Who may call the method while authentication is on.
+    pub who: Who,
+    /// The category of its lines in the audit log.
+    pub audit: AuditKind,
+    /// What a node does if its own replica cannot answer.
+    pub forwarding: Forwarding,
+    /// How the proxy hides the loss of a node.
+    pub proxy: Proxy,
+    /// Whether a call counts against the limits of long-lived streams.
+    pub span: Span,
+    /// The paths of the JSON gateway, below `/v3/`. A page of another member may call those below `holdfast/report/`, so
+    /// these must change nothing and show no keys.
+    pub json_routes: &'static [&'static str],
+}
+
+/// Who may call a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Who {
+    /// No identity is needed.
+    Anyone,
+    /// Any caller may open the stream. Each watch is checked when it is created, because etcd clients expect the
+    /// refusal there.
+    Watcher,
+    /// Any authenticated user. The service then checks the permissions for the keys.
+    User,
+    /// A user with the role `root`.
+    Root,
+    /// Any authenticated user. The node's copy of the auth policy may be stale, so the call works without a quorum.
+    Observer,
+    /// A user with the role `root`. The node's copy of the auth policy may be stale, so the call works without a
+    /// quorum.
+    RootObserver,
+    /// A user with the role `root`. The node's copy of the auth policy may be stale only while no quorum confirms it,
+    /// so that the data can be saved then.
+    Rescuer,
+    /// Any caller, and no quorum is needed. An unauthenticated caller learns only the addresses of the nodes. The gate
+    /// applies this to `MemberList` through the JSON gateway.
+    Seeker,
+}
+
+/// When and how a node passes a call on to a node with a replica of its keyspace.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Forwarding {
+    /// In which states of the local replica the call is forwarded.
+    pub when: When,
+    /// Whether the call is sent again after an attempt without an answer.
+    pub repeat: Repeat,
+    /// What to expect of the response.
+    pub answer: Answer,
+}
+
+/// When a call is forwarded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum When {
+    /// The node that receives the call answers it.
+    Never,
+    /// When this node has no replica, or a degraded one.
+    Unserved,
+    /// Only when this node has no replica. The answer describes one replica, so a degraded one answers too.
+    NoReplica,
+    /// Like [`Self::Unserved`], but a node that is to get a replica takes this step of a restore itself.
+    NotRestoredHere,
+    /// The service forwards the one transaction that the call stands for. Unlike the call itself, a transaction takes a
+    /// retry id on replicas of every version.
+    AsTxn,
+    /// The service forwards the messages of the stream, in batches.
+    InBatches,
+}
+
+impl When {
+    /// Returns whether the port can forward the call as it is, before a service has seen it.
+    pub fn is_by_port(self) -> bool {
+        match self {
+            Self::Unserved | Self::NoReplica | Self::NotRestoredHere => true,
+            Self::Never | Self::AsTxn | Self::InBatches => false,
+        }
+    }
+}
+
+/// Whether a forwarded call that may have arrived is sent again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Repeat {
+    /// A repeat does no harm.
+    Safe,
+    /// A write that the replica passes to its retry table. The node adds a retry id if the client sent none.
+    WithId,
+    /// A write to which the node adds no retry id.
+    Once,
+    /// The request is a `RangeRequest`. It is safe, and goes to the nearest replica if it is serializable.
+    OfRange,
+    /// The request is a `TxnRequest`. It counts as a range if it only reads, and otherwise as [`Self::WithId`].
+    OfTxn,
+    /// The request is a `LockRequest`. With a lease, a repeat keeps its place in the queue.
+    OfLock,
+    /// The request is a `CampaignRequest`. With a lease, a repeat keeps its place in the queue.
+    OfCampaign,
+    /// The call follows an election without taking part. Like a contender, it moves on when its replica stops.
+    Onlooker,
+}
+
+/// The response to a forwarded read, for the forwarder's budget of memory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// It needs no share of the budget.
+    Small,
+    /// It can be large, unless the request is a range or a transaction that reads few keys.
+    Large,
+    /// It can be large, and its next message can take long. So it is passed on before its first message.
+    Stream,
+}
+
+/// How the proxy treats a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Proxy {
+    /// One request and one response, which the proxy passes on as they are.
+    Unary(Resend),
+    /// A stream that cannot continue on another node. It fails over only until its response begins.
+    Download,
+    /// The proxy has its own code for the method.
+    Own(Handler),
+}
+
+/// When the proxy sends a unary call again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resend {
+    /// Always, because the call changes nothing.
+    Always,
+    /// With a retry id.
+    WithRetryId,
+    /// Always, because a repeat changes nothing more.
+    Idempotent,
+    /// Only if the attempt certainly had no effect.
+    IfNoEffect,
+    /// The request is a `TxnRequest`, which shows whether it writes.
+    ByTxn,
+    /// The request is an `AlarmRequest`, which shows whether it only lists.
+    ByAlarm,
+}
+
+/// The proxy's own code for a method.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "each variant has the name of its method")]
+pub enum Handler {
+    Watch,
+    KeepAlive,
+    Lock,
+    Unlock,
+    Campaign,
+    Proclaim,
+    Observe,
+    MemberList,
+    Nodes,
+    Reflection,
+}
+
+/// How long a call stays open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Span {
+    /// It ends when its work is done.
+    Brief,
+    /// It stays open until its client or another one acts.
+    Lasting,
+}
