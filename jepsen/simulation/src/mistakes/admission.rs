@@ -12,7 +12,7 @@ use holdfast_proto::v1::{FormerMember, JoinRequest, Member, MemberRole, MemberSt
 use holdfast_standing::{Action, Application, Event};
 
 use super::{
-    disk::{Disk, Entry, GROUPS, SYSTEM, Volume},
+    disk::{Disk, Entry, GROUPS, Replica, SYSTEM, Volume},
     process::{CLUSTER_NAME, Process, Settings},
     world::{Outcome, ROUND, Run, World},
 };
@@ -172,6 +172,16 @@ impl World {
         }))
     }
 
+    /// Returns the latest replica of a group in a node's cluster. The registry has its voters, even without a leader.
+    pub fn registered(&self, node: &Process, group: usize) -> Replica {
+        let own = node.disk.borrow();
+        let disks = self.volumes.iter().map(|volume| volume.borrow());
+        let real = disks.filter(|disk| disk.is_real && own.is_real);
+        let replicas = real.map(|disk| disk.replicas[group].clone());
+        let latest = replicas.max_by_key(Replica::last);
+        latest.unwrap_or_else(|| own.replicas[group].clone())
+    }
+
     /// Returns whether the failure detector of `observer` gets heartbeats of a member.
     pub fn is_up(&self, observer: &Process, member: NodeId) -> bool {
         let beats = |other: Rc<Process>| {
@@ -192,7 +202,7 @@ impl World {
             return Some("the member is running");
         }
         for group in GROUPS {
-            let voters = contact.disk.borrow().replicas[group].voters.clone();
+            let voters = self.registered(contact, group).voters;
             let led_at = contact.led_at[group].get();
             let is_led =
                 led_at.is_some_and(|at| self.now() <= at + LEADER_REMEMBERED_ROUNDS * ROUND);

@@ -1,5 +1,7 @@
 //! Builds a cluster, takes the steps of a plan, and then repairs the cluster by the nodes' messages.
 
+mod repair;
+
 use std::{rc::Rc, time::Duration};
 
 use holdfast_keyspace::roster::changes::default_name;
@@ -16,8 +18,8 @@ use super::{
 const WATCHED: Duration = Duration::from_secs(5);
 /// How long nodes get to heal before the operator reads their messages.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How often the operator follows messages. One step can uncover the next, such as a wrong directory at a new address.
-const REPAIRS_MAX: usize = 3;
+/// The beginning of the error for nodes that do not come to serve.
+const STUCK: &str = "these machines do not serve";
 
 pub struct Operator<'a> {
     plan: &'a Plan,
@@ -70,7 +72,9 @@ impl<'a> Operator<'a> {
 
     fn build(&mut self) -> Outcome {
         self.addresses = self.all().iter().map(|_| self.new_address()).collect();
-        self.world.machines = vec![Machine::default(); self.addresses.len()];
+        self.world
+            .machines
+            .resize_with(self.addresses.len(), Machine::default);
         if self.plan.steps.iter().any(|step| step.0 == Step::Foreign) {
             self.found()?;
             self.foreign = self.copies();
@@ -404,54 +408,4 @@ impl<'a> Operator<'a> {
         }
         Ok(quorum)
     }
-
-    /// Follows the messages of the waiting nodes until all serve the real cluster.
-    fn repair(&mut self) -> Outcome {
-        self.stop_clones();
-        for machine in &mut self.world.machines {
-            machine.is_cut_off = false;
-        }
-        // A node that serves another cluster does not wait, and without a quorum only the real directories help.
-        let has_quorum = !self.working_quorum()?.is_empty();
-        let mut wrong = self.all();
-        wrong.retain(|machine| {
-            let process = self.world.machines[*machine].process();
-            let serves_other = process.is_some_and(|it| !it.is_real() && !it.outward().stays_out());
-            let is_down = matches!(self.world.machines[*machine].run, Run::Down);
-            is_down || serves_other || !(has_quorum || self.has_right_directory(*machine))
-        });
-        self.remount(Step::PutBack, &wrong)?;
-        for _ in 0..REPAIRS_MAX {
-            match self.until_all_serve() {
-                Err(Stop(why)) if why.starts_with(STUCK) => self.follow_messages()?,
-                done => return done,
-            }
-        }
-        self.until_all_serve()
-    }
-
-    fn follow_messages(&mut self) -> Outcome {
-        let (mut to_empty, mut to_put_back) = (Vec::new(), Vec::new());
-        for machine in self.all() {
-            let message = self.world.machines[machine].message().unwrap_or_default();
-            let may_be_empty =
-                message.contains("empty one") || message.contains("empty data directories");
-            let has_its_own = self.has_right_directory(machine);
-            if message.contains("with --join") {
-                self.is_founder[machine] = false;
-                to_empty.push(machine);
-            } else if may_be_empty && !has_its_own && self.world.chance(0.5) {
-                to_empty.push(machine);
-            } else if (may_be_empty || message.contains("data directory back")) && !has_its_own {
-                to_put_back.push(machine);
-            }
-        }
-        self.world
-            .trace(|| format!("empties {to_empty:?}, and puts back {to_put_back:?}"));
-        self.remount(Step::Empty, &to_empty)?;
-        self.remount(Step::PutBack, &to_put_back).map(drop)
-    }
 }
-
-/// The beginning of the error for nodes that do not come to serve.
-const STUCK: &str = "these machines do not serve";

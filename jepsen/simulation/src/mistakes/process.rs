@@ -9,6 +9,7 @@ use std::{
 
 use holdfast_consensus::raft::{AckedStates, NodeId};
 use holdfast_identity::DataSummary;
+use holdfast_keyspace::roster::healing::Moves;
 use holdfast_proto::{
     peer::{History, Presence},
     v1::{Member, MemberRole, Roster},
@@ -23,7 +24,7 @@ use crate::production::HELLO_GRACE;
 pub const CLUSTER_NAME: &str = "production";
 
 /// What a machine's configuration file says.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Settings {
     pub name: String,
     pub role: MemberRole,
@@ -97,6 +98,7 @@ pub struct Process {
     pub to_do: RefCell<Vec<Action>>,
     clock: Rc<Cell<Duration>>,
     roster: RefCell<Rc<Roster>>,
+    moves: RefCell<Moves>,
     standing: RefCell<Standing>,
     outward: RefCell<Outward>,
 }
@@ -145,6 +147,7 @@ impl Process {
             to_do: RefCell::default(),
             clock,
             roster: RefCell::new(Rc::new(roster)),
+            moves: RefCell::default(),
             outward: RefCell::default(),
         };
         process.step(Event::Tick);
@@ -191,7 +194,7 @@ impl Process {
         self.outward.replace(self.read(Standing::outward));
         for action in actions {
             match action {
-                Action::AdoptRoster(roster) => self.adopt(&Rc::new(roster)),
+                Action::AdoptRoster(roster) => self.adopt(&roster),
                 Action::TakeAddress(member, url) => self.take_address(member, url),
                 Action::RecordRefusal(member) => self.disk.borrow_mut().refused_by.push(member),
                 Action::ClearRefusals(_) => self.disk.borrow_mut().refused_by.clear(),
@@ -201,18 +204,18 @@ impl Process {
         }
     }
 
-    pub fn adopt(&self, roster: &Rc<Roster>) {
+    pub fn adopt(&self, roster: &Roster) {
         let known = self.roster();
         if roster.cluster_id == known.cluster_id && roster.version > known.version {
-            self.set_roster(roster.clone());
+            let next = self.moves.borrow_mut().carry_over(&known, roster);
+            self.set_roster(Rc::new(next));
         }
     }
 
     fn take_address(&self, member: NodeId, peer_url: String) {
         let mut roster = Roster::clone(&self.roster());
-        let moved = roster.members.iter_mut().find(|it| it.id == member);
-        if let Some(moved) = moved.filter(|_| !peer_url.is_empty()) {
-            moved.peer_url = peer_url;
+        if !peer_url.is_empty() {
+            self.moves.borrow_mut().make(&mut roster, member, &peer_url);
             self.set_roster(Rc::new(roster));
         }
     }

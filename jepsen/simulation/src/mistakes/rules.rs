@@ -14,7 +14,7 @@ use holdfast_consensus::raft::NodeId;
 use holdfast_standing::Standing;
 
 use super::{
-    disk::{Disk, Volume},
+    disk::{Disk, GROUPS, Volume},
     process::Process,
     world::{Outcome, Stop, World},
 };
@@ -119,7 +119,7 @@ impl World {
     }
 
     pub fn check_replacement(&self, contact: &Process, old: NodeId) -> Outcome {
-        for replica in &contact.disk.borrow().replicas {
+        for replica in GROUPS.map(|group| self.registered(contact, group)) {
             let others = replica.voters.iter().copied().filter(|id| *id != old);
             let working = others.filter(|id| self.is_up(contact, *id)).collect();
             if replica.voters.contains(&old) && !replica.is_quorum(&working) {

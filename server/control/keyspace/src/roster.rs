@@ -22,30 +22,40 @@ use std::{collections::BTreeMap, sync::Arc};
 use holdfast_config::{Config, Role};
 use holdfast_consensus::raft::NodeId;
 use holdfast_proto::v1::{Member, MemberRole, Roster};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use self::healing::Moves;
+
 /// The newest member list (roster) that this node has seen.
-pub struct Members(watch::Sender<Arc<Roster>>);
+pub struct Members {
+    roster: watch::Sender<Arc<Roster>>,
+    /// Locked only during a change of `roster`.
+    moves: Mutex<Moves>,
+}
 
 impl Members {
     /// Creates the holder with the roster that the node knows at its start.
     pub fn new(roster: Roster) -> Self {
-        Self(watch::Sender::new(Arc::new(roster)))
+        Self {
+            roster: watch::Sender::new(Arc::new(roster)),
+            moves: Mutex::default(),
+        }
     }
 
     /// Returns the current roster.
     pub fn now(&self) -> Arc<Roster> {
-        self.0.borrow().clone()
+        self.roster.borrow().clone()
     }
 
     /// Returns a receiver that is notified of each new roster.
     pub fn subscribe(&self) -> watch::Receiver<Arc<Roster>> {
-        self.0.subscribe()
+        self.roster.subscribe()
     }
 
     /// Returns the cluster id that clients see, or 0 until this node knows its cluster.
     pub fn cluster_id(&self) -> u64 {
-        self.0.borrow().cluster_id
+        self.roster.borrow().cluster_id
     }
 
     /// Returns the zone of each member that has started.
@@ -59,33 +69,31 @@ impl Members {
 
     /// Sets the roster that the founders have agreed on.
     pub fn found(&self, roster: Roster) {
-        self.0.send_replace(Arc::new(roster));
+        self.roster.send_replace(Arc::new(roster));
     }
 
     /// Adopts a committed roster, if it belongs to this cluster and has a higher version.
     pub fn adopt(&self, roster: &Roster) {
-        self.0.send_if_modified(|known| {
+        self.roster.send_if_modified(|known| {
             let is_newer = roster.cluster_id == known.cluster_id && roster.version > known.version;
             if is_newer {
-                *known = Arc::new(roster.clone());
+                *known = Arc::new(self.moves.lock().carry_over(known, roster));
             }
             is_newer
         });
     }
 
-    /// Overrides a member's peer URL locally, until the next roster version. The record itself cannot be changed while
-    /// no quorum can connect.
+    /// Overrides a member's peer URL locally, until its record changes.
     pub fn has_moved(&self, id: NodeId, peer_url: &str) {
-        self.0.send_if_modified(|known| {
-            if holdfast_config::url_problem(peer_url).is_some() {
-                return false;
+        if holdfast_config::url_problem(peer_url).is_some() {
+            return;
+        }
+        self.roster.send_if_modified(|known| {
+            let is_new = known.member(id).is_some_and(|it| it.peer_url != peer_url);
+            if is_new {
+                self.moves.lock().make(Arc::make_mut(known), id, peer_url);
             }
-            let is_stale = |member: &Member| member.id == id && member.peer_url != peer_url;
-            let Some(at) = known.members.iter().position(is_stale) else {
-                return false;
-            };
-            Arc::make_mut(known).members[at].peer_url = peer_url.to_owned();
-            true
+            is_new
         });
     }
 }

@@ -19,6 +19,8 @@ pub(crate) enum Conflict {
     },
     /// A cluster that `holdfast recover` made from this one runs.
     Recovered { peer_url: String },
+    /// Such a cluster runs at a member's address, so a starting node asks to join it.
+    LeftOut,
     /// A new founder has met a running cluster, which refuses it for this reason.
     AlreadyFounded(String),
 }
@@ -59,6 +61,7 @@ impl fmt::Display for Conflict {
                 "the node at {peer_url} runs a cluster that was recovered from this one, and this node is in the former \
                  cluster. Nothing was changed. {CHOOSE_AFTER_RECOVERY}"
             ),
+            Self::LeftOut => Loss::LeftOut.fmt(f),
             Self::AlreadyFounded(why) => write!(
                 f,
                 "its data directory is empty, and its cluster already runs with another list of founders: {why}"
@@ -81,7 +84,7 @@ pub(crate) enum Loss {
     Data(String),
     /// The roster no longer has this member.
     Removed(NodeId),
-    /// The node's cluster was recovered without it.
+    /// The node is an empty founder of a cluster that was recovered without it.
     LeftOut,
 }
 
@@ -149,8 +152,8 @@ impl fmt::Display for End {
 }
 
 /// Why a node with data does not ask for a new member id yet.
-pub(crate) const NO_MEMBER_SERVES: &str =
-    "it reaches no member of its cluster that serves. Start the members, or check the network";
+pub(crate) const NO_MEMBER_SERVES: &str = "it reaches no member of its cluster that serves. Start the members, or check the network. If this node or \
+     another one has a wrong directory, put the right data directory back, and start this node again";
 
 /// The advice of a waiting node that hears only of nodes without a quorum.
 pub(crate) const NO_QUORUM_ADVICE: &str = "If a majority of the nodes has lost its data, a person must decide: put \

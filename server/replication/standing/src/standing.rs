@@ -7,15 +7,16 @@
 //!     └─────────▶   Held   ──────────┘      a conflict, which       Disputed
 //!                                           may end
 //!
-//!   any of these ── lost data, removed, left out of a recovery ──▶ NeedsNewId ── admitted ──▶ Out
-//!                └─ another process runs as this member, or a cluster admits it ─────────────▶ Out
+//!   any of these ─┬─ lost data, or removed ──▶ NeedsNewId ── admitted ──┬─▶ Out
+//!                 └─ admitted, or another process runs as this member ──┘
 //! ```
 //!
 //! | state | votes | serves clients | asks for a new member id |
 //! | --- | --- | --- | --- |
-//! | `Founding`, `Confirming` | no | see [`Event::CanAnswer`] | while it has no cluster |
+//! | `Founding` | no | no | yes: a running cluster may know it |
+//! | `Confirming` | no | what needs no quorum, after [`Event::CanAnswer`] | no |
 //! | `Voting` | yes | yes | no |
-//! | `Held` | no | no | while it has no cluster |
+//! | `Held` | no | no | while it has no cluster, or a recovery has left it out |
 //! | `Disputed` | yes, so that its cluster can serve again | no | no |
 //! | `NeedsNewId` | no | no | if its data may be set aside |
 //! | `Out` | no | no | no |
@@ -44,7 +45,7 @@ use crate::{
     Action, Application, Event, Facts, NodeId, Outward, Own, Phase, Users, Verdict,
     contacts::Contacts,
     limits,
-    reasons::{self, Conflict, End, Loss},
+    reasons::{Conflict, End, Loss},
 };
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,8 +104,8 @@ pub struct Standing {
     applying: Repeated,
     last_application: Option<Application>,
     searching: Repeated,
-    /// When to try the addresses in the settings again. `None` once every member has answered.
-    settings_due_at: Option<Duration>,
+    /// When to try the addresses in the settings again, if a member does not answer while the cluster serves.
+    settings_due_at: Duration,
     /// The actions of the running step.
     actions: Vec<Action>,
 }
@@ -130,7 +131,7 @@ impl Standing {
             applying: Repeated::DueAt(limits::FIRST_APPLICATION_AFTER),
             last_application: None,
             searching: Repeated::DueAt(limits::JOIN_RETRY_INTERVAL),
-            settings_due_at: Some(limits::JOIN_REFUSED_INTERVAL),
+            settings_due_at: limits::JOIN_REFUSED_INTERVAL,
             actions: Vec::new(),
         }
     }
@@ -263,8 +264,9 @@ impl Standing {
             self.state = self.conflict(facts).map_or(State::Voting, State::Disputed);
             return;
         }
-        if self.must_join_successor(facts) {
-            return self.lose(facts, Loss::LeftOut);
+        // The recovered cluster may be admitting this node right now.
+        if self.state == State::Held(Conflict::LeftOut) && self.applying == Repeated::Running {
+            return;
         }
         if let Some(conflict) = self.conflict(facts) {
             self.state = State::Held(conflict);
@@ -367,6 +369,7 @@ impl Standing {
             State::NeedsNewId(_) if self.why_data_must_stay(facts).is_some() => return,
             // The incarnation 0 tells the cluster that the directory is unusable.
             State::NeedsNewId(loss) => (0, loss.to_string()),
+            State::Held(conflict @ Conflict::LeftOut) => (0, conflict.to_string()),
             // A founder that no peer admits has lost its directory, or has only started early. The cluster can tell.
             State::Founding | State::Held(Conflict::AlreadyFounded(_)) => {
                 let reason = "its data directory is empty";
@@ -387,31 +390,6 @@ impl Standing {
             },
             roster: self.claimant.as_ref().unwrap_or(facts.roster).clone(),
         });
-    }
-
-    /// Returns why the node must keep its data, or `None` if the data may be set aside for a new member id.
-    fn why_data_must_stay(&self, facts: Facts<'_>) -> Option<String> {
-        let has_data = self.own.has_data || self.introduction.began_at.is_some();
-        if !has_data {
-            return None;
-        }
-        // An operator has accepted the loss of any data that the recovered cluster lacks.
-        let successor = self.contacts.successor.as_ref();
-        if successor.is_some_and(|it| it.has_taken_a_member) {
-            return None;
-        }
-        // The cluster that would admit this node may be the wrong one of two.
-        if let Some(rival) = self.rival(facts) {
-            return Some(rival.to_string());
-        }
-        // Only a cluster that serves, with the same history, has all that this directory has acknowledged.
-        if self.cluster_serves(facts) {
-            return None;
-        }
-        Some(match successor {
-            Some(it) => quorums::recovered(it).to_string(),
-            None => reasons::NO_MEMBER_SERVES.to_owned(),
-        })
     }
 
     /// Derives the gate, the phase of the client port, and the texts for operators.
@@ -444,23 +422,6 @@ impl Standing {
                 _ => Users::AsInRoster,
             },
         }
-    }
-
-    fn waits_for(&self, facts: Facts<'_>) -> Option<String> {
-        let is_asking = matches!(self.state, State::NeedsNewId(_)) && self.own.may_rejoin;
-        if !is_asking {
-            return None;
-        }
-        let why = match (self.why_data_must_stay(facts), &self.last_application) {
-            (Some(_), _) if !self.has_listened(facts) => return None,
-            (Some(why), _) => why,
-            (None, Some(Application::NotYet(why) | Application::Refused(why))) => why.clone(),
-            (None, _) => return None,
-        };
-        if self.hears_only_of_minorities(facts) {
-            return Some(format!("{why}. {}", reasons::NO_QUORUM_ADVICE));
-        }
-        Some(why)
     }
 
     /// Returns the longest time until the next [`Event::Tick`].

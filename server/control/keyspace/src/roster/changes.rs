@@ -74,6 +74,17 @@ pub enum RuleError {
         /// The peer URL of the existing member.
         url: String,
     },
+    /// A node has the name of one member, and the peer URL that is on record for another.
+    #[error(
+        "this node has the name of member {named}, but its peer URL is on record for member {at_url}. Start it at its \
+         former address, or with --join and an empty data directory at an address that no member has"
+    )]
+    Crossed {
+        /// The member with the node's name.
+        named: NodeId,
+        /// The member with the node's peer URL.
+        at_url: NodeId,
+    },
     /// The node's directory holds data of another cluster.
     #[error(
         "the data directory holds data of cluster {found:016x}, and this is cluster {own:016x}. Put the right data \
@@ -148,6 +159,12 @@ pub fn admit(
         return Ok(Admission::NotNeeded);
     }
     let at_same_url = staying(roster).find(|member| member.is_at(&node.peer_url));
+    let named = staying(roster).find(|member| !node.name.is_empty() && member.name == node.name);
+    if let Some((named, at_url)) = named.zip(at_same_url).map(|(a, b)| (a.id, b.id))
+        && named != at_url
+    {
+        return Err(RuleError::Crossed { named, at_url });
+    }
     let predecessor = match former {
         // Only the peer URL identifies a rejoining node. A copy or a replaced machine has the same name and id.
         Some(former) => {
@@ -158,9 +175,7 @@ pub fn admit(
             }
             Some(found)
         }
-        None => staying(roster)
-            .find(|member| !node.name.is_empty() && member.name == node.name)
-            .or(at_same_url),
+        None => named.or(at_same_url),
     };
     let predecessor = predecessor.cloned();
     check_unique(roster, predecessor.as_ref().map_or(0, |old| old.id), &node)?;

@@ -37,6 +37,42 @@ pub fn relocate(
     Ok(())
 }
 
+/// The members that a node reaches at other addresses than the recorded ones.
+///
+/// The record cannot change while no quorum can connect, or while a silent member holds the address. So a move must
+/// outlast other changes of the roster.
+#[derive(Debug, Default)]
+pub struct Moves {
+    /// The peer URL that each moved member has in the record.
+    recorded: BTreeMap<NodeId, String>,
+}
+
+impl Moves {
+    /// Changes a member's peer URL in a node's own copy of the roster.
+    pub fn make(&mut self, own: &mut Roster, id: NodeId, peer_url: &str) {
+        if let Ok(member) = member_mut(own, id) {
+            let before = std::mem::replace(&mut member.peer_url, peer_url.to_owned());
+            self.recorded.entry(id).or_insert(before);
+        }
+    }
+
+    /// Returns the node's next copy: the `newer` roster, with the moves of the members whose record has not changed.
+    pub fn carry_over(&mut self, own: &Roster, newer: &Roster) -> Roster {
+        let mut next = newer.clone();
+        self.recorded.retain(|id, recorded| {
+            let (Some(moved), Ok(member)) = (own.member(*id), member_mut(&mut next, *id)) else {
+                return false;
+            };
+            let is_unchanged = member.peer_url == *recorded;
+            if is_unchanged {
+                member.peer_url.clone_from(&moved.peer_url);
+            }
+            is_unchanged
+        });
+        next
+    }
+}
+
 /// Returns whether a group cannot work without `member`: the other voters that are up are no majority.
 pub fn is_needed<'a>(
     member: NodeId,
@@ -57,16 +93,31 @@ mod tests {
         format!("http://127.0.0.1:{port}")
     }
 
-    fn ports_after(own_port: u64, stated: &[(NodeId, u64)]) -> Result<Vec<String>, RuleError> {
+    fn roster() -> Roster {
         let member = |id| Member {
             id,
             peer_url: url(id),
             ..Member::default()
         };
-        let mut roster = Roster {
+        Roster {
             members: [1, 2, 3].map(member).into(),
             ..Roster::default()
-        };
+        }
+    }
+
+    #[test]
+    fn a_move_lasts_until_the_record_of_that_member_changes() {
+        let (mut own, mut moves, mut newer) = (roster(), Moves::default(), roster());
+        moves.make(&mut own, 1, &url(7));
+        moves.make(&mut own, 2, &url(8));
+        newer.members[1].peer_url = url(9);
+        let own = moves.carry_over(&own, &newer);
+        let urls = own.members.iter().map(|member| member.peer_url.clone());
+        assert!(urls.eq([7, 9, 3].map(url)));
+    }
+
+    fn ports_after(own_port: u64, stated: &[(NodeId, u64)]) -> Result<Vec<String>, RuleError> {
+        let mut roster = roster();
         let stated = stated.iter().map(|(id, port)| (*id, url(*port))).collect();
         relocate(&mut roster, 1, |own| own.peer_url = url(own_port), &stated)?;
         Ok(roster.members.into_iter().map(|it| it.peer_url).collect())

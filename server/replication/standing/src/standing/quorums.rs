@@ -21,7 +21,7 @@ use crate::{
     reasons::{self, Conflict, Loss},
 };
 
-pub(super) fn recovered(successor: &Successor) -> Conflict {
+fn recovered(successor: &Successor) -> Conflict {
     let peer_url = successor.peer_url.clone();
     Conflict::Recovered { peer_url }
 }
@@ -101,6 +101,16 @@ impl Standing {
             || self.serves(facts)
     }
 
+    /// Returns whether a node that this one has found no fault with counts as a member.
+    pub(super) fn may_trust(&self, facts: Facts<'_>, node: NodeId, presence: &Presence) -> bool {
+        if facts.roster.member(node).is_some() {
+            return true;
+        }
+        // No record can expose a node that has joined a quorum of old copies. So the known members are heard first. If
+        // those copies still run, they are a rival. If they are gone, the node has no quorum.
+        self.has_listened(facts) && self.contacts.rivals.is_empty() && presence.has_quorum
+    }
+
     /// Returns whether the node is at its recorded address, and its cluster serves. A node elsewhere may be a copy.
     pub(super) fn returns_to_serving_cluster(&self, facts: Facts<'_>) -> bool {
         let me = facts.roster.member(self.own.node_id);
@@ -127,13 +137,17 @@ impl Standing {
         if facts.roster.cluster_id == 0 {
             return self.already_founded();
         }
+        let successor = self.successor_in_charge(facts);
+        // Only a starting node joins a recovery. A recovered copy at another address may be a rehearsal, and moves no data.
+        if !self.takes_part() && successor.is_some_and(|it| it.has_taken_a_member) {
+            return Some(Conflict::LeftOut);
+        }
         if let Some(misplaced) = self.misplaced(facts) {
             return Some(misplaced);
         }
         if self.returns_to_serving_cluster(facts) {
             return None;
         }
-        let successor = self.successor_in_charge(facts);
         successor.map(recovered).or_else(|| self.rival(facts))
     }
 
@@ -146,7 +160,8 @@ impl Standing {
             return None;
         }
         // With a name and an address that no other member has, the node has only moved.
-        let mut others = facts.roster.nodes().filter(|other| other.id != own.node_id);
+        let members = facts.roster.nodes().chain(facts.roster.lost_members());
+        let mut others = members.filter(|other| other.id != own.node_id);
         let other = others.find(|other| other.is_at(&own.peer_url) || other.name == own.name)?;
         Some(Conflict::Misplaced {
             owner: owner.name.clone(),
@@ -182,7 +197,7 @@ impl Standing {
     /// Returns the successor, unless this node's cluster goes on beside it, or may do so.
     fn successor_in_charge(&self, facts: Facts<'_>) -> Option<&Successor> {
         let successor = self.contacts.successor.as_ref()?;
-        if successor.is_outlived {
+        if successor.is_outlived || self.cluster_serves(facts) {
             return None;
         }
         if self.takes_part() {
@@ -195,15 +210,50 @@ impl Standing {
         (self.has_listened(facts) && !has_voting_member).then_some(successor)
     }
 
-    /// Returns whether a starting node gives its member id up for a recovered cluster.
-    pub(super) fn must_join_successor(&self, facts: Facts<'_>) -> bool {
-        assert!(!self.takes_part(), "a node that votes never gives way");
-        if self.cluster_serves(facts) {
-            return false;
+    /// Returns why the node must keep its data, or `None` if the data may be set aside for a new member id.
+    pub(super) fn why_data_must_stay(&self, facts: Facts<'_>) -> Option<String> {
+        let has_data = self.own.has_data || self.introduction.began_at.is_some();
+        if !has_data {
+            return None;
         }
-        // A recovered copy at another address may be a rehearsal. It holds the node, and moves no data.
-        let successor = self.successor_in_charge(facts);
-        successor.is_some_and(|it| it.has_taken_a_member)
+        // An operator has accepted the loss of any data that the recovered cluster lacks.
+        let successor = self.contacts.successor.as_ref();
+        if successor.is_some_and(|it| it.has_taken_a_member) {
+            return None;
+        }
+        // The cluster that would admit this node may be the wrong one of two.
+        if let Some(rival) = self.rival(facts) {
+            return Some(rival.to_string());
+        }
+        // Only a cluster that serves, with the same history, has all that this directory has acknowledged.
+        if self.cluster_serves(facts) {
+            return None;
+        }
+        Some(match successor {
+            Some(it) => recovered(it).to_string(),
+            None => reasons::NO_MEMBER_SERVES.to_owned(),
+        })
+    }
+
+    /// Returns why a node that needs a new member id has none yet.
+    pub(super) fn waits_for(&self, facts: Facts<'_>) -> Option<String> {
+        let needs_id = matches!(
+            self.state,
+            State::NeedsNewId(_) | State::Held(Conflict::LeftOut)
+        );
+        if !needs_id || !self.own.may_rejoin {
+            return None;
+        }
+        let why = match (self.why_data_must_stay(facts), &self.last_application) {
+            (Some(_), _) if !self.has_listened(facts) => return None,
+            (Some(why), _) => why,
+            (None, Some(Application::NotYet(why) | Application::Refused(why))) => why.clone(),
+            (None, _) => return None,
+        };
+        if self.hears_only_of_minorities(facts) {
+            return Some(format!("{why}. {}", reasons::NO_QUORUM_ADVICE));
+        }
+        Some(why)
     }
 
     /// Returns why this cluster must not admit a node for now, whatever the roster says.
@@ -222,7 +272,7 @@ impl Standing {
     }
 
     /// Returns whether the node hears other nodes, and none of them has had a quorum for some time.
-    pub(super) fn hears_only_of_minorities(&self, facts: Facts<'_>) -> bool {
+    fn hears_only_of_minorities(&self, facts: Facts<'_>) -> bool {
         let contacts = &self.contacts;
         let is_lasting = facts.now >= contacts.quorum_heard_at + limits::RECOVERY_ADVISED_AFTER;
         is_lasting && contacts.namesake_heard_at.is_some() && contacts.successor.is_none()
@@ -242,6 +292,26 @@ impl Standing {
 
 // What do the messages of other clusters mean?
 impl Standing {
+    /// Returns whether the sender belongs to the cluster from which this one was recovered.
+    pub fn supersedes(&self, facts: Facts<'_>, news: &RosterNews) -> bool {
+        let former_ids = &facts.roster.former_cluster_ids;
+        let cluster_id = news.presence.as_ref().map_or(0, |it| it.cluster_id);
+        // Empty founders have no cluster id, and older versions neither send nor record one.
+        let may_be_former =
+            cluster_id == 0 || former_ids.is_empty() || former_ids.contains(&cluster_id);
+        news.founding_id != self.own.founding_id
+            && self.own.former_founding_ids.contains(&news.founding_id)
+            && may_be_former
+    }
+
+    /// Returns whether the sender's cluster has the name of this node's.
+    pub(super) fn is_namesake(&self, news: &RosterNews) -> bool {
+        match &news.presence {
+            Some(presence) => presence.cluster_name == self.own.cluster_name,
+            None => news.founding_id == self.own.founding_id,
+        }
+    }
+
     /// Notes what any node with this cluster's name tells about quorums, recoveries and users.
     pub(super) fn note_namesake(&mut self, facts: Facts<'_>, news: &RosterNews) {
         let presence = news.presence.as_ref();
@@ -296,6 +366,7 @@ impl Standing {
     }
 
     pub(super) fn on_recovery(&mut self, facts: Facts<'_>, peer_url: &str, is_at_member: bool) {
+        self.contacts.quorum_heard_at = facts.now;
         // An empty node has nothing to lose, and must found no cluster.
         if facts.roster.cluster_id == 0 {
             return self.lose(facts, Loss::LeftOut);
@@ -329,26 +400,22 @@ impl Standing {
         if facts.roster.cluster_id == 0 || !self.searching.is_due(facts.now) {
             return;
         }
-        if self.peers(facts).all(|id| self.is_answering(id)) {
-            self.settings_due_at = None;
-        }
+        let is_one_missing = self.peers(facts).any(|id| !self.is_answering(id));
         let is_serving = self.cluster_serves(facts);
         let moves = std::mem::take(&mut self.contacts.moves);
         let mut search = Search {
             moved: moves.into_values().collect(),
             newer_rosters: Vec::new(),
             // If several nodes have moved at once, their new addresses are only in the settings.
-            in_settings: !is_serving || self.settings_due_at.is_some_and(|at| at <= facts.now),
+            in_settings: !is_serving || (is_one_missing && self.settings_due_at <= facts.now),
         };
         // If all members were replaced, their addresses are only in the messages of the new ones.
         if !is_serving && self.has_listened(facts) {
             let nodes = self.contacts.newer_rosters.values();
             search.newer_rosters = nodes.map(|node| node.peer_url.clone()).collect();
         }
-        if search.in_settings
-            && let Some(due_at) = &mut self.settings_due_at
-        {
-            *due_at = facts.now + limits::JOIN_REFUSED_INTERVAL;
+        if search.in_settings {
+            self.settings_due_at = facts.now + limits::JOIN_REFUSED_INTERVAL;
         }
         if search == Search::default() {
             self.searching = Repeated::DueAt(facts.now + limits::JOIN_RETRY_INTERVAL);

@@ -147,7 +147,12 @@ impl Standing {
             Some(known) if known.relation != Relation::Unknown => known.relation,
             // A node that is still opening its log has not recorded its current session.
             _ if history.is_some_and(|history| history.is_partial) => Relation::Unknown,
-            _ => self.relation(facts, news.presence.as_ref(), evidence),
+            _ => match self.relation(facts, news.presence.as_ref(), evidence) {
+                Relation::Member if !self.may_trust(facts, news.node_id, &presence) => {
+                    Relation::Unknown
+                }
+                relation => relation,
+            },
         };
         Answer {
             node: news.node_id,
@@ -168,18 +173,6 @@ impl Standing {
     pub fn recognizes(&self, facts: Facts<'_>, news: &RosterNews, evidence: &Evidence) -> bool {
         !news.is_superseded
             && self.classify(facts, news, evidence, None).relation == Relation::Member
-    }
-
-    /// Returns whether the sender belongs to the cluster from which this one was recovered.
-    pub fn supersedes(&self, facts: Facts<'_>, news: &RosterNews) -> bool {
-        let former_ids = &facts.roster.former_cluster_ids;
-        let cluster_id = news.presence.as_ref().map_or(0, |it| it.cluster_id);
-        // Empty founders have no cluster id, and older versions neither send nor record one.
-        let may_be_former =
-            cluster_id == 0 || former_ids.is_empty() || former_ids.contains(&cluster_id);
-        news.founding_id != self.own.founding_id
-            && self.own.former_founding_ids.contains(&news.founding_id)
-            && may_be_former
     }
 }
 
@@ -277,9 +270,6 @@ impl Standing {
         evidence: &Evidence,
         loss: Option<Contradiction>,
     ) -> Verdict {
-        if !answer.duplicate_of.is_empty() {
-            return Verdict::Duplicate(answer.duplicate_of.clone());
-        }
         let presence = answer.presence.as_ref();
         let relation = self.relation(facts, presence, evidence);
         match relation {
@@ -290,6 +280,9 @@ impl Standing {
                 let session = sessions_of(presence).and_then(|sessions| sessions.current());
                 return session.map_or(Verdict::DoesNotCount, |it| Verdict::OtherHistory(it.nonce));
             }
+        }
+        if !answer.duplicate_of.is_empty() {
+            return Verdict::Duplicate(answer.duplicate_of.clone());
         }
         if let Some(loss) = loss {
             return Verdict::Objects(loss);
@@ -453,14 +446,6 @@ impl Standing {
         }
         if self.is_introduced(sender, 0) && !self.is_answering(sender) {
             self.take_address(facts, sender, incarnation, &news.new_peer_url);
-        }
-    }
-
-    /// Returns whether the sender's cluster has the name of this node's.
-    fn is_namesake(&self, news: &RosterNews) -> bool {
-        match &news.presence {
-            Some(presence) => presence.cluster_name == self.own.cluster_name,
-            None => news.founding_id == self.own.founding_id,
         }
     }
 
