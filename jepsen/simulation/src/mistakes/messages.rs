@@ -167,8 +167,9 @@ impl World {
 
     fn keep_introducing(&self, process: &Process, member: NodeId, loops: &mut PeerLoops) {
         let is_wanted = match &*process.stage.borrow() {
-            Stage::Founding(met, begins_at) => {
-                !met.contains_key(&member) && begins_at.is_none_or(|at| at <= self.now())
+            Stage::Founding(meeting) => {
+                let has_met = meeting.answers.iter().any(|it| it.node_id == member);
+                !has_met && meeting.begins_at <= self.now()
             }
             Stage::Opening | Stage::Failed => false,
             Stage::Running => match loops.hellos_confirmed {
@@ -195,8 +196,8 @@ impl World {
                 judge(process, answer, recorded.as_ref(), &data)
             });
         match (&verdict, &mut *process.stage.borrow_mut(), answer) {
-            (Verdict::Confirms, Stage::Founding(met, _), Some((answer, _))) => {
-                met.insert(member, (answer.incarnation, answer.cluster_id()));
+            (Verdict::Confirms, Stage::Founding(meeting), Some((answer, _))) => {
+                meeting.answers.push(answer)
             }
             (Verdict::Confirms, ..) => loops.hellos_confirmed += 1,
             (Verdict::Undecided, ..) => {}

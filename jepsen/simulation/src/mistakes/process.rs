@@ -11,7 +11,7 @@ use holdfast_consensus::raft::{AckedStates, NodeId};
 use holdfast_identity::DataSummary;
 use holdfast_keyspace::roster::healing::Moves;
 use holdfast_proto::{
-    peer::{History, Presence},
+    peer::{HelloResponse, History, Presence},
     v1::{Member, MemberRole, Roster},
 };
 use holdfast_standing::{
@@ -57,10 +57,18 @@ impl Settings {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// A meeting of the founders.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Meeting {
+    pub begins_at: Duration,
+    pub answers: Vec<HelloResponse>,
+    /// The answers of the meeting before this one.
+    pub earlier: Option<Vec<HelloResponse>>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
 pub enum Stage {
-    /// The incarnations of the founders that have confirmed, and when the second meeting may begin.
-    Founding(BTreeMap<NodeId, (u64, u64)>, Option<Duration>),
+    Founding(Meeting),
     Opening,
     /// The log did not open.
     Failed,
@@ -127,7 +135,7 @@ impl Process {
             has_data: data.cluster_of_data() != 0,
         };
         let stage = match roster.cluster_id {
-            0 => Stage::Founding(BTreeMap::new(), None),
+            0 => Stage::Founding(Meeting::default()),
             _ => Stage::Opening,
         };
         let process = Self {

@@ -9,14 +9,14 @@ use std::{
 use holdfast_identity::Identity;
 use holdfast_keyspace::roster::{changes::default_name, features};
 use holdfast_proto::v1::{Member, Roster};
-use holdfast_standing::Event;
+use holdfast_standing::{Event, are_same_founders};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
 
 use super::{
     disk::{Entry, Volume},
-    process::{CLUSTER_NAME, Process, Settings, Stage},
+    process::{CLUSTER_NAME, Meeting, Process, Settings, Stage},
 };
-use crate::production::{GOSSIP_INTERVAL, GOSSIP_RETRY_INTERVAL};
+use crate::production::{FOUNDERS_WAIT, GOSSIP_INTERVAL, GOSSIP_RETRY_INTERVAL};
 
 /// The time of one round.
 pub const ROUND: Duration = GOSSIP_RETRY_INTERVAL;
@@ -227,31 +227,32 @@ impl World {
         process.step(Event::Opened { refused_by });
     }
 
-    /// Ends the first meeting of the founders, or founds the cluster after the second.
+    /// Founds the cluster after two meetings with the same founders.
     fn found_if_met(&self, process: &Rc<Process>) -> Outcome {
-        let Stage::Founding(met, second_meeting_at) = process.stage.borrow().clone() else {
+        let Stage::Founding(meeting) = process.stage.borrow().clone() else {
             return Ok(());
         };
-        let mut roster = Roster::clone(&process.roster());
-        if met.len() + 1 < roster.members.len() || process.outward().has_withdrawn() {
+        let (mut roster, answers) = (Roster::clone(&process.roster()), meeting.answers);
+        let is_over = answers.len() + 1 == roster.members.len() && meeting.begins_at <= self.now();
+        if !is_over || process.outward().has_withdrawn() {
             return Ok(());
         }
-        match second_meeting_at {
-            None => {
-                let at = Some(self.now() + crate::production::FOUNDERS_WAIT);
-                process
-                    .stage
-                    .replace(Stage::Founding(Default::default(), at));
-                return Ok(());
-            }
-            Some(at) if self.now() < at => return Ok(()),
-            Some(_) => {}
+        if !meeting
+            .earlier
+            .is_some_and(|earlier| are_same_founders(&earlier, &answers))
+        {
+            process.stage.replace(Stage::Founding(Meeting {
+                begins_at: self.now() + FOUNDERS_WAIT,
+                answers: Vec::new(),
+                earlier: Some(answers),
+            }));
+            return Ok(());
         }
         for member in &mut roster.members {
-            let answer = met.get(&member.id);
-            member.incarnation = answer.map_or(process.own.incarnation, |it| it.0);
+            let answer = answers.iter().find(|it| it.node_id == member.id);
+            member.incarnation = answer.map_or(process.own.incarnation, |it| it.incarnation);
         }
-        let decided = met.values().map(|it| it.1).find(|id| *id != 0);
+        let decided = answers.iter().map(|it| it.cluster_id()).find(|id| *id != 0);
         roster.cluster_id = decided.unwrap_or(roster.members[0].incarnation);
         roster.features = features::names();
         if decided.is_none() {

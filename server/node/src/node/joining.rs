@@ -8,7 +8,7 @@ use holdfast_controller::placement::Controller;
 use holdfast_identity::DataSummary;
 use holdfast_keyspace::{AutoCompactor, EventRecorder, Reconciler, roster::features};
 use holdfast_proto::peer::HelloResponse;
-use holdfast_standing::{Event, Outward};
+use holdfast_standing::{Event, Outward, are_same_founders};
 use holdfast_transport::Introduction;
 use holdfast_wal::Log;
 use tokio::{task::JoinSet, time::MissedTickBehavior};
@@ -146,9 +146,15 @@ impl Inner {
         let introduction = self.introduction(&nothing, &summary_now);
         // Meet all founders, give an existing cluster time to contact them, and meet again. A founder that such a
         // cluster claims as its member does not confirm the second time.
-        introduction.before_anything().await?;
-        tokio::time::sleep(limits::FOUNDERS_WAIT).await;
-        Ok(introduction.before_anything().await?)
+        let mut first = introduction.before_anything().await?;
+        loop {
+            tokio::time::sleep(limits::FOUNDERS_WAIT).await;
+            let second = introduction.before_anything().await?;
+            if are_same_founders(&first, &second) {
+                return Ok(second);
+            }
+            first = second;
+        }
     }
 
     /// Makes the first roster, on which all founders agree.

@@ -4,6 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::Range,
     time::Duration,
 };
 
@@ -81,6 +82,8 @@ pub(crate) struct Contacts {
     pub rivals: BTreeMap<u64, Stranger>,
     /// Unknown nodes that have a quorum and a newer roster of this cluster, by process id.
     pub newer_rosters: BTreeMap<u64, Stranger>,
+    /// From when until when nodes of this cluster that the roster lacks have been heard with a quorum.
+    pub newcomers_heard: Option<Range<Duration>>,
     pub successor: Option<Successor>,
     /// A serving node of the cluster from which this one was recovered.
     pub predecessor: Option<Stranger>,
@@ -100,6 +103,7 @@ impl Contacts {
             .retain(|_, answer| now < answer.heard_at + limits::ANSWER_REMEMBERED_FOR);
         self.rivals.retain(|_, it| is_recent(it.heard_at));
         self.newer_rosters.retain(|_, it| is_recent(it.heard_at));
+        self.newcomers_heard.take_if(|it| !is_recent(it.end));
         self.successor.take_if(|it| !is_recent(it.heard_at));
         self.predecessor.take_if(|it| !is_recent(it.heard_at));
         self.namesake_heard_at.take_if(|at| !is_recent(*at));

@@ -40,7 +40,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use holdfast_proto::v1::{FormerMember, Roster};
 
-pub use self::recognition::sessions_of;
+pub use self::{quorums::are_same_founders, recognition::sessions_of};
 use crate::{
     Action, Application, Event, Facts, NodeId, Outward, Own, Phase, Users, Verdict,
     contacts::Contacts,

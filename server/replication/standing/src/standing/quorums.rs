@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 
 use holdfast_proto::{
-    peer::{Presence, RosterNews},
+    peer::{HelloResponse, Presence, RosterNews},
     roster::AUTH_FEATURE,
     v1::{JoinRequest, Member},
 };
@@ -20,6 +20,19 @@ use crate::{
     limits,
     reasons::{self, Conflict, Loss},
 };
+
+/// Returns whether two meetings of the founders were with the same processes. Only then has each of them listened in
+/// between, and would have heard of a running cluster that claims it.
+pub fn are_same_founders(first: &[HelloResponse], second: &[HelloResponse]) -> bool {
+    let processes = |answers: &[HelloResponse]| -> BTreeSet<(NodeId, u64)> {
+        let process_id = |it: &HelloResponse| it.presence.as_ref().map_or(0, |it| it.process_id);
+        answers
+            .iter()
+            .map(|it| (it.node_id, process_id(it)))
+            .collect()
+    };
+    processes(first) == processes(second)
+}
 
 fn recovered(successor: &Successor) -> Conflict {
     let peer_url = successor.peer_url.clone();
@@ -106,9 +119,17 @@ impl Standing {
         if facts.roster.member(node).is_some() {
             return true;
         }
-        // No record can expose a node that has joined a quorum of old copies. So the known members are heard first. If
-        // those copies still run, they are a rival. If they are gone, the node has no quorum.
-        self.has_listened(facts) && self.contacts.rivals.is_empty() && presence.has_quorum
+        // No record can expose a node that has joined a quorum of old copies. So the known members are heard first.
+        let heard = self.contacts.newcomers_heard.as_ref();
+        let has_waited = heard.is_some_and(|heard| facts.now >= heard.start + facts.grace);
+        if !has_waited || !self.has_listened(facts) {
+            return false;
+        }
+        // Either those copies still run, or the node has lost its quorum with them.
+        let mut answers = self.contacts.answers.values();
+        let is_beside_copy =
+            answers.any(|it| matches!(it.relation, Relation::OldCopy | Relation::OtherHistory));
+        !is_beside_copy && self.contacts.rivals.is_empty() && presence.has_quorum
     }
 
     /// Returns whether the node is at its recorded address, and its cluster serves. A node elsewhere may be a copy.
@@ -324,6 +345,11 @@ impl Standing {
             && (facts.roster.former_cluster_ids).contains(&presence.cluster_id)
         {
             self.contacts.predecessor = Some(Stranger::new(presence, facts.now));
+        }
+        let is_newcomer = |it: &Presence| it.has_quorum && it.cluster_id == facts.roster.cluster_id;
+        if presence.is_some_and(is_newcomer) && facts.roster.member(news.node_id).is_none() {
+            let heard = (self.contacts.newcomers_heard).get_or_insert(facts.now..facts.now);
+            heard.end = facts.now;
         }
         // A cluster without a recorded roster cannot have users.
         let has_cluster = presence.is_none_or(|presence| presence.cluster_id != 0);

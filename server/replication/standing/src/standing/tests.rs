@@ -295,7 +295,7 @@ fn a_starting_node_joins_a_recovery_unless_a_member_still_votes() {
         node.hears(3, &superseded());
         node.hears(2, &member);
         assert!(!node.has_applied());
-        node.waits(GRACE);
+        node.waits(limits::FIRST_APPLICATION_AFTER);
         assert_eq!(node.has_applied(), !member_votes);
     }
 }
