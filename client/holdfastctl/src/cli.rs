@@ -148,7 +148,7 @@ pub enum Command {
     Restore(RestoreArgs),
     #[command(flatten)]
     Access(AccessCommand),
-    /// Create a CA, and certificates for nodes and clients
+    /// Create a CA, and create or revoke certificates for nodes and clients
     #[command(after_help = cert::EXAMPLES)]
     Cert(CertArgs),
     /// Create, list, alter and drop keyspaces

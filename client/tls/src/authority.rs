@@ -3,9 +3,13 @@
 //! ```text
 //!   ca.pem, ca-key.pem        the CA
 //!   NAME.pem, NAME-key.pem    a node or a client
+//!   issued/, revoked/         the records for revocations
+//!   revoked.crl               the revocation list
 //! ```
 //!
 //! Keys are ECDSA P-256, and only the file's owner can read them. Each file is replaced atomically.
+
+mod records;
 
 use std::{
     ffi::OsString,
@@ -20,7 +24,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose,
 };
+use rustls::pki_types::CertificateDer;
 
+pub use self::records::{LIST_FILE, Revoked};
 use crate::{Files, error::FileError, pem};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -80,6 +86,7 @@ pub enum Holder<'a> {
 /// A certificate authority with its private key, which can issue certificates.
 pub struct Authority {
     dir: PathBuf,
+    certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -110,6 +117,7 @@ impl Authority {
         let issuer = Issuer::from_ca_cert_der(own, pair);
         Ok(Self {
             dir: dir.to_owned(),
+            certificate: own.clone(),
             issuer: issuer.map_err(|error| FileError::new(&cert, error))?,
         })
     }
@@ -140,6 +148,7 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         let pair = KeyPair::generate().map_err(failed)?;
         let signed = params.signed_by(&pair, &self.issuer).map_err(failed)?;
+        self.record_issue(&cert, &signed.pem())?;
         write(&key, &pair.serialize_pem(), 0o600)?;
         write(&cert, &signed.pem(), 0o644)?;
         Ok(files(&self.dir, name))

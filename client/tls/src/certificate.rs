@@ -9,8 +9,10 @@ use std::{
 use rustls::{CommonState, pki_types::CertificateDer};
 use x509_parser::{
     error::X509Error,
-    prelude::{ASN1Time, FromDer, GeneralName, X509Certificate, X509Name, X509Version},
+    prelude::{ASN1Time, FromDer, GeneralName, X509Certificate, X509Version},
 };
+
+use crate::name::common_name_in;
 
 /// The parsed fields of an X.509 certificate. They can be trusted only if a handshake has verified it.
 #[derive(Clone, Debug)]
@@ -57,7 +59,7 @@ impl Certificate {
         let names = names.iter().flat_map(|names| &names.value.general_names);
         let serves = parsed.extended_key_usage()?.map(|it| it.value.server_auth);
         Ok(Self {
-            common_name: common_name(&parsed).to_owned(),
+            common_name: common_name(&parsed),
             hosts: names.filter_map(host).collect(),
             not_after: time(parsed.validity().not_after),
             may_serve: serves != Some(false),
@@ -118,13 +120,8 @@ pub(crate) fn parse_whole(der: &[u8]) -> Option<X509Certificate<'_>> {
     rest.is_empty().then_some(parsed)
 }
 
-pub(crate) fn common_name<'a>(certificate: &'a X509Certificate<'_>) -> &'a str {
+pub(crate) fn common_name(certificate: &X509Certificate<'_>) -> String {
     common_name_in(certificate.subject())
-}
-
-pub(crate) fn common_name_in<'a>(name: &'a X509Name<'_>) -> &'a str {
-    let name = name.iter_common_name().last();
-    name.and_then(|name| name.as_str().ok()).unwrap_or_default()
 }
 
 /// Returns whether the key usage allows the signing of certificates, or `None` if there is no key usage.

@@ -15,9 +15,8 @@ use std::{
 use parking_lot::RwLock;
 use rustls::{
     ClientConfig, CommonState, RootCertStore, ServerConfig,
-    client::Resumption,
     pki_types::{CertificateDer, UnixTime},
-    server::{Acceptor, NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::Acceptor,
     sign::{CertifiedKey, SingleCertAndKey},
 };
 use tokio::net::TcpStream;
@@ -28,18 +27,16 @@ use crate::{
     certificate::{Certificate, parse_whole},
     error::{FileError, KEYS, REMEDY, explain_refusal, has_given_up},
     pem,
+    protocols::Protocols,
     revocation::{Revocation, Revocations},
     verifier::{Authorities, Purpose, ServerVerifier, unsupported_key},
 };
 
-/// The ALPN name of the protocol between failure detectors.
-pub const DETECTOR_PROTOCOL: &[u8] = b"holdfast-detector";
 /// The ALPN name with which a new node asks a client port for the URL of the peer port. Both sides use their peer
 /// certificates. The server sends the URL and closes the connection.
 pub const PEER_URL_PROTOCOL: &[u8] = b"holdfast-peer-url";
 /// How long the server keeps a refused connection open, so that the client can read the TLS alert.
 const ALERT_DELIVERY_MAX: Duration = Duration::from_secs(1);
-const HAS_VERSIONS: &str = "ring supports the default versions of TLS";
 
 /// The paths of the PEM files for a certificate, its key and the trusted CAs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -57,6 +54,7 @@ pub struct Credentials {
     files: Files,
     loaded: RwLock<Arc<Loaded>>,
     revocations: Option<Arc<Revocations>>,
+    protocols: Protocols,
 }
 
 impl fmt::Debug for Credentials {
@@ -77,12 +75,22 @@ impl Credentials {
         files: Files,
         lists: Option<PathBuf>,
     ) -> Result<Arc<Self>, FileError> {
+        Self::load_with(files, lists, Protocols::default())
+    }
+
+    /// Like [`Self::load_with_revocations`], for connections that may use only these protocols.
+    pub fn load_with(
+        files: Files,
+        lists: Option<PathBuf>,
+        protocols: Protocols,
+    ) -> Result<Arc<Self>, FileError> {
         let revocations = lists.map(|path| Arc::new(Revocations::new(path)));
-        let loaded = Loaded::new(Texts::read(&files)?, revocations.clone())?;
+        let loaded = Loaded::new(Texts::read(&files)?, revocations.clone(), &protocols)?;
         let this = Self {
             files,
             loaded: RwLock::new(Arc::new(loaded)),
             revocations,
+            protocols,
         };
         this.reload_revocations()?;
         Ok(Arc::new(this))
@@ -92,7 +100,12 @@ impl Credentials {
     /// in use.
     pub fn reload_revocations(&self) -> Result<bool, FileError> {
         let lists = self.revocations.as_ref();
-        lists.map_or(Ok(false), |it| it.reload(self.authorities().parsed()))
+        lists.map_or(Ok(false), |it| it.reload(&self.authorities().certificates))
+    }
+
+    /// Describes a revocation list that the trusted CA of its name has not signed. Such a list is still in force.
+    pub fn doubtful_revocations(&self) -> Option<FileError> {
+        self.revocations.as_ref()?.doubt()
     }
 
     /// Returns whether a certificate, or one of its intermediates, is revoked.
@@ -131,10 +144,12 @@ impl Credentials {
         if texts == self.loaded.read().texts {
             return Ok(false);
         }
+        let loaded = Loaded::new(texts, self.revocations.clone(), &self.protocols)?;
         let new = Self {
             files: self.files.clone(),
-            loaded: RwLock::new(Arc::new(Loaded::new(texts, self.revocations.clone())?)),
+            loaded: RwLock::new(Arc::new(loaded)),
             revocations: self.revocations.clone(),
+            protocols: self.protocols.clone(),
         };
         check(&new)?;
         *self.loaded.write() = new.loaded.into_inner();
@@ -348,9 +363,13 @@ struct Loaded {
 }
 
 impl Loaded {
-    fn new(texts: Texts, revocations: Option<Arc<Revocations>>) -> Result<Self, FileError> {
+    fn new(
+        texts: Texts,
+        revocations: Option<Arc<Revocations>>,
+        protocols: &Protocols,
+    ) -> Result<Self, FileError> {
         let identity = texts.identity.as_ref();
-        let identity = identity.map(|(cert, key)| read_identity(cert, key));
+        let identity = identity.map(|(cert, key)| read_identity(cert, key, protocols));
         let (identity, chain) = identity.transpose()?.unzip();
         let authorities = match &texts.ca {
             Some(ca) => read_authorities(ca, revocations)?,
@@ -361,14 +380,15 @@ impl Loaded {
                 authorities: authorities.clone(),
                 checks_host,
             };
-            client_config(verifier, identity.clone())
+            protocols.client_config(verifier, identity.clone())
         });
         let of_clients = texts.ca.is_some().then(|| authorities.clone());
         Ok(Self {
             texts,
             chain: chain.unwrap_or_default(),
             authorities,
-            server: identity.map(|identity| Arc::new(server_config(of_clients, identity))),
+            server: identity
+                .map(|identity| Arc::new(protocols.server_config(of_clients, identity))),
             to_host: Arc::new(to_host),
             to_any: Arc::new(to_any),
         })
@@ -377,7 +397,11 @@ impl Loaded {
 
 type Identity = Arc<SingleCertAndKey>;
 
-fn read_identity(cert: &Text, key: &Text) -> Result<(Identity, Vec<Certificate>), FileError> {
+fn read_identity(
+    cert: &Text,
+    key: &Text,
+    protocols: &Protocols,
+) -> Result<(Identity, Vec<Certificate>), FileError> {
     let chain = pem::certificates(&cert.pem).map_err(|why| cert.error(why))?;
     let facts = chain.iter().map(|link| parse(cert, link));
     let mut facts: Vec<_> = facts.collect::<Result<_, _>>()?;
@@ -396,6 +420,11 @@ fn read_identity(cert: &Text, key: &Text) -> Result<(Identity, Vec<Certificate>)
             "the key does not belong to the first certificate in {}",
             cert.path.display()
         )));
+    }
+    let kind = private.algorithm();
+    if !protocols.fit_key(kind) {
+        let why = format!("--cipher-suites has no suite for this {kind:?} key, and TLS 1.3 is off");
+        return Err(key.error(why));
     }
     Ok((Arc::new(CertifiedKey::new(chain, private).into()), facts))
 }
@@ -424,37 +453,4 @@ fn system_authorities() -> Arc<Authorities> {
         Authorities::new(roots, Vec::new(), None)
     });
     SYSTEM.clone()
-}
-
-fn client_config(verifier: ServerVerifier, identity: Option<Identity>) -> ClientConfig {
-    let builder = ClientConfig::builder_with_provider(PROVIDER.clone());
-    let builder = builder.with_safe_default_protocol_versions();
-    let builder = builder.expect(HAS_VERSIONS).dangerous();
-    let builder = builder.with_custom_certificate_verifier(Arc::new(verifier));
-    let mut config = match identity {
-        Some(identity) => builder.with_client_cert_resolver(identity),
-        None => builder.with_no_client_auth(),
-    };
-    config.alpn_protocols = vec![b"h2".to_vec()];
-    // Disable session resumption, because a resumed session would not check the certificates again.
-    config.resumption = Resumption::disabled();
-    config
-}
-
-fn server_config(of_clients: Option<Arc<Authorities>>, identity: Identity) -> ServerConfig {
-    let verifier: Arc<dyn ClientCertVerifier> = match of_clients {
-        Some(authorities) => authorities,
-        None => WebPkiClientVerifier::no_client_auth(),
-    };
-    let mut config = ServerConfig::builder_with_provider(PROVIDER.clone())
-        .with_safe_default_protocol_versions()
-        .expect(HAS_VERSIONS)
-        .with_client_cert_verifier(verifier)
-        .with_cert_resolver(identity);
-    config.alpn_protocols = [b"h2", &b"http/1.1"[..], DETECTOR_PROTOCOL]
-        .map(<[u8]>::to_vec)
-        .into();
-    config.session_storage = Arc::new(NoServerSessionStorage {});
-    config.send_tls13_tickets = 0;
-    config
 }

@@ -119,6 +119,14 @@ pub fn explain(error: &io::Error) -> Option<String> {
         Error::InvalidCertificate(CertificateError::Expired) => {
             "the CA of its certificate has expired or is not valid yet"
         }
+        Error::PeerIncompatible(cause) => {
+            return Some(format!(
+                "it shares no TLS version, cipher suite or algorithm with us ({cause:?})"
+            ));
+        }
+        Error::AlertReceived(AlertDescription::ProtocolVersion) => {
+            "it allows none of our TLS versions"
+        }
         Error::InvalidMessage(_) => "it does not speak TLS",
         Error::AlertReceived(AlertDescription::CertificateRequired) => {
             "it requires a client certificate"

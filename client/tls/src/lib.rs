@@ -20,7 +20,9 @@ mod dialer;
 mod error;
 #[cfg(test)]
 mod fuzz;
+mod name;
 mod pem;
+mod protocols;
 mod revocation;
 mod verifier;
 
@@ -31,9 +33,10 @@ pub use tokio_util::either::Either;
 
 pub use self::{
     certificate::Certificate,
-    credentials::{Credentials, DETECTOR_PROTOCOL, Files, PEER_URL_PROTOCOL},
+    credentials::{Credentials, Files, PEER_URL_PROTOCOL},
     dialer::{Check, Dialer},
     error::{FileError, explain},
+    protocols::{DETECTOR_PROTOCOL, Protocols},
     revocation::{Revocable, Revocation},
 };
 

@@ -1,10 +1,10 @@
 //! Certificate revocation lists, from one file that can be reloaded.
 //!
 //! - A certificate is revoked if a list of its issuer has its serial number. A CA without a list has revoked nothing.
-//! - An issuer is known by its common name. Go's `CreateCRL` encodes the whole name again, so its bytes can differ.
+//! - An issuer is known by its whole name, as in RFC 5280. So a CA keeps its lists when it gets a new key.
 //! - A list stays in force after its date of next update, as in etcd.
-//! - A list can only refuse certificates, so it needs no trusted signer. If the CA file has its issuer, the signature is
-//!   still checked, to find a damaged or mistaken file.
+//! - A list can only refuse certificates, so it needs no trusted signer. A list that the trusted CA of its name has not
+//!   signed is in doubt: it is damaged, or from a former key. It still counts, and its file takes no revocation back.
 //! - A reload ends the open connections of the certificates that it revokes ([`Revocation`]).
 //!
 //! webpki's own check is not used, because it reads neither lists nor certificates of version 1.
@@ -19,36 +19,43 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use rustls::{CertificateError, Error};
+use rustls::{CertificateError, Error, pki_types::CertificateDer};
 use tokio::sync::oneshot;
 use x509_parser::prelude::{CertificateRevocationList, FromDer, X509Certificate};
 
 pub use self::connection::{Revocable, Revocation};
 use crate::{
     algorithms,
-    certificate::{self, Certificate, common_name_in, parse_whole},
+    certificate::{self, Certificate, parse_whole},
     error::FileError,
+    name::Name,
     pem,
 };
 
-/// The common name of a certificate's issuer, and its serial number.
-type Id = (String, Vec<u8>);
+/// What identifies a certificate in a list.
+struct Id {
+    /// The names that a list of the certificate's issuer can have.
+    issuer: [Name; 2],
+    serial: Vec<u8>,
+}
 
 fn id(der: &[u8]) -> Option<Id> {
     let parsed = parse_whole(der)?;
-    Some((
-        common_name_in(parsed.issuer()).to_owned(),
-        parsed.serial.to_bytes_be(),
-    ))
+    Some(Id {
+        issuer: Name::of(parsed.issuer()).in_lists(),
+        serial: parsed.serial.to_bytes_be(),
+    })
 }
 
 /// The parsed revocation lists of one file.
 #[derive(Default)]
 pub(crate) struct Lists {
     /// The revoked serial numbers, by issuer.
-    serials: HashMap<String, HashSet<Vec<u8>>>,
+    serials: HashMap<Name, HashSet<Vec<u8>>>,
     /// The earliest date of next update.
     next_update: Option<SystemTime>,
+    /// The issuer of a list that is in doubt.
+    in_doubt: Option<String>,
 }
 
 impl Lists {
@@ -58,11 +65,13 @@ impl Lists {
         while !rest.is_empty() {
             let list;
             (rest, list) = CertificateRevocationList::from_der(rest).map_err(|_| {
-                "is damaged, or is no revocation list; `openssl ca -gencrl` makes one".to_owned()
+                "is damaged, or is no revocation list; `holdfastctl cert revoke` and `openssl ca -gencrl` make one"
+                    .to_owned()
             })?;
-            check_signature(&list, cas)?;
-            let issuer = common_name_in(list.issuer()).to_owned();
-            let serials = lists.serials.entry(issuer);
+            if is_in_doubt(&list, cas) {
+                lists.in_doubt = Some(list.issuer().to_string());
+            }
+            let serials = lists.serials.entry(Name::of(list.issuer()));
             let revoked = list.iter_revoked_certificates();
             serials
                 .or_default()
@@ -73,32 +82,23 @@ impl Lists {
         Ok(lists)
     }
 
-    fn has(&self, (issuer, serial): &Id) -> bool {
-        self.serials
-            .get(issuer)
-            .is_some_and(|it| it.contains(serial))
+    fn has(&self, id: &Id) -> bool {
+        let mut of_issuer = id.issuer.iter().filter_map(|name| self.serials.get(name));
+        of_issuer.any(|serials| serials.contains(&id.serial))
     }
 }
 
-/// Fails if CAs have the name of the list's issuer, and none of them can have signed it.
-fn check_signature(
-    list: &CertificateRevocationList<'_>,
-    cas: &[X509Certificate<'_>],
-) -> Result<(), String> {
+/// Returns whether CAs have the name of the list's issuer, and none of them can have signed it.
+fn is_in_doubt(list: &CertificateRevocationList<'_>, cas: &[X509Certificate<'_>]) -> bool {
     let (signed, signature) = (list.tbs_cert_list.as_ref(), list.signature_value.as_ref());
-    let issuers = cas.iter().filter(|ca| ca.subject() == list.issuer());
-    let mut issuers = issuers.peekable();
+    let name = Name::of(list.issuer());
+    let has_name = |ca: &&X509Certificate<'_>| Name::of(ca.subject()).in_lists().contains(&name);
+    let mut issuers = cas.iter().filter(has_name).peekable();
     let is_wrong = |ca: &X509Certificate<'_>| {
         let algorithm = &list.signature_algorithm;
         algorithms::is_signed(algorithm, ca.public_key(), signed, signature) == Some(false)
     };
-    if issuers.peek().is_some() && issuers.all(is_wrong) {
-        return Err(format!(
-            "the list of {} is damaged, or was not signed by the trusted CA of that name",
-            list.issuer()
-        ));
-    }
-    Ok(())
+    issuers.peek().is_some() && issuers.all(is_wrong)
 }
 
 /// The lists that were last loaded from a file.
@@ -109,11 +109,12 @@ pub(crate) struct Revocations {
 
 /// The last loaded revocation file, its parsed lists, and the open connections that a reload may have to end.
 ///
-/// - `lists` are the contents of `bytes`, which is `None` before the first load.
+/// - `lists` have the contents of `bytes`, which is `None` before the first load. They were checked against `cas`.
 /// - No certificate in `connections` is in `lists`. A closed connection stays until the next reload.
 #[derive(Default)]
 struct State {
     bytes: Option<Vec<u8>>,
+    cas: Vec<CertificateDer<'static>>,
     lists: Lists,
     connections: Vec<(Vec<Id>, oneshot::Sender<()>)>,
 }
@@ -132,27 +133,46 @@ impl Revocations {
     }
 
     /// Reads the file, and returns whether it has changed. After an error, the previous lists stay in use.
-    pub(crate) fn reload<'a>(
-        &self,
-        cas: impl Iterator<Item = X509Certificate<'a>>,
-    ) -> Result<bool, FileError> {
+    pub(crate) fn reload(&self, cas: &[Certificate]) -> Result<bool, FileError> {
         let failed = |why| FileError::new(&self.path, why);
         let is_open = |(_, revoke): &(_, oneshot::Sender<()>)| !revoke.is_closed();
         self.state.lock().connections.retain(is_open);
         let bytes = pem::read_bytes(&self.path).map_err(failed)?;
-        if self.state.lock().bytes.as_ref() == Some(&bytes) {
+        let cas = Vec::from_iter(cas.iter().map(|ca| ca.der.clone()));
+        let has_changed = self.state.lock().bytes.as_ref() != Some(&bytes);
+        // New CAs can raise or end a doubt. A running node must report what it would find after a restart.
+        if !has_changed && self.state.lock().cas == cas {
             return Ok(false);
         }
-        let lists = Lists::parse(&bytes, &Vec::from_iter(cas)).map_err(failed)?;
+        let parsed = Vec::from_iter(cas.iter().filter_map(|ca| parse_whole(ca)));
+        let mut lists = Lists::parse(&bytes, &parsed).map_err(failed)?;
         let mut state = self.state.lock();
+        // A damaged list may have lost a serial number.
+        if lists.in_doubt.is_some() {
+            for (issuer, serials) in state.lists.serials.drain() {
+                lists.serials.entry(issuer).or_default().extend(serials);
+            }
+        }
         let connections = &mut state.connections;
         let revoked = connections.extract_if(.., |(ids, _)| ids.iter().any(|id| lists.has(id)));
         for (_, revoke) in revoked {
             // Sending fails if the connection has just closed.
             let _ = revoke.send(());
         }
-        (state.bytes, state.lists) = (Some(bytes), lists);
-        Ok(true)
+        state.bytes = Some(bytes);
+        state.cas = cas;
+        state.lists = lists;
+        Ok(has_changed)
+    }
+
+    /// Describes a list that is in doubt.
+    pub(crate) fn doubt(&self) -> Option<FileError> {
+        let issuer = self.state.lock().lists.in_doubt.clone()?;
+        let why = format!(
+            "the list of {issuer} is damaged, or was not signed by the trusted CA of that name; it stays in force \
+             until you replace it"
+        );
+        Some(FileError::new(&self.path, why))
     }
 
     /// Refuses a certificate that is revoked, or whose serial number cannot be read.

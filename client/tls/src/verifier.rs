@@ -1,8 +1,9 @@
 //! Verifies that a certificate is from a trusted CA, and is not revoked.
 //!
 //! ```text
-//!   certificate ─┬─ version 3, and no CA ──▶ webpki ───┬─▶ revocation lists
-//!                └─ version 1, or CA:TRUE ─▶ fallback ─┘
+//!   certificate ─┬─ version 3, and no CA ──▶ webpki ───────────────────────┬─▶ revocation lists
+//!                │                             │ a form that webpki lacks  │
+//!                └─ version 1, or CA:TRUE ─────┴─▶ fallback ───────────────┘
 //! ```
 //!
 //! rustls lets every certificate in a CA file sign, at any time. Here, as in etcd, it must be a CA, and it is trusted
@@ -111,20 +112,59 @@ impl Authorities {
         };
         let signers: Vec<_> = intermediates.iter().filter(may_sign).cloned().collect();
         let verified = match parsed {
-            Some(parsed) if parsed.version() != X509Version::V3 || parsed.is_ca() => {
-                if parsed.version() == X509Version::V3 {
-                    // webpki can parse a certificate of version 3, and is stricter than the fallback's parser, so run
-                    // it too.
-                    ParsedCertificate::try_from(certificate)?;
-                }
-                let signers = signers.iter().filter_map(|der| parse_whole(der)).collect();
-                fallback::verify(&parsed, signers, self.parsed().collect(), purpose, now)
-            }
-            _ => self.verify_with_webpki(certificate, &signers, purpose, now),
+            Some(parsed) => self.verify_by_form(certificate, &parsed, &signers, purpose, now),
+            None => self.verify_with_webpki(certificate, &signers, purpose, now),
         };
         verified.map_err(|error| {
             let cause = self.unsupported_link(certificate, intermediates, &error);
             cause.unwrap_or(error)
+        })
+    }
+
+    /// Verifies a chain with the library that knows its form.
+    fn verify_by_form(
+        &self,
+        certificate: &CertificateDer<'_>,
+        parsed: &X509Certificate<'_>,
+        signers: &[CertificateDer<'_>],
+        purpose: Purpose,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        if parsed.version() == X509Version::V3 {
+            if fallback::has_critical_policies(parsed) {
+                return Err(unsupported(
+                    "the certificate has critical certificate policies, which are supported only in a CA",
+                ));
+            }
+            // webpki can parse a certificate of version 3, and is stricter than the fallback's parser.
+            ParsedCertificate::try_from(certificate)?;
+        }
+        let parsed_signers = || Vec::from_iter(signers.iter().filter_map(|der| parse_whole(der)));
+        let with_fallback = || {
+            fallback::verify(
+                parsed,
+                parsed_signers(),
+                self.parsed().collect(),
+                purpose,
+                now,
+            )
+        };
+        if fallback::is_needed_for_holder(parsed) {
+            return with_fallback();
+        }
+        let Err(of_webpki) = self.verify_with_webpki(certificate, signers, purpose, now) else {
+            return Ok(());
+        };
+        let mut candidates = vec![parsed.clone()];
+        candidates.extend(parsed_signers());
+        candidates.extend(self.parsed());
+        if !fallback::is_needed_for(&Vec::from_iter(&candidates)) {
+            return Err(of_webpki);
+        }
+        with_fallback().map_err(|error| match error {
+            // The fallback has found no chain to judge, so webpki knows more.
+            Error::InvalidCertificate(CertificateError::UnknownIssuer) => of_webpki,
+            error => error,
         })
     }
 
@@ -211,6 +251,8 @@ impl Authorities {
                     "has an unsupported signature, such as one with SHA-1"
                 } else if at > 0 && (!link.is_ca() || signing_usage(link) == Some(false)) {
                     "is an intermediate, but may not sign certificates"
+                } else if fallback::has_unknown_critical_extension(link) {
+                    "has an unknown critical extension"
                 } else {
                     return None;
                 };

@@ -7,11 +7,13 @@
 //! ```
 //!
 //! - All input is checked before the first file is written.
-//! - No file is replaced, except `ctl`, and certificates and their keys by `--renew`.
+//! - No file is replaced, except `ctl` and the revocation list. `--renew` also replaces certificates, their keys and
+//!   `install`, and can add the revocation list to the settings.
 //! - Only the owner can read the files. No node's folder has the key of the CA.
 //! - The files `holdfast.toml` are the only record of the nodes. So `--add` and `--renew` follow the operator's edits.
 
 mod machine;
+mod revocation;
 mod texts;
 
 use std::{
@@ -56,7 +58,8 @@ pub struct InitArgs {
     /// Add these nodes to an existing DIR. They get the settings of its first node, and join the running cluster
     #[arg(long)]
     add: bool,
-    /// Replace the certificates of all nodes and of the user root in an existing DIR. New ones are valid for a year
+    /// Replace the certificates of all nodes and of the user root in an existing DIR, and give the nodes its
+    /// revocation list. New certificates are valid for a year
     #[arg(long, conflicts_with_all = ["add", "nodes"])]
     renew: bool,
 }
@@ -96,7 +99,7 @@ struct Node {
 pub fn run(args: &InitArgs, warnings: &mut Vec<String>) -> Result<String> {
     let dir = &args.dir;
     let (nodes, files) = if args.renew {
-        (renew(dir)?, "new certificates")
+        (renew(dir, warnings)?, "new certificates")
     } else if args.add {
         (add(dir, &args.nodes)?, "settings and certificates")
     } else {
@@ -213,9 +216,15 @@ fn add(dir: &Path, machines: &[Machine]) -> Result<Vec<Node>> {
 }
 
 /// Issues all certificates again, for the hosts that the settings have now.
-fn renew(dir: &Path) -> Result<Vec<Node>> {
+fn renew(dir: &Path, warnings: &mut Vec<String>) -> Result<Vec<Node>> {
     let (ca, nodes) = open(dir)?;
     for node in nodes.values() {
+        let folder = dir.join(&node.name);
+        if ca.has_revoked()? {
+            node.save_settings(&folder)?;
+            warnings.extend(revocation::warnings(&node.name, &node.config.tls));
+        }
+        replace(&folder.join("install"), texts::INSTALL.as_bytes(), 0o700)?;
         node.certify(dir, &ca)?;
     }
     ca.issue(ROOT, Holder::Client, expiry())?;
@@ -245,7 +254,7 @@ fn open(dir: &Path) -> Result<(Authority, BTreeMap<u64, Node>)> {
             dir.display()
         )));
     }
-    let mut nodes = BTreeMap::new();
+    let (ca, mut nodes) = (Authority::open(&ca)?, BTreeMap::new());
     for entry in fs::read_dir(dir).map_err(at(dir))? {
         let name = entry.map_err(at(dir))?.file_name();
         let name = name.to_string_lossy().into_owned();
@@ -258,18 +267,21 @@ fn open(dir: &Path) -> Result<(Authority, BTreeMap<u64, Node>)> {
             file: Some(file),
             ..Given::default()
         };
-        let node = Node {
+        let mut node = Node {
             name,
             settings,
             config: config::load(&given).map_err(refused)?,
         };
+        if ca.has_revoked()? {
+            node.add_revocation_list()?;
+        }
         nodes.insert(u64::from(number), node);
     }
     if nodes.is_empty() {
         let dir = dir.display();
         return Err(refused(format!("{dir} has no folder of a node")));
     }
-    Ok((Authority::open(&ca)?, nodes))
+    Ok((ca, nodes))
 }
 
 /// Checks that each new machine has a host of its own, and that this host selects no keyspace.
@@ -311,6 +323,24 @@ impl Node {
         })
     }
 
+    fn add_revocation_list(&mut self) -> Result<()> {
+        let edited = revocation::with_list(&self.settings);
+        self.settings =
+            edited.map_err(|why| refused(format!("{}/{SETTINGS_FILE}: {why}", self.name)))?;
+        self.config.tls = Config::from_toml(&self.settings).map_err(refused)?.tls;
+        Ok(())
+    }
+
+    /// Writes the settings if they have changed. The file is the only record of the node, so it is never missing.
+    fn save_settings(&self, folder: &Path) -> Result<()> {
+        let (file, new) = (folder.join(SETTINGS_FILE), folder.join("holdfast.new"));
+        if fs::read_to_string(&file).map_err(at(&file))? == self.settings {
+            return Ok(());
+        }
+        replace(&new, self.settings.as_bytes(), 0o600)?;
+        fs::rename(&new, &file).map_err(at(&file))
+    }
+
     /// Creates the node's folder.
     fn write(&self, dir: &Path, ca: &Authority) -> Result<()> {
         let folder = dir.join(&self.name);
@@ -321,7 +351,7 @@ impl Node {
         })
     }
 
-    /// Issues the node's certificate, and copies it into the node's folder with its key and the CA's certificate.
+    /// Issues the node's certificate, and copies it into the node's folder with its key and the CA's public files.
     fn certify(&self, dir: &Path, ca: &Authority) -> Result<()> {
         let node = &self.config.node;
         let urls = [&node.advertise_client_url, &node.advertise_peer_url];
@@ -338,12 +368,15 @@ impl Node {
             .mode(0o700)
             .create(&certs);
         created.map_err(at(&certs))?;
+        let list = revocation::reads_list(&self.config.tls).then(|| ca.write_list());
         for (from, name) in [
+            (list.transpose()?, authority::LIST_FILE),
             (issued.ca, "ca.pem"),
             (issued.key, "node-key.pem"),
             (issued.cert, "node.pem"),
         ] {
-            let (from, to) = (from.unwrap_or_default(), certs.join(name));
+            let Some(from) = from else { continue };
+            let to = certs.join(name);
             let bytes = fs::read(&from).map_err(at(&from))?;
             replace(&to, &bytes, 0o600)?;
         }

@@ -1,4 +1,4 @@
-//! `cert`: creates a CA, and certificates for nodes and clients. It needs no cluster.
+//! `cert`: creates a CA, and creates and revokes certificates for nodes and clients. It needs no cluster.
 
 use std::{
     net::IpAddr,
@@ -9,7 +9,7 @@ use std::{
 use clap::{Args, Subcommand};
 use holdfast_tls::{
     Files,
-    authority::{self, Authority, Holder},
+    authority::{self, Authority, Holder, Revoked},
     rustls::pki_types::DnsName,
 };
 use serde_json::json;
@@ -22,7 +22,8 @@ use crate::{
 pub const EXAMPLES: &str = "\
 Examples:
   holdfastctl cert node node-1 10.0.1.5 db1.example.com
-  holdfastctl cert client orders --days 30";
+  holdfastctl cert client orders --days 30
+  holdfastctl cert revoke orders";
 
 #[derive(Debug, Args)]
 pub struct CertArgs {
@@ -36,7 +37,7 @@ pub struct CertArgs {
     #[arg(long, global = true)]
     force: bool,
     #[command(subcommand)]
-    holder: CertCommand,
+    command: CertCommand,
 }
 
 #[derive(Debug, Subcommand)]
@@ -56,10 +57,26 @@ enum CertCommand {
         #[arg(value_parser = name)]
         name: String,
     },
+    /// Revoke leaked certificates, and write the list revoked.crl for the nodes
+    Revoke {
+        /// The node or client. All its certificates are revoked, also those that a renewal has replaced
+        #[arg(value_parser = revoked_name, required_unless_present = "file")]
+        name: Option<String>,
+        /// Revoke only the certificate in this file
+        #[arg(long, value_name = "FILE", conflicts_with = "name")]
+        file: Option<PathBuf>,
+    },
 }
 
 fn name(text: &str) -> Result<String, &'static str> {
     authority::name_problem(text).map_or(Ok(text.to_owned()), Err)
+}
+
+fn revoked_name(text: &str) -> Result<String, &'static str> {
+    if text.contains('/') {
+        return Err("give the name of a node or client, or a path with --file");
+    }
+    name(text)
 }
 
 fn host(text: &str) -> Result<String, &'static str> {
@@ -73,9 +90,12 @@ fn host(text: &str) -> Result<String, &'static str> {
 }
 
 pub fn run(args: &CertArgs, screen: &mut Screen) -> Result<Code, Failure> {
-    let (name, holder) = match &args.holder {
+    let (name, holder) = match &args.command {
         CertCommand::Node { name, hosts } => (name, Holder::Node(hosts)),
         CertCommand::Client { name } => (name, Holder::Client),
+        CertCommand::Revoke { name, file } => {
+            return revoke(&args.dir, name.as_deref(), file.as_deref(), screen);
+        }
     };
     let Files { cert, key, ca } = authority::files(&args.dir, name);
     let [cert, key, ca] = [cert, key, ca].map(Option::unwrap_or_default);
@@ -110,5 +130,43 @@ pub fn run(args: &CertArgs, screen: &mut Screen) -> Result<Code, Failure> {
             }
         }
     }
+    Ok(Code::Ok)
+}
+
+fn revoke(
+    dir: &Path,
+    name: Option<&str>,
+    file: Option<&Path>,
+    screen: &mut Screen,
+) -> Result<Code, Failure> {
+    // `Authority::open` would create a CA.
+    if !Authority::exists(dir) {
+        let why = format!("{} has no CA; give its directory with --dir", dir.display());
+        return Err(Failure::usage(why));
+    }
+    let ca = Authority::open(dir)?;
+    let revoked = match file {
+        Some(file) => ca.revoke_file(file)?,
+        None => ca.revoke_name(name.unwrap_or_default())?,
+    };
+    let list = dir.join(authority::LIST_FILE).display().to_string();
+    let until = |it: &Revoked| humantime::format_rfc3339_seconds(it.not_after).to_string();
+    if screen.format == Format::Json {
+        let to_json =
+            |it: &Revoked| json!({ "name": it.name, "serial": it.serial, "until": until(it) });
+        let revoked = Vec::from_iter(revoked.iter().map(to_json));
+        screen.json(&json!({ "revoked": revoked, "list": list }))?;
+        return Ok(Code::Ok);
+    }
+    for it in &revoked {
+        let (name, serial, until) = (&it.name, &it.serial, until(it));
+        screen.line(format!(
+            "revoked {name} with the serial number {serial}, issued until {until}"
+        ))?;
+    }
+    screen.line(format!(
+        "A node refuses them only when it has {list} as its --client-crl-file and --peer-crl-file.\n\
+         If `holdfast init DIR` made the cluster, run `holdfast init DIR --renew`, and install each node's folder."
+    ))?;
     Ok(Code::Ok)
 }

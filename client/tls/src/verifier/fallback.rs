@@ -1,13 +1,17 @@
-//! Verifies the chain of a certificate that etcd accepts and webpki does not: one of version 1, or one with `CA:TRUE`.
+//! Verifies the chains that etcd accepts and webpki does not. [`is_needed_for`] lists their forms.
 //!
 //! x509-validator builds the chain, and checks dates, usages and constraints. Its defaults would accept too much, so:
 //!
 //! - The caller passes only intermediates of version 3. The library takes any certificate of version 1 for a CA.
 //! - The number of signatures is bounded, which bounds the search.
-//! - A chain is refused if it has excluded DNS names to check. The library does not match all names against them.
+//! - A chain is refused if it has excluded DNS names or URIs to check. The library does not match all names against them.
+//! - A chain of no such form is refused, so that a needless intermediate cannot get a second opinion.
 //! - A CA with a key usage must have the usage to sign certificates.
+//!
+//! Neither library verifies constraints on email addresses or directory names. A refusal names that cause.
 
 use std::{
+    collections::HashSet,
     sync::atomic::{AtomicUsize, Ordering},
     time::Duration,
 };
@@ -15,24 +19,134 @@ use std::{
 use rustls::{CertificateError, Error, pki_types::UnixTime};
 use x509_parser::{
     asn1_rs::Oid,
-    oid_registry::OID_X509_EXT_SUBJECT_ALT_NAME,
-    prelude::{AlgorithmIdentifier, GeneralName, SubjectPublicKeyInfo, X509Certificate},
+    oid_registry::{
+        OID_X509_EXT_CERTIFICATE_POLICIES, OID_X509_EXT_EXTENDED_KEY_USAGE,
+        OID_X509_EXT_SUBJECT_ALT_NAME,
+    },
+    prelude::{
+        AlgorithmIdentifier, GeneralName, SubjectPublicKeyInfo, X509Certificate, X509Version,
+    },
 };
 use x509_validator::{
     CertificateExt, CryptoError, EkuPolicy, ExpiryPolicy, NameConstraintsPolicy,
     PolicyEvaluationResult, PolicyFailureReason, RFC5280Policy, SignatureVerifier,
-    ValidationPolicy, Validator, unverified_chain::UnverifiedCertificateChain as Chain,
+    ValidationPolicy, Validator,
+    rfc5280::{CertificateRole, eku_oids},
+    unverified_chain::UnverifiedCertificateChain as Chain,
 };
 
 use super::Purpose;
 use crate::{
     algorithms,
-    certificate::signing_usage,
+    certificate::{common_name, signing_usage},
     error::{other, unsupported},
 };
 
 /// The signatures that one search may verify. webpki and Go have the same bound.
 const SIGNATURES_MAX: usize = 100;
+
+/// Returns whether webpki refuses this certificate as the first of any chain.
+pub(super) fn is_needed_for_holder(certificate: &X509Certificate<'_>) -> bool {
+    certificate.version() != X509Version::V3 || certificate.is_ca()
+}
+
+/// Returns whether a certificate and its issuers have a form that webpki cannot verify.
+pub(super) fn is_needed_for(chain: &[&X509Certificate<'_>]) -> bool {
+    let [holder, issuers @ ..] = chain else {
+        return false;
+    };
+    let kinds: HashSet<_> = chain.iter().flat_map(|link| names(link)).collect();
+    let is_beyond_webpki = |constraint: &Kind| match constraint {
+        Kind::Dns | Kind::Ip => false,
+        // Each subject is a directory name.
+        Kind::Directory => true,
+        Kind::Uri | Kind::Email | Kind::Other => kinds.contains(constraint),
+    };
+    is_needed_for_holder(holder)
+        || issuers.iter().any(|issuer| {
+            has_critical_policies(issuer)
+                || has_any_usage(issuer)
+                || constraints(issuer).iter().any(is_beyond_webpki)
+        })
+}
+
+pub(super) fn has_critical_policies(certificate: &X509Certificate<'_>) -> bool {
+    let mut extensions = certificate.iter_extensions();
+    extensions.any(|it| it.critical && it.oid == OID_X509_EXT_CERTIFICATE_POLICIES)
+}
+
+fn has_any_usage(certificate: &X509Certificate<'_>) -> bool {
+    matches!(certificate.extended_key_usage(), Ok(Some(usage)) if usage.value.any)
+}
+
+/// A kind of name in a certificate or in a name constraint.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Kind {
+    Dns,
+    Ip,
+    Uri,
+    Email,
+    Directory,
+    Other,
+}
+
+impl Kind {
+    fn of(name: &GeneralName<'_>) -> Self {
+        match name {
+            GeneralName::DNSName(_) => Self::Dns,
+            GeneralName::IPAddress(_) => Self::Ip,
+            GeneralName::URI(_) => Self::Uri,
+            GeneralName::RFC822Name(_) => Self::Email,
+            GeneralName::DirectoryName(_) => Self::Directory,
+            _ => Self::Other,
+        }
+    }
+
+    fn plural(self) -> &'static str {
+        match self {
+            Self::Dns => "DNS names",
+            Self::Ip => "IP addresses",
+            Self::Uri => "URIs",
+            Self::Email => "email addresses",
+            Self::Directory => "directory names",
+            Self::Other => "other kinds of name",
+        }
+    }
+}
+
+/// Returns the kinds of a certificate's alternative names.
+fn names(certificate: &X509Certificate<'_>) -> Vec<Kind> {
+    let names = certificate.subject_alternative_names();
+    names.iter().map(Kind::of).collect()
+}
+
+/// Returns the kinds of name that a CA permits or excludes.
+fn constraints(ca: &X509Certificate<'_>) -> Vec<Kind> {
+    let Ok(Some(constraints)) = ca.name_constraints() else {
+        return Vec::new();
+    };
+    let permitted = constraints.value.permitted_subtrees.iter();
+    let subtrees = permitted.chain(&constraints.value.excluded_subtrees);
+    subtrees.flatten().map(|it| Kind::of(&it.base)).collect()
+}
+
+/// The extensions that may be critical.
+fn known_extensions() -> Vec<Oid<'static>> {
+    let mut known = RFC5280Policy::with_validity_check_disabled().verifying_critical_extensions();
+    known.push(OID_X509_EXT_EXTENDED_KEY_USAGE);
+    // The caller checks the names.
+    known.push(OID_X509_EXT_SUBJECT_ALT_NAME);
+    // Holdfast requires no policy, so each one is acceptable (RFC 5280, 6.1.1). A CA can require a policy only with
+    // critical policy constraints, which stay unknown.
+    known.push(OID_X509_EXT_CERTIFICATE_POLICIES);
+    known
+}
+
+pub(super) fn has_unknown_critical_extension(certificate: &X509Certificate<'_>) -> bool {
+    let known = known_extensions();
+    let mut extensions = certificate.iter_extensions();
+    extensions.any(|it| it.critical && !known.contains(&it.oid))
+}
 
 /// Verifies that a certificate is one of `cas`, or has a chain to one of them. Host names are not checked.
 pub(super) fn verify<'a>(
@@ -55,7 +169,9 @@ pub(super) fn verify<'a>(
     if signatures.asked.load(Ordering::Relaxed) > SIGNATURES_MAX {
         return Err(other(webpki::Error::MaximumSignatureChecksExceeded));
     }
-    Err(match failures.first().map(|it| policy.judge(&it.chain)) {
+    let mut chains = failures.iter().map(|failure| &failure.chain);
+    let judged = chains.find(|chain| is_needed_for(&Vec::from_iter(chain.iter())));
+    Err(match judged.map(|chain| policy.judge(chain)) {
         None => CertificateError::UnknownIssuer.into(),
         Some(Err(error)) => error,
         // The chain passes all checks of the policy, so the library can only have refused a critical extension.
@@ -74,27 +190,37 @@ impl Policy {
         self.now.as_secs().try_into().unwrap_or(i64::MAX)
     }
 
-    fn usage(self) -> EkuPolicy {
-        match self.purpose {
-            Purpose::Client => EkuPolicy::client_auth(),
-            Purpose::Server => EkuPolicy::server_auth(),
-        }
+    /// Returns the policies for the extended key usages of the holder and of its issuers.
+    fn usages(self) -> [EkuPolicy; 2] {
+        let purpose = match self.purpose {
+            Purpose::Client => eku_oids::client_auth(),
+            Purpose::Server => eku_oids::server_auth(),
+        };
+        let of_issuers = [purpose.clone(), eku_oids::any_extended_key_usage()];
+        [
+            EkuPolicy::new(purpose).applies_to(CertificateRole::EndEntity),
+            EkuPolicy::key_purposes(of_issuers).applies_to(CertificateRole::Issuers),
+        ]
     }
 
     /// Checks a chain against the policies of x509-validator one by one, so that the error names the cause.
     fn judge(self, chain: &Chain<'_>) -> Result<(), Error> {
         let fails = |it: &dyn ValidationPolicy| it.chain_meets_policy_requirements(chain).is_err();
         let mut issuers = chain.iter().skip(1);
-        if fails(&ExpiryPolicy::new(self.seconds())) {
+        if !is_needed_for(&Vec::from_iter(chain.iter())) {
+            // webpki has judged this chain already.
+            Err(CertificateError::UnknownIssuer.into())
+        } else if fails(&ExpiryPolicy::new(self.seconds())) {
             Err(self.expiry(chain.leaf()).into())
-        } else if fails(&self.usage()) {
+        } else if self.usages().iter().any(|usage| fails(usage)) {
             Err(CertificateError::InvalidPurpose.into())
         } else if fails(&NameConstraintsPolicy) {
-            Err(other(webpki::Error::NameConstraintViolation))
-        } else if has_excluded_names_to_check(chain) {
-            Err(unsupported(
-                "the certificate is of version 1 or has CA:TRUE, and its CA excludes DNS names",
-            ))
+            let cause = chain.iter().find_map(unsupported_constraint);
+            Err(cause.unwrap_or_else(|| other(webpki::Error::NameConstraintViolation)))
+        } else if let Some(names) = excluded_names_to_check(chain) {
+            Err(unsupported(format!(
+                "its CA excludes {names}, which cannot be verified for this form of certificate"
+            )))
         } else if fails(&RFC5280Policy::new(self.seconds()))
             || issuers.any(|it| signing_usage(it) == Some(false))
         {
@@ -121,25 +247,37 @@ impl Policy {
     }
 }
 
-fn has_excluded_names_to_check(chain: &Chain<'_>) -> bool {
-    let is_dns = |name: &GeneralName<'_>| matches!(name, GeneralName::DNSName(_));
-    let mut has_names = false;
-    chain.iter().any(|link| {
+/// Returns an error if a CA has a name constraint of a kind that the library does not verify.
+fn unsupported_constraint(ca: &X509Certificate<'_>) -> Option<Error> {
+    let is_verified = |kind: &Kind| matches!(kind, Kind::Dns | Kind::Ip | Kind::Uri);
+    let kind = constraints(ca).into_iter().find(|it| !is_verified(it))?;
+    let names = kind.plural();
+    let ca = common_name(ca);
+    Some(unsupported(format!(
+        "the CA {ca:?} has name constraints on {names}, which are not supported"
+    )))
+}
+
+/// Returns the kind of name that a CA excludes and a certificate below it has, if that is a DNS name or a URI.
+fn excluded_names_to_check(chain: &Chain<'_>) -> Option<&'static str> {
+    let mut below = HashSet::new();
+    for link in chain.iter() {
         let constraints = link.name_constraints().ok().flatten();
         let excluded = constraints.and_then(|it| it.value.excluded_subtrees.as_ref());
-        let applies = has_names && excluded.is_some_and(|it| it.iter().any(|it| is_dns(&it.base)));
-        has_names |= link.subject_alternative_names().iter().any(is_dns);
-        applies
-    })
+        for subtree in excluded.into_iter().flatten() {
+            let kind = Kind::of(&subtree.base);
+            if matches!(kind, Kind::Dns | Kind::Uri) && below.contains(&kind) {
+                return Some(kind.plural());
+            }
+        }
+        below.extend(names(link));
+    }
+    None
 }
 
 impl ValidationPolicy for Policy {
     fn verifying_critical_extensions(&self) -> Vec<Oid<'static>> {
-        let mut known = RFC5280Policy::new(self.seconds()).verifying_critical_extensions();
-        known.extend(self.usage().verifying_critical_extensions());
-        // The caller checks the names.
-        known.push(OID_X509_EXT_SUBJECT_ALT_NAME);
-        known
+        known_extensions()
     }
 
     fn chain_meets_policy_requirements(&self, chain: &Chain<'_>) -> PolicyEvaluationResult {

@@ -98,7 +98,7 @@ async fn verdicts(
     verdicts
 }
 
-const ACCEPTED: [&str; 9] = [
+const ACCEPTED: [&str; 15] = [
     "v1",
     "v1-rsa",
     "v1-sha512",
@@ -108,6 +108,12 @@ const ACCEPTED: [&str; 9] = [
     "self",
     "sha512",
     "sha512-p384",
+    "uri",
+    "no-email",
+    "any-usage",
+    "policies",
+    "t61",
+    "bmp",
 ];
 
 #[tokio::test]
@@ -143,6 +149,22 @@ async fn every_form_is_checked_and_a_refusal_names_the_cause() {
         ("ca-true-not-permitted", "a name that its CA may not issue"),
         ("ca-true-excluded", "its CA excludes DNS names"),
         ("ca-true-critical", "unknown critical extension"),
+        ("uri-not-permitted", "a name that its CA may not issue"),
+        ("uri-excluded", "its CA excludes URIs"),
+        (
+            "email",
+            "constraints on email addresses, which are not supported",
+        ),
+        (
+            "directory",
+            "constraints on directory names, which are not supported",
+        ),
+        ("other-usage", "extended key usage"),
+        ("policies-expired", "certificate expired"),
+        ("policies-required", "unknown critical extension"),
+        ("own-policies", "supported only in a CA"),
+        // It comes with a needless intermediate, whose form only the fallback knows.
+        ("by-plain", "may not sign"),
         ("v1-by-v1", "may not sign certificates"),
         ("by-no-signing", "may not sign certificates"),
         ("v1-sha1", "such as one with SHA-1; `holdfastctl cert"),
@@ -164,6 +186,30 @@ async fn every_form_is_checked_and_a_refusal_names_the_cause() {
     assert!(own.check_authorities().is_ok());
     let error = load(dir.path(), "plain", "ca-p521").check_authorities();
     assert!(error.unwrap_err().why.contains("`holdfastctl cert"));
+}
+
+#[tokio::test]
+async fn a_common_name_is_read_in_every_encoding() {
+    let dir = directory();
+    for name in ["t61", "bmp"] {
+        let client = Dialer::ToHost(load(dir.path(), name, "ca"));
+        let seen = handshake(&load(dir.path(), "plain", "ca"), client, "localhost").await;
+        assert_eq!(seen.as_deref(), Ok("jürgen_1"), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_form_that_needs_the_fallback_is_still_unknown_to_another_ca() {
+    let dir = directory();
+    for ca in ["twin", "self"] {
+        let own = load(dir.path(), "plain", ca);
+        for name in ["uri", "email", "directory", "any-usage"] {
+            for verdict in verdicts(&own, chain(name), name).await {
+                let why = verdict.expect_err(name);
+                assert!(why.contains("not from a trusted CA"), "{name}: {why}");
+            }
+        }
+    }
 }
 
 #[tokio::test]

@@ -63,6 +63,67 @@ async fn a_list_revokes_every_form_of_certificate_of_its_ca() {
     }
 }
 
+#[test]
+fn a_list_counts_only_for_the_ca_with_its_whole_name() {
+    let dir = directory();
+    // The three CAs have one common name, and these certificates have one serial number.
+    let holders =
+        ["east", "west", "mail"].map(|name| load(dir.path(), name, "all").certificate().unwrap());
+    for (list, wanted) in [
+        ("of-east.crl", [true, false, false]),
+        ("of-go-mail.crl", [false, false, true]),
+    ] {
+        let own = with_lists(dir.path(), recipe(list)).unwrap();
+        assert_eq!(
+            holders.each_ref().map(|it| own.is_revoked(it)),
+            wanted,
+            "{list}"
+        );
+    }
+}
+
+#[test]
+fn a_list_of_a_former_key_is_reported_and_stops_no_start() {
+    let dir = directory();
+    let running = with_lists(dir.path(), recipe("version-2.crl")).unwrap();
+    assert_eq!(running.doubtful_revocations(), None);
+
+    // `twin` has the name of the CA, and another key.
+    fs::write(dir.path().join("all.pem"), recipe("twin.pem")).unwrap();
+    running.reload().unwrap();
+    assert_eq!(running.reload_revocations(), Ok(false));
+    let restarted = with_lists(dir.path(), recipe("version-2.crl")).unwrap();
+    let doubt = restarted.doubtful_revocations().unwrap();
+    assert!(
+        doubt.why.contains("not signed by the trusted CA"),
+        "{doubt}"
+    );
+    assert_eq!(running.doubtful_revocations(), Some(doubt));
+    assert!(restarted.is_revoked(&load(dir.path(), "ca-true", "ca").certificate().unwrap()));
+}
+
+#[tokio::test]
+async fn a_file_with_a_list_in_doubt_adds_revocations_and_takes_none_back() {
+    let dir = directory();
+    let own = with_lists(dir.path(), recipe("version-2.crl")).unwrap();
+    let publish = |lists: &[&str]| {
+        let text = String::from_iter(lists.iter().map(|name| recipe(name)));
+        fs::write(dir.path().join("lists"), text).unwrap();
+        assert_eq!(own.reload_revocations(), Ok(true));
+    };
+    let is_revoked = |name| own.is_revoked(&load(dir.path(), name, "all").certificate().unwrap());
+    publish(&["forged.crl", "of-self.crl"]);
+    assert!(own.doubtful_revocations().is_some());
+    assert_eq!(
+        ["ca-true", "self", "plain", "v1"].map(is_revoked),
+        [true, true, true, false]
+    );
+
+    publish(&["of-self.crl"]);
+    assert_eq!(own.doubtful_revocations(), None);
+    assert_eq!(revoked(dir.path(), &own).await, "self");
+}
+
 #[tokio::test]
 async fn a_bad_file_is_refused_with_the_cause_and_the_former_lists_stay() {
     let dir = directory();
@@ -76,10 +137,6 @@ async fn a_bad_file_is_refused_with_the_cause_and_the_former_lists_stay() {
         ),
         (&recipe("empty.crl").as_bytes()[..100], "is cut short"),
         (&der("empty.crl")[..100], "is damaged"),
-        (
-            recipe("forged.crl").as_bytes(),
-            "not signed by the trusted CA",
-        ),
     ] {
         let error = with_lists(dir.path(), bytes).unwrap_err();
         assert!(error.why.contains(cause), "{error}");

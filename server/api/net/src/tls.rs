@@ -12,7 +12,7 @@ use std::{
 };
 
 use holdfast_config::{Config, TlsConfig};
-use holdfast_tls::{Certificate, Credentials, FileError, Files};
+use holdfast_tls::{Certificate, Credentials, FileError, Files, Protocols};
 use parking_lot::Mutex;
 
 use crate::limits;
@@ -118,7 +118,7 @@ impl NodeTls {
             let given = |path: &PathBuf| (!path.as_os_str().is_empty()).then(|| path.clone());
             let [cert, key, ca, lists] = paths.map(given);
             let files = cert.is_some().then_some(Files { cert, key, ca });
-            let load = |files| Credentials::load_with_revocations(files, lists);
+            let load = |files| load_credentials(files, lists, tls);
             Ok::<_, FileError>(PortTls {
                 credentials: files.map(load).transpose()?,
                 allows_plain: tls.allow_plain,
@@ -209,7 +209,7 @@ impl NodeTls {
         for (file, due) in updates.filter(|(_, due)| *due < now) {
             let (file, due) = (file.display(), humantime::format_rfc3339_seconds(due));
             warnings.push(format!(
-                "a revocation list in {file} expired at {due}, and stays in force; renew it with `openssl ca -gencrl`"
+                "a revocation list in {file} expired at {due}, and stays in force; get a new one from its CA"
             ));
         }
         warnings.extend_from_slice(&self.file_problems.lock());
@@ -336,6 +336,10 @@ impl NodeTls {
         if let Some(Err(error)) = peers.map(|it| self.check_listed(it)) {
             problems.push(error.to_string());
         }
+        let doubts = self
+            .credentials()
+            .filter_map(|it| it.doubtful_revocations());
+        problems.extend(doubts.map(|doubt| doubt.to_string()));
         if self.shared_ca_with_clients && !trusts_own_certificate(&self.clients) {
             let problem = "the CAs in --trusted-ca-file no longer accept --cert-file, so clients that trust only them \
                            refuse this node";
@@ -343,6 +347,19 @@ impl NodeTls {
         }
         problems
     }
+}
+
+/// Reads the files of a port. Its connections use only the versions and cipher suites that `tls` allows.
+pub fn load_credentials(
+    files: Files,
+    lists: Option<PathBuf>,
+    tls: &TlsConfig,
+) -> Result<Arc<Credentials>, FileError> {
+    let protocols = Protocols::only(&tls.allowed_suites()).ok_or_else(|| FileError {
+        path: files.cert.clone().unwrap_or_default(),
+        why: "the settings allow no version of TLS with a cipher suite".to_owned(),
+    })?;
+    Credentials::load_with(files, lists, protocols)
 }
 
 type Check<'a> = &'a dyn Fn(&Credentials) -> Result<(), FileError>;

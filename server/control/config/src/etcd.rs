@@ -85,10 +85,6 @@ const TIPS: &[(&[&str], &str)] = &[
         "Holdfast accepts every certificate of its CAs, so give it a CA of its own; see docs/security.md",
     ),
     (
-        &["cipher-suites", "tls-*"],
-        "leave it out; Holdfast uses TLS 1.2 and 1.3 with modern cipher suites only",
-    ),
-    (
         &["unsafe-no-fsync"],
         "leave it out; every write is synced to disk",
     ),

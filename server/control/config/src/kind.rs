@@ -36,7 +36,7 @@ pub enum Kind {
     Urls,
     /// `ID=URL`, separated by commas.
     Routes,
-    /// Names in certificates, separated by commas.
+    /// Names in certificates or of cipher suites, separated by commas.
     Names,
     /// Rules of the audit log, separated by commas.
     Rules,

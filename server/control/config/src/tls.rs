@@ -1,4 +1,6 @@
-//! The section `[tls]`: the certificates of the client port and of the peer port.
+//! The section `[tls]`: the certificates of the client port and of the peer port, and the protocols of both.
+
+mod protocols;
 
 use std::path::{Path, PathBuf};
 
@@ -34,6 +36,12 @@ section! {
         /// The certificate of another node must be valid for one of these DNS names or IP addresses. Use this or
         /// --peer-cert-allowed-cn.
         peer_cert_allowed_hostname: Vec<String> = Vec::new(), Names, "peer-cert-allowed-hostname", "any";
+        /// Lowest version of TLS on all ports and between nodes: TLS1.2 or TLS1.3.
+        min_version: String = "TLS1.2".to_owned(), Text, "tls-min-version";
+        /// Highest version of TLS on all ports and between nodes: TLS1.2 or TLS1.3.
+        max_version: String = String::new(), Text, "tls-max-version", "the newest";
+        /// Allow only these cipher suites, by their IANA names. A list without a suite of TLS 1.3 limits only TLS 1.2.
+        cipher_suites: Vec<String> = Vec::new(), Names, "cipher-suites", "all that Holdfast has";
         /// Also accept connections without TLS, while a running cluster moves to TLS. The node is not secure until you
         /// remove this.
         allow_plain: bool = false, Switch, "allow-plain";
@@ -119,7 +127,10 @@ impl TlsConfig {
             "use either --peer-cert-allowed-cn or --peer-cert-allowed-hostname, as in etcd",
         ));
         let missing = missing.map(|(field, _, remedy)| (field, String::new(), remedy));
-        missing.chain(conflict).collect()
+        missing
+            .chain(conflict)
+            .chain(self.protocol_problem())
+            .collect()
     }
 }
 

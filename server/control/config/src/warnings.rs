@@ -10,6 +10,7 @@ impl Config {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = member_warnings(self);
         warnings.extend(memory_warning(&self.storage));
+        warnings.extend(self.tls.protocol_warnings());
         warnings
     }
 }

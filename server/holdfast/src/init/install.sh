@@ -1,5 +1,6 @@
 #!/bin/sh
-# Installs the settings and certificates in this folder, and starts the node. A node that has data is not restarted.
+# Installs the settings and certificates in this folder, and starts the node. A node that has data is restarted only
+# when its settings get the revocation list.
 # Run it as root on the node's machine. All checks come before the first change.
 #
 # usage: install [--skip-backup-check]
@@ -54,7 +55,7 @@ id holdfast >/dev/null 2>&1 || die "the user holdfast is missing: install the pa
 
 # The certificates are not installed yet, so the check reads those in this folder.
 trap 'rm -f holdfast.toml.check' EXIT
-sed -E 's#/etc/holdfast/(certs/(ca|node|node-key)\.pem)#\1#' holdfast.toml >holdfast.toml.check
+sed -E 's#/etc/holdfast/(certs/((ca|node|node-key)\.pem|revoked\.crl))#\1#' holdfast.toml >holdfast.toml.check
 settings=$(holdfast start --config holdfast.toml.check --check) || die "correct holdfast.toml in this folder"
 data=$(setting "$settings" node data_dir)
 backups=$(setting "$settings" backup to)
@@ -67,6 +68,9 @@ is_changed=false
 for file in holdfast.toml certs/ca.pem; do
   cmp -s $file /etc/holdfast/$file && continue
   is_changed=true
+  # `holdfast init --renew` adds these lines to older settings.
+  added=$(grep -Ex '(client|peer)_crl_file = "/etc/holdfast/certs/revoked.crl"' $file | grep -svxFf /etc/holdfast/$file) &&
+    [ "$(grep -vxF "$added" $file)" = "$(cat /etc/holdfast/$file)" ] && continue
   for dir in "$data" "$(setting "$installed" node data_dir)"; do
     [ -e "$dir/identity.json" ] || continue
     remedy="if this is the right machine, make the files equal"
@@ -94,7 +98,7 @@ case $backups in
     writable="$data -$backups" ;;
 esac
 
-# A node without data may be waiting with the former settings.
+# A node reads its settings only when it starts.
 if $is_changed; then systemctl stop holdfast; fi
 install -d -m 755 /etc/holdfast /etc/holdfast/certs $dropins
 [ -e "$data" ] || install -d -m 700 -o holdfast "$data"

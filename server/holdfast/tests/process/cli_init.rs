@@ -187,6 +187,7 @@ fn an_added_node_has_the_edits_of_the_first_and_a_name_that_was_never_used() {
     fs::remove_dir_all(desk.path("node-3")).unwrap();
     let mut before = desk.files();
     before.remove(&desk.path("ctl"));
+    before.remove(&desk.path("ca/revoked.crl"));
 
     desk.init("prod --add c=10.0.0.4");
     let mut after = desk.files();
@@ -219,9 +220,13 @@ fn a_renewal_replaces_only_certificates_and_ctl_and_follows_a_new_address() {
     desk.init("prod --renew");
     let is_renewed = |path: &Path| {
         let name = path.file_name().unwrap().to_str().unwrap();
-        name.starts_with("node") || name.starts_with("root") || name == "ctl"
+        name.starts_with("node")
+            || name.starts_with("root")
+            || ["ctl", "revoked.crl"].contains(&name)
     };
-    for (path, text) in desk.files() {
+    let mut after = desk.files();
+    after.retain(|path, _| !path.starts_with(desk.path("ca/issued")));
+    for (path, text) in after {
         assert_eq!(before[&path] != text, is_renewed(&path), "{path:?}");
     }
     let (_, certificate) = desk.node("node-2");

@@ -2,6 +2,7 @@
 
 mod joining;
 pub mod ports;
+mod protocols;
 mod recipes;
 mod reloading;
 

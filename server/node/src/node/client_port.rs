@@ -11,9 +11,9 @@ use std::{
 use holdfast_config::Config;
 use holdfast_consensus::group::Group;
 use holdfast_keyspace::DEFAULT;
-use holdfast_net::tls::PortTls;
+use holdfast_net::tls::{PortTls, load_credentials};
 use holdfast_standing::{Event, Outward};
-use holdfast_tls::{Credentials, FileError, Files};
+use holdfast_tls::{FileError, Files};
 
 use super::Inner;
 use crate::limits;
@@ -92,8 +92,9 @@ pub(super) fn metrics_tls(config: &Config) -> Result<PortTls, FileError> {
         key: Some(config.tls.key_file.clone()),
         ..Files::default()
     });
+    let load = |files| load_credentials(files, None, &config.tls);
     Ok(PortTls {
-        credentials: files.map(Credentials::load).transpose()?,
+        credentials: files.map(load).transpose()?,
         ..PortTls::default()
     })
 }

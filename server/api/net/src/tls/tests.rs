@@ -186,10 +186,18 @@ fn revocation_lists_are_reloaded_apart_from_certificates() {
     assert_warns(&tls, "--peer-crl-file revokes the certificate");
 
     renew("sha512");
-    copy("forged.crl", "lists");
+    copy("ca.pem", "lists");
     assert_eq!(reloaded(&tls), ["sha512", "sha512"]);
     assert_warns(&tls, "the former revocation lists stay in use");
     tls.check().unwrap();
+
+    copy("forged.crl", "lists");
+    tls.reload();
+    assert_warns(&tls, "not signed by the trusted CA");
+    let restarted = load(dir.path(), "node", |tls| {
+        tls.peer_crl_file = dir.path().join("lists")
+    });
+    assert_eq!(restarted.warnings(), tls.warnings());
 
     copy("expired.crl", "lists");
     tls.reload();
@@ -244,4 +252,43 @@ fn the_lists_of_allowed_peers_mean_what_they_do_in_etcd() {
         assert_eq!(checked.is_ok(), is_allowed, "{names} {hosts}");
         assert_eq!(tls.warnings().is_empty(), is_allowed, "{names} {hosts}");
     }
+}
+
+#[test]
+fn each_suite_of_rustls_can_be_selected_by_its_name() {
+    let all = TlsConfig::default().allowed_suites();
+    for &number in &all {
+        let name = format!("{:?}", holdfast_tls::rustls::CipherSuite::from(number));
+        let tls = TlsConfig {
+            max_version: if name.starts_with("TLS13") {
+                ""
+            } else {
+                "TLS1.2"
+            }
+            .to_owned(),
+            cipher_suites: vec![name.replace("TLS13", "TLS")],
+            ..TlsConfig::default()
+        };
+        assert_eq!(tls.allowed_suites(), [number], "{name}");
+        assert!(Protocols::only(&[number]).is_some(), "{name}");
+    }
+}
+
+#[test]
+fn suites_that_do_not_fit_the_key_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    Ca::new(dir.path(), "ca").issue("node", "node", Usage::Both, &[]);
+    let mut tls = TlsConfig {
+        cipher_suites: vec!["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256".to_owned()],
+        ..TlsConfig::default()
+    };
+    let files = Files {
+        cert: Some(dir.path().join("node.pem")),
+        key: Some(dir.path().join("node-key.pem")),
+        ca: None,
+    };
+    load_credentials(files.clone(), None, &tls).unwrap();
+    tls.max_version = "TLS1.2".to_owned();
+    let error = load_credentials(files, None, &tls).unwrap_err();
+    assert!(error.why.contains("no suite for this ECDSA key"), "{error}");
 }

@@ -2,7 +2,9 @@
 
 use std::{env, fs, path::PathBuf, process::Command};
 
+use holdfast_server::config::Config;
 use holdfast_testing::program;
+use holdfast_tls::{Credentials, authority};
 
 use super::{Desk, THREE};
 use crate::harness::MACHINE;
@@ -56,7 +58,8 @@ impl Host {
             text.replace("/etc/", "@ROOT/etc/").replace("@ROOT", root)
         };
         self.write("copy/holdfast.toml", &moved("holdfast.toml"));
-        for file in ["certs/ca.pem", "certs/node.pem", "certs/node-key.pem"] {
+        for entry in fs::read_dir(self.path("prod/node-1/certs")).unwrap() {
+            let file = &format!("certs/{}", entry.unwrap().file_name().display());
             self.write(&format!("copy/{file}"), &moved(file));
         }
         // The temporary directory may be in any of the hidden directories.
@@ -178,4 +181,52 @@ fn the_unit_follows_the_edited_directories() {
     let line = format!("\nReadWritePaths={} -{}\n", data.display(), share.display());
     let unit = host.read("etc/systemd/system/holdfast.service.d/init.conf");
     assert!(unit.contains(&line) && data.is_dir(), "{unit}");
+}
+
+#[test]
+fn a_revocation_reaches_a_node_of_an_older_init_with_one_restart() {
+    let _shared = MACHINE.read();
+    let host = Host::new(THREE);
+    for setting in ["client", "peer"] {
+        host.edit(
+            &format!("{setting}_crl_file = \"/etc/holdfast/certs/revoked.crl\"\n"),
+            "",
+        );
+    }
+    fs::remove_file(host.path("prod/node-1/certs/revoked.crl")).unwrap();
+    host.install(&[], 0);
+    host.write("holdfast/identity.json", "{}");
+    host.write("prod/node-1/install", "exit 9");
+    let renewal_restarts = || {
+        host.0.init("prod --renew");
+        host.write("calls", "");
+        host.install(&[], 0);
+        host.read("calls").contains("stop")
+    };
+    assert!(!renewal_restarts());
+
+    let ca = host.path("prod/ca");
+    for (name, restarts) in [("root", true), ("node-2", false)] {
+        let leaked = Credentials::load(authority::files(&ca, name)).unwrap();
+        let mut revoke = Command::new(program("holdfastctl"));
+        let output = revoke
+            .args(["cert", "revoke", name, "--dir"])
+            .arg(&ca)
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(renewal_restarts(), restarts);
+
+        let settings = Config::from_toml(&host.read("etc/holdfast/holdfast.toml")).unwrap();
+        for list in [settings.tls.client_crl_file, settings.tls.peer_crl_file] {
+            let renewed =
+                Credentials::load_with_revocations(authority::files(&ca, name), Some(list))
+                    .unwrap();
+            assert!(renewed.is_revoked(&leaked.certificate().unwrap()));
+            assert!(!renewed.is_revoked(&renewed.certificate().unwrap()));
+        }
+    }
+    // No other change gets through, and the list cannot be dropped by mistake.
+    host.edit("peer_crl_file", "# peer_crl_file");
+    host.refuses("holdfast.toml differs");
 }

@@ -216,6 +216,10 @@ mod needs_netns {
         let _shared = MACHINE.read();
         let (begun, mut site) = (Instant::now(), Site::new());
         for line in commands() {
+            if line.contains("cert revoke") {
+                site.try_run("mkdir leaked; cp production/ca/shop*.pem leaked")
+                    .unwrap();
+            }
             let printed = if line.starts_with("production/ctl") || line.contains("--endpoints") {
                 site.request(&line)
             } else {
@@ -242,6 +246,31 @@ mod needs_netns {
                 other => Err(format!("{other:?}")),
             }
         });
+
+        // The page has revoked the application's certificate. The same steps work for that of a node.
+        site.try_run("cp production/ca/node-2*.pem leaked").unwrap();
+        let steps = commands()
+            .into_iter()
+            .skip_while(|line| !line.contains("cert revoke"));
+        for line in steps.take(3) {
+            site.try_run(&line.replace("revoke shop", "revoke node-2"))
+                .unwrap();
+        }
+        for host in NODES {
+            let ctl = format!("production/ctl --endpoints {host}:2379");
+            for name in ["shop", "node-2"] {
+                let leaked = format!(
+                    "{ctl} --timeout 500ms --cert leaked/{name}.pem --key leaked/{name}-key.pem get greeting"
+                );
+                until_blocking("the certificate is refused", PATIENCE, || {
+                    match site.try_run(&leaked) {
+                        Err(error) if error.contains("our certificate is revoked") => Ok(()),
+                        other => Err(format!("{other:?}")),
+                    }
+                });
+            }
+            site.request(&format!("{ctl} put after revocation"));
+        }
 
         // No machine takes the folder of another one, and each has its renewed certificate.
         let mistake = "scp -r production/node-1 root@10.0.0.2: && ssh root@10.0.0.2 node-1/install";
