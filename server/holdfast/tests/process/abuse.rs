@@ -17,6 +17,7 @@ use tokio::{
 use tonic::{Code, Request};
 
 use crate::{
+    crashes::steps::until_code,
     harness::{Cluster, Node, PATIENCE, channel, run, until},
     protocol::requests::{fails, succeeds, with_replicas},
 };
@@ -86,38 +87,41 @@ impl Signature {
 #[test]
 fn a_node_gets_no_copy_of_a_keyspace_whose_zones_exclude_it() {
     run(async |rng| {
-        let cluster = Cluster::start(rng).await;
-        let (holder, far) = (cluster.node(1), cluster.node(2));
-        let mut settings = with_replicas(1);
-        settings.zones = vec![holder.config.node.zone.clone()];
+        let mut cluster = Cluster::start(rng).await;
+        let mut settings = with_replicas(3);
+        let zones = cluster.nodes.iter().map(|it| it.config.node.zone.clone());
+        settings.zones = zones.collect();
+        let new = cluster.add_node(rng, "far");
+        cluster.node_mut(new).start();
+        let (holder, far) = (cluster.node(1), cluster.node(new));
+        far.until_event("member", "joined as member 4").await;
         let client = cluster.client(1).await;
         client.create_keyspace("orders", settings).await.unwrap();
-        let orders = client.keyspace("orders").unwrap();
-        orders.put("a", "b").await.unwrap();
         let group_id = client.describe_keyspace("orders").await.unwrap().0.group_id;
 
         let as_far = Signature {
             cluster: holder.identity("cluster_id"),
-            from: 2,
+            from: 4,
             incarnation: far.identity("incarnation"),
             to: 1,
         };
         let mut peer = PeerClient::new(channel(&holder.peer_url()));
         let fetch = |group_id| as_far.sign(FetchSnapshotRequest { group_id });
         succeeds(peer.fetch_snapshot(fetch(2))).await;
-        let refusal = fails(peer.fetch_snapshot(fetch(group_id))).await;
-        assert_eq!(refusal.code(), Code::PermissionDenied, "{refusal}");
+        // The group may not run on node 1 yet.
+        let fetch_orders = async || peer.fetch_snapshot(fetch(group_id)).await;
+        until_code(Code::PermissionDenied, fetch_orders).await;
 
         // The zone in the request does not count.
         let learner = NewMember {
-            node_id: 2,
+            node_id: 4,
             zone: holder.config.node.zone.clone(),
             peer_url: far.peer_url(),
             client_url: far.client_url(),
         };
         let add = as_far.sign(ChangeMembersRequest {
             group_id,
-            voters: vec![1],
+            voters: vec![1, 2, 3],
             learners: vec![],
             change: Some(Change::AddLearner(learner)),
         });
