@@ -141,7 +141,11 @@ fn a_node_outside_the_zones_of_a_keyspace_has_no_complaint() {
 #[test]
 fn a_voter_of_a_keyspace_without_a_quorum_can_go_only_after_that_keyspace() {
     let mut cluster = Cluster::start(&["a", "a", "b", "b", "c"]);
-    cluster.until_ok("holdfastctl keyspace create local --home a --survive node");
+    // On a loaded machine, an attempt can time out and still take effect.
+    let create = "holdfastctl keyspace create local --home a --survive node";
+    cluster.until(create, |ran| {
+        ran.code == 0 || ran.stderr.contains("exists already")
+    });
     cluster.stop_node(1);
     cluster.stop_node(2);
     cluster.until("holdfastctl node list", |ran| {
@@ -151,7 +155,10 @@ fn a_voter_of_a_keyspace_without_a_quorum_can_go_only_after_that_keyspace() {
     let is_refusal = |stderr: &str| stderr.contains(r#""local" has 1 working voters of 3"#);
     cluster.until(remove, |ran| is_refusal(&ran.stderr));
     cluster.exits(1, remove);
-    cluster.until_ok("holdfastctl keyspace drop local --confirm local --force");
+    let drop = "holdfastctl keyspace drop local --confirm local --force";
+    cluster.until(drop, |ran| {
+        ran.code == 0 || ran.stderr.contains("does not exist")
+    });
     cluster.until_ok(remove);
 }
 

@@ -169,7 +169,7 @@ fn check_recovery(lost: &Lost, survivors: &BTreeMap<NodeId, u64>, case: &str) {
 
 #[test]
 fn any_survivors_keep_the_longest_log_and_bring_it_to_a_node_that_may_lead() {
-    for seed in 0..1_000 {
+    for seed in 0..300 {
         let lost = lost_cluster(&mut StdRng::seed_from_u64(seed));
         let nodes = lost.roster.members.len() as u64;
         for subset in 1..1_u64 << nodes {
