@@ -140,18 +140,19 @@ fn a_node_outside_the_zones_of_a_keyspace_has_no_complaint() {
 
 #[test]
 fn a_voter_of_a_keyspace_without_a_quorum_can_go_only_after_that_keyspace() {
-    let mut cluster = Cluster::start(&["a", "a", "b", "b", "c"]);
+    // Commands go to node 1, so it must survive.
+    let mut cluster = Cluster::start(&["b", "b", "a", "a", "c"]);
     // On a loaded machine, an attempt can time out and still take effect.
     let create = "holdfastctl keyspace create local --home a --survive node";
     cluster.until(create, |ran| {
         ran.code == 0 || ran.stderr.contains("exists already")
     });
-    cluster.stop_node(1);
-    cluster.stop_node(2);
+    cluster.stop_node(3);
+    cluster.stop_node(4);
     cluster.until("holdfastctl node list", |ran| {
         ran.stdout.matches("down").count() == 2
     });
-    let remove = "holdfastctl node remove node-1 --force";
+    let remove = "holdfastctl node remove node-3 --force";
     let is_refusal = |stderr: &str| stderr.contains(r#""local" has 1 working voters of 3"#);
     cluster.until(remove, |ran| is_refusal(&ran.stderr));
     cluster.exits(1, remove);
