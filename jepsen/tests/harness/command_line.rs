@@ -94,18 +94,6 @@ fn a_cluster_that_does_not_answer_is_named() {
     refused(dir.path(), &args[..3], &["--cluster-file"]);
 }
 
-/// Half of the clients select their keyspace by host name. If the nodes ignored it, those clients would write to the
-/// default keyspace, and their operations would be checked against the wrong history.
-#[test]
-fn nodes_without_the_keyspace_domain_are_refused() {
-    let dir = tempdir().unwrap();
-    let bin = nodes::holdfast().display().to_string();
-    let domains = "--server-arg=--keyspace-domains=example.com";
-    let args = ["run", "--bin", &bin, "--keyspaces=2", "--time=5s", domains];
-    let words = ["jepsen-1.localhost", "--keyspace-domains"];
-    refused(dir.path(), &args, &words);
-}
-
 #[test]
 fn a_truncated_history_is_reported() {
     let dir = tempdir().unwrap();
@@ -244,49 +232,68 @@ fn a_nemesis_without_its_command_is_refused_before_the_run() {
     }
 }
 
-#[test]
-fn a_run_with_almost_no_operations_during_its_faults_is_unknown() {
-    let dir = tempdir().unwrap();
-    let bin = nodes::holdfast().display().to_string();
-    let args = "run --nemesis pause --rate 0.01 --time 6s --interval 1s --hold 1s --seed 1 --out run --bin";
-    let args: Vec<&str> = args.split(' ').chain([bin.as_str()]).collect();
-    for args in [&args[..], &["check", "run"]] {
-        let output = jepsen(dir.path(), args);
-        let text = String::from_utf8_lossy(&output.stdout);
-        assert_eq!(output.status.code(), Some(2), "{output:?}");
-        assert!(
-            text.contains("too few operations ran during the faults"),
-            "{output:?}"
-        );
-    }
-}
+mod slow {
+    use super::*;
 
-#[test]
-fn an_installed_program_runs_the_samples_in_its_help() {
-    let dir = tempdir().unwrap();
-    let (bin, path) = (dir.path().join("bin"), dir.path().join("path"));
-    fs::create_dir(&bin).unwrap();
-    fs::create_dir(&path).unwrap();
-    let program = install(&bin);
-    let run = |args: &str, code: i32| {
-        let output = Command::new(&program)
-            .args(args.split(' '))
-            .current_dir(dir.path())
-            .env_clear()
-            .env("PATH", &path)
-            .env("COLUMNS", "40")
-            .output()
-            .unwrap();
-        assert_eq!(output.status.code(), Some(code), "{args}: {output:?}");
-        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
-    };
-    assert!(run("run", 2).contains("install it"));
-    assert!(run("suite planted --source .", 2).contains("not a checkout"));
-
-    std::os::unix::fs::symlink(nodes::holdfast(), path.join("holdfast")).unwrap();
-    let help = run("--help", 0);
-    for sample in help.split_once("Examples:\n").unwrap().1.lines() {
-        run(sample.strip_prefix("  holdfast-jepsen ").unwrap(), 0);
+    /// Half of the clients select their keyspace by host name. If the nodes ignored it, those clients would write to the
+    /// default keyspace, and their operations would be checked against the wrong history.
+    #[test]
+    #[ignore = "slow"]
+    fn nodes_without_the_keyspace_domain_are_refused() {
+        let dir = tempdir().unwrap();
+        let bin = nodes::holdfast().display().to_string();
+        let domains = "--server-arg=--keyspace-domains=example.com";
+        let args = ["run", "--bin", &bin, "--keyspaces=2", "--time=5s", domains];
+        let words = ["jepsen-1.localhost", "--keyspace-domains"];
+        refused(dir.path(), &args, &words);
     }
-    assert!(dir.path().join("first-run/report.html").is_file());
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_run_with_almost_no_operations_during_its_faults_is_unknown() {
+        let dir = tempdir().unwrap();
+        let bin = nodes::holdfast().display().to_string();
+        let args = "run --nemesis pause --rate 0.01 --time 6s --interval 1s --hold 1s --seed 1 --out run --bin";
+        let args: Vec<&str> = args.split(' ').chain([bin.as_str()]).collect();
+        for args in [&args[..], &["check", "run"]] {
+            let output = jepsen(dir.path(), args);
+            let text = String::from_utf8_lossy(&output.stdout);
+            assert_eq!(output.status.code(), Some(2), "{output:?}");
+            assert!(
+                text.contains("too few operations ran during the faults"),
+                "{output:?}"
+            );
+        }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_installed_program_runs_the_samples_in_its_help() {
+        let dir = tempdir().unwrap();
+        let (bin, path) = (dir.path().join("bin"), dir.path().join("path"));
+        fs::create_dir(&bin).unwrap();
+        fs::create_dir(&path).unwrap();
+        let program = install(&bin);
+        let run = |args: &str, code: i32| {
+            let output = Command::new(&program)
+                .args(args.split(' '))
+                .current_dir(dir.path())
+                .env_clear()
+                .env("PATH", &path)
+                .env("COLUMNS", "40")
+                .output()
+                .unwrap();
+            assert_eq!(output.status.code(), Some(code), "{args}: {output:?}");
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+        };
+        assert!(run("run", 2).contains("install it"));
+        assert!(run("suite planted --source .", 2).contains("not a checkout"));
+
+        std::os::unix::fs::symlink(nodes::holdfast(), path.join("holdfast")).unwrap();
+        let help = run("--help", 0);
+        for sample in help.split_once("Examples:\n").unwrap().1.lines() {
+            run(sample.strip_prefix("  holdfast-jepsen ").unwrap(), 0);
+        }
+        assert!(dir.path().join("first-run/report.html").is_file());
+    }
 }

@@ -119,38 +119,45 @@ async fn serve_through_a_leader_whose_syncs_take(delay: Duration) {
     cluster.shut_down().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn no_request_to_a_leader_with_a_stalled_disk_fails() {
-    serve_through_a_leader_whose_syncs_take(PATIENCE).await;
-}
+mod slow {
+    use super::*;
 
-/// Each sync is slow, but too short for the node to report its disk as stalled.
-#[tokio::test(flavor = "multi_thread")]
-async fn no_request_to_a_leader_with_a_slow_disk_fails() {
-    serve_through_a_leader_whose_syncs_take(Duration::from_millis(350)).await;
-}
+    /// Each sync is slow, but too short for the node to report its disk as stalled.
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn no_request_to_a_leader_with_a_slow_disk_fails() {
+        serve_through_a_leader_whose_syncs_take(Duration::from_millis(350)).await;
+    }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn a_node_whose_clock_is_far_off_warns_and_goes_on() {
-    let dir = tempfile::tempdir().unwrap();
-    let cluster = start(&dir).await;
-    let fault = ClockFault {
-        offset_seconds: 3600.0,
-        drift: 0.0,
-    };
-    cluster.set_clock(2, fault).await.unwrap();
-    let offset = "holdfast_peer_clock_offset_seconds{node=\"2\"}";
-    until(offset, async || {
-        let ahead = metric(&cluster.nodes()[0], offset).await?;
-        holds((3590.0..3610.0).contains(&ahead)).map_err(|_| ahead.to_string())
-    })
-    .await;
-    let has_warned = |node| {
-        let log = fs::read_to_string(cluster.log_file(node).unwrap()).unwrap();
-        log.contains("the clock of this node is far off")
-    };
-    wait("a warning", || has_warned(2));
-    assert!(!has_warned(1) && !has_warned(3));
-    put(&cluster.nodes()[1], "later").await;
-    cluster.shut_down().await;
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn no_request_to_a_leader_with_a_stalled_disk_fails() {
+        serve_through_a_leader_whose_syncs_take(PATIENCE).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn a_node_whose_clock_is_far_off_warns_and_goes_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let cluster = start(&dir).await;
+        let fault = ClockFault {
+            offset_seconds: 3600.0,
+            drift: 0.0,
+        };
+        cluster.set_clock(2, fault).await.unwrap();
+        let offset = "holdfast_peer_clock_offset_seconds{node=\"2\"}";
+        until(offset, async || {
+            let ahead = metric(&cluster.nodes()[0], offset).await?;
+            holds((3590.0..3610.0).contains(&ahead)).map_err(|_| ahead.to_string())
+        })
+        .await;
+        let has_warned = |node| {
+            let log = fs::read_to_string(cluster.log_file(node).unwrap()).unwrap();
+            log.contains("the clock of this node is far off")
+        };
+        wait("a warning", || has_warned(2));
+        assert!(!has_warned(1) && !has_warned(3));
+        put(&cluster.nodes()[1], "later").await;
+        cluster.shut_down().await;
+    }
 }

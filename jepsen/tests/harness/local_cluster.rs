@@ -224,79 +224,6 @@ mod needs_etcd {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn five_nodes_in_three_zones_die_with_their_cluster() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut options = plain(Target::Holdfast, holdfast(), dir.path());
-    (options.nodes, options.zones) = (5, Some(3));
-    let cluster = LocalCluster::start(options).await.unwrap();
-    let nodes = cluster.nodes().to_vec();
-    let zones: Vec<&str> = nodes.iter().map(|node| node.zone.as_str()).collect();
-    assert_eq!(zones, ["zone-a", "zone-b", "zone-c", "zone-a", "zone-b"]);
-    put(&nodes[4], "by-5").await;
-    cluster.pause(2).await.unwrap();
-    let logs = logs(&cluster);
-    drop(cluster);
-    // The runtime closes the proxies in the background.
-    until("the proxies are closed", async || {
-        for node in &nodes {
-            let bound = std::net::TcpListener::bind(node.endpoint.as_str());
-            bound.map_err(|error| error.to_string())?;
-        }
-        Ok(())
-    })
-    .await;
-    expect_nothing_left(&logs, &nodes);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_with_commands_drives_nodes_that_run_already() {
-    let dir = tempfile::tempdir().unwrap();
-    let owner = LocalCluster::start(plain(Target::Holdfast, holdfast(), dir.path()));
-    let owner = owner.await.unwrap();
-    let pids = nodes::processes(dir.path());
-    let text = nodes::existing(&owner, |node| {
-        let pid = pids[usize::try_from(node.id).unwrap() - 1];
-        format!(
-            "pause = 'kill -STOP {pid}; while grep -qvh \") T \" /proc/{pid}/task/*/stat; do sleep \
-             0.05; done'\nresume = 'kill -CONT {pid}'\n\
-             stop = 'kill {pid}; while kill -0 {pid} && ! grep -q \") Z\" /proc/{pid}/stat; do \
-             sleep 0.05; done'\nstart = 'false'"
-        )
-    });
-    let file = dir.path().join("existing.toml");
-    std::fs::write(&file, text).unwrap();
-    let notes = tempfile::tempdir().unwrap();
-    let journal = Journal::open(notes.path()).unwrap();
-    let cluster = ExistingCluster::connect(&file, journal).await.unwrap();
-    println!("{:?}", cluster.describe());
-    assert_eq!(cluster.nodes(), owner.nodes());
-    assert!(!cluster.describe().version.is_empty());
-    let node = &cluster.nodes()[1];
-    put(node, "before").await;
-    cluster.pause(2).await.unwrap();
-    assert!(cluster.is_running(2).await);
-    expect_refusals(node).await;
-    // When the harness releases an existing cluster, it resumes the paused node.
-    cluster.shut_down().await;
-    expect_value(node, "before").await;
-    cluster.stop(2).await.unwrap();
-    assert!(!cluster.is_running(2).await);
-    // The parent may see the exit of the node a moment after other processes do.
-    let (id, status) = wait::until("the node is reaped", Duration::from_secs(20), async || {
-        let ended = owner.ended_by_themselves();
-        ended.first().copied().ok_or_else(String::new)
-    })
-    .await;
-    assert!(id == 2 && status.success(), "node {id}: {status}");
-    let failure = cluster.start(2).await.unwrap_err().to_string();
-    assert!(failure.contains("`start` of node 2"), "{failure}");
-    owner.start(2).await.unwrap();
-    expect_value(node, "before").await;
-    owner.shut_down().await;
-    expect_nothing_left(&logs(&owner), owner.nodes());
-}
-
 mod slow {
     use super::*;
 
@@ -305,5 +232,80 @@ mod slow {
     async fn holdfast_is_broken_and_healed() {
         let dir = tempfile::tempdir().unwrap();
         smoke(plain(Target::Holdfast, holdfast(), dir.path())).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
+    async fn five_nodes_in_three_zones_die_with_their_cluster() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut options = plain(Target::Holdfast, holdfast(), dir.path());
+        (options.nodes, options.zones) = (5, Some(3));
+        let cluster = LocalCluster::start(options).await.unwrap();
+        let nodes = cluster.nodes().to_vec();
+        let zones: Vec<&str> = nodes.iter().map(|node| node.zone.as_str()).collect();
+        assert_eq!(zones, ["zone-a", "zone-b", "zone-c", "zone-a", "zone-b"]);
+        put(&nodes[4], "by-5").await;
+        cluster.pause(2).await.unwrap();
+        let logs = logs(&cluster);
+        drop(cluster);
+        // The runtime closes the proxies in the background.
+        until("the proxies are closed", async || {
+            for node in &nodes {
+                let bound = std::net::TcpListener::bind(node.endpoint.as_str());
+                bound.map_err(|error| error.to_string())?;
+            }
+            Ok(())
+        })
+        .await;
+        expect_nothing_left(&logs, &nodes);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
+    async fn a_file_with_commands_drives_nodes_that_run_already() {
+        let dir = tempfile::tempdir().unwrap();
+        let owner = LocalCluster::start(plain(Target::Holdfast, holdfast(), dir.path()));
+        let owner = owner.await.unwrap();
+        let pids = nodes::processes(dir.path());
+        let text = nodes::existing(&owner, |node| {
+            let pid = pids[usize::try_from(node.id).unwrap() - 1];
+            format!(
+                "pause = 'kill -STOP {pid}; while grep -qvh \") T \" /proc/{pid}/task/*/stat; do sleep \
+                 0.05; done'\nresume = 'kill -CONT {pid}'\n\
+                 stop = 'kill {pid}; while kill -0 {pid} && ! grep -q \") Z\" /proc/{pid}/stat; do \
+                 sleep 0.05; done'\nstart = 'false'"
+            )
+        });
+        let file = dir.path().join("existing.toml");
+        std::fs::write(&file, text).unwrap();
+        let notes = tempfile::tempdir().unwrap();
+        let journal = Journal::open(notes.path()).unwrap();
+        let cluster = ExistingCluster::connect(&file, journal).await.unwrap();
+        println!("{:?}", cluster.describe());
+        assert_eq!(cluster.nodes(), owner.nodes());
+        assert!(!cluster.describe().version.is_empty());
+        let node = &cluster.nodes()[1];
+        put(node, "before").await;
+        cluster.pause(2).await.unwrap();
+        assert!(cluster.is_running(2).await);
+        expect_refusals(node).await;
+        // When the harness releases an existing cluster, it resumes the paused node.
+        cluster.shut_down().await;
+        expect_value(node, "before").await;
+        cluster.stop(2).await.unwrap();
+        assert!(!cluster.is_running(2).await);
+        // The parent may see the exit of the node a moment after other processes do.
+        let (id, status) = wait::until("the node is reaped", Duration::from_secs(20), async || {
+            let ended = owner.ended_by_themselves();
+            ended.first().copied().ok_or_else(String::new)
+        })
+        .await;
+        assert!(id == 2 && status.success(), "node {id}: {status}");
+        let failure = cluster.start(2).await.unwrap_err().to_string();
+        assert!(failure.contains("`start` of node 2"), "{failure}");
+        owner.start(2).await.unwrap();
+        expect_value(node, "before").await;
+        owner.shut_down().await;
+        expect_nothing_left(&logs(&owner), owner.nodes());
     }
 }

@@ -3,30 +3,6 @@
 use crate::cluster::{Cluster, THREE_ZONES};
 
 #[test]
-fn a_voter_that_cannot_be_replicated_to_does_not_count() {
-    let mut cluster = Cluster::start(&THREE_ZONES);
-    let what_if = "holdfastctl what-if --lose node-3 --check";
-    cluster.until_ok(what_if);
-    cluster.hide_node(2);
-    for asked in 1..=3 {
-        let options = format!(
-            "--endpoints {} --zone {}",
-            cluster.endpoint(asked),
-            THREE_ZONES[asked - 1]
-        );
-        let status = cluster.until(&format!("holdfastctl status --check {options}"), |ran| {
-            ran.stdout.contains("replication to voter 2 does not work")
-        });
-        assert_eq!(status.code, 6);
-        assert!(status.stdout.contains("\tnot replicating\t"), "{status:?}");
-        // Retry, because a newly elected leader has not yet tried to replicate to its followers.
-        let ran = cluster.until(&format!("{what_if} {options}"), |ran| ran.code == 6);
-        assert!(ran.stdout.contains("no quorum"), "{ran:?}");
-    }
-    cluster.until_ok("holdfastctl what-if --lose node-2 --check");
-}
-
-#[test]
 fn a_zone_with_two_of_three_voters_holds_a_quorum() {
     let cluster = Cluster::start(&["a", "b", "b"]);
     cluster.output("holdfastctl keyspace create orders --home a");
@@ -79,4 +55,33 @@ fn endpoints_of_two_clusters_are_reported_with_both_ids() {
     }
     assert_eq!(first.json(count)["count"], 2);
     assert_eq!(second.json(count)["count"], 0);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_voter_that_cannot_be_replicated_to_does_not_count() {
+        let mut cluster = Cluster::start(&THREE_ZONES);
+        let what_if = "holdfastctl what-if --lose node-3 --check";
+        cluster.until_ok(what_if);
+        cluster.hide_node(2);
+        for asked in 1..=3 {
+            let options = format!(
+                "--endpoints {} --zone {}",
+                cluster.endpoint(asked),
+                THREE_ZONES[asked - 1]
+            );
+            let status = cluster.until(&format!("holdfastctl status --check {options}"), |ran| {
+                ran.stdout.contains("replication to voter 2 does not work")
+            });
+            assert_eq!(status.code, 6);
+            assert!(status.stdout.contains("\tnot replicating\t"), "{status:?}");
+            // Retry, because a newly elected leader has not yet tried to replicate to its followers.
+            let ran = cluster.until(&format!("{what_if} {options}"), |ran| ran.code == 6);
+            assert!(ran.stdout.contains("no quorum"), "{ran:?}");
+        }
+        cluster.until_ok("holdfastctl what-if --lose node-2 --check");
+    }
 }

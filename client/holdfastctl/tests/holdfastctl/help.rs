@@ -24,15 +24,20 @@ fn run_examples(cluster: &Cluster, command: &str) -> bool {
     examples.is_some()
 }
 
-#[test]
-fn every_example_runs() {
-    let cluster = Cluster::start_with_backup(&THREE_ZONES, true);
-    run_examples(&cluster, "holdfastctl");
-    // The example of the last command writes this file.
-    cluster.output("test -s holdfastctl.bash");
-    assert!(
-        !cluster
-            .output("holdfastctl keyspace list")
-            .contains("bench")
-    );
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn every_example_runs() {
+        let cluster = Cluster::start_with_backup(&THREE_ZONES, true);
+        run_examples(&cluster, "holdfastctl");
+        // The example of the last command writes this file.
+        cluster.output("test -s holdfastctl.bash");
+        assert!(
+            !cluster
+                .output("holdfastctl keyspace list")
+                .contains("bench")
+        );
+    }
 }

@@ -171,21 +171,6 @@ impl Pair<'_> {
 }
 
 #[test]
-fn a_keyspace_is_mirrored_to_another() {
-    let cluster = Cluster::start(&THREE_ZONES);
-    cluster.output("holdfastctl keyspace create copy");
-    let ran = cluster.exits(2, "holdfastctl mirror $HOLDFAST_ENDPOINTS");
-    assert!(ran.stderr.contains("the same keyspace"), "{ran:?}");
-    let pair = Pair {
-        cluster: &cluster,
-        source: String::new(),
-        destination: "--keyspace copy".into(),
-        target: format!("{} --dest-keyspace copy", cluster.endpoint(1)),
-    };
-    pair.check_all();
-}
-
-#[test]
 fn a_mirror_takes_over_from_one_that_is_busy() {
     let cluster = Cluster::start(&THREE_ZONES[..1]);
     cluster.output("holdfastctl keyspace create copy");
@@ -244,4 +229,24 @@ fn a_watch_that_moves_to_the_destination_is_not_silent() {
         cluster.output("holdfastctl --keyspace shared get other"),
         "other\n1\n"
     );
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_keyspace_is_mirrored_to_another() {
+        let cluster = Cluster::start(&THREE_ZONES);
+        cluster.output("holdfastctl keyspace create copy");
+        let ran = cluster.exits(2, "holdfastctl mirror $HOLDFAST_ENDPOINTS");
+        assert!(ran.stderr.contains("the same keyspace"), "{ran:?}");
+        let pair = Pair {
+            cluster: &cluster,
+            source: String::new(),
+            destination: "--keyspace copy".into(),
+            target: format!("{} --dest-keyspace copy", cluster.endpoint(1)),
+        };
+        pair.check_all();
+    }
 }

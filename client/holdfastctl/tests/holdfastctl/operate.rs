@@ -14,60 +14,6 @@ fn states(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-fn a_node_is_added_and_replaces_another_and_each_step_can_be_repeated() {
-    let mut cluster = Cluster::start(&THREE_ZONES);
-    let refused = cluster.exits(1, "holdfastctl node drain node-3");
-    assert!(refused.stderr.contains("add a node first"), "{refused:?}");
-    cluster.exits(5, "holdfastctl node remove db9");
-    let alone = cluster.exits(1, "holdfastctl node replace 3 --no-wait");
-    assert!(alone.stdout.contains("--zone zone-c"), "{alone:?}");
-    let replacing = cluster.spawn("holdfastctl node replace node-3");
-
-    let (client, peer) = (free_address(), free_address());
-    let add = format!("holdfastctl node add http://{peer} --name db4 --node-zone zone-c");
-    let waited = cluster.exits(7, &format!("{add} --wait-timeout 200ms"));
-    let peer_flag = format!("--peer-addr {peer}");
-    assert!(waited.stdout.contains(&peer_flag), "{waited:?}");
-    assert!(waited.stderr.contains("node to start"), "{waited:?}");
-    let again = cluster.json(&format!("{add} --no-wait -o json"));
-    assert_eq!(
-        [&again["id"], &again["state"]],
-        [&json!(4), &json!("unstarted")]
-    );
-    cluster.exits(6, "holdfastctl upgrade check");
-    cluster.join("zone-c", client, peer);
-    cluster.output(&add);
-    assert_eq!(replacing.exit_code(), 0);
-    assert_eq!(
-        states(&cluster),
-        ["node-1 active", "node-2 active", "db4 active"]
-    );
-    for repeated in ["replace node-3", "remove 3"] {
-        let output = cluster.output(&format!("holdfastctl node {repeated}"));
-        assert_eq!(output, "node-3 is removed\n");
-    }
-
-    cluster.output("holdfastctl autopilot pause --for 30m");
-    let paused = cluster.exits(7, "holdfastctl node drain db4 --force --wait-timeout 500ms");
-    assert!(
-        paused.stderr.contains("paused for another 30 min"),
-        "{paused:?}"
-    );
-    cluster.until("holdfastctl status", |ran| {
-        ran.stdout.contains("autopilot is paused") && ran.stdout.contains("db4 (id 4) is draining")
-    });
-    cluster.output("holdfastctl autopilot resume");
-    let drained = cluster.output("holdfastctl node drain db4 --force");
-    assert_eq!(drained, "db4 (id 4) is drained\n");
-    for _ in 0..2 {
-        cluster.until_ok("holdfastctl node remove db4");
-    }
-    cluster.until("holdfastctl events --kind autopilot --since 1h", |ran| {
-        ran.stdout.contains("paused") && ran.stdout.contains("resumed")
-    });
-}
-
-#[test]
 fn member_commands_print_what_etcdctl_prints() {
     let mut cluster = Cluster::start(&["zone-a"]);
     let (client, first, peer) = (free_address(), free_address(), free_address());
@@ -175,4 +121,64 @@ fn the_removal_of_a_node_that_never_started_is_recorded_under_its_name() {
         ran.stdout.contains("is to leave")
     });
     assert!(!ran.stdout.contains("node-2"), "{ran:?}");
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_is_added_and_replaces_another_and_each_step_can_be_repeated() {
+        let mut cluster = Cluster::start(&THREE_ZONES);
+        let refused = cluster.exits(1, "holdfastctl node drain node-3");
+        assert!(refused.stderr.contains("add a node first"), "{refused:?}");
+        cluster.exits(5, "holdfastctl node remove db9");
+        let alone = cluster.exits(1, "holdfastctl node replace 3 --no-wait");
+        assert!(alone.stdout.contains("--zone zone-c"), "{alone:?}");
+        let replacing = cluster.spawn("holdfastctl node replace node-3");
+
+        let (client, peer) = (free_address(), free_address());
+        let add = format!("holdfastctl node add http://{peer} --name db4 --node-zone zone-c");
+        let waited = cluster.exits(7, &format!("{add} --wait-timeout 200ms"));
+        let peer_flag = format!("--peer-addr {peer}");
+        assert!(waited.stdout.contains(&peer_flag), "{waited:?}");
+        assert!(waited.stderr.contains("node to start"), "{waited:?}");
+        let again = cluster.json(&format!("{add} --no-wait -o json"));
+        assert_eq!(
+            [&again["id"], &again["state"]],
+            [&json!(4), &json!("unstarted")]
+        );
+        cluster.exits(6, "holdfastctl upgrade check");
+        cluster.join("zone-c", client, peer);
+        cluster.output(&add);
+        assert_eq!(replacing.exit_code(), 0);
+        assert_eq!(
+            states(&cluster),
+            ["node-1 active", "node-2 active", "db4 active"]
+        );
+        for repeated in ["replace node-3", "remove 3"] {
+            let output = cluster.output(&format!("holdfastctl node {repeated}"));
+            assert_eq!(output, "node-3 is removed\n");
+        }
+
+        cluster.output("holdfastctl autopilot pause --for 30m");
+        let paused = cluster.exits(7, "holdfastctl node drain db4 --force --wait-timeout 500ms");
+        assert!(
+            paused.stderr.contains("paused for another 30 min"),
+            "{paused:?}"
+        );
+        cluster.until("holdfastctl status", |ran| {
+            ran.stdout.contains("autopilot is paused")
+                && ran.stdout.contains("db4 (id 4) is draining")
+        });
+        cluster.output("holdfastctl autopilot resume");
+        let drained = cluster.output("holdfastctl node drain db4 --force");
+        assert_eq!(drained, "db4 (id 4) is drained\n");
+        for _ in 0..2 {
+            cluster.until_ok("holdfastctl node remove db4");
+        }
+        cluster.until("holdfastctl events --kind autopilot --since 1h", |ran| {
+            ran.stdout.contains("paused") && ran.stdout.contains("resumed")
+        });
+    }
 }

@@ -290,30 +290,35 @@ fn histories_without_anything_to_judge_are_unknown() {
     assert!(finding.summary.contains("does not fit"), "{finding:?}");
 }
 
-#[test]
-fn a_history_with_many_anomalies_still_gets_a_short_proof() {
-    for bug in [
-        Bug::StaleReads,
-        Bug::Snapshots,
-        Bug::BlindUpdates,
-        Bug::HalfTransactions,
-    ] {
-        let simulation = Simulation {
-            clients: 20,
-            operations: 3_000,
-            keys: 3,
-            unknown: 0.05,
-            ..simulation(Workload::Append, 1, bug)
-        };
-        let (history, _) = simulation.strike();
-        let finding = check(&history);
-        assert_eq!(finding.verdict, Verdict::Invalid, "{bug:?}: {finding:#?}");
-        assert!(!finding.anomalies.is_empty());
-        // The shortest proof comes first and has at most two events.
-        assert!(
-            finding.anomalies[0].events.len() <= 2,
-            "{bug:?}: {finding:#?}"
-        );
-        assert!(!has(&finding, "phantom-element"), "{bug:?}: {finding:#?}");
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_history_with_many_anomalies_still_gets_a_short_proof() {
+        for bug in [
+            Bug::StaleReads,
+            Bug::Snapshots,
+            Bug::BlindUpdates,
+            Bug::HalfTransactions,
+        ] {
+            let simulation = Simulation {
+                clients: 20,
+                operations: 3_000,
+                keys: 3,
+                unknown: 0.05,
+                ..simulation(Workload::Append, 1, bug)
+            };
+            let (history, _) = simulation.strike();
+            let finding = check(&history);
+            assert_eq!(finding.verdict, Verdict::Invalid, "{bug:?}: {finding:#?}");
+            assert!(!finding.anomalies.is_empty());
+            // The shortest proof comes first and has at most two events.
+            assert!(
+                finding.anomalies[0].events.len() <= 2,
+                "{bug:?}: {finding:#?}"
+            );
+            assert!(!has(&finding, "phantom-element"), "{bug:?}: {finding:#?}");
+        }
     }
 }

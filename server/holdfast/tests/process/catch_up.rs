@@ -18,63 +18,6 @@ const KEPT_ENTRIES: u64 = 10;
 /// Writes that a node misses in the snapshot test. At most about a hundred writes share one entry.
 const MISSED_AND_PURGED: u64 = 6_000;
 
-#[test]
-fn a_node_catches_up_by_a_snapshot_and_has_the_retry_table() {
-    run(async |rng| {
-        let mut cluster = Cluster::start_with(rng, |config| {
-            config.raft.log_entries_max = KEPT_ENTRIES;
-        })
-        .await;
-        let leader = cluster.leader().await;
-        let away = cluster.others(leader)[0];
-        let mut history = cluster.write(REQUESTS, 500).await;
-        cluster.until_caught_up(&[1, 2, 3]).await;
-        let known = cluster.node(away).default_group().await.last_log_index;
-        cluster.node_mut(away).kill9();
-
-        let sender = Sender::register(cluster.node(leader)).await;
-        let request = put_request("retried", "once");
-        let first = put(cluster.node(leader), &sender, request.clone())
-            .await
-            .unwrap();
-        let revision = first.header.unwrap().revision;
-        history.acknowledge("retried", "once", revision);
-        cluster
-            .write_more(&mut history, REQUESTS, MISSED_AND_PURGED)
-            .await;
-        for id in cluster.up() {
-            // The log is of no use to the node once the entry after its last one is purged.
-            cluster.node(id).until_purged(known + 1).await;
-        }
-
-        let begun = Instant::now();
-        cluster.start_and_wait(away).await;
-        cluster.until_caught_up(&[1, 2, 3]).await;
-        println!("caught up by a snapshot in {:?}", begun.elapsed());
-        let group = cluster.node(away).default_group().await;
-        assert!(
-            group.snapshots_installed >= 1,
-            "the log lacked entries: {group:?}"
-        );
-        cluster.verify(&history).await;
-
-        cluster.make_leader(away).await;
-        let again = put(cluster.node(away), &sender.again(), request)
-            .await
-            .unwrap();
-        assert_eq!(
-            again.header.unwrap().revision,
-            revision,
-            "the first answer again"
-        );
-        // The node that installed the snapshot takes more writes and then survives a restart.
-        cluster.write_more(&mut history, REQUESTS, 500).await;
-        cluster.node_mut(away).kill9();
-        cluster.start_and_wait(away).await;
-        cluster.verify(&history).await;
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -133,6 +76,64 @@ mod slow {
                 cluster.until_leaders().await;
                 cluster.verify(&history).await;
             }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_catches_up_by_a_snapshot_and_has_the_retry_table() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_with(rng, |config| {
+                config.raft.log_entries_max = KEPT_ENTRIES;
+            })
+            .await;
+            let leader = cluster.leader().await;
+            let away = cluster.others(leader)[0];
+            let mut history = cluster.write(REQUESTS, 500).await;
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            let known = cluster.node(away).default_group().await.last_log_index;
+            cluster.node_mut(away).kill9();
+
+            let sender = Sender::register(cluster.node(leader)).await;
+            let request = put_request("retried", "once");
+            let first = put(cluster.node(leader), &sender, request.clone())
+                .await
+                .unwrap();
+            let revision = first.header.unwrap().revision;
+            history.acknowledge("retried", "once", revision);
+            cluster
+                .write_more(&mut history, REQUESTS, MISSED_AND_PURGED)
+                .await;
+            for id in cluster.up() {
+                // The log is of no use to the node once the entry after its last one is purged.
+                cluster.node(id).until_purged(known + 1).await;
+            }
+
+            let begun = Instant::now();
+            cluster.start_and_wait(away).await;
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            println!("caught up by a snapshot in {:?}", begun.elapsed());
+            let group = cluster.node(away).default_group().await;
+            assert!(
+                group.snapshots_installed >= 1,
+                "the log lacked entries: {group:?}"
+            );
+            cluster.verify(&history).await;
+
+            cluster.make_leader(away).await;
+            let again = put(cluster.node(away), &sender.again(), request)
+                .await
+                .unwrap();
+            assert_eq!(
+                again.header.unwrap().revision,
+                revision,
+                "the first answer again"
+            );
+            // The node that installed the snapshot takes more writes and then survives a restart.
+            cluster.write_more(&mut history, REQUESTS, 500).await;
+            cluster.node_mut(away).kill9();
+            cluster.start_and_wait(away).await;
+            cluster.verify(&history).await;
         });
     }
 }

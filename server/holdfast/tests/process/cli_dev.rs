@@ -1,6 +1,6 @@
 //! `holdfast dev` with real processes: its output, its restarts, and how it ends.
 //!
-//! A test that starts nodes runs alone, because it depends on timing.
+//! A test runs alone if it measures time, or if its signals must arrive at a certain moment.
 
 use std::io::{BufRead, BufReader};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
@@ -156,7 +156,7 @@ fn fails(output: &Output, code: i32, text: &str) {
 
 #[test]
 fn a_cluster_with_an_arbiter_and_a_reader_gets_ready_and_serves_through_the_reader() {
-    let _alone = MACHINE.write();
+    let _shared = MACHINE.read();
     let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(40));
     let dev = Dev::start(dir.path(), port, &["--arbiter", "--reader"]);
     put(port + 30);
@@ -200,7 +200,7 @@ fn arguments_that_make_no_sense_are_refused() {
 
 #[test]
 fn a_port_in_use_is_named_before_anything_is_started() {
-    let _alone = MACHINE.write();
+    let _shared = MACHINE.read();
     let dir = tempfile::tempdir().unwrap();
     let base = free_base_port();
     let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, base + 11)).unwrap();
@@ -214,7 +214,7 @@ fn a_port_in_use_is_named_before_anything_is_started() {
 
 #[test]
 fn a_demonstration_that_cannot_begin_leaves_nothing_behind() {
-    let _alone = MACHINE.write();
+    let _shared = MACHINE.read();
     let dir = tempfile::tempdir().unwrap();
     let base = free_base_port();
     let _listener = TcpListener::bind((Ipv4Addr::LOCALHOST, base)).unwrap();
@@ -229,7 +229,7 @@ fn a_demonstration_that_cannot_begin_leaves_nothing_behind() {
 
 #[test]
 fn a_refused_configuration_is_shown_and_not_tried_again() {
-    let _alone = MACHINE.write();
+    let _shared = MACHINE.read();
     let dir = tempfile::tempdir().unwrap();
     let args = ["--restart-delay", "0", "--", "--txn-ops-max", "0"];
     let output = run(dir.path(), free_base_port(), &args);
@@ -247,7 +247,7 @@ fn a_refused_configuration_is_shown_and_not_tried_again() {
 /// same data, and its nodes die when it is killed.
 #[test]
 fn three_zones_come_up_survive_a_kill_and_stop() {
-    let _alone = MACHINE.write();
+    let _shared = MACHINE.read();
     let dir = tempfile::tempdir().unwrap();
     let base = free_base_port();
     let mut dev = Dev::start(dir.path(), base, &["--restart-delay", "500ms"]);
@@ -307,7 +307,7 @@ fn three_zones_come_up_survive_a_kill_and_stop() {
 
 #[test]
 fn a_cluster_started_with_nohup_outlives_its_terminal() {
-    let _alone = MACHINE.write();
+    let _shared = MACHINE.read();
     let dir = tempfile::tempdir().unwrap();
     let plain = command(dir.path(), free_base_port(), &["--restart-delay", "100ms"]);
     let mut nohup = Command::new("nohup");
@@ -317,14 +317,6 @@ fn a_cluster_started_with_nohup_outlives_its_terminal() {
     // The supervisor still restarts its nodes.
     signal(cluster(dir.path()).nodes[0].pid, libc::SIGKILL);
     dev.prints("node-1 (zone-a) is back after");
-}
-
-/// `--rtt` delays the traffic between zones, and the traffic from a client to another zone.
-#[test]
-fn traffic_between_zones_is_delayed() {
-    let _alone = MACHINE.write();
-    let runtime = tokio::runtime::Runtime::new().unwrap();
-    runtime.block_on(check_delays());
 }
 
 async fn check_delays() {
@@ -383,35 +375,49 @@ async fn check_delays() {
     assert!(fastest(&nodes[1].client_url, true).await >= 30);
 }
 
-#[test]
-fn the_demonstration_loses_nothing() {
-    let _alone = MACHINE.write();
-    let dir = tempfile::tempdir().unwrap();
-    let args = [
-        "--demo",
-        "--demo-time",
-        "4s",
-        "--demo-rate",
-        "100",
-        "--restart-delay",
-        "500ms",
-        "--rtt",
-        "zone-a:zone-b=20ms,zone-a:zone-c=30ms,zone-b:zone-c=10ms",
-    ];
-    let output = run(dir.path(), free_base_port(), &args);
-    let lines = String::from_utf8_lossy(&output.stdout).into_owned();
-    assert_eq!(
-        output.status.code(),
-        Some(0),
-        "{lines}\n{}",
-        stderr(&output)
-    );
-    for part in [
-        "its zone is lost now (SIGKILL)",
-        "has caught up",
-        "lost                      0",
-        "PASSED",
-    ] {
-        assert!(lines.contains(part), "`{part}` is not in:\n{lines}");
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_demonstration_loses_nothing() {
+        let _alone = MACHINE.write();
+        let dir = tempfile::tempdir().unwrap();
+        let args = [
+            "--demo",
+            "--demo-time",
+            "4s",
+            "--demo-rate",
+            "100",
+            "--restart-delay",
+            "500ms",
+            "--rtt",
+            "zone-a:zone-b=20ms,zone-a:zone-c=30ms,zone-b:zone-c=10ms",
+        ];
+        let output = run(dir.path(), free_base_port(), &args);
+        let lines = String::from_utf8_lossy(&output.stdout).into_owned();
+        assert_eq!(
+            output.status.code(),
+            Some(0),
+            "{lines}\n{}",
+            stderr(&output)
+        );
+        for part in [
+            "its zone is lost now (SIGKILL)",
+            "has caught up",
+            "lost                      0",
+            "PASSED",
+        ] {
+            assert!(lines.contains(part), "`{part}` is not in:\n{lines}");
+        }
+    }
+
+    /// `--rtt` delays the traffic between zones, and the traffic from a client to another zone.
+    #[test]
+    #[ignore = "slow"]
+    fn traffic_between_zones_is_delayed() {
+        let _alone = MACHINE.write();
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        runtime.block_on(check_delays());
     }
 }

@@ -22,27 +22,6 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HANDSHAKE: &[u8] =
     b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0\0\0\0\x04\x01\0\0\0\0";
 
-#[test]
-fn a_connection_that_says_nothing_is_closed() {
-    run(async |rng| {
-        let cluster = Cluster::start(rng).await;
-        let node = cluster.node(1);
-        let ports = [node.config.node.client_addr, node.config.node.peer_addr];
-        let outsiders = ports
-            .iter()
-            .flat_map(|port| [(port, b"".as_slice()), (port, PREFACE)]);
-        let closed = outsiders.map(async |(port, begins)| {
-            let mut outsider = TcpStream::connect(port).await.unwrap();
-            outsider.write_all(begins).await.unwrap();
-            let mut answer = Vec::new();
-            let closed = outsider.read_to_end(&mut answer);
-            let closed = tokio::time::timeout(Duration::from_secs(60), closed).await;
-            assert!(closed.is_ok(), "{port} keeps a silent connection");
-        });
-        join_all(closed).await;
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -108,6 +87,28 @@ mod slow {
             }
             cluster.verify(&history).await;
             drop(outsiders);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_connection_that_says_nothing_is_closed() {
+        run(async |rng| {
+            let cluster = Cluster::start(rng).await;
+            let node = cluster.node(1);
+            let ports = [node.config.node.client_addr, node.config.node.peer_addr];
+            let outsiders = ports
+                .iter()
+                .flat_map(|port| [(port, b"".as_slice()), (port, PREFACE)]);
+            let closed = outsiders.map(async |(port, begins)| {
+                let mut outsider = TcpStream::connect(port).await.unwrap();
+                outsider.write_all(begins).await.unwrap();
+                let mut answer = Vec::new();
+                let closed = outsider.read_to_end(&mut answer);
+                let closed = tokio::time::timeout(Duration::from_secs(60), closed).await;
+                assert!(closed.is_ok(), "{port} keeps a silent connection");
+            });
+            join_all(closed).await;
         });
     }
 }

@@ -38,75 +38,6 @@ fn the_leader_is_killed_under_load() {
     });
 }
 
-#[test]
-fn all_nodes_are_killed_at_once_under_load() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let load = cluster.load(WRITERS / 2).await;
-        let giving_up = cluster.load_that_gives_up(WRITERS / 2).await;
-        load.until_more(SOME).await;
-        cluster.kill_all();
-        cluster.start_all_and_wait().await;
-        load.until_more(SOME).await;
-        giving_up.until_more(SOME).await;
-        let mut history = load.stop().await;
-        history.assert_no_failures();
-        history.extend(giving_up.stop().await);
-        println!(
-            "all killed: {} writes acknowledged, {} of unknown effect, {} refused",
-            history.acknowledged.len(),
-            history.unknown.len(),
-            history.refused.len()
-        );
-        assert!(
-            !history.unknown.is_empty(),
-            "the kill interrupted some writes"
-        );
-        cluster.verify(&history).await;
-    });
-}
-
-#[test]
-fn the_leader_hangs_and_comes_back_under_load() {
-    run(async |rng| {
-        let (mut cluster, load, leader) = under_load(rng, WRITERS, SOME).await;
-        let hung = Instant::now();
-        cluster.node(leader).pause();
-        let others = cluster.others(leader);
-        let next = cluster.leader_among(&others).await;
-        assert_ne!(next, leader, "a hanging node does not lead");
-        load.until_more(SOME).await;
-        println!("leader hangs: {SOME} writes after {:?}", hung.elapsed());
-        sleep(Duration::from_secs(5).saturating_sub(hung.elapsed())).await;
-        cluster.node(leader).resume();
-        cluster.until_leaders().await;
-        load.until_more(SOME).await;
-        cluster.stop_and_verify(load).await;
-    });
-}
-
-#[test]
-fn the_leader_is_stopped_under_load() {
-    run(async |rng| {
-        let (mut cluster, load, leader) = under_load(rng, WRITERS, SOME).await;
-        let asked = Instant::now();
-        let status = cluster.node_mut(leader).term().await;
-        println!("leader stopped: it exited after {:?}", asked.elapsed());
-        assert!(status.success(), "{status}");
-        load.until_more(SOME).await;
-        cluster.start_and_wait(leader).await;
-        load.until_more(SOME).await;
-        let history = load.stop().await;
-        let recovery = history.recovery(asked);
-        let (first, longest) = recovery.expect("a write was acknowledged since");
-        println!(
-            "leader stopped: first acknowledgement after {first:?}, longest time without {longest:?}"
-        );
-        history.assert_no_failures();
-        cluster.verify(&history).await;
-    });
-}
-
 /// A leader must not waste its time on connection attempts to a dead node.
 #[test]
 fn connection_attempts_to_a_dead_node_are_rate_limited() {
@@ -144,4 +75,80 @@ fn connection_attempts_to_a_dead_node_are_rate_limited() {
         cluster.start_and_wait(away).await;
         cluster.verify(&history).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_leader_hangs_and_comes_back_under_load() {
+        run(async |rng| {
+            let (mut cluster, load, leader) = under_load(rng, WRITERS, SOME).await;
+            let hung = Instant::now();
+            cluster.node(leader).pause();
+            let others = cluster.others(leader);
+            let next = cluster.leader_among(&others).await;
+            assert_ne!(next, leader, "a hanging node does not lead");
+            load.until_more(SOME).await;
+            println!("leader hangs: {SOME} writes after {:?}", hung.elapsed());
+            sleep(Duration::from_secs(5).saturating_sub(hung.elapsed())).await;
+            cluster.node(leader).resume();
+            cluster.until_leaders().await;
+            load.until_more(SOME).await;
+            cluster.stop_and_verify(load).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_leader_is_stopped_under_load() {
+        run(async |rng| {
+            let (mut cluster, load, leader) = under_load(rng, WRITERS, SOME).await;
+            let asked = Instant::now();
+            let status = cluster.node_mut(leader).term().await;
+            println!("leader stopped: it exited after {:?}", asked.elapsed());
+            assert!(status.success(), "{status}");
+            load.until_more(SOME).await;
+            cluster.start_and_wait(leader).await;
+            load.until_more(SOME).await;
+            let history = load.stop().await;
+            let recovery = history.recovery(asked);
+            let (first, longest) = recovery.expect("a write was acknowledged since");
+            println!(
+                "leader stopped: first acknowledgement after {first:?}, longest time without {longest:?}"
+            );
+            history.assert_no_failures();
+            cluster.verify(&history).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn all_nodes_are_killed_at_once_under_load() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let load = cluster.load(WRITERS / 2).await;
+            let giving_up = cluster.load_that_gives_up(WRITERS / 2).await;
+            load.until_more(SOME).await;
+            cluster.kill_all();
+            cluster.start_all_and_wait().await;
+            load.until_more(SOME).await;
+            giving_up.until_more(SOME).await;
+            let mut history = load.stop().await;
+            history.assert_no_failures();
+            history.extend(giving_up.stop().await);
+            println!(
+                "all killed: {} writes acknowledged, {} of unknown effect, {} refused",
+                history.acknowledged.len(),
+                history.unknown.len(),
+                history.refused.len()
+            );
+            assert!(
+                !history.unknown.is_empty(),
+                "the kill interrupted some writes"
+            );
+            cluster.verify(&history).await;
+        });
+    }
 }

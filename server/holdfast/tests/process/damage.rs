@@ -75,44 +75,6 @@ fn assert_moved_aside(cluster: &Cluster, id: u64) {
     assert!(log.contains(&aside), "node {id} does not name {aside}");
 }
 
-#[test]
-fn a_damaged_state_is_rebuilt_from_the_log() {
-    run(async |rng| {
-        let mut cluster = Cluster::start_with(rng, settings).await;
-        let mut history = two_checkpoints(&mut cluster, 3_000).await;
-        let id = damage_a_follower(&mut cluster, rng).await;
-        assert_moved_aside(&cluster, id);
-        cluster.verify(&history).await;
-        let group = cluster.node(id).default_group().await;
-        assert_eq!(
-            group.snapshots_installed, 0,
-            "the log had everything: {group:?}"
-        );
-        history.extend(cluster.write(64, 500).await);
-        cluster.verify(&history).await;
-    });
-}
-
-/// The state of a running node is deleted, which affects all its groups. The node must exit instead of running on with
-/// stopped groups. A restart repairs it.
-#[test]
-fn a_node_whose_state_vanishes_ends_and_comes_back() {
-    run(async |rng| {
-        let mut cluster = Cluster::start_with(rng, settings).await;
-        let mut history = cluster.write(16, 200).await;
-        let id = cluster.follower().await;
-        let state = cluster.node(id).data_dir().join("state");
-        fs::remove_dir_all(state).unwrap();
-        let load = cluster.load_of(16, 2_000).await;
-        let status = cluster.node_mut(id).exit(PATIENCE).await;
-        assert_eq!(status.code(), Some(EXIT_FAILED.into()), "{status}");
-        history.extend(load.finish().await);
-        cluster.node_mut(id).start();
-        cluster.until_caught_up(&[1, 2, 3]).await;
-        cluster.verify(&history).await;
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -211,6 +173,46 @@ mod slow {
                 }
             }
             cluster.start_all_and_wait().await;
+            cluster.verify(&history).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_damaged_state_is_rebuilt_from_the_log() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_with(rng, settings).await;
+            let mut history = two_checkpoints(&mut cluster, 3_000).await;
+            let id = damage_a_follower(&mut cluster, rng).await;
+            assert_moved_aside(&cluster, id);
+            cluster.verify(&history).await;
+            let group = cluster.node(id).default_group().await;
+            assert_eq!(
+                group.snapshots_installed, 0,
+                "the log had everything: {group:?}"
+            );
+            history.extend(cluster.write(64, 500).await);
+            cluster.verify(&history).await;
+        });
+    }
+
+    /// The state of a running node is deleted, which affects all its groups. The node must exit instead of running on with
+    /// stopped groups. A restart repairs it.
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_whose_state_vanishes_ends_and_comes_back() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_with(rng, settings).await;
+            let mut history = cluster.write(16, 200).await;
+            let id = cluster.follower().await;
+            let state = cluster.node(id).data_dir().join("state");
+            fs::remove_dir_all(state).unwrap();
+            let load = cluster.load_of(16, 2_000).await;
+            let status = cluster.node_mut(id).exit(PATIENCE).await;
+            assert_eq!(status.code(), Some(EXIT_FAILED.into()), "{status}");
+            history.extend(load.finish().await);
+            cluster.node_mut(id).start();
+            cluster.until_caught_up(&[1, 2, 3]).await;
             cluster.verify(&history).await;
         });
     }

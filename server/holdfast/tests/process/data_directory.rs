@@ -69,50 +69,6 @@ fn only_the_owner_can_read_the_data() {
     });
 }
 
-#[test]
-fn a_node_stops_when_its_files_are_deleted_or_replaced() {
-    fn delete(path: &Path) {
-        fs::remove_file(path)
-            .or_else(|_| fs::remove_dir_all(path))
-            .unwrap();
-    }
-    fn replace(path: &Path) {
-        copy_dir(path, &path.with_extension("copy"));
-        fs::rename(path, path.with_extension("old")).unwrap();
-        fs::rename(path.with_extension("copy"), path).unwrap();
-    }
-    fn truncate(path: &Path) {
-        fs::write(path, "").unwrap();
-    }
-    let cases = [
-        ("node-1/log", delete as fn(&Path)),
-        ("node-1/log", replace),
-        ("node-1/log/00000000000000000001.log", truncate),
-        ("node-1/state", replace),
-        ("node-1/state/db-1", delete),
-        ("node-1/identity.json", delete),
-        ("node-1", replace),
-    ];
-    run(async |rng| {
-        for (name, harm) in cases {
-            println!("{name}");
-            // With a long flush interval, no flush is the first to notice the harmed files.
-            let mut cluster = single_node(rng, |config| config.storage.flush_interval_ms = 60_000);
-            cluster.start_and_wait(1).await;
-            cluster.client(1).await.put("key", "value").await.unwrap();
-            until_next_segment_is_prepared(&cluster).await;
-            harm(&cluster.dir().join(name));
-            let status = cluster.node_mut(1).exit(Duration::from_secs(10)).await;
-            assert_eq!(status.code(), Some(EXIT_FAILED.into()));
-            let log = cluster.node(1).log();
-            assert!(
-                log.lines()
-                    .any(|line| line.contains(name) && line.contains("was deleted, replaced"))
-            );
-        }
-    });
-}
-
 /// Waits until the node has prepared its second log segment. After that, an idle node creates and renames no file.
 async fn until_next_segment_is_prepared(cluster: &Cluster) {
     let next = cluster
@@ -152,4 +108,54 @@ fn a_directory_of_etcd_is_refused_unless_it_holds_our_data_too() {
             .until_logged(1, 0, &["also holds files of etcd"])
             .await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_stops_when_its_files_are_deleted_or_replaced() {
+        fn delete(path: &Path) {
+            fs::remove_file(path)
+                .or_else(|_| fs::remove_dir_all(path))
+                .unwrap();
+        }
+        fn replace(path: &Path) {
+            copy_dir(path, &path.with_extension("copy"));
+            fs::rename(path, path.with_extension("old")).unwrap();
+            fs::rename(path.with_extension("copy"), path).unwrap();
+        }
+        fn truncate(path: &Path) {
+            fs::write(path, "").unwrap();
+        }
+        let cases = [
+            ("node-1/log", delete as fn(&Path)),
+            ("node-1/log", replace),
+            ("node-1/log/00000000000000000001.log", truncate),
+            ("node-1/state", replace),
+            ("node-1/state/db-1", delete),
+            ("node-1/identity.json", delete),
+            ("node-1", replace),
+        ];
+        run(async |rng| {
+            for (name, harm) in cases {
+                println!("{name}");
+                // With a long flush interval, no flush is the first to notice the harmed files.
+                let mut cluster =
+                    single_node(rng, |config| config.storage.flush_interval_ms = 60_000);
+                cluster.start_and_wait(1).await;
+                cluster.client(1).await.put("key", "value").await.unwrap();
+                until_next_segment_is_prepared(&cluster).await;
+                harm(&cluster.dir().join(name));
+                let status = cluster.node_mut(1).exit(Duration::from_secs(10)).await;
+                assert_eq!(status.code(), Some(EXIT_FAILED.into()));
+                let log = cluster.node(1).log();
+                assert!(
+                    log.lines()
+                        .any(|line| line.contains(name) && line.contains("was deleted, replaced"))
+                );
+            }
+        });
+    }
 }

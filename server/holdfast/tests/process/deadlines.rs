@@ -130,86 +130,91 @@ async fn named_leader(node: &Node) -> Result<u64, String> {
     Ok(answer.map_err(|status| status.to_string())?.leader)
 }
 
-/// Many readers time out while there is no quorum. The only surviving node is first the old leader, and then a
-/// follower.
-#[test]
-fn readers_that_gave_up_do_not_make_a_node_lie_about_its_quorum() {
-    run(async |rng| {
-        const SLOTS: usize = 64;
-        let mut cluster = Cluster::start_with(rng, |config| {
-            config.limits.reads_waiting_max = SLOTS;
-        })
-        .await;
-        let history = cluster.write(8, 50).await;
-        history.assert_no_failures();
-        for led in [true, false] {
-            let leader = cluster.leader().await;
-            let left = if led {
-                leader
-            } else {
-                cluster.others(leader)[0]
-            };
-            until_healthy(cluster.node(left), &SERVICES[..2], true).await;
-            cluster.kill_others(left);
-            let node = cluster.node(left);
-            until("no leader is named", PATIENCE, async || {
-                let leader = named_leader(node).await?;
-                ensure(leader == 0, &leader)
+mod slow {
+    use super::*;
+
+    /// Many readers time out while there is no quorum. The only surviving node is first the old leader, and then a
+    /// follower.
+    #[test]
+    #[ignore = "slow"]
+    fn readers_that_gave_up_do_not_make_a_node_lie_about_its_quorum() {
+        run(async |rng| {
+            const SLOTS: usize = 64;
+            let mut cluster = Cluster::start_with(rng, |config| {
+                config.limits.reads_waiting_max = SLOTS;
             })
             .await;
-            let wire = Wire::connect(node).await;
-            let mut readers = JoinSet::new();
-            for _ in 0..10 * SLOTS {
-                let wire = wire.clone();
-                readers.spawn(async move {
-                    wire.ask(RANGE, &read(false), &[("grpc-timeout", "300m")])
-                        .await
-                });
-            }
-            while let Some(answer) = readers.join_next().await {
-                let status = answer.unwrap().expect_err("a read needs a quorum");
-                // A read ends at its deadline, or at once if the queue of waiting reads is full.
-                match status.code() {
-                    Code::DeadlineExceeded => {}
-                    Code::Unavailable => assert_eq!(status.message(), "etcdserver: no leader"),
-                    _ => panic!("{status}"),
+            let history = cluster.write(8, 50).await;
+            history.assert_no_failures();
+            for led in [true, false] {
+                let leader = cluster.leader().await;
+                let left = if led {
+                    leader
+                } else {
+                    cluster.others(leader)[0]
+                };
+                until_healthy(cluster.node(left), &SERVICES[..2], true).await;
+                cluster.kill_others(left);
+                let node = cluster.node(left);
+                until("no leader is named", PATIENCE, async || {
+                    let leader = named_leader(node).await?;
+                    ensure(leader == 0, &leader)
+                })
+                .await;
+                let wire = Wire::connect(node).await;
+                let mut readers = JoinSet::new();
+                for _ in 0..10 * SLOTS {
+                    let wire = wire.clone();
+                    readers.spawn(async move {
+                        wire.ask(RANGE, &read(false), &[("grpc-timeout", "300m")])
+                            .await
+                    });
                 }
-            }
-            // All readers have left. A new request must find a free slot, and must show that there is no leader.
-            let exceeded = "etcdserver: context deadline exceeded";
-            let soon = ("grpc-timeout", "300m");
-            let late = ("grpc-timeout", "20S");
-            let answer = wire.ask(RANGE, &read(false), &[soon]).await;
-            assert_refused(answer, Code::DeadlineExceeded, exceeded);
-            let answer = wire.ask(RANGE, &read(true), &[HAS_LEADER, late]).await;
-            assert_refused(answer, Code::Unavailable, "etcdserver: no leader");
-            let listed = MemberListRequest {
-                linearizable: false,
-            };
-            let answer = wire.ask(MEMBERS, &listed, &[HAS_LEADER, late]).await;
-            assert_refused(answer, Code::Unavailable, "etcdserver: no leader");
-            let linearizable = MemberListRequest { linearizable: true };
-            let answer = wire.ask(MEMBERS, &linearizable, &[soon]).await;
-            assert_refused(answer, Code::DeadlineExceeded, exceeded);
-            let not_asked = [("hasleader", "false"), late];
-            wire.ask(RANGE, &read(true), &not_asked).await.unwrap();
-            wire.ask(MEMBERS, &listed, &not_asked).await.unwrap();
-            let put = put_request("no-quorum", "");
-            let answer = wire.ask(PUT, &put, &[soon]).await;
-            assert_refused(answer, Code::DeadlineExceeded, exceeded);
-            assert_eq!(named_leader(node).await, Ok(0));
-            let reply = node.groups().await.unwrap();
-            assert!(reply.groups.iter().all(|g| g.leader == 0), "{reply:?}");
-            until_healthy(node, &SERVICES, false).await;
+                while let Some(answer) = readers.join_next().await {
+                    let status = answer.unwrap().expect_err("a read needs a quorum");
+                    // A read ends at its deadline, or at once if the queue of waiting reads is full.
+                    match status.code() {
+                        Code::DeadlineExceeded => {}
+                        Code::Unavailable => assert_eq!(status.message(), "etcdserver: no leader"),
+                        _ => panic!("{status}"),
+                    }
+                }
+                // All readers have left. A new request must find a free slot, and must show that there is no leader.
+                let exceeded = "etcdserver: context deadline exceeded";
+                let soon = ("grpc-timeout", "300m");
+                let late = ("grpc-timeout", "20S");
+                let answer = wire.ask(RANGE, &read(false), &[soon]).await;
+                assert_refused(answer, Code::DeadlineExceeded, exceeded);
+                let answer = wire.ask(RANGE, &read(true), &[HAS_LEADER, late]).await;
+                assert_refused(answer, Code::Unavailable, "etcdserver: no leader");
+                let listed = MemberListRequest {
+                    linearizable: false,
+                };
+                let answer = wire.ask(MEMBERS, &listed, &[HAS_LEADER, late]).await;
+                assert_refused(answer, Code::Unavailable, "etcdserver: no leader");
+                let linearizable = MemberListRequest { linearizable: true };
+                let answer = wire.ask(MEMBERS, &linearizable, &[soon]).await;
+                assert_refused(answer, Code::DeadlineExceeded, exceeded);
+                let not_asked = [("hasleader", "false"), late];
+                wire.ask(RANGE, &read(true), &not_asked).await.unwrap();
+                wire.ask(MEMBERS, &listed, &not_asked).await.unwrap();
+                let put = put_request("no-quorum", "");
+                let answer = wire.ask(PUT, &put, &[soon]).await;
+                assert_refused(answer, Code::DeadlineExceeded, exceeded);
+                assert_eq!(named_leader(node).await, Ok(0));
+                let reply = node.groups().await.unwrap();
+                assert!(reply.groups.iter().all(|g| g.leader == 0), "{reply:?}");
+                until_healthy(node, &SERVICES, false).await;
 
-            for id in cluster.others(left) {
-                cluster.node_mut(id).start();
+                for id in cluster.others(left) {
+                    cluster.node_mut(id).start();
+                }
+                cluster.until_leaders().await;
+                until_healthy(cluster.node(left), &SERVICES, true).await;
+                let wire = Wire::connect(cluster.node(left)).await;
+                let answer = wire.ask(RANGE, &read(false), &[HAS_LEADER, late]).await;
+                answer.unwrap();
             }
-            cluster.until_leaders().await;
-            until_healthy(cluster.node(left), &SERVICES, true).await;
-            let wire = Wire::connect(cluster.node(left)).await;
-            let answer = wire.ask(RANGE, &read(false), &[HAS_LEADER, late]).await;
-            answer.unwrap();
-        }
-    });
+        });
+    }
 }

@@ -92,13 +92,6 @@ fn read_all(mut reader: PipeReader, into: &Mutex<Vec<u8>>) {
     }
 }
 
-#[test]
-fn an_unread_standard_error_costs_only_lines() {
-    run(async |rng| {
-        serves_elects_and_stops(rng, unread).await;
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -115,6 +108,14 @@ mod slow {
     fn a_standard_error_on_a_full_disk_costs_only_lines() {
         run(async |rng| {
             serves_elects_and_stops(rng, full).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_unread_standard_error_costs_only_lines() {
+        run(async |rng| {
+            serves_elects_and_stops(rng, unread).await;
         });
     }
 }

@@ -138,15 +138,6 @@ fn check_config(text: &str, terminal: &Terminal) {
 }
 
 #[test]
-fn the_samples_of_every_page_work() {
-    let _alone = MACHINE.write();
-    let has_own_test = |page: &str| [MIGRATION, getting_started::PAGE].contains(&page);
-    for page in pages().iter().filter(|page| !has_own_test(page)) {
-        run_page(page, &mut Terminal::new());
-    }
-}
-
-#[test]
 fn the_packaged_configuration_is_accepted() {
     let _shared = MACHINE.read();
     let text = fs::read_to_string(repository().join("deploy/holdfast.toml")).unwrap();
@@ -183,5 +174,19 @@ mod needs_etcd {
         terminal.repeat_until_success("etcdctl --endpoints localhost:12379 put from etcd");
         run_page(MIGRATION, &mut terminal);
         assert_eq!(terminal.run("holdfastctl get from"), "from\netcd\n");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_samples_of_every_page_work() {
+        let _shared = MACHINE.read();
+        let has_own_test = |page: &str| [MIGRATION, getting_started::PAGE].contains(&page);
+        for page in pages().iter().filter(|page| !has_own_test(page)) {
+            run_page(page, &mut Terminal::new());
+        }
     }
 }

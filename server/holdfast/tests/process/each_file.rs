@@ -200,11 +200,6 @@ async fn harm_each_file(mut cluster: Cluster, rng: &mut StdRng) {
     }
 }
 
-#[test]
-fn a_single_node_serves_the_right_data_or_names_the_file() {
-    run(async |rng| harm_each_file(single_node(rng, settings), rng).await);
-}
-
 mod slow {
     use super::*;
 
@@ -224,5 +219,11 @@ mod slow {
                 .configure(|config| config.storage.engine = EngineName::Sled);
             harm_each_file(cluster, rng).await;
         });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_single_node_serves_the_right_data_or_names_the_file() {
+        run(async |rng| harm_each_file(single_node(rng, settings), rng).await);
     }
 }

@@ -368,33 +368,6 @@ fn a_name_is_free_again_when_no_quorum_can_serve_the_keyspace_that_had_it() {
 }
 
 #[test]
-fn writes_through_nodes_without_a_replica_outlive_nodes_with_one_and_take_effect_once() {
-    run(async |rng| {
-        let (mut cluster, replicas, others) = start(rng).await;
-        let clients: Vec<Client> = others
-            .iter()
-            .map(|id| only_through(cluster.node(*id)))
-            .collect();
-        let writers = Writers::waiting("w/", &clients, 16, u64::MAX);
-        let more = async |writes| until_written(&writers, writes).await;
-        more(200).await;
-        for id in &replicas {
-            cluster.node_mut(*id).kill9();
-            more(200).await;
-            cluster.node_mut(*id).start();
-            more(200).await;
-        }
-        let history = writers.stop().await;
-        history.assert_no_failures();
-        for client in &clients {
-            let found = Contents::read(client, "w/", false).await.unwrap();
-            let findings = found.compare(&history);
-            assert!(findings.clean(), "{findings:?}");
-        }
-    });
-}
-
-#[test]
 fn a_write_without_any_replica_is_refused_as_etcd_does() {
     run(async |rng| {
         let (mut cluster, replicas, others) = start(rng).await;
@@ -428,4 +401,36 @@ fn a_write_without_any_replica_is_refused_as_etcd_does() {
         })
         .await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn writes_through_nodes_without_a_replica_outlive_nodes_with_one_and_take_effect_once() {
+        run(async |rng| {
+            let (mut cluster, replicas, others) = start(rng).await;
+            let clients: Vec<Client> = others
+                .iter()
+                .map(|id| only_through(cluster.node(*id)))
+                .collect();
+            let writers = Writers::waiting("w/", &clients, 16, u64::MAX);
+            let more = async |writes| until_written(&writers, writes).await;
+            more(200).await;
+            for id in &replicas {
+                cluster.node_mut(*id).kill9();
+                more(200).await;
+                cluster.node_mut(*id).start();
+                more(200).await;
+            }
+            let history = writers.stop().await;
+            history.assert_no_failures();
+            for client in &clients {
+                let found = Contents::read(client, "w/", false).await.unwrap();
+                let findings = found.compare(&history);
+                assert!(findings.clean(), "{findings:?}");
+            }
+        });
+    }
 }

@@ -120,49 +120,6 @@ async fn read(client: &Client, ids: &[u64], value: &str) {
 }
 
 #[test]
-fn groups_come_and_go_while_the_nodes_run_and_their_ids_never_come_back() {
-    run(async |rng| {
-        let mut cluster = cluster(rng).await;
-        assert_eq!(cluster.node(1).groups().await.unwrap().next_group_id, 3);
-        create(&mut cluster, &[3, 4, 5, 6]).await;
-        // A caller that got no answer may repeat the request.
-        create_on(cluster.node(2), &[3, 4]).await.unwrap();
-        let client = cluster.client(1).await;
-        write(&client, &[3, 4, 5, 6], "first").await;
-
-        drop_groups(&mut cluster, &[4, 6]).await;
-        let gone = client.keyspace(&name(4)).unwrap().get("key").await;
-        assert!(gone.unwrap_err().to_string().contains("extra-4"));
-        for id in 1..=3 {
-            let refused = create_on(cluster.node(id), &[4]).await.unwrap_err();
-            assert!(refused.message().contains("never used again"), "{refused}");
-            let refused = drop_on(cluster.node(id), &[6]).await.unwrap_err();
-            assert_eq!(refused.code(), Code::NotFound, "{refused}");
-        }
-
-        // First all nodes crash at once. Later they restart cleanly, one by one.
-        cluster.kill_all();
-        cluster.start_all_and_wait().await;
-        read(&client, &[3, 5], "first").await;
-        create(&mut cluster, &[7]).await;
-        for id in 1..=3 {
-            cluster.node_mut(id).stop().await;
-            cluster.start_and_wait(id).await;
-        }
-        write(&client, &[7], "second").await;
-        read(&client, &[7], "second").await;
-        read(&client, &[3, 5], "first").await;
-        for id in 1..=3 {
-            let reply = cluster.node(id).groups().await.unwrap();
-            let ids: Vec<u64> = reply.groups.iter().map(|group| group.id).collect();
-            assert_eq!((ids, reply.next_group_id), (vec![1, 2, 3, 5, 7], 8));
-            let refused = create_on(cluster.node(id), &[6]).await.unwrap_err();
-            assert!(refused.message().contains("never used again"), "{refused}");
-        }
-    });
-}
-
-#[test]
 fn groups_are_changed_from_outside_only_where_a_file_allows_it() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
@@ -177,34 +134,6 @@ fn groups_are_changed_from_outside_only_where_a_file_allows_it() {
         std::fs::write(cluster.node(1).data_dir().join("debug-groups"), "").unwrap();
         let refused = drop_on(cluster.node(1), &[1]).await.unwrap_err();
         assert_eq!(refused.code(), Code::NotFound, "every node runs it");
-    });
-}
-
-/// The peers remember what the node had acknowledged in the group, but the node has deleted that data.
-#[test]
-fn a_node_that_dropped_a_group_which_others_have_comes_back_and_takes_part() {
-    run(async |rng| {
-        let mut cluster = cluster(rng).await;
-        create(&mut cluster, &[3, 4]).await;
-        let client = cluster.client(2).await;
-        write(&client, &[3, 4], "first").await;
-        drop_on(cluster.node(1), &[3]).await.unwrap();
-        for round in 0..2 {
-            match round {
-                0 => cluster.node_mut(1).kill9(),
-                _ => cluster.node_mut(1).stop().await,
-            }
-            cluster.node_mut(1).start();
-            until_all_led(cluster.node(1), 3).await;
-            // The two remaining voters keep the dropped group available.
-            write(&client, &[3, 4], "later").await;
-        }
-        for id in [2, 3] {
-            drop_on(cluster.node(id), &[3]).await.unwrap();
-        }
-        cluster.groups -= 1;
-        cluster.until_leaders().await;
-        read(&client, &[4], "later").await;
     });
 }
 
@@ -376,6 +305,79 @@ mod slow {
                 // Each node logs every write, so without shared syncs it would need one sync per write.
                 assert!(syncs < acknowledged, "node {}: {syncs} syncs", node.id);
             }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn groups_come_and_go_while_the_nodes_run_and_their_ids_never_come_back() {
+        run(async |rng| {
+            let mut cluster = cluster(rng).await;
+            assert_eq!(cluster.node(1).groups().await.unwrap().next_group_id, 3);
+            create(&mut cluster, &[3, 4, 5, 6]).await;
+            // A caller that got no answer may repeat the request.
+            create_on(cluster.node(2), &[3, 4]).await.unwrap();
+            let client = cluster.client(1).await;
+            write(&client, &[3, 4, 5, 6], "first").await;
+
+            drop_groups(&mut cluster, &[4, 6]).await;
+            let gone = client.keyspace(&name(4)).unwrap().get("key").await;
+            assert!(gone.unwrap_err().to_string().contains("extra-4"));
+            for id in 1..=3 {
+                let refused = create_on(cluster.node(id), &[4]).await.unwrap_err();
+                assert!(refused.message().contains("never used again"), "{refused}");
+                let refused = drop_on(cluster.node(id), &[6]).await.unwrap_err();
+                assert_eq!(refused.code(), Code::NotFound, "{refused}");
+            }
+
+            // First all nodes crash at once. Later they restart cleanly, one by one.
+            cluster.kill_all();
+            cluster.start_all_and_wait().await;
+            read(&client, &[3, 5], "first").await;
+            create(&mut cluster, &[7]).await;
+            for id in 1..=3 {
+                cluster.node_mut(id).stop().await;
+                cluster.start_and_wait(id).await;
+            }
+            write(&client, &[7], "second").await;
+            read(&client, &[7], "second").await;
+            read(&client, &[3, 5], "first").await;
+            for id in 1..=3 {
+                let reply = cluster.node(id).groups().await.unwrap();
+                let ids: Vec<u64> = reply.groups.iter().map(|group| group.id).collect();
+                assert_eq!((ids, reply.next_group_id), (vec![1, 2, 3, 5, 7], 8));
+                let refused = create_on(cluster.node(id), &[6]).await.unwrap_err();
+                assert!(refused.message().contains("never used again"), "{refused}");
+            }
+        });
+    }
+
+    /// The peers remember what the node had acknowledged in the group, but the node has deleted that data.
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_that_dropped_a_group_which_others_have_comes_back_and_takes_part() {
+        run(async |rng| {
+            let mut cluster = cluster(rng).await;
+            create(&mut cluster, &[3, 4]).await;
+            let client = cluster.client(2).await;
+            write(&client, &[3, 4], "first").await;
+            drop_on(cluster.node(1), &[3]).await.unwrap();
+            for round in 0..2 {
+                match round {
+                    0 => cluster.node_mut(1).kill9(),
+                    _ => cluster.node_mut(1).stop().await,
+                }
+                cluster.node_mut(1).start();
+                until_all_led(cluster.node(1), 3).await;
+                // The two remaining voters keep the dropped group available.
+                write(&client, &[3, 4], "later").await;
+            }
+            for id in [2, 3] {
+                drop_on(cluster.node(id), &[3]).await.unwrap();
+            }
+            cluster.groups -= 1;
+            cluster.until_leaders().await;
+            read(&client, &[4], "later").await;
         });
     }
 }

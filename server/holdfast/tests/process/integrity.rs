@@ -71,59 +71,6 @@ async fn until_corrupt(node: &Node, expected: &[u64]) {
 }
 
 #[test]
-fn a_replica_that_differs_serves_nothing_stays_quarantined_and_is_rebuilt() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        write_keys(&cluster).await;
-        let mut autopilot = cluster.node(1).membership();
-        let pause = |for_ms| PauseAutopilotRequest { for_ms };
-        autopilot.pause_autopilot(pause(600_000)).await.unwrap();
-        let load = cluster.load(1).await;
-        cluster.node_mut(3).term().await;
-        let dir = cluster.node(3).data_dir().to_owned();
-        alter_key(&dir, "default", "key-17");
-        cluster.node_mut(3).start();
-        let range = r#"is from key "key-17" at revision 9 to before key "key-18" at revision 10"#;
-        let lines = [range, "waits until the autopilot resumes"];
-        cluster.until_logged(3, 0, &lines).await;
-        load.stop().await.assert_no_failures();
-        let copy = fs::read_to_string(dir.join("quarantine/group-2.txt")).unwrap();
-        assert_eq!(
-            copy.lines().nth(2).unwrap(),
-            r#"key "key-17" at revision 9: created 9, version 1, lease 0, value "altered""#
-        );
-        assert!(copy.contains("key-10") && copy.contains("key-29"));
-
-        cluster.node_mut(3).kill9();
-        let verified = crate::verify::verify(&dir);
-        assert_eq!(verified.code, 4, "{verified:?}");
-        assert!(verified.errors.contains(range), "{verified:?}");
-        cluster.node_mut(3).start();
-        let node = cluster.node(3);
-        let value = until("an answer", PATIENCE, async || {
-            value_at(node, "key-17").await
-        })
-        .await;
-        assert_eq!(value, "good", "another replica answers");
-        let put = put_request("forwarded", "");
-        succeeds(node.kv().put(put)).await;
-        assert!(default_group(&node.groups().await.unwrap()).is_err());
-        assert_eq!(total(&cluster, "quarantined_replicas").await, 1.0);
-        until_corrupt(node, &[3]).await;
-
-        autopilot.pause_autopilot(pause(0)).await.unwrap();
-        for text in [range, "on node 3 was rebuilt"] {
-            cluster.node(1).until_event("quarantine", text).await;
-        }
-        cluster.until_leaders().await;
-        cluster.make_leader(3).await;
-        assert_eq!(value_at(cluster.node(3), "key-17").await.unwrap(), "good");
-        cluster.same_hash(&[1, 2, 3]).await;
-        until_corrupt(cluster.node(3), &[]).await;
-    });
-}
-
-#[test]
 fn two_that_disagree_raise_the_alarm_and_a_third_decides_against_the_leader() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
@@ -220,4 +167,63 @@ fn compactions_leases_snapshots_and_crashes_raise_no_alarm() {
             assert!(!node.log().contains(" differ"), "{}", node.log());
         }
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_replica_that_differs_serves_nothing_stays_quarantined_and_is_rebuilt() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            write_keys(&cluster).await;
+            let mut autopilot = cluster.node(1).membership();
+            let pause = |for_ms| PauseAutopilotRequest { for_ms };
+            autopilot.pause_autopilot(pause(600_000)).await.unwrap();
+            let load = cluster.load(1).await;
+            cluster.node_mut(3).term().await;
+            let dir = cluster.node(3).data_dir().to_owned();
+            alter_key(&dir, "default", "key-17");
+            cluster.node_mut(3).start();
+            let range =
+                r#"is from key "key-17" at revision 9 to before key "key-18" at revision 10"#;
+            let lines = [range, "waits until the autopilot resumes"];
+            cluster.until_logged(3, 0, &lines).await;
+            load.stop().await.assert_no_failures();
+            let copy = fs::read_to_string(dir.join("quarantine/group-2.txt")).unwrap();
+            assert_eq!(
+                copy.lines().nth(2).unwrap(),
+                r#"key "key-17" at revision 9: created 9, version 1, lease 0, value "altered""#
+            );
+            assert!(copy.contains("key-10") && copy.contains("key-29"));
+
+            cluster.node_mut(3).kill9();
+            let verified = crate::verify::verify(&dir);
+            assert_eq!(verified.code, 4, "{verified:?}");
+            assert!(verified.errors.contains(range), "{verified:?}");
+            cluster.node_mut(3).start();
+            let node = cluster.node(3);
+            let value = until("an answer", PATIENCE, async || {
+                value_at(node, "key-17").await
+            })
+            .await;
+            assert_eq!(value, "good", "another replica answers");
+            let put = put_request("forwarded", "");
+            succeeds(node.kv().put(put)).await;
+            assert!(default_group(&node.groups().await.unwrap()).is_err());
+            assert_eq!(total(&cluster, "quarantined_replicas").await, 1.0);
+            until_corrupt(node, &[3]).await;
+
+            autopilot.pause_autopilot(pause(0)).await.unwrap();
+            for text in [range, "on node 3 was rebuilt"] {
+                cluster.node(1).until_event("quarantine", text).await;
+            }
+            cluster.until_leaders().await;
+            cluster.make_leader(3).await;
+            assert_eq!(value_at(cluster.node(3), "key-17").await.unwrap(), "good");
+            cluster.same_hash(&[1, 2, 3]).await;
+            until_corrupt(cluster.node(3), &[]).await;
+        });
+    }
 }

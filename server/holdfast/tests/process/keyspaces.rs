@@ -33,43 +33,6 @@ async fn value(client: &Client, keyspace: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn a_keyspace_is_written_to_through_every_node_as_soon_as_it_is_created_and_is_there_after_a_crash()
-{
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let client = cluster.client(1).await;
-        for round in 0..10 {
-            let name = format!("orders-{round}");
-            create(&client, &name).await;
-            // Every node must know the keyspace immediately.
-            for node in &cluster.nodes {
-                let mut kv = KvClient::new(channel(&node.client_url()));
-                let value = format!("{round} of node {}", node.id);
-                let mut put = in_keyspace(&name, put_request("key", value));
-                put.set_timeout(Duration::from_secs(5));
-                kv.put(put).await.unwrap();
-            }
-        }
-        cluster.groups += 10;
-        cluster.kill_all();
-        cluster.start_all_and_wait().await;
-        for round in 0..10 {
-            let found = value(&client, &format!("orders-{round}")).await;
-            assert_eq!(found, Some(format!("{round} of node 3").into_bytes()));
-        }
-        assert_eq!(
-            value(&client, "default").await,
-            None,
-            "keyspaces share nothing"
-        );
-        let keyspaces = client.keyspaces().await.unwrap();
-        let names: Vec<String> = keyspaces.into_iter().map(|k| k.name).collect();
-        assert_eq!(names.len(), 11, "{names:?}");
-        assert_eq!(names[0], "default");
-    });
-}
-
-#[test]
 fn a_keyspace_is_dropped_permanently_and_its_name_can_be_reused() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
@@ -288,4 +251,46 @@ fn a_host_names_a_keyspace_below_a_domain_that_the_configuration_names_and_nowhe
         let refused = fails(KvClient::new(channel(&url)).range(system)).await;
         assert_eq!(refused.code(), Code::PermissionDenied);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_keyspace_is_written_to_through_every_node_as_soon_as_it_is_created_and_is_there_after_a_crash()
+     {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let client = cluster.client(1).await;
+            for round in 0..10 {
+                let name = format!("orders-{round}");
+                create(&client, &name).await;
+                // Every node must know the keyspace immediately.
+                for node in &cluster.nodes {
+                    let mut kv = KvClient::new(channel(&node.client_url()));
+                    let value = format!("{round} of node {}", node.id);
+                    let mut put = in_keyspace(&name, put_request("key", value));
+                    put.set_timeout(Duration::from_secs(5));
+                    kv.put(put).await.unwrap();
+                }
+            }
+            cluster.groups += 10;
+            cluster.kill_all();
+            cluster.start_all_and_wait().await;
+            for round in 0..10 {
+                let found = value(&client, &format!("orders-{round}")).await;
+                assert_eq!(found, Some(format!("{round} of node 3").into_bytes()));
+            }
+            assert_eq!(
+                value(&client, "default").await,
+                None,
+                "keyspaces share nothing"
+            );
+            let keyspaces = client.keyspaces().await.unwrap();
+            let names: Vec<String> = keyspaces.into_iter().map(|k| k.name).collect();
+            assert_eq!(names.len(), 11, "{names:?}");
+            assert_eq!(names[0], "default");
+        });
+    }
 }

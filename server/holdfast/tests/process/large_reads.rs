@@ -68,29 +68,6 @@ async fn until_idle(node: &Node) -> Duration {
     .await
 }
 
-/// The deleted values exceed the usual size limit of a message between nodes.
-#[test]
-fn a_deletion_through_a_follower_shows_all_that_it_has_deleted() {
-    const VALUES: usize = 30;
-    run(async |rng| {
-        let cluster = Cluster::start_with(rng, calm).await;
-        let follower = cluster.node(cluster.follower().await);
-        for n in 0..VALUES {
-            let put = put_request(format!("large/{n:02}"), vec![n as u8; 1_200 << 10]);
-            succeeds(follower.kv().put(put)).await;
-        }
-        let all = DeleteRangeRequest {
-            key: "large/".into(),
-            range_end: "large0".into(),
-            prev_kv: true,
-        };
-        let deleted = within(PATIENCE, follower.kv().delete_range(all)).await;
-        let deleted = deleted.unwrap();
-        assert_eq!(deleted.prev_kvs.len(), VALUES);
-        assert_eq!(deleted.prev_kvs[29].value, vec![29; 1_200 << 10]);
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -210,6 +187,30 @@ mod slow {
                 ensure(now < quiet + 100, &format!("{now} MiB, {quiet} before"))
             })
             .await;
+        });
+    }
+
+    /// The deleted values exceed the usual size limit of a message between nodes.
+    #[test]
+    #[ignore = "slow"]
+    fn a_deletion_through_a_follower_shows_all_that_it_has_deleted() {
+        const VALUES: usize = 30;
+        run(async |rng| {
+            let cluster = Cluster::start_with(rng, calm).await;
+            let follower = cluster.node(cluster.follower().await);
+            for n in 0..VALUES {
+                let put = put_request(format!("large/{n:02}"), vec![n as u8; 1_200 << 10]);
+                succeeds(follower.kv().put(put)).await;
+            }
+            let all = DeleteRangeRequest {
+                key: "large/".into(),
+                range_end: "large0".into(),
+                prev_kv: true,
+            };
+            let deleted = within(PATIENCE, follower.kv().delete_range(all)).await;
+            let deleted = deleted.unwrap();
+            assert_eq!(deleted.prev_kvs.len(), VALUES);
+            assert_eq!(deleted.prev_kvs[29].value, vec![29; 1_200 << 10]);
         });
     }
 }

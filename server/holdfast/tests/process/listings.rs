@@ -57,17 +57,6 @@ async fn join(mut stream: Streaming<RangeStreamResponse>) -> RangeResponse {
     whole
 }
 
-#[test]
-fn a_large_range_is_one_snapshot() {
-    run(async |rng| {
-        let cluster = Cluster::start(rng).await;
-        let client = cluster.client(1).await;
-        let created = client.create_keyspace("orders", Default::default());
-        created.await.unwrap();
-        check_listings(cluster.node(1), cluster.node(2)).await;
-    });
-}
-
 /// Lists the keyspace `orders` through both nodes. The first has a replica.
 async fn check_listings(replica: &Node, other: &Node) {
     const MIB: usize = 10;
@@ -197,6 +186,18 @@ mod slow {
                 println!("{method}: {growth} MiB more at the peak");
                 assert!(growth <= mib_max, "{method}: {growth} MiB");
             }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_large_range_is_one_snapshot() {
+        run(async |rng| {
+            let cluster = Cluster::start(rng).await;
+            let client = cluster.client(1).await;
+            let created = client.create_keyspace("orders", Default::default());
+            created.await.unwrap();
+            check_listings(cluster.node(1), cluster.node(2)).await;
         });
     }
 }

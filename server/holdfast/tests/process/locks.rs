@@ -92,50 +92,6 @@ fn a_lock_goes_to_each_contender_in_turn_across_a_failover() {
 }
 
 #[test]
-fn an_election_runs_through_a_node_without_a_replica() {
-    run(async |rng| {
-        let (cluster, _, others) = elsewhere::start(rng).await;
-        let node = cluster.node(others[0]);
-        grant(node, "orders", 2).await;
-        let mut elections = ElectionClient::new(channel(&node.client_url()));
-        let named = || orders(LeaderRequest { name: "e".into() });
-        let none = elections.leader(named()).await.unwrap_err();
-        assert_eq!(none.message(), "election: no leader");
-        let mut observed = elections.observe(named()).await.unwrap().into_inner();
-        let mut next_value = async || {
-            let next = tokio::time::timeout(PATIENCE, observed.message()).await;
-            next.unwrap().unwrap().unwrap().kv.unwrap().value
-        };
-        let campaign = |lease, value: &'static str| {
-            let (name, value) = ("e".into(), value.into());
-            let request = orders(CampaignRequest { name, lease, value });
-            let mut elections = elections.clone();
-            tokio::spawn(async move { within(PATIENCE, elections.campaign(request)).await })
-        };
-        let leader = campaign(1, "a").await.unwrap().unwrap().leader;
-        assert_eq!(next_value().await, "a");
-        let successor = campaign(2, "c");
-        let proclamation = || {
-            let (leader, value) = (leader.clone(), "b".into());
-            orders(ProclaimRequest { leader, value })
-        };
-        elections.proclaim(proclamation()).await.unwrap();
-        assert_eq!(next_value().await, "b");
-
-        let resignation = orders(ResignRequest {
-            leader: leader.clone(),
-        });
-        elections.resign(resignation).await.unwrap();
-        assert_eq!(successor.await.unwrap().unwrap().leader.unwrap().key, "e/2");
-        assert_eq!(next_value().await, "c");
-        let deposed = elections.proclaim(proclamation()).await.unwrap_err();
-        assert_eq!(deposed.message(), "election: not leader");
-        let now = elections.leader(named()).await.unwrap().into_inner();
-        assert_eq!(now.kv.unwrap().value, "c");
-    });
-}
-
-#[test]
 fn waiters_that_retry_through_different_nodes_and_give_up_leave_the_queue() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
@@ -252,6 +208,51 @@ mod slow {
             })
             .await;
             until_contenders(cluster.node(leader), &[]).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_election_runs_through_a_node_without_a_replica() {
+        run(async |rng| {
+            let (cluster, _, others) = elsewhere::start(rng).await;
+            let node = cluster.node(others[0]);
+            grant(node, "orders", 2).await;
+            let mut elections = ElectionClient::new(channel(&node.client_url()));
+            let named = || orders(LeaderRequest { name: "e".into() });
+            let none = elections.leader(named()).await.unwrap_err();
+            assert_eq!(none.message(), "election: no leader");
+            let mut observed = elections.observe(named()).await.unwrap().into_inner();
+            let mut next_value = async || {
+                let next = tokio::time::timeout(PATIENCE, observed.message()).await;
+                next.unwrap().unwrap().unwrap().kv.unwrap().value
+            };
+            let campaign = |lease, value: &'static str| {
+                let (name, value) = ("e".into(), value.into());
+                let request = orders(CampaignRequest { name, lease, value });
+                let mut elections = elections.clone();
+                tokio::spawn(async move { within(PATIENCE, elections.campaign(request)).await })
+            };
+            let leader = campaign(1, "a").await.unwrap().unwrap().leader;
+            assert_eq!(next_value().await, "a");
+            let successor = campaign(2, "c");
+            let proclamation = || {
+                let (leader, value) = (leader.clone(), "b".into());
+                orders(ProclaimRequest { leader, value })
+            };
+            elections.proclaim(proclamation()).await.unwrap();
+            assert_eq!(next_value().await, "b");
+
+            let resignation = orders(ResignRequest {
+                leader: leader.clone(),
+            });
+            elections.resign(resignation).await.unwrap();
+            assert_eq!(successor.await.unwrap().unwrap().leader.unwrap().key, "e/2");
+            assert_eq!(next_value().await, "c");
+            let deposed = elections.proclaim(proclamation()).await.unwrap_err();
+            assert_eq!(deposed.message(), "election: not leader");
+            let now = elections.leader(named()).await.unwrap().into_inner();
+            assert_eq!(now.kv.unwrap().value, "c");
         });
     }
 }

@@ -106,78 +106,10 @@ async fn verify(cluster: &Cluster, replicas: &[u64], prefix: &str, history: &His
     }
 }
 
-#[test]
-fn a_change_that_would_lose_the_quorum_waits_and_is_on_record() {
-    run(async |rng| {
-        let mut cluster = start(rng, Duration::from_secs(300)).await;
-        let client = cluster.client(1).await;
-        let all = settings("zone-a", SurvivalGoal::Node, 5);
-        assert_eq!(create(&client, all).await, [1, 2, 3, 4, 5]);
-        let orders = client.keyspace(ORDERS).unwrap();
-        orders.put("key", "1").await.unwrap();
-        for id in [3, 4] {
-            cluster.node_mut(id).kill9();
-        }
-        orders.put("key", "2").await.unwrap();
-        // Two of the three voters that the new home zone and replica count require are down.
-        let near_b = settings("zone-b", SurvivalGoal::Node, 3);
-        let altered = client.alter_keyspace(ORDERS, near_b, &["home", "replicas"]);
-        altered.await.unwrap();
-        until("the refusal is on record", MOVED_WITHIN, async || {
-            let records = client.placement_history(Some(ORDERS)).await;
-            let records = records.map_err(|e| e.to_string())?;
-            let refused = records.iter().find(|record| {
-                record.action.starts_with("change voters to")
-                    && record.failed_because.contains("a quorum of the new voters")
-            });
-            refused.map(|_| ()).ok_or_else(|| format!("{records:#?}"))
-        })
-        .await;
-        let (kept, _) = client.describe_keyspace(ORDERS).await.unwrap();
-        assert_eq!(kept.voters, [1, 2, 3, 4, 5]);
-        orders.put("key", "3").await.unwrap();
-        for id in [3, 4] {
-            cluster.node_mut(id).start();
-        }
-        let near_b = |keyspace: &Keyspace| {
-            keyspace.voters.len() == 3 && [3, 4].iter().all(|id| keyspace.voters.contains(id))
-        };
-        until_voters(&client, near_b).await;
-        let found = orders.get("key").await.unwrap().kvs;
-        assert_eq!(found[0].value, "3");
-    });
-}
-
 fn in_orders<T>(message: T) -> Request<T> {
     let mut request = in_keyspace(ORDERS, message);
     request.set_timeout(Duration::from_secs(1));
     request
-}
-
-#[test]
-fn a_watcher_of_the_groups_learns_of_new_voters() {
-    run(async |rng| {
-        let cluster = start(rng, PATIENCE).await;
-        let client = cluster.client(1).await;
-        let voters = create(&client, settings("zone-a", SurvivalGoal::Zone, 3)).await;
-        let mut admin = cluster.node(voters[0]).admin();
-        let reports = admin.watch_groups(WatchGroupsRequest {}).await;
-        let mut reports = reports.unwrap().into_inner();
-        let five = settings("zone-a", SurvivalGoal::Zone, 5);
-        client
-            .alter_keyspace(ORDERS, five, &["replicas"])
-            .await
-            .unwrap();
-        within_a_minute("report of five voters", async {
-            loop {
-                let mut groups = reports.message().await.unwrap().unwrap().groups.into_iter();
-                if groups.any(|it| it.keyspace == ORDERS && it.voters.len() == 5) {
-                    break;
-                }
-            }
-        })
-        .await;
-    });
 }
 
 mod slow {
@@ -353,6 +285,76 @@ mod slow {
                     }
                 }
             }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_watcher_of_the_groups_learns_of_new_voters() {
+        run(async |rng| {
+            let cluster = start(rng, PATIENCE).await;
+            let client = cluster.client(1).await;
+            let voters = create(&client, settings("zone-a", SurvivalGoal::Zone, 3)).await;
+            let mut admin = cluster.node(voters[0]).admin();
+            let reports = admin.watch_groups(WatchGroupsRequest {}).await;
+            let mut reports = reports.unwrap().into_inner();
+            let five = settings("zone-a", SurvivalGoal::Zone, 5);
+            client
+                .alter_keyspace(ORDERS, five, &["replicas"])
+                .await
+                .unwrap();
+            within_a_minute("report of five voters", async {
+                loop {
+                    let mut groups = reports.message().await.unwrap().unwrap().groups.into_iter();
+                    if groups.any(|it| it.keyspace == ORDERS && it.voters.len() == 5) {
+                        break;
+                    }
+                }
+            })
+            .await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_change_that_would_lose_the_quorum_waits_and_is_on_record() {
+        run(async |rng| {
+            let mut cluster = start(rng, Duration::from_secs(300)).await;
+            let client = cluster.client(1).await;
+            let all = settings("zone-a", SurvivalGoal::Node, 5);
+            assert_eq!(create(&client, all).await, [1, 2, 3, 4, 5]);
+            let orders = client.keyspace(ORDERS).unwrap();
+            orders.put("key", "1").await.unwrap();
+            for id in [3, 4] {
+                cluster.node_mut(id).kill9();
+            }
+            orders.put("key", "2").await.unwrap();
+            // Two of the three voters that the new home zone and replica count require are down.
+            let near_b = settings("zone-b", SurvivalGoal::Node, 3);
+            let altered = client.alter_keyspace(ORDERS, near_b, &["home", "replicas"]);
+            altered.await.unwrap();
+            until("the refusal is on record", MOVED_WITHIN, async || {
+                let records = client.placement_history(Some(ORDERS)).await;
+                let records = records.map_err(|e| e.to_string())?;
+                let refused = records.iter().find(|record| {
+                    record.action.starts_with("change voters to")
+                        && record.failed_because.contains("a quorum of the new voters")
+                });
+                refused.map(|_| ()).ok_or_else(|| format!("{records:#?}"))
+            })
+            .await;
+            let (kept, _) = client.describe_keyspace(ORDERS).await.unwrap();
+            assert_eq!(kept.voters, [1, 2, 3, 4, 5]);
+            orders.put("key", "3").await.unwrap();
+            for id in [3, 4] {
+                cluster.node_mut(id).start();
+            }
+            let near_b = |keyspace: &Keyspace| {
+                keyspace.voters.len() == 3 && [3, 4].iter().all(|id| keyspace.voters.contains(id))
+            };
+            until_voters(&client, near_b).await;
+            let found = orders.get("key").await.unwrap().kvs;
+            assert_eq!(found[0].value, "3");
         });
     }
 }

@@ -125,11 +125,6 @@ fn no_call_fails_when_the_leader_is_killed() {
 }
 
 #[test]
-fn no_call_fails_when_the_leader_hangs() {
-    no_call_fails(|cluster, leader| cluster.node(leader).pause());
-}
-
-#[test]
 fn a_leader_that_hung_completes_the_writes_of_its_own_clients_once() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
@@ -158,15 +153,26 @@ fn a_leader_that_hung_completes_the_writes_of_its_own_clients_once() {
     });
 }
 
-#[test]
-fn a_serializable_read_on_a_follower_sees_the_write_that_it_has_answered() {
-    run(async |rng| {
-        let cluster = Cluster::start(rng).await;
-        let mut kv = cluster.node(cluster.follower().await).kv();
-        for _ in 0..200 {
-            let written = succeeds(kv.put(put_request("key", ""))).await.header;
-            let read = succeeds(kv.range(serializable_get("key"))).await.header;
-            assert_eq!(read.unwrap().revision, written.unwrap().revision);
-        }
-    });
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_serializable_read_on_a_follower_sees_the_write_that_it_has_answered() {
+        run(async |rng| {
+            let cluster = Cluster::start(rng).await;
+            let mut kv = cluster.node(cluster.follower().await).kv();
+            for _ in 0..200 {
+                let written = succeeds(kv.put(put_request("key", ""))).await.header;
+                let read = succeeds(kv.range(serializable_get("key"))).await.header;
+                assert_eq!(read.unwrap().revision, written.unwrap().revision);
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn no_call_fails_when_the_leader_hangs() {
+        no_call_fails(|cluster, leader| cluster.node(leader).pause());
+    }
 }

@@ -84,50 +84,6 @@ async fn stays_out_until_the_real_directory_is_back(
     assert!(!refusal.exists());
 }
 
-#[test]
-fn a_follower_put_back_from_a_copy_of_the_running_node_stays_out() {
-    run(async |rng| {
-        let mut cluster = Cluster::start_with(rng, patient).await;
-        let mut history = cluster.write(8, 100).await;
-        let leader = cluster.leader().await;
-        let id = cluster.others(leader)[1];
-        let dir = cluster.node(id).data_dir().to_path_buf();
-        let copy = cluster.dir().join("copy");
-        copy_live_dir(&dir, &copy);
-        cluster.write_more(&mut history, 8, 100).await;
-        // The follower must have acknowledged every write before it is killed.
-        cluster.until_caught_up(&[1, 2, 3]).await;
-        cluster.node_mut(id).kill9();
-        let aside = replace(&dir, &copy);
-        // Only the leader knows what the node had acknowledged. The other follower would admit the copy if the
-        // leader answered late, so it is down for the first start.
-        let follower = cluster.others(leader)[0];
-        cluster.node_mut(follower).kill9();
-        cluster.node_mut(id).start();
-        cluster.until_stays_out(id, "more of group").await;
-        // The copy remembers the refusal across a restart, and so does the leader.
-        cluster.node_mut(id).term().await;
-        cluster.node_mut(leader).term().await;
-        let before = record_of(&cluster, follower, id);
-        cluster.node_mut(follower).start();
-        cluster.node_mut(id).start();
-        until("an introduction", PATIENCE, async || {
-            let now = record_of(&cluster, follower, id);
-            (now["asked"] != before["asked"])
-                .then_some(())
-                .ok_or_else(|| now.to_string())
-        })
-        .await;
-        // No event shows that the node on the old copy keeps out of Raft. So wait until it would otherwise have joined.
-        sleep(2 * limits::HELLO_GRACE).await;
-        let now = record_of(&cluster, follower, id);
-        assert_eq!(now["session"], before["session"], "the copy took part");
-        cluster.node_mut(leader).start();
-        let why = "more of group";
-        stays_out_until_the_real_directory_is_back(&mut cluster, id, why, &aside, history).await;
-    });
-}
-
 /// Returns the log segments of a node, oldest first.
 pub fn segments(data_dir: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(data_dir.join("log")).unwrap();
@@ -249,6 +205,52 @@ mod slow {
             assert!(!status.success(), "{status}");
             let log = cluster.node(begun).log();
             assert!(log.contains("the log:"), "{log}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_follower_put_back_from_a_copy_of_the_running_node_stays_out() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_with(rng, patient).await;
+            let mut history = cluster.write(8, 100).await;
+            let leader = cluster.leader().await;
+            let id = cluster.others(leader)[1];
+            let dir = cluster.node(id).data_dir().to_path_buf();
+            let copy = cluster.dir().join("copy");
+            copy_live_dir(&dir, &copy);
+            cluster.write_more(&mut history, 8, 100).await;
+            // The follower must have acknowledged every write before it is killed.
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            cluster.node_mut(id).kill9();
+            let aside = replace(&dir, &copy);
+            // Only the leader knows what the node had acknowledged. The other follower would admit the copy if the
+            // leader answered late, so it is down for the first start.
+            let follower = cluster.others(leader)[0];
+            cluster.node_mut(follower).kill9();
+            cluster.node_mut(id).start();
+            cluster.until_stays_out(id, "more of group").await;
+            // The copy remembers the refusal across a restart, and so does the leader.
+            cluster.node_mut(id).term().await;
+            cluster.node_mut(leader).term().await;
+            let before = record_of(&cluster, follower, id);
+            cluster.node_mut(follower).start();
+            cluster.node_mut(id).start();
+            until("an introduction", PATIENCE, async || {
+                let now = record_of(&cluster, follower, id);
+                (now["asked"] != before["asked"])
+                    .then_some(())
+                    .ok_or_else(|| now.to_string())
+            })
+            .await;
+            // No event shows that the node on the old copy keeps out of Raft. So wait until it would otherwise have joined.
+            sleep(2 * limits::HELLO_GRACE).await;
+            let now = record_of(&cluster, follower, id);
+            assert_eq!(now["session"], before["session"], "the copy took part");
+            cluster.node_mut(leader).start();
+            let why = "more of group";
+            stays_out_until_the_real_directory_is_back(&mut cluster, id, why, &aside, history)
+                .await;
         });
     }
 }

@@ -85,32 +85,41 @@ fn opens_whole(version: &str, keyspaces: &[&str]) {
 }
 
 #[test]
-fn a_directory_of_a6b908e_opens_whole() {
-    opens_whole("a6b908e", &["default"]);
-}
-
-#[test]
-fn a_directory_of_d7db7c0_opens_whole() {
-    opens_whole("d7db7c0", &["default", "orders", "users"]);
-}
-
-#[test]
-fn a_directory_of_format_3_opens_whole() {
-    opens_whole("format-3", &["default", "orders"]);
-}
-
-#[test]
-fn a_directory_of_format_4_opens_whole() {
-    opens_whole("format-4", &["default", "orders"]);
-}
-
-/// The roster in this recording has the old ports, so the test also changes the address of every node.
-#[test]
-fn a_directory_of_format_5_opens_whole() {
-    opens_whole("format-5", &["default", "orders"]);
-}
-
-#[test]
 fn a_directory_of_d88dfa2_opens_whole() {
     opens_whole("d88dfa2", &["default", "orders"]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_a6b908e_opens_whole() {
+        opens_whole("a6b908e", &["default"]);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_d7db7c0_opens_whole() {
+        opens_whole("d7db7c0", &["default", "orders", "users"]);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_format_3_opens_whole() {
+        opens_whole("format-3", &["default", "orders"]);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_format_4_opens_whole() {
+        opens_whole("format-4", &["default", "orders"]);
+    }
+
+    /// The roster in this recording has the old ports, so the test also changes the address of every node.
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_format_5_opens_whole() {
+        opens_whole("format-5", &["default", "orders"]);
+    }
 }

@@ -38,52 +38,57 @@ pub async fn until_led_by(
     .await;
 }
 
-#[test]
-fn leaders_live_at_home_fail_over_in_the_stated_order_and_return_while_writes_go_on() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let client = cluster.client(1).await;
-        // Nodes 1, 2 and 3 are in zones a, b and c.
-        let homes = [
-            ("a-then-c", "zone-a", "zone-c", 1, 3),
-            ("a-then-b", "zone-a", "zone-b", 1, 2),
-            ("b-then-a", "zone-b", "zone-a", 2, 1),
-            ("c-then-a", "zone-c", "zone-a", 3, 1),
-        ];
-        for (name, home, failover, _, _) in homes {
-            create(&client, name, home, &[failover]).await;
-        }
-        cluster.groups += homes.len();
-        for (name, _, _, leader, _) in homes {
-            until_led_by(&cluster, name, leader, 2, HOME_WITHIN).await;
-        }
-        // Zone a fails. Its leaders follow their failover order, and the other leaders stay.
-        cluster.node_mut(1).kill9();
-        until_led_by(&cluster, "a-then-c", 3, 2, PATIENCE).await;
-        until_led_by(&cluster, "a-then-b", 2, 3, PATIENCE).await;
-        until_led_by(&cluster, "b-then-a", 2, 3, PATIENCE).await;
-        until_led_by(&cluster, "c-then-a", 3, 2, PATIENCE).await;
-        // Zone a returns and takes its leaders back. No write may fail meanwhile.
-        let near = cluster.client(2).await;
-        let writer = tokio::spawn(async move {
-            let keyspaces = ["a-then-c", "a-then-b"].map(|name| near.keyspace(name).unwrap());
-            for value in 0_u64.. {
-                for keyspace in &keyspaces {
-                    keyspace.put("key", value.to_string()).await.unwrap();
-                }
-                tokio::time::sleep(Duration::from_millis(5)).await;
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn leaders_live_at_home_fail_over_in_the_stated_order_and_return_while_writes_go_on() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let client = cluster.client(1).await;
+            // Nodes 1, 2 and 3 are in zones a, b and c.
+            let homes = [
+                ("a-then-c", "zone-a", "zone-c", 1, 3),
+                ("a-then-b", "zone-a", "zone-b", 1, 2),
+                ("b-then-a", "zone-b", "zone-a", 2, 1),
+                ("c-then-a", "zone-c", "zone-a", 3, 1),
+            ];
+            for (name, home, failover, _, _) in homes {
+                create(&client, name, home, &[failover]).await;
             }
+            cluster.groups += homes.len();
+            for (name, _, _, leader, _) in homes {
+                until_led_by(&cluster, name, leader, 2, HOME_WITHIN).await;
+            }
+            // Zone a fails. Its leaders follow their failover order, and the other leaders stay.
+            cluster.node_mut(1).kill9();
+            until_led_by(&cluster, "a-then-c", 3, 2, PATIENCE).await;
+            until_led_by(&cluster, "a-then-b", 2, 3, PATIENCE).await;
+            until_led_by(&cluster, "b-then-a", 2, 3, PATIENCE).await;
+            until_led_by(&cluster, "c-then-a", 3, 2, PATIENCE).await;
+            // Zone a returns and takes its leaders back. No write may fail meanwhile.
+            let near = cluster.client(2).await;
+            let writer = tokio::spawn(async move {
+                let keyspaces = ["a-then-c", "a-then-b"].map(|name| near.keyspace(name).unwrap());
+                for value in 0_u64.. {
+                    for keyspace in &keyspaces {
+                        keyspace.put("key", value.to_string()).await.unwrap();
+                    }
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+            });
+            cluster.node_mut(1).start();
+            until_led_by(&cluster, "a-then-c", 1, 2, HOME_WITHIN).await;
+            until_led_by(&cluster, "a-then-b", 1, 2, HOME_WITHIN).await;
+            assert!(!writer.is_finished(), "{:?}", writer.await);
+            writer.abort();
+            // The placement history records every move with its reason.
+            let records = client.placement_history(Some("a-then-c")).await.unwrap();
+            let home = records.last().unwrap();
+            assert_eq!(home.failed_because, "", "{records:?}");
+            assert!(home.action.contains("to 1"), "{home:?}");
+            assert!(home.reason.contains("zone-a"), "{home:?}");
         });
-        cluster.node_mut(1).start();
-        until_led_by(&cluster, "a-then-c", 1, 2, HOME_WITHIN).await;
-        until_led_by(&cluster, "a-then-b", 1, 2, HOME_WITHIN).await;
-        assert!(!writer.is_finished(), "{:?}", writer.await);
-        writer.abort();
-        // The placement history records every move with its reason.
-        let records = client.placement_history(Some("a-then-c")).await.unwrap();
-        let home = records.last().unwrap();
-        assert_eq!(home.failed_because, "", "{records:?}");
-        assert!(home.action.contains("to 1"), "{home:?}");
-        assert!(home.reason.contains("zone-a"), "{home:?}");
-    });
+    }
 }

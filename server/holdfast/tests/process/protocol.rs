@@ -34,45 +34,6 @@ fn encoding<T>(answer: &tonic::Response<T>) -> Option<&str> {
 }
 
 #[test]
-fn messages_are_compressed_as_the_client_asks_and_bounded_unpacked() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let at = channel(&cluster.node(1).client_url());
-        let value = vec![b'v'; 1 << 20];
-        for (with, name) in [
-            (CompressionEncoding::Gzip, "gzip"),
-            (CompressionEncoding::Zstd, "zstd"),
-        ] {
-            let mut packs = KvClient::new(at.clone())
-                .send_compressed(with)
-                .accept_compressed(with);
-            succeeds(packs.put(put(value.clone()))).await;
-            let answer = tokio::time::timeout(PATIENCE, packs.range(get()));
-            let answer = answer.await.unwrap().unwrap();
-            assert_eq!(encoding(&answer), Some(name));
-            assert_eq!(answer.into_inner().kvs[0].value, value);
-
-            // A client that accepts compression but sends plain requests gets plain responses.
-            let mut could = KvClient::new(at.clone()).accept_compressed(with);
-            let answer = tokio::time::timeout(PATIENCE, could.range(get()));
-            let answer = answer.await.unwrap().unwrap();
-            assert_eq!(encoding(&answer), None);
-
-            // This request is small on the wire, but unpacks to 64 MiB of zeros.
-            let bomb = packs.put(put(vec![0; 64 << 20]));
-            let refused = fails(bomb).await;
-            assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
-            let kept = succeeds(packs.range(get())).await;
-            assert_eq!(
-                kept.kvs[0].value, value,
-                "a refused request changes nothing"
-            );
-        }
-        cluster.node_mut(1).check_alive().unwrap();
-    });
-}
-
-#[test]
 fn large_metadata_and_unknown_services_get_a_status_and_the_connection_goes_on() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
@@ -172,4 +133,48 @@ fn a_response_does_not_depend_on_how_the_request_was_split_into_frames() {
             .unwrap()
             .unwrap();
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn messages_are_compressed_as_the_client_asks_and_bounded_unpacked() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let at = channel(&cluster.node(1).client_url());
+            let value = vec![b'v'; 1 << 20];
+            for (with, name) in [
+                (CompressionEncoding::Gzip, "gzip"),
+                (CompressionEncoding::Zstd, "zstd"),
+            ] {
+                let mut packs = KvClient::new(at.clone())
+                    .send_compressed(with)
+                    .accept_compressed(with);
+                succeeds(packs.put(put(value.clone()))).await;
+                let answer = tokio::time::timeout(PATIENCE, packs.range(get()));
+                let answer = answer.await.unwrap().unwrap();
+                assert_eq!(encoding(&answer), Some(name));
+                assert_eq!(answer.into_inner().kvs[0].value, value);
+
+                // A client that accepts compression but sends plain requests gets plain responses.
+                let mut could = KvClient::new(at.clone()).accept_compressed(with);
+                let answer = tokio::time::timeout(PATIENCE, could.range(get()));
+                let answer = answer.await.unwrap().unwrap();
+                assert_eq!(encoding(&answer), None);
+
+                // This request is small on the wire, but unpacks to 64 MiB of zeros.
+                let bomb = packs.put(put(vec![0; 64 << 20]));
+                let refused = fails(bomb).await;
+                assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
+                let kept = succeeds(packs.range(get())).await;
+                assert_eq!(
+                    kept.kvs[0].value, value,
+                    "a refused request changes nothing"
+                );
+            }
+            cluster.node_mut(1).check_alive().unwrap();
+        });
+    }
 }

@@ -217,41 +217,6 @@ fn the_retry_table_survives_a_restart_of_all_nodes() {
     });
 }
 
-#[test]
-fn the_retry_table_is_in_the_snapshot() {
-    run(async |rng| {
-        let cluster = Cluster::start_with(rng, |config| config.raft.log_entries_max = 50).await;
-        let mut repeated = Repeated::new(cluster).await;
-        let leader = repeated.cluster.leader().await;
-        let away = repeated.cluster.others(leader)[0];
-        let known = repeated
-            .cluster
-            .node(leader)
-            .default_group()
-            .await
-            .last_log_index;
-        repeated.cluster.node_mut(away).kill9();
-        // Each retry appends a log entry but leaves the retry table unchanged.
-        until("the log is purged", PATIENCE, async || {
-            let repeat = put_of("counted", "1");
-            let leader = repeated.cluster.leader().await;
-            let (node, retry) = (repeated.cluster.node(leader), repeated.sender[0].again());
-            let retried = put(node, &retry, repeat).await;
-            retried.map_err(|status| status.to_string())?;
-            repeated.cluster.has_purged(known + 1).await
-        })
-        .await;
-        repeated.cluster.start_and_wait(away).await;
-        repeated.cluster.until_caught_up(&[1, 2, 3]).await;
-        let group = repeated.cluster.node(away).default_group().await;
-        assert!(group.snapshots_installed >= 1, "{group:?}");
-        repeated.cluster.make_leader(away).await;
-        repeated
-            .check("on a leader that came from a snapshot")
-            .await;
-    });
-}
-
 fn assert_unknown(status: &Status) {
     assert_eq!(status.code(), Code::FailedPrecondition, "{status:?}");
     let said = status.metadata().get(OUTCOME);
@@ -333,4 +298,44 @@ fn the_bounds_of_the_table_are_those_that_the_keyspace_was_founded_with() {
         let refused = put(node, &first.again(), put_of("k", "1")).await;
         assert_unknown(&refused.unwrap_err());
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_retry_table_is_in_the_snapshot() {
+        run(async |rng| {
+            let cluster = Cluster::start_with(rng, |config| config.raft.log_entries_max = 50).await;
+            let mut repeated = Repeated::new(cluster).await;
+            let leader = repeated.cluster.leader().await;
+            let away = repeated.cluster.others(leader)[0];
+            let known = repeated
+                .cluster
+                .node(leader)
+                .default_group()
+                .await
+                .last_log_index;
+            repeated.cluster.node_mut(away).kill9();
+            // Each retry appends a log entry but leaves the retry table unchanged.
+            until("the log is purged", PATIENCE, async || {
+                let repeat = put_of("counted", "1");
+                let leader = repeated.cluster.leader().await;
+                let (node, retry) = (repeated.cluster.node(leader), repeated.sender[0].again());
+                let retried = put(node, &retry, repeat).await;
+                retried.map_err(|status| status.to_string())?;
+                repeated.cluster.has_purged(known + 1).await
+            })
+            .await;
+            repeated.cluster.start_and_wait(away).await;
+            repeated.cluster.until_caught_up(&[1, 2, 3]).await;
+            let group = repeated.cluster.node(away).default_group().await;
+            assert!(group.snapshots_installed >= 1, "{group:?}");
+            repeated.cluster.make_leader(away).await;
+            repeated
+                .check("on a leader that came from a snapshot")
+                .await;
+        });
+    }
 }

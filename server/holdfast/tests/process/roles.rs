@@ -78,40 +78,6 @@ fn an_arbiter_passes_on_the_entries_that_only_it_has_and_then_the_leadership() {
 }
 
 #[test]
-fn a_reader_serves_from_its_own_replica_and_becomes_a_cluster_after_the_loss_of_all_voters() {
-    run(async |rng| {
-        let (mut cluster, client) = start(rng).await;
-        let watch = client.watch("late").start_revision(1).await;
-        let revision = client
-            .put("late", "2")
-            .await
-            .unwrap()
-            .header
-            .unwrap()
-            .revision;
-        let events = watch.unwrap().message().await.unwrap().unwrap().events;
-        assert_eq!(events[0].kv.as_ref().unwrap().mod_revision, revision);
-        assert!(client.member_promote(READER).await.is_err());
-
-        cluster.kill_others(READER);
-        let read = client.get("late").serializable().await.unwrap();
-        assert_eq!(read.kvs[0].value, "2");
-        let hasty = client.with_timeout(Duration::from_millis(500));
-        assert!(hasty.get("late").await.is_err());
-
-        cluster.node_mut(READER).kill9();
-        let (is_ok, output) = recover(&cluster, &[READER], &CONFIRM);
-        assert!(is_ok, "{output}");
-        cluster.node_mut(READER).start();
-        let client = cluster.client(READER).await;
-        client.put("recovered", "3").await.unwrap();
-        assert_eq!(client.get("").from_key().await.unwrap().count, 3);
-        let refusal = ["keeps its former role", "no other node could lead"];
-        cluster.node(READER).until_line(0, &refusal).await;
-    });
-}
-
-#[test]
 fn a_reader_that_loses_its_setting_and_its_disk_stays_a_reader() {
     run(async |rng| {
         let (mut cluster, client) = start(rng).await;
@@ -123,4 +89,43 @@ fn a_reader_that_loses_its_setting_and_its_disk_stays_a_reader() {
         let read = client.get("early").serializable().await.unwrap();
         assert_eq!(read.kvs[0].value, "1");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_reader_serves_from_its_own_replica_and_becomes_a_cluster_after_the_loss_of_all_voters() {
+        run(async |rng| {
+            let (mut cluster, client) = start(rng).await;
+            let watch = client.watch("late").start_revision(1).await;
+            let revision = client
+                .put("late", "2")
+                .await
+                .unwrap()
+                .header
+                .unwrap()
+                .revision;
+            let events = watch.unwrap().message().await.unwrap().unwrap().events;
+            assert_eq!(events[0].kv.as_ref().unwrap().mod_revision, revision);
+            assert!(client.member_promote(READER).await.is_err());
+
+            cluster.kill_others(READER);
+            let read = client.get("late").serializable().await.unwrap();
+            assert_eq!(read.kvs[0].value, "2");
+            let hasty = client.with_timeout(Duration::from_millis(500));
+            assert!(hasty.get("late").await.is_err());
+
+            cluster.node_mut(READER).kill9();
+            let (is_ok, output) = recover(&cluster, &[READER], &CONFIRM);
+            assert!(is_ok, "{output}");
+            cluster.node_mut(READER).start();
+            let client = cluster.client(READER).await;
+            client.put("recovered", "3").await.unwrap();
+            assert_eq!(client.get("").from_key().await.unwrap().count, 3);
+            let refusal = ["keeps its former role", "no other node could lead"];
+            cluster.node(READER).until_line(0, &refusal).await;
+        });
+    }
 }

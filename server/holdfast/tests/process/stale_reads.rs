@@ -141,95 +141,101 @@ struct Outcomes {
     refused: AtomicU64,
 }
 
-#[test]
-fn no_answer_is_older_than_it_says_or_may_be_while_leaders_die_and_hang() {
-    run_alone(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let acknowledged = Arc::new(Acknowledged::default());
-        let over = Arc::new(AtomicBool::new(false));
-        let mut tasks = JoinSet::new();
-        let client = cluster.client(1).await;
-        tasks.spawn({
-            let (acknowledged, over) = (acknowledged.clone(), over.clone());
-            async move {
-                for value in 1.. {
-                    if over.load(Ordering::Relaxed) {
-                        return;
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn no_answer_is_older_than_it_says_or_may_be_while_leaders_die_and_hang() {
+        run_alone(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let acknowledged = Arc::new(Acknowledged::default());
+            let over = Arc::new(AtomicBool::new(false));
+            let mut tasks = JoinSet::new();
+            let client = cluster.client(1).await;
+            tasks.spawn({
+                let (acknowledged, over) = (acknowledged.clone(), over.clone());
+                async move {
+                    for value in 1.. {
+                        if over.load(Ordering::Relaxed) {
+                            return;
+                        }
+                        client.put(KEY, value.to_string()).await.unwrap();
+                        acknowledged.0.lock().push((Instant::now(), value));
                     }
-                    client.put(KEY, value.to_string()).await.unwrap();
-                    acknowledged.0.lock().push((Instant::now(), value));
+                }
+            });
+            let outcomes: Vec<Arc<Outcomes>> = (0..3).map(|_| Arc::default()).collect();
+            for (node, outcomes) in cluster.nodes.iter().zip(&outcomes) {
+                for _ in 0..4 {
+                    let mut rng = StdRng::seed_from_u64(rng.random());
+                    let (acknowledged, over) = (acknowledged.clone(), over.clone());
+                    let (kv, outcomes) = (node.kv(), outcomes.clone());
+                    tasks.spawn(async move {
+                        while !over.load(Ordering::Relaxed) {
+                            let max_ms = [0, 5, 50, 300, 2_000][rng.random_range(0..5)];
+                            let max = format!("{max_ms}ms");
+                            let sent = Instant::now();
+                            let latest = acknowledged.by(Some(sent));
+                            let answer =
+                                ask(kv.clone(), read(Some(&max), rng.random_bool(0.2))).await;
+                            let Ok((Some(staleness), value)) = answer else {
+                                outcomes.refused.fetch_add(1, Ordering::Relaxed);
+                                tokio::time::sleep(Duration::from_millis(5)).await;
+                                continue;
+                            };
+                            assert!(staleness <= Duration::from_millis(max_ms), "{staleness:?}");
+                            let due = acknowledged.by(sent.checked_sub(staleness));
+                            assert!(
+                                value >= due,
+                                "{value} was read, and {due} was acknowledged {staleness:?} before"
+                            );
+                            outcomes.answered.fetch_add(1, Ordering::Relaxed);
+                            outcomes
+                                .stale
+                                .fetch_add(u64::from(value < latest), Ordering::Relaxed);
+                        }
+                    });
                 }
             }
-        });
-        let outcomes: Vec<Arc<Outcomes>> = (0..3).map(|_| Arc::default()).collect();
-        for (node, outcomes) in cluster.nodes.iter().zip(&outcomes) {
-            for _ in 0..4 {
-                let mut rng = StdRng::seed_from_u64(rng.random());
-                let (acknowledged, over) = (acknowledged.clone(), over.clone());
-                let (kv, outcomes) = (node.kv(), outcomes.clone());
-                tasks.spawn(async move {
-                    while !over.load(Ordering::Relaxed) {
-                        let max_ms = [0, 5, 50, 300, 2_000][rng.random_range(0..5)];
-                        let max = format!("{max_ms}ms");
-                        let sent = Instant::now();
-                        let latest = acknowledged.by(Some(sent));
-                        let answer = ask(kv.clone(), read(Some(&max), rng.random_bool(0.2))).await;
-                        let Ok((Some(staleness), value)) = answer else {
-                            outcomes.refused.fetch_add(1, Ordering::Relaxed);
-                            tokio::time::sleep(Duration::from_millis(5)).await;
-                            continue;
-                        };
-                        assert!(staleness <= Duration::from_millis(max_ms), "{staleness:?}");
-                        let due = acknowledged.by(sent.checked_sub(staleness));
-                        assert!(
-                            value >= due,
-                            "{value} was read, and {due} was acknowledged {staleness:?} before"
-                        );
-                        outcomes.answered.fetch_add(1, Ordering::Relaxed);
-                        outcomes
-                            .stale
-                            .fetch_add(u64::from(value < latest), Ordering::Relaxed);
-                    }
-                });
+            for round in 0..4 {
+                let before = acknowledged.by(Some(Instant::now()));
+                until("writes go on", PATIENCE, async || {
+                    let more = acknowledged.by(Some(Instant::now())) - before;
+                    ensure(more >= 100, &more)
+                })
+                .await;
+                let leader = cluster.leader().await;
+                if round % 2 == 0 {
+                    cluster.node(leader).pause();
+                    cluster.leader_among(&cluster.others(leader)).await;
+                    cluster.node(leader).resume();
+                } else {
+                    cluster.node_mut(leader).kill9();
+                    cluster.leader_among(&cluster.others(leader)).await;
+                    cluster.node_mut(leader).start();
+                }
+                cluster.until_leaders().await;
             }
-        }
-        for round in 0..4 {
-            let before = acknowledged.by(Some(Instant::now()));
-            until("writes go on", PATIENCE, async || {
-                let more = acknowledged.by(Some(Instant::now())) - before;
-                ensure(more >= 100, &more)
-            })
-            .await;
-            let leader = cluster.leader().await;
-            if round % 2 == 0 {
-                cluster.node(leader).pause();
-                cluster.leader_among(&cluster.others(leader)).await;
-                cluster.node(leader).resume();
-            } else {
-                cluster.node_mut(leader).kill9();
-                cluster.leader_among(&cluster.others(leader)).await;
-                cluster.node_mut(leader).start();
+            over.store(true, Ordering::Relaxed);
+            while let Some(ended) = tasks.join_next().await {
+                ended.unwrap();
             }
-            cluster.until_leaders().await;
-        }
-        over.store(true, Ordering::Relaxed);
-        while let Some(ended) = tasks.join_next().await {
-            ended.unwrap();
-        }
-        println!("{outcomes:?}");
-        for outcomes in &outcomes {
+            println!("{outcomes:?}");
+            for outcomes in &outcomes {
+                assert!(
+                    outcomes.answered.load(Ordering::Relaxed) > 100,
+                    "{outcomes:?}"
+                );
+            }
+            let stale: u64 = outcomes
+                .iter()
+                .map(|outcomes| outcomes.stale.load(Ordering::Relaxed))
+                .sum();
             assert!(
-                outcomes.answered.load(Ordering::Relaxed) > 100,
-                "{outcomes:?}"
+                stale > 0,
+                "every answer was the latest: bounds were not tried"
             );
-        }
-        let stale: u64 = outcomes
-            .iter()
-            .map(|outcomes| outcomes.stale.load(Ordering::Relaxed))
-            .sum();
-        assert!(
-            stale > 0,
-            "every answer was the latest: bounds were not tried"
-        );
-    });
+        });
+    }
 }

@@ -168,40 +168,6 @@ async fn until_acks_are_saved(cluster: &Cluster, id: u64) {
     .await;
 }
 
-#[test]
-fn a_node_purges_its_log_and_saves_acks_while_a_group_waits_for_its_state() {
-    run(async |rng| {
-        let (mut cluster, _) = without_the_state_of_system(rng).await;
-        for node in &mut cluster.nodes {
-            // With the default Raft limits, only the disk budget purges the log.
-            node.configure(|config: &mut Config| {
-                config.raft.log_entries_max = limits::LOG_ENTRIES_DEFAULT;
-                config.raft.log_bytes_max = limits::LOG_BYTES_DEFAULT;
-                config.storage.log_bytes_max = BUDGET_BYTES;
-            });
-            node.start();
-        }
-        default_alone(&cluster).await;
-        let client = cluster.client(1).await;
-        for number in 0..3 * BUDGET_BYTES / VALUE_BYTES as u64 {
-            let value = vec![number as u8; VALUE_BYTES];
-            let key = format!("large-{}", number % 8);
-            client.put(key, value).await.unwrap();
-        }
-        for id in 1..=3 {
-            until("the log is within its budget", PATIENCE, async || {
-                let bytes = log_bytes(cluster.node(id).data_dir());
-                ensure(bytes <= BUDGET_BYTES, &(id, bytes))
-            })
-            .await;
-        }
-        default_alone(&cluster).await;
-        for id in 1..=3 {
-            until_acks_are_saved(&cluster, id).await;
-        }
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -246,6 +212,41 @@ mod slow {
             .await;
             let here = cluster.client(3).await.keyspace("orders").unwrap();
             assert_error(here.get("0").await, "does not exist");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_purges_its_log_and_saves_acks_while_a_group_waits_for_its_state() {
+        run(async |rng| {
+            let (mut cluster, _) = without_the_state_of_system(rng).await;
+            for node in &mut cluster.nodes {
+                // With the default Raft limits, only the disk budget purges the log.
+                node.configure(|config: &mut Config| {
+                    config.raft.log_entries_max = limits::LOG_ENTRIES_DEFAULT;
+                    config.raft.log_bytes_max = limits::LOG_BYTES_DEFAULT;
+                    config.storage.log_bytes_max = BUDGET_BYTES;
+                });
+                node.start();
+            }
+            default_alone(&cluster).await;
+            let client = cluster.client(1).await;
+            for number in 0..3 * BUDGET_BYTES / VALUE_BYTES as u64 {
+                let value = vec![number as u8; VALUE_BYTES];
+                let key = format!("large-{}", number % 8);
+                client.put(key, value).await.unwrap();
+            }
+            for id in 1..=3 {
+                until("the log is within its budget", PATIENCE, async || {
+                    let bytes = log_bytes(cluster.node(id).data_dir());
+                    ensure(bytes <= BUDGET_BYTES, &(id, bytes))
+                })
+                .await;
+            }
+            default_alone(&cluster).await;
+            for id in 1..=3 {
+                until_acks_are_saved(&cluster, id).await;
+            }
         });
     }
 }

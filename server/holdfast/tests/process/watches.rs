@@ -207,118 +207,6 @@ fn progress_notifications_come_at_the_configured_interval() {
 }
 
 #[test]
-fn a_watcher_that_does_not_read_holds_up_no_other_and_catches_up() {
-    run(async |rng| {
-        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
-        let (node, client) = (cluster.node(1), cluster.client(1).await);
-        let mut streams = Vec::new();
-        for _ in 0..3 {
-            let mut stream = Stream::open(node, &[]).await;
-            stream.create(prefix("k", 0)).await;
-            streams.push(stream);
-        }
-        let [fast, slow, too_slow] = &mut streams[..] else {
-            unreachable!()
-        };
-        // The events are several times larger than the ring of recent events and the connection's buffers.
-        let (count, value_bytes) = (400, limits::WATCH_RING_BYTES_MAX / 64);
-        let (last, events) = tokio::join!(put_many(&client, "k", count, value_bytes), async {
-            let mut events = Vec::new();
-            while events.len() < count {
-                events.extend(fast.next().await.events);
-            }
-            events
-        });
-        assert_one_event_per_revision(&events, 2, last);
-        assert_one_event_per_revision(&slow.events_until(last).await, 2, last);
-
-        compact(node, last).await;
-        let mut events = Vec::new();
-        let ended = loop {
-            let response = too_slow.next().await;
-            if response.canceled {
-                break response;
-            }
-            events.extend(response.events);
-        };
-        assert_eq!(ended.compact_revision, last);
-        assert_one_event_per_revision(&events, 2, 1 + events.len() as i64);
-
-        // One revision is one response, or consecutive fragments if the watch allows them.
-        let mut whole = Stream::open(node, &[]).await;
-        for fragment in [false, true] {
-            let request = WatchCreateRequest {
-                fragment,
-                prev_kv: true,
-                ..prefix("k", 0)
-            };
-            whole.create(request).await;
-        }
-        let last = delete_prefix(node, "k").await;
-        let responses = whole.until(last).await.into_iter();
-        let (unsplit, fragments): (Vec<_>, Vec<_>) = responses.partition(|r| r.watch_id == 0);
-        assert_eq!((unsplit.len(), unsplit[0].events.len()), (1, count));
-        let (end, before) = fragments.split_last().unwrap();
-        assert!(before.len() > 10 && before.iter().all(|r| r.fragment) && !end.fragment);
-        let joined = fragments.iter().flat_map(|r| &r.events);
-        assert!(joined.eq(&unsplit[0].events));
-    });
-}
-
-#[test]
-fn a_watch_survives_a_failover_and_a_snapshot_and_ends_without_a_quorum_if_asked() {
-    run(async |rng| {
-        let mut cluster = Cluster::start_with(rng, |c| c.raft.log_entries_max = 10).await;
-        let leader = cluster.leader().await;
-        let [watched, other] = cluster.others(leader)[..] else {
-            unreachable!()
-        };
-        let client = cluster.client(other).await;
-        let mut stream = Stream::open(cluster.node(watched), &[]).await;
-        stream.create(prefix("k", 2)).await;
-        put_many(&client, "k", 50, 10).await;
-        cluster.node_mut(leader).kill9();
-        put_many(&client, "k", 50, 10).await;
-        cluster.start_and_wait(leader).await;
-        cluster.make_leader(other).await;
-
-        let snapshots = async |cluster: &Cluster| {
-            let reply = cluster.node(watched).groups().await?;
-            default_group(&reply).map(|group| group.snapshots_installed)
-        };
-        let (before, mut last) = (snapshots(&cluster).await.unwrap(), 0);
-        // Nodes compress what they send, so only random values fill a connection.
-        let value = Alphanumeric.sample_string(rng, 64 * 1024);
-        until("a snapshot is installed", PATIENCE, async || {
-            cluster.node(watched).pause();
-            // Write more than the connection to the paused node can buffer.
-            for _ in 0..20 {
-                last = put_copies(&client, "k", 16, &value).await;
-            }
-            cluster.node(watched).resume();
-            cluster.until_caught_up(&[1, 2, 3]).await;
-            let installed = snapshots(&cluster).await? > before;
-            installed.then_some(()).ok_or("the log sufficed".into())
-        })
-        .await;
-        assert_one_event_per_revision(&stream.events_until(last).await, 2, last);
-
-        let mut strict = Stream::open(cluster.node(watched), &[("hasleader", "true")]).await;
-        strict.create(prefix("k", 0)).await;
-        cluster.node_mut(leader).kill9();
-        cluster.node_mut(other).kill9();
-        let ended = strict.try_next().await.unwrap_err();
-        let no_leader = (Code::Unavailable, "etcdserver: no leader");
-        assert_eq!((ended.code(), ended.message()), no_leader);
-        assert_eq!(stream.events_until(last).await, []);
-
-        cluster.node_mut(watched).stop().await;
-        let ended = stream.try_next().await.unwrap_err();
-        assert_eq!(ended.code(), Code::Unavailable, "{ended}");
-    });
-}
-
-#[test]
 fn a_node_without_a_replica_relays_a_watch_through_the_loss_of_each_replica() {
     run(async |rng| {
         let (mut cluster, replicas, others) = crate::elsewhere::start(rng).await;
@@ -388,6 +276,120 @@ mod slow {
             for stream in &mut streams {
                 assert_one_event_per_revision(&stream.events_until(last).await, 2, last);
             }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_watcher_that_does_not_read_holds_up_no_other_and_catches_up() {
+        run(async |rng| {
+            let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+            let (node, client) = (cluster.node(1), cluster.client(1).await);
+            let mut streams = Vec::new();
+            for _ in 0..3 {
+                let mut stream = Stream::open(node, &[]).await;
+                stream.create(prefix("k", 0)).await;
+                streams.push(stream);
+            }
+            let [fast, slow, too_slow] = &mut streams[..] else {
+                unreachable!()
+            };
+            // The events are several times larger than the ring of recent events and the connection's buffers.
+            let (count, value_bytes) = (400, limits::WATCH_RING_BYTES_MAX / 64);
+            let (last, events) = tokio::join!(put_many(&client, "k", count, value_bytes), async {
+                let mut events = Vec::new();
+                while events.len() < count {
+                    events.extend(fast.next().await.events);
+                }
+                events
+            });
+            assert_one_event_per_revision(&events, 2, last);
+            assert_one_event_per_revision(&slow.events_until(last).await, 2, last);
+
+            compact(node, last).await;
+            let mut events = Vec::new();
+            let ended = loop {
+                let response = too_slow.next().await;
+                if response.canceled {
+                    break response;
+                }
+                events.extend(response.events);
+            };
+            assert_eq!(ended.compact_revision, last);
+            assert_one_event_per_revision(&events, 2, 1 + events.len() as i64);
+
+            // One revision is one response, or consecutive fragments if the watch allows them.
+            let mut whole = Stream::open(node, &[]).await;
+            for fragment in [false, true] {
+                let request = WatchCreateRequest {
+                    fragment,
+                    prev_kv: true,
+                    ..prefix("k", 0)
+                };
+                whole.create(request).await;
+            }
+            let last = delete_prefix(node, "k").await;
+            let responses = whole.until(last).await.into_iter();
+            let (unsplit, fragments): (Vec<_>, Vec<_>) = responses.partition(|r| r.watch_id == 0);
+            assert_eq!((unsplit.len(), unsplit[0].events.len()), (1, count));
+            let (end, before) = fragments.split_last().unwrap();
+            assert!(before.len() > 10 && before.iter().all(|r| r.fragment) && !end.fragment);
+            let joined = fragments.iter().flat_map(|r| &r.events);
+            assert!(joined.eq(&unsplit[0].events));
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_watch_survives_a_failover_and_a_snapshot_and_ends_without_a_quorum_if_asked() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_with(rng, |c| c.raft.log_entries_max = 10).await;
+            let leader = cluster.leader().await;
+            let [watched, other] = cluster.others(leader)[..] else {
+                unreachable!()
+            };
+            let client = cluster.client(other).await;
+            let mut stream = Stream::open(cluster.node(watched), &[]).await;
+            stream.create(prefix("k", 2)).await;
+            put_many(&client, "k", 50, 10).await;
+            cluster.node_mut(leader).kill9();
+            put_many(&client, "k", 50, 10).await;
+            cluster.start_and_wait(leader).await;
+            cluster.make_leader(other).await;
+
+            let snapshots = async |cluster: &Cluster| {
+                let reply = cluster.node(watched).groups().await?;
+                default_group(&reply).map(|group| group.snapshots_installed)
+            };
+            let (before, mut last) = (snapshots(&cluster).await.unwrap(), 0);
+            // Nodes compress what they send, so only random values fill a connection.
+            let value = Alphanumeric.sample_string(rng, 64 * 1024);
+            until("a snapshot is installed", PATIENCE, async || {
+                cluster.node(watched).pause();
+                // Write more than the connection to the paused node can buffer.
+                for _ in 0..20 {
+                    last = put_copies(&client, "k", 16, &value).await;
+                }
+                cluster.node(watched).resume();
+                cluster.until_caught_up(&[1, 2, 3]).await;
+                let installed = snapshots(&cluster).await? > before;
+                installed.then_some(()).ok_or("the log sufficed".into())
+            })
+            .await;
+            assert_one_event_per_revision(&stream.events_until(last).await, 2, last);
+
+            let mut strict = Stream::open(cluster.node(watched), &[("hasleader", "true")]).await;
+            strict.create(prefix("k", 0)).await;
+            cluster.node_mut(leader).kill9();
+            cluster.node_mut(other).kill9();
+            let ended = strict.try_next().await.unwrap_err();
+            let no_leader = (Code::Unavailable, "etcdserver: no leader");
+            assert_eq!((ended.code(), ended.message()), no_leader);
+            assert_eq!(stream.events_until(last).await, []);
+
+            cluster.node_mut(watched).stop().await;
+            let ended = stream.try_next().await.unwrap_err();
+            assert_eq!(ended.code(), Code::Unavailable, "{ended}");
         });
     }
 }

@@ -398,26 +398,6 @@ fn small_clusters_come_to_rest_at_home() {
     });
 }
 
-/// Uses the default limit of one leadership transfer at a time.
-#[test]
-fn a_thousand_keyspaces_come_to_rest_at_the_default_rate() {
-    for_seeds(8, |seed| {
-        let scale = Scale {
-            zones: 3 + seed % 3,
-            nodes: 15,
-            keyspaces: 1_000,
-            policy: Policy {
-                home_wait_max: Duration::from_secs(120),
-                auto_window: Duration::from_secs(60),
-                ..Policy::default()
-            },
-            has_auto: true,
-            idle_tick: millis(1_000),
-        };
-        run(seed, &scale, Duration::from_secs(6 * 3_600));
-    });
-}
-
 #[test]
 fn a_hundred_groups_come_home_within_a_minute_by_default() {
     let scale = Scale {
@@ -499,6 +479,27 @@ mod slow {
                 idle_tick: millis(3_000),
             };
             run(seed, &scale, Duration::from_secs(3_600));
+        });
+    }
+
+    /// Uses the default limit of one leadership transfer at a time.
+    #[test]
+    #[ignore = "slow"]
+    fn a_thousand_keyspaces_come_to_rest_at_the_default_rate() {
+        for_seeds(8, |seed| {
+            let scale = Scale {
+                zones: 3 + seed % 3,
+                nodes: 15,
+                keyspaces: 1_000,
+                policy: Policy {
+                    home_wait_max: Duration::from_secs(120),
+                    auto_window: Duration::from_secs(60),
+                    ..Policy::default()
+                },
+                has_auto: true,
+                idle_tick: millis(1_000),
+            };
+            run(seed, &scale, Duration::from_secs(6 * 3_600));
         });
     }
 }

@@ -82,14 +82,6 @@ pub async fn check_continuous_backup(rng: &mut StdRng, to: &str, base_megabytes:
     assert_eq!(keys(&client, "again", 0).await, expected);
 }
 
-#[test]
-fn continuous_backup_outlives_a_leader_and_the_cluster() {
-    run(async |rng| {
-        let archive = Workdir::new();
-        check_continuous_backup(rng, archive.path().to_str().unwrap(), 1).await;
-    });
-}
-
 pub async fn metric(node: &Node, name: &str) -> Result<f64, String> {
     let (_, text) = Http::connect(node).await.get("/metrics").await;
     let line = text.lines().find(|line| line.starts_with(name));
@@ -169,4 +161,17 @@ fn a_node_with_a_wrong_location_does_not_start() {
         let log = node.log();
         assert!(log.contains("backup.to: the options"), "{log}");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn continuous_backup_outlives_a_leader_and_the_cluster() {
+        run(async |rng| {
+            let archive = Workdir::new();
+            check_continuous_backup(rng, archive.path().to_str().unwrap(), 1).await;
+        });
+    }
 }

@@ -20,57 +20,6 @@ use crate::{
 };
 
 #[test]
-fn a_snapshot_under_load_is_restored_beside_and_over_its_keyspace() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let client = cluster.client(1).await;
-        let lease = client.lease_grant(600).await.unwrap().id;
-        client.put("leased", "value").lease(lease).await.unwrap();
-        // These values make a snapshot of several chunks. One value is larger than a chunk.
-        for (number, bytes) in [1_400_000, 200_000, 200_000, 0].into_iter().enumerate() {
-            put(&client, &format!("large-{number}"), &"v".repeat(bytes)).await;
-        }
-        let load = cluster.load(4).await;
-        load.until_more(50).await;
-        let saved = ctl(&cluster, "snapshot save one").await;
-        load.until_more(20).await;
-        load.stop().await;
-        assert_eq!(ctl(&cluster, "snapshot status one").await, saved);
-        let expected = keys(&client, "default", saved["revision"].as_i64().unwrap()).await;
-        assert_eq!(saved["keys"], expected.len());
-
-        let mut bytes = fs::read(cluster.dir().join("one")).unwrap();
-        fs::write(cluster.dir().join("cut"), &bytes[..bytes.len() - 512]).unwrap();
-        bytes[1_000_000] ^= 1;
-        fs::write(cluster.dir().join("changed"), bytes).unwrap();
-        let before = keys(&client, "default", 0).await;
-        refused(&cluster, "snapshot restore cut --replace", 1, "cut short").await;
-        refused(&cluster, "snapshot restore changed --replace", 1, "damaged").await;
-        refused(&cluster, "snapshot restore one", 1, "--replace").await;
-        refused(&cluster, "snapshot restore one --as No", 1, "name").await;
-        assert_eq!(keys(&client, "default", 0).await, before);
-
-        ctl(&cluster, "snapshot restore one --as copy --keep-leases").await;
-        assert_eq!(keys(&client, "copy", 0).await, expected);
-        let copy = client.keyspace("copy").unwrap();
-        assert_eq!(copy.lease_keep_alive_once(lease).await.unwrap().ttl, 600);
-
-        let seen = put(&client, "later", "lost").await;
-        let mut watch = client.watch("").prefix().await.unwrap();
-        ctl(&cluster, "snapshot restore one --replace --revision-bump 1").await;
-        assert_eq!(keys(&client, "default", 0).await, expected);
-        assert!(put(&client, "after", "restore").await > seen);
-        let ended = watch.message().await.unwrap_err();
-        let is_compacted = matches!(ended.kind(), ErrorKind::WatchCompacted { .. });
-        assert!(is_compacted, "{ended}");
-        let renewal = client.lease_keep_alive_once(lease).await.unwrap_err();
-        assert!(matches!(renewal.kind(), ErrorKind::LeaseNotFound));
-        let time = client.lease_time_to_live(lease).keys().await.unwrap();
-        assert_eq!((time.granted_ttl, time.keys.len()), (600, 1));
-    });
-}
-
-#[test]
 fn all_keyspaces_move_to_a_single_node_and_restored_leases_expire() {
     run(async |rng| {
         let old = Cluster::start(rng).await;
@@ -209,4 +158,60 @@ fn a_value_above_the_limit_is_refused_before_anything_changes() {
         refused(&cluster, line, 1, "limits.request_bytes_max").await;
         assert_eq!(keys(&client, "default", 0).await.len(), 1);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_snapshot_under_load_is_restored_beside_and_over_its_keyspace() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let client = cluster.client(1).await;
+            let lease = client.lease_grant(600).await.unwrap().id;
+            client.put("leased", "value").lease(lease).await.unwrap();
+            // These values make a snapshot of several chunks. One value is larger than a chunk.
+            for (number, bytes) in [1_400_000, 200_000, 200_000, 0].into_iter().enumerate() {
+                put(&client, &format!("large-{number}"), &"v".repeat(bytes)).await;
+            }
+            let load = cluster.load(4).await;
+            load.until_more(50).await;
+            let saved = ctl(&cluster, "snapshot save one").await;
+            load.until_more(20).await;
+            load.stop().await;
+            assert_eq!(ctl(&cluster, "snapshot status one").await, saved);
+            let expected = keys(&client, "default", saved["revision"].as_i64().unwrap()).await;
+            assert_eq!(saved["keys"], expected.len());
+
+            let mut bytes = fs::read(cluster.dir().join("one")).unwrap();
+            fs::write(cluster.dir().join("cut"), &bytes[..bytes.len() - 512]).unwrap();
+            bytes[1_000_000] ^= 1;
+            fs::write(cluster.dir().join("changed"), bytes).unwrap();
+            let before = keys(&client, "default", 0).await;
+            refused(&cluster, "snapshot restore cut --replace", 1, "cut short").await;
+            refused(&cluster, "snapshot restore changed --replace", 1, "damaged").await;
+            refused(&cluster, "snapshot restore one", 1, "--replace").await;
+            refused(&cluster, "snapshot restore one --as No", 1, "name").await;
+            assert_eq!(keys(&client, "default", 0).await, before);
+
+            ctl(&cluster, "snapshot restore one --as copy --keep-leases").await;
+            assert_eq!(keys(&client, "copy", 0).await, expected);
+            let copy = client.keyspace("copy").unwrap();
+            assert_eq!(copy.lease_keep_alive_once(lease).await.unwrap().ttl, 600);
+
+            let seen = put(&client, "later", "lost").await;
+            let mut watch = client.watch("").prefix().await.unwrap();
+            ctl(&cluster, "snapshot restore one --replace --revision-bump 1").await;
+            assert_eq!(keys(&client, "default", 0).await, expected);
+            assert!(put(&client, "after", "restore").await > seen);
+            let ended = watch.message().await.unwrap_err();
+            let is_compacted = matches!(ended.kind(), ErrorKind::WatchCompacted { .. });
+            assert!(is_compacted, "{ended}");
+            let renewal = client.lease_keep_alive_once(lease).await.unwrap_err();
+            assert!(matches!(renewal.kind(), ErrorKind::LeaseNotFound));
+            let time = client.lease_time_to_live(lease).keys().await.unwrap();
+            assert_eq!((time.granted_ttl, time.keys.len()), (600, 1));
+        });
+    }
 }

@@ -44,46 +44,52 @@ async fn p99_during<T>(client: &Client, work: impl Future<Output = T>) -> (Durat
     )
 }
 
-#[test]
-fn writes_keep_their_latency_during_a_backup_and_its_restore_is_quick() {
-    let asked = std::env::var("HOLDFAST_TEST_BACKUP_KEYS").ok();
-    let count: usize = asked.as_ref().map_or(2000, |keys| keys.parse().unwrap());
-    // The tool is built before the measurement starts.
-    holdfast_testing::program("holdfastctl");
-    run_alone(async |rng| {
-        let cluster = Cluster::start(rng).await;
-        let client = &cluster.client(cluster.leader().await).await;
-        let fill = async |first: usize| {
-            let numbers = first..count.min(first + KEYS_PER_TXN);
-            let puts = numbers.map(|number| Put::new(format!("key/{number:09}"), VALUE));
-            client.txn().and_then(puts).await.unwrap();
-        };
-        let firsts = stream::iter((0..count).step_by(KEYS_PER_TXN));
-        firsts.for_each_concurrent(8, fill).await;
+mod slow {
+    use super::*;
 
-        let quiet_time = Duration::from_millis((count as u64 / 100).clamp(200, 10_000));
-        // Discard the first measurement, during which the storage engine still merges the new keys. A slow baseline
-        // would make the backup look better than it is.
-        p99_during(client, tokio::time::sleep(quiet_time)).await;
-        let (quiet, quiet_puts, ()) = p99_during(client, tokio::time::sleep(quiet_time)).await;
-        let begun = Instant::now();
-        let (busy, busy_puts, saved) = p99_during(client, ctl(&cluster, "snapshot save one")).await;
-        let saving = begun.elapsed();
-        assert_eq!(saved["keys"], count + WRITERS);
-        let begun = Instant::now();
-        ctl(&cluster, "snapshot restore one --as copy").await;
-        let restoring = begun.elapsed();
-        let copy = client.keyspace("copy").unwrap();
-        let restored = copy.get("key/").prefix().count_only().await.unwrap();
-        assert_eq!(restored.count, count as i64);
+    #[test]
+    #[ignore = "slow"]
+    fn writes_keep_their_latency_during_a_backup_and_its_restore_is_quick() {
+        let asked = std::env::var("HOLDFAST_TEST_BACKUP_KEYS").ok();
+        let count: usize = asked.as_ref().map_or(2000, |keys| keys.parse().unwrap());
+        // The tool is built before the measurement starts.
+        holdfast_testing::program("holdfastctl");
+        run_alone(async |rng| {
+            let cluster = Cluster::start(rng).await;
+            let client = &cluster.client(cluster.leader().await).await;
+            let fill = async |first: usize| {
+                let numbers = first..count.min(first + KEYS_PER_TXN);
+                let puts = numbers.map(|number| Put::new(format!("key/{number:09}"), VALUE));
+                client.txn().and_then(puts).await.unwrap();
+            };
+            let firsts = stream::iter((0..count).step_by(KEYS_PER_TXN));
+            firsts.for_each_concurrent(8, fill).await;
 
-        let ratio = busy.as_secs_f64() / quiet.as_secs_f64();
-        println!("{count} keys of 256 B, 3 nodes, {WRITERS} writers");
-        println!("quiet:   p99 {quiet:.1?} ({quiet_puts} puts in {quiet_time:.1?})");
-        println!(
-            "backup:  p99 {busy:.1?} ({busy_puts} puts in {saving:.1?}), {ratio:.2} times as long"
-        );
-        println!("restore: {restoring:.1?}");
-        assert!(asked.is_none() || (ratio <= 3.0 && restoring <= Duration::from_secs(60)));
-    });
+            let quiet_time = Duration::from_millis((count as u64 / 100).clamp(200, 10_000));
+            // Discard the first measurement, during which the storage engine still merges the new keys. A slow baseline
+            // would make the backup look better than it is.
+            p99_during(client, tokio::time::sleep(quiet_time)).await;
+            let (quiet, quiet_puts, ()) = p99_during(client, tokio::time::sleep(quiet_time)).await;
+            let begun = Instant::now();
+            let (busy, busy_puts, saved) =
+                p99_during(client, ctl(&cluster, "snapshot save one")).await;
+            let saving = begun.elapsed();
+            assert_eq!(saved["keys"], count + WRITERS);
+            let begun = Instant::now();
+            ctl(&cluster, "snapshot restore one --as copy").await;
+            let restoring = begun.elapsed();
+            let copy = client.keyspace("copy").unwrap();
+            let restored = copy.get("key/").prefix().count_only().await.unwrap();
+            assert_eq!(restored.count, count as i64);
+
+            let ratio = busy.as_secs_f64() / quiet.as_secs_f64();
+            println!("{count} keys of 256 B, 3 nodes, {WRITERS} writers");
+            println!("quiet:   p99 {quiet:.1?} ({quiet_puts} puts in {quiet_time:.1?})");
+            println!(
+                "backup:  p99 {busy:.1?} ({busy_puts} puts in {saving:.1?}), {ratio:.2} times as long"
+            );
+            println!("restore: {restoring:.1?}");
+            assert!(asked.is_none() || (ratio <= 3.0 && restoring <= Duration::from_secs(60)));
+        });
+    }
 }

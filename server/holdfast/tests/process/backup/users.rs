@@ -84,52 +84,6 @@ async fn until_protected_in(archive: &Path, keys: &Identities) {
 }
 
 #[test]
-fn restore_all_brings_back_the_users_and_the_settings_after_the_last_base() {
-    run(async |rng| {
-        let (dir, (private, public)) = (Workdir::new(), generate_key());
-        let (archive, key) = (dir.path().join("archive"), dir.path().join("key"));
-        fs::write(&key, private).unwrap();
-        let old = start(rng, 3, |config| {
-            config.backup.to = archive.display().to_string();
-            config.backup.encrypt_to = vec![public.clone()];
-        });
-        let old = old.await;
-        until_archived(&old, put(&old.client(1).await, "card/1", "number").await).await;
-        // The archive gets only the settings of this keyspace, because it is never written.
-        try_ctl(&old, "keyspace create orders --owner shop")
-            .await
-            .unwrap();
-        protect(&old).await;
-        until_protected_in(&archive, &Identities::read(&key).unwrap()).await;
-        let without_key = latest_catalog(&archive, &Identities::default()).await;
-        assert_eq!(without_key, None);
-
-        let new = start(rng, 1, |_| {}).await;
-        let restore = format!(
-            "restore --from {} --identity {}",
-            archive.display(),
-            key.display()
-        );
-        let said = warnings(&new, &format!("{restore} --as copy")).await;
-        assert!(said.contains(OPEN), "{said}");
-        let client = new.client(1).await;
-        let (copy, _) = client.describe_keyspace("copy").await.unwrap();
-        assert_eq!(copy.settings.unwrap().bytes_max, 5 << 30);
-        client.drop_keyspace("copy", "copy", true).await.unwrap();
-        let said = warnings(&new, &format!("{restore} --all")).await;
-        assert!(!said.contains(OPEN), "{said}");
-        assert_same(&old, &new).await;
-
-        let only_users = start(rng, 1, |_| {}).await;
-        try_ctl(&only_users, &format!("{restore} --users-only"))
-            .await
-            .unwrap();
-        let ann = sign_in(&only_users, "ann").await;
-        assert_eq!(ann.get("card/1").await.unwrap().kvs, []);
-    });
-}
-
-#[test]
 fn a_snapshot_of_all_keyspaces_has_the_users_and_only_root_gets_it() {
     run(async |rng| {
         let (old, new) = (start(rng, 1, |_| {}).await, start(rng, 1, |_| {}).await);
@@ -264,4 +218,55 @@ fn a_snapshot_carries_the_default_keyspace_of_a_user() {
         let ann = try_ctl(&new, "user get ann").await.unwrap();
         assert!(ann["default_keyspace"].is_null());
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn restore_all_brings_back_the_users_and_the_settings_after_the_last_base() {
+        run(async |rng| {
+            let (dir, (private, public)) = (Workdir::new(), generate_key());
+            let (archive, key) = (dir.path().join("archive"), dir.path().join("key"));
+            fs::write(&key, private).unwrap();
+            let old = start(rng, 3, |config| {
+                config.backup.to = archive.display().to_string();
+                config.backup.encrypt_to = vec![public.clone()];
+            });
+            let old = old.await;
+            until_archived(&old, put(&old.client(1).await, "card/1", "number").await).await;
+            // The archive gets only the settings of this keyspace, because it is never written.
+            try_ctl(&old, "keyspace create orders --owner shop")
+                .await
+                .unwrap();
+            protect(&old).await;
+            until_protected_in(&archive, &Identities::read(&key).unwrap()).await;
+            let without_key = latest_catalog(&archive, &Identities::default()).await;
+            assert_eq!(without_key, None);
+
+            let new = start(rng, 1, |_| {}).await;
+            let restore = format!(
+                "restore --from {} --identity {}",
+                archive.display(),
+                key.display()
+            );
+            let said = warnings(&new, &format!("{restore} --as copy")).await;
+            assert!(said.contains(OPEN), "{said}");
+            let client = new.client(1).await;
+            let (copy, _) = client.describe_keyspace("copy").await.unwrap();
+            assert_eq!(copy.settings.unwrap().bytes_max, 5 << 30);
+            client.drop_keyspace("copy", "copy", true).await.unwrap();
+            let said = warnings(&new, &format!("{restore} --all")).await;
+            assert!(!said.contains(OPEN), "{said}");
+            assert_same(&old, &new).await;
+
+            let only_users = start(rng, 1, |_| {}).await;
+            try_ctl(&only_users, &format!("{restore} --users-only"))
+                .await
+                .unwrap();
+            let ann = sign_in(&only_users, "ann").await;
+            assert_eq!(ann.get("card/1").await.unwrap().kvs, []);
+        });
+    }
 }

@@ -39,7 +39,7 @@ fn stop(process: Dev) {
 
 #[test]
 fn the_samples_of_start_work() {
-    let _alone = MACHINE.write();
+    let _shared = MACHINE.read();
     let dir = tempfile::tempdir().unwrap();
     let port = free_base_port();
     let (client, peer) = (
@@ -69,7 +69,7 @@ fn the_samples_of_start_work() {
 
 #[test]
 fn the_samples_of_dev_work() {
-    let _alone = MACHINE.write();
+    let _shared = MACHINE.read();
     let dir = tempfile::tempdir().unwrap();
     let port = free_base_port();
     let mut running = None;

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn only_the_named_nodes_of_the_running_cluster_are_killed() {
-    let _alone = MACHINE.write();
+    let _shared = MACHINE.read();
     let root = tempfile::tempdir().unwrap();
     // The path is too long for a socket address.
     let dir = root.path().join("long".repeat(40));

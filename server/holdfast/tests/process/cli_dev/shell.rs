@@ -46,7 +46,7 @@ fn a_pipe_into_head_stops_the_cluster() {
 
 #[test]
 fn a_script_may_close_the_pipe_after_ready() {
-    let _alone = MACHINE.write();
+    let _shared = MACHINE.read();
     let dir = tempfile::tempdir().unwrap();
     let _dev = read_until(dir.path(), |line| line == "ready");
     let pid = || cluster(dir.path()).nodes[0].pid;

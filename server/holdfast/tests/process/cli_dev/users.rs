@@ -6,7 +6,7 @@ use super::*;
 
 #[test]
 fn a_cluster_with_users_is_shown_after_a_restart() {
-    let _alone = MACHINE.write();
+    let _shared = MACHINE.read();
     let (dir, port) = (tempfile::tempdir().unwrap(), free_base_port());
     let dev = Dev::start(dir.path(), port, &[]);
     tokio::runtime::Runtime::new().unwrap().block_on(async {

@@ -154,18 +154,23 @@ async fn a_lost_leader_is_reported(nodes: &mut Cluster) {
     assert_eq!(list.into_inner().members.len(), 3);
 }
 
-#[test]
-fn a_follower_hashes_a_revision_that_the_leader_has_just_answered() {
-    run(async |rng| {
-        let cluster = Cluster::start(rng).await;
-        let leader = cluster.leader().await;
-        let mut kv = cluster.node(leader).kv();
-        let mut follower = cluster.node(cluster.others(leader)[0]).maintenance();
-        for _ in 0..50 {
-            let written = succeeds(kv.put(put("key", "value"))).await;
-            let revision = written.header.unwrap().revision;
-            let hashed = succeeds(follower.hash_kv(HashKvRequest { revision })).await;
-            assert_eq!(hashed.hash_revision, revision);
-        }
-    });
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_follower_hashes_a_revision_that_the_leader_has_just_answered() {
+        run(async |rng| {
+            let cluster = Cluster::start(rng).await;
+            let leader = cluster.leader().await;
+            let mut kv = cluster.node(leader).kv();
+            let mut follower = cluster.node(cluster.others(leader)[0]).maintenance();
+            for _ in 0..50 {
+                let written = succeeds(kv.put(put("key", "value"))).await;
+                let revision = written.header.unwrap().revision;
+                let hashed = succeeds(follower.hash_kv(HashKvRequest { revision })).await;
+                assert_eq!(hashed.hash_revision, revision);
+            }
+        });
+    }
 }

@@ -105,67 +105,6 @@ const OUTAGE: Duration = Duration::from_secs(3);
 const RECORDED_MS_MIN: u64 = 2_400;
 
 #[test]
-fn a_time_in_which_no_node_ran_is_an_outage() {
-    run(async |rng| {
-        let (began, mut cluster) = (Instant::now(), Cluster::start(rng).await);
-        for node in 1..=3 {
-            until_saved(&cluster, node, "").await;
-        }
-        cluster.kill_all();
-        tokio::time::sleep(OUTAGE).await;
-        cluster.start_all_and_wait().await;
-        let is_reported = |it: &Incident| it.ended_at_ms > 0 && it.rto_ms >= RECORDED_MS_MIN;
-        let incident = until_incident(&cluster.client(1).await, is_reported).await;
-        assert!(
-            u128::from(incident.rto_ms) < began.elapsed().as_millis(),
-            "{incident:?}"
-        );
-        assert_eq!(incident.keyspaces[0].keyspace, "default");
-        assert!(!incident.unknowns.is_empty(), "{incident:?}");
-    });
-}
-
-#[test]
-fn a_restart_on_request_is_planned_and_a_kill_is_not() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let client = cluster.client(1).await;
-        for (node, signal, cause) in [
-            (2, libc::SIGTERM, "zone-b: planned restart"),
-            (3, libc::SIGKILL, "zone-c: process gone"),
-        ] {
-            until_saved(&cluster, node, "").await;
-            cluster.node(node).signal(signal);
-            cluster.node_mut(node).exit(PATIENCE).await;
-            cluster.node_mut(node).start();
-            let is_named = |it: &Incident| it.causes.iter().any(|it| it == cause);
-            until_incident(&client, |it| it.ended_at_ms > 0 && is_named(it)).await;
-        }
-    });
-}
-
-/// After a restart, a keyspace may work again before the node has applied the newest settings in `system`.
-#[test]
-fn an_outage_is_judged_by_an_objective_set_just_before_it() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        for node in 1..=3 {
-            until_saved(&cluster, node, "").await;
-        }
-        let urls = [cluster.node(1).client_url()];
-        let alter = "holdfastctl keyspace alter default --rto 100ms";
-        let (code, text) = output(command(cluster.dir(), &urls, alter)).await;
-        assert_eq!(code, 0, "{text}");
-        cluster.kill_all();
-        tokio::time::sleep(OUTAGE).await;
-        cluster.start_all_and_wait().await;
-        let is_reported = |it: &Incident| it.ended_at_ms > 0 && it.rto_ms >= RECORDED_MS_MIN;
-        let incident = until_incident(&cluster.client(1).await, is_reported).await;
-        assert_eq!(incident.objectives_missed, 1, "{incident:?}");
-    });
-}
-
-#[test]
 fn a_pause_of_the_only_node_is_an_outage() {
     run(async |rng| {
         let cluster = Cluster::start_of(rng, 1, |_| {}).await;
@@ -182,38 +121,6 @@ fn a_pause_of_the_only_node_is_an_outage() {
             status.contains("have only one voter") && !status.contains("none of"),
             "{status}"
         );
-    });
-}
-
-#[test]
-fn a_recovered_cluster_keeps_the_incident_of_its_lost_quorum() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        cluster.write(1, 10).await;
-        cluster.until_caught_up(&[1, 2, 3]).await;
-        cluster.node_mut(1).kill9();
-        cluster.node_mut(2).kill9();
-        until_saved(&cluster, 3, "node-1").await;
-        until_saved(&cluster, 3, "node-2").await;
-        tokio::time::sleep(OUTAGE).await;
-        cluster.node_mut(3).kill9();
-        let (is_ok, done) = recover(&cluster, &[3], &CONFIRM);
-        assert!(is_ok, "{done}");
-        cluster.node_mut(3).start();
-        let is_reported = |it: &Incident| it.ended_at_ms > 0 && !it.recovery.is_empty();
-        let incident = until_incident(&cluster.client(3).await, is_reported).await;
-        assert!(incident.rto_ms >= RECORDED_MS_MIN, "{incident:?}");
-        let urls = [cluster.node(3).client_url()];
-        let report = command(cluster.dir(), &urls, "holdfastctl incident report latest");
-        let (_, report) = output(report).await;
-        for wanted in [
-            "node-1",
-            "node-2",
-            "## What was recovered",
-            "default: revisions after",
-        ] {
-            assert!(report.contains(wanted), "{wanted}: {report}");
-        }
     });
 }
 
@@ -336,6 +243,103 @@ mod slow {
                     *(if agrees { &mut agreed } else { &mut differed }) += 1;
                     assert!(differed <= (rounds / 2).max(2), "{incident:?}");
                 }
+            }
+        });
+    }
+
+    /// After a restart, a keyspace may work again before the node has applied the newest settings in `system`.
+    #[test]
+    #[ignore = "slow"]
+    fn an_outage_is_judged_by_an_objective_set_just_before_it() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            for node in 1..=3 {
+                until_saved(&cluster, node, "").await;
+            }
+            let urls = [cluster.node(1).client_url()];
+            let alter = "holdfastctl keyspace alter default --rto 100ms";
+            let (code, text) = output(command(cluster.dir(), &urls, alter)).await;
+            assert_eq!(code, 0, "{text}");
+            cluster.kill_all();
+            tokio::time::sleep(OUTAGE).await;
+            cluster.start_all_and_wait().await;
+            let is_reported = |it: &Incident| it.ended_at_ms > 0 && it.rto_ms >= RECORDED_MS_MIN;
+            let incident = until_incident(&cluster.client(1).await, is_reported).await;
+            assert_eq!(incident.objectives_missed, 1, "{incident:?}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_time_in_which_no_node_ran_is_an_outage() {
+        run(async |rng| {
+            let (began, mut cluster) = (Instant::now(), Cluster::start(rng).await);
+            for node in 1..=3 {
+                until_saved(&cluster, node, "").await;
+            }
+            cluster.kill_all();
+            tokio::time::sleep(OUTAGE).await;
+            cluster.start_all_and_wait().await;
+            let is_reported = |it: &Incident| it.ended_at_ms > 0 && it.rto_ms >= RECORDED_MS_MIN;
+            let incident = until_incident(&cluster.client(1).await, is_reported).await;
+            assert!(
+                u128::from(incident.rto_ms) < began.elapsed().as_millis(),
+                "{incident:?}"
+            );
+            assert_eq!(incident.keyspaces[0].keyspace, "default");
+            assert!(!incident.unknowns.is_empty(), "{incident:?}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_recovered_cluster_keeps_the_incident_of_its_lost_quorum() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            cluster.write(1, 10).await;
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            cluster.node_mut(1).kill9();
+            cluster.node_mut(2).kill9();
+            until_saved(&cluster, 3, "node-1").await;
+            until_saved(&cluster, 3, "node-2").await;
+            tokio::time::sleep(OUTAGE).await;
+            cluster.node_mut(3).kill9();
+            let (is_ok, done) = recover(&cluster, &[3], &CONFIRM);
+            assert!(is_ok, "{done}");
+            cluster.node_mut(3).start();
+            let is_reported = |it: &Incident| it.ended_at_ms > 0 && !it.recovery.is_empty();
+            let incident = until_incident(&cluster.client(3).await, is_reported).await;
+            assert!(incident.rto_ms >= RECORDED_MS_MIN, "{incident:?}");
+            let urls = [cluster.node(3).client_url()];
+            let report = command(cluster.dir(), &urls, "holdfastctl incident report latest");
+            let (_, report) = output(report).await;
+            for wanted in [
+                "node-1",
+                "node-2",
+                "## What was recovered",
+                "default: revisions after",
+            ] {
+                assert!(report.contains(wanted), "{wanted}: {report}");
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_restart_on_request_is_planned_and_a_kill_is_not() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let client = cluster.client(1).await;
+            for (node, signal, cause) in [
+                (2, libc::SIGTERM, "zone-b: planned restart"),
+                (3, libc::SIGKILL, "zone-c: process gone"),
+            ] {
+                until_saved(&cluster, node, "").await;
+                cluster.node(node).signal(signal);
+                cluster.node_mut(node).exit(PATIENCE).await;
+                cluster.node_mut(node).start();
+                let is_named = |it: &Incident| it.causes.iter().any(|it| it == cause);
+                until_incident(&client, |it| it.ended_at_ms > 0 && is_named(it)).await;
             }
         });
     }

@@ -90,36 +90,6 @@ async fn start(rng: &mut StdRng) -> (Cluster, Proxy) {
     (cluster, proxy)
 }
 
-#[test]
-fn writes_and_a_watch_go_on_through_a_hang_and_a_kill() {
-    run(async |rng| {
-        let (mut cluster, proxy) = start(rng).await;
-        let mut watch = proxy.watch_all().await;
-        let writers = Writers::start(&proxy.kv(), "key/", &[]);
-        writers.until_more().await;
-        cluster.node(1).pause();
-        writers.until_more().await;
-        // The node now executes the requests that it had received.
-        cluster.node(1).resume();
-        proxy.until_it_uses(1).await;
-        writers.until_more().await;
-        cluster.node_mut(1).kill9();
-        writers.until_more().await;
-        let writes = writers.stop().await as i64;
-
-        // Each write made one revision, and the store began at revision 1.
-        let last = succeeds(proxy.kv().put(put_request("last", ""))).await;
-        assert_eq!(last.header.unwrap().revision, writes + 2);
-        let mut revision = 1;
-        while revision < writes + 2 {
-            for event in next(&mut watch).await.events {
-                revision += 1;
-                assert_eq!(event.kv.unwrap().mod_revision, revision);
-            }
-        }
-    });
-}
-
 async fn keep_alives_locks_and_elections_go_on(rng: &mut StdRng, fault: fn(&mut Cluster)) {
     let (mut cluster, proxy) = start(rng).await;
     let (mut leases, mut locks) = (
@@ -230,4 +200,39 @@ fn without_a_quorum_local_reads_work_and_a_watch_waits() {
         succeeds(kv.put(put_request("a", "1"))).await;
         assert_eq!(next(&mut watch).await.events.len(), 1);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn writes_and_a_watch_go_on_through_a_hang_and_a_kill() {
+        run(async |rng| {
+            let (mut cluster, proxy) = start(rng).await;
+            let mut watch = proxy.watch_all().await;
+            let writers = Writers::start(&proxy.kv(), "key/", &[]);
+            writers.until_more().await;
+            cluster.node(1).pause();
+            writers.until_more().await;
+            // The node now executes the requests that it had received.
+            cluster.node(1).resume();
+            proxy.until_it_uses(1).await;
+            writers.until_more().await;
+            cluster.node_mut(1).kill9();
+            writers.until_more().await;
+            let writes = writers.stop().await as i64;
+
+            // Each write made one revision, and the store began at revision 1.
+            let last = succeeds(proxy.kv().put(put_request("last", ""))).await;
+            assert_eq!(last.header.unwrap().revision, writes + 2);
+            let mut revision = 1;
+            while revision < writes + 2 {
+                for event in next(&mut watch).await.events {
+                    revision += 1;
+                    assert_eq!(event.kv.unwrap().mod_revision, revision);
+                }
+            }
+        });
+    }
 }

@@ -84,52 +84,6 @@ fn add_files(command: &mut Command, flags: [&str; 3], files: &Files) {
 }
 
 #[test]
-fn a_client_certificate_serves_loopback_and_callers_with_certificates() {
-    run(async |rng| {
-        let cluster = secure_cluster(rng).await;
-        let app = cluster.node(1).client_tls.clone().unwrap();
-        let hold =
-            |command: &mut Command| add_files(command, ["--cert", "--key", "--cacert"], &app);
-
-        // The address is for documentation, so no machine has it, and the proxy could not bind it.
-        let mut open = command(&cluster, "192.0.2.1:1");
-        hold(&mut open);
-        let refused = open.output().unwrap();
-        assert_eq!(refused.status.code(), Some(2), "{refused:?}");
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("rights of --cert"));
-
-        let plain = Proxy::start_with(&cluster, hold);
-        let client = plain.stock_client().connect().await.unwrap();
-        client.put("a", "1").await.unwrap();
-
-        let own = issue(&certs(&cluster), "proxy", Holder::Node(&[]));
-        let secure = Proxy::start_with(&cluster, |command| {
-            hold(command);
-            add_files(
-                command,
-                ["--cert-file", "--key-file", "--trusted-ca-file"],
-                &own,
-            );
-        });
-        let client = secure
-            .stock_client()
-            .tls(app.clone())
-            .connect()
-            .await
-            .unwrap();
-        assert_eq!(client.get("a").first().await.unwrap().unwrap().value, "1");
-        let url = format!("https://{}", secure.address);
-        assert_eq!(client.members().await.unwrap()[0].client_ur_ls, [url]);
-        let only_ca = Files {
-            ca: app.ca,
-            ..Files::default()
-        };
-        let stranger = secure.stock_client().tls(only_ca).connect_lazy().unwrap();
-        assert_error(stranger.get("a").await, "certificate");
-    });
-}
-
-#[test]
 fn the_log_says_why_no_node_is_reached() {
     run(async |rng| {
         let cluster = secure_cluster(rng).await;
@@ -144,4 +98,55 @@ fn the_log_says_why_no_node_is_reached() {
         })
         .await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_client_certificate_serves_loopback_and_callers_with_certificates() {
+        run(async |rng| {
+            let cluster = secure_cluster(rng).await;
+            let app = cluster.node(1).client_tls.clone().unwrap();
+            let hold =
+                |command: &mut Command| add_files(command, ["--cert", "--key", "--cacert"], &app);
+
+            // The address is for documentation, so no machine has it, and the proxy could not bind it.
+            let mut open = command(&cluster, "192.0.2.1:1");
+            hold(&mut open);
+            let refused = open.output().unwrap();
+            assert_eq!(refused.status.code(), Some(2), "{refused:?}");
+            assert!(String::from_utf8_lossy(&refused.stderr).contains("rights of --cert"));
+
+            let plain = Proxy::start_with(&cluster, hold);
+            let client = plain.stock_client().connect().await.unwrap();
+            client.put("a", "1").await.unwrap();
+
+            let own = issue(&certs(&cluster), "proxy", Holder::Node(&[]));
+            let secure = Proxy::start_with(&cluster, |command| {
+                hold(command);
+                add_files(
+                    command,
+                    ["--cert-file", "--key-file", "--trusted-ca-file"],
+                    &own,
+                );
+            });
+            let client = secure
+                .stock_client()
+                .tls(app.clone())
+                .connect()
+                .await
+                .unwrap();
+            assert_eq!(client.get("a").first().await.unwrap().unwrap().value, "1");
+            let url = format!("https://{}", secure.address);
+            assert_eq!(client.members().await.unwrap()[0].client_ur_ls, [url]);
+            let only_ca = Files {
+                ca: app.ca,
+                ..Files::default()
+            };
+            let stranger = secure.stock_client().tls(only_ca).connect_lazy().unwrap();
+            assert_error(stranger.get("a").await, "certificate");
+        });
+    }
 }

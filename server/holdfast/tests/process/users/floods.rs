@@ -161,22 +161,6 @@ async fn leaders(node: &Node, token: &str) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn large_requests_without_a_user_are_not_kept() {
-    run_alone(async |rng| {
-        for protocol in PROTOCOLS {
-            let flood = Flood {
-                protocol,
-                method: AUTHENTICATE,
-                sent: Sent::AllButOneByte,
-                connections: 50,
-                requests_per_connection: 1,
-            };
-            assert!(flood.is_harmless(rng).await);
-        }
-    });
-}
-
-#[test]
 fn a_request_without_a_user_is_refused_by_its_head_and_is_small_also_when_unpacked() {
     run(async |rng| {
         let (cluster, _root) = start(rng, 1, |_| {}).await;
@@ -241,6 +225,23 @@ mod slow {
                 }
             }
             assert!(are_harmless);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn large_requests_without_a_user_are_not_kept() {
+        run_alone(async |rng| {
+            for protocol in PROTOCOLS {
+                let flood = Flood {
+                    protocol,
+                    method: AUTHENTICATE,
+                    sent: Sent::AllButOneByte,
+                    connections: 50,
+                    requests_per_connection: 1,
+                };
+                assert!(flood.is_harmless(rng).await);
+            }
         });
     }
 }

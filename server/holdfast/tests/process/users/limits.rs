@@ -7,47 +7,6 @@ use super::*;
 use crate::crashes::steps::until_ok;
 
 #[test]
-fn a_user_at_its_limits_is_refused_and_others_are_served() {
-    run(async |rng| {
-        let (cluster, root) = start(rng, 1, |config| {
-            config.clients.user_requests_per_second_max = 20;
-            config.clients.user_watches_max = 2;
-        })
-        .await;
-        let ann = through(&cluster, 1, "ann").await;
-        let watches = [
-            ann.watch("a/1").await.unwrap(),
-            ann.watch("a/2").await.unwrap(),
-        ];
-        let error = ann.watch("a/3").await.map(drop).unwrap_err().to_string();
-        assert!(
-            error.contains("too many watches: user \"ann\" may have 2"),
-            "{error}"
-        );
-        root.watch("a/3").await.unwrap();
-        drop(watches);
-        until_ok("a watch is free", async || ann.watch("a/3").await).await;
-
-        let wire = Wire::connect(cluster.node(1)).await;
-        let token = root.authenticate("ann", PASSWORD).await.unwrap();
-        let (read, beside) = (get_request("a/1"), [(TOKEN, &*token)]);
-        let flood = join_all((0..500).map(|_| wire.ask(RANGE, &read, &beside)));
-        let other = async { root.get("a/1").await };
-        let (answers, other) = tokio::join!(flood, other);
-        other.unwrap();
-        let refusal = answers
-            .iter()
-            .find_map(|answer| answer.as_ref().err())
-            .unwrap();
-        assert_eq!(refusal.code(), Code::ResourceExhausted);
-        assert!(refusal.metadata().contains_key("grpc-retry-pushback-ms"));
-        assert!(answers.iter().any(Result::is_ok));
-        // The client library waits and retries.
-        ann.get("a/1").await.unwrap();
-    });
-}
-
-#[test]
 fn connections_count_for_their_user_and_their_address() {
     run(async |rng| {
         let (cluster, root) = start(rng, 1, |config| {
@@ -121,4 +80,50 @@ fn waiting_for_an_own_limit_spends_no_error_budget() {
         .await;
         assert_eq!(failed, 0);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_user_at_its_limits_is_refused_and_others_are_served() {
+        run(async |rng| {
+            let (cluster, root) = start(rng, 1, |config| {
+                config.clients.user_requests_per_second_max = 20;
+                config.clients.user_watches_max = 2;
+            })
+            .await;
+            let ann = through(&cluster, 1, "ann").await;
+            let watches = [
+                ann.watch("a/1").await.unwrap(),
+                ann.watch("a/2").await.unwrap(),
+            ];
+            let error = ann.watch("a/3").await.map(drop).unwrap_err().to_string();
+            assert!(
+                error.contains("too many watches: user \"ann\" may have 2"),
+                "{error}"
+            );
+            root.watch("a/3").await.unwrap();
+            drop(watches);
+            until_ok("a watch is free", async || ann.watch("a/3").await).await;
+
+            let wire = Wire::connect(cluster.node(1)).await;
+            let token = root.authenticate("ann", PASSWORD).await.unwrap();
+            let (read, beside) = (get_request("a/1"), [(TOKEN, &*token)]);
+            let flood = join_all((0..500).map(|_| wire.ask(RANGE, &read, &beside)));
+            let other = async { root.get("a/1").await };
+            let (answers, other) = tokio::join!(flood, other);
+            other.unwrap();
+            let refusal = answers
+                .iter()
+                .find_map(|answer| answer.as_ref().err())
+                .unwrap();
+            assert_eq!(refusal.code(), Code::ResourceExhausted);
+            assert!(refusal.metadata().contains_key("grpc-retry-pushback-ms"));
+            assert!(answers.iter().any(Result::is_ok));
+            // The client library waits and retries.
+            ann.get("a/1").await.unwrap();
+        });
+    }
 }

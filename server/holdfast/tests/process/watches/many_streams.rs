@@ -98,23 +98,6 @@ impl Connection {
     }
 }
 
-#[test]
-fn a_connection_has_thousands_of_streams_but_not_without_a_user() {
-    run(async |rng| {
-        let cluster = Cluster::start_of(rng, 1, |config| config.auth.bcrypt_cost = 4).await;
-        let (node, count) = (cluster.node(1), limits::UNVERIFIED_STREAMS_MAX);
-        let connection = Connection::to(node, &[]).await;
-        let mut watches = connection.open(count + 100, WATCH, watch()).await;
-        connection.put(&mut watches).await;
-        drop((watches, connection));
-
-        crate::users::enable(&cluster.client(1).await).await;
-        let connection = Connection::to(node, &[]).await;
-        let _open = connection.open(count, WATCH, watch()).await;
-        connection.assert_full(node, 100).await;
-    });
-}
-
 mod slow {
     use super::*;
     use crate::harness::run_alone;
@@ -154,6 +137,24 @@ mod slow {
             let connection = Connection::to(cluster.node(others[0]), ORDERS).await;
             let mut watches = connection.open(5000, WATCH, watch()).await;
             connection.put(&mut watches).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_connection_has_thousands_of_streams_but_not_without_a_user() {
+        run(async |rng| {
+            let cluster = Cluster::start_of(rng, 1, |config| config.auth.bcrypt_cost = 4).await;
+            let (node, count) = (cluster.node(1), limits::UNVERIFIED_STREAMS_MAX);
+            let connection = Connection::to(node, &[]).await;
+            let mut watches = connection.open(count + 100, WATCH, watch()).await;
+            connection.put(&mut watches).await;
+            drop((watches, connection));
+
+            crate::users::enable(&cluster.client(1).await).await;
+            let connection = Connection::to(node, &[]).await;
+            let _open = connection.open(count, WATCH, watch()).await;
+            connection.assert_full(node, 100).await;
         });
     }
 }

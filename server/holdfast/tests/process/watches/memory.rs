@@ -30,41 +30,6 @@ async fn until_held(node: &Node, bytes: usize) {
     .await;
 }
 
-#[test]
-fn stalled_watchers_share_a_large_revision_and_get_it_later() {
-    run(async |rng| {
-        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
-        let (node, client) = (cluster.node(1), cluster.client(1).await);
-        put_many(&client, "k", 12, MIB).await;
-        let deleted = delete_prefix(node, "k").await;
-        let kib_before = node.memory_kib("VmRSS");
-        let (mut grpc, mut json) = (Vec::new(), Vec::new());
-        for _ in 0..20 {
-            let mut stream = Stream::open(node, &[]).await;
-            stream.create(with_previous("k", deleted)).await;
-            grpc.push(stream);
-            // `k` and `l` in base64.
-            let watch = json!({"key": "aw==", "range_end": "bA==", "start_revision": deleted, "prev_kv": true});
-            let mut http = Http::connect(node).await;
-            let request = json!({"create_request": watch}).to_string();
-            assert_eq!(http.send("POST", "/v3/watch", &request).await, 200);
-            assert!(http.chunk().await.unwrap().contains("created"));
-            json.push(http);
-        }
-        // The watcher that came last has its events, so the others have theirs.
-        let mut line = String::new();
-        while !line.ends_with('\n') {
-            line += &json[19].chunk().await.unwrap();
-        }
-        let line: Value = serde_json::from_str(&line).unwrap();
-        assert_eq!(line["result"]["events"].as_array().unwrap().len(), 12);
-        assert_eq!(grpc[19].next().await.events.len(), 12);
-        let growth_mib = node.memory_kib("VmRSS").saturating_sub(kib_before) / 1024;
-        assert!(growth_mib < 200, "the node grew by {growth_mib} MiB");
-        assert_eq!(grpc[0].next().await.events.len(), 12);
-    });
-}
-
 /// Stalls watchers of different large revisions until they exhaust the memory of `node`. Then another watcher must get
 /// such a revision too, and the stalled ones must be able to resume.
 async fn stalled_watchers_give_way(
@@ -98,14 +63,6 @@ async fn stalled_watchers_give_way(
     assert_eq!(resumed.next().await.events.len(), KEYS);
 }
 
-#[test]
-fn stalled_watchers_are_ended_when_a_reader_needs_their_memory() {
-    run(async |rng| {
-        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
-        stalled_watchers_give_way(&cluster.client(1).await, cluster.node(1), &[]).await;
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -116,6 +73,51 @@ mod slow {
             let (cluster, _, others) = crate::elsewhere::start(rng).await;
             let node = cluster.node(others[0]);
             stalled_watchers_give_way(&crate::elsewhere::only_through(node), node, ORDERS).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn stalled_watchers_are_ended_when_a_reader_needs_their_memory() {
+        run(async |rng| {
+            let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+            stalled_watchers_give_way(&cluster.client(1).await, cluster.node(1), &[]).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn stalled_watchers_share_a_large_revision_and_get_it_later() {
+        run(async |rng| {
+            let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+            let (node, client) = (cluster.node(1), cluster.client(1).await);
+            put_many(&client, "k", 12, MIB).await;
+            let deleted = delete_prefix(node, "k").await;
+            let kib_before = node.memory_kib("VmRSS");
+            let (mut grpc, mut json) = (Vec::new(), Vec::new());
+            for _ in 0..20 {
+                let mut stream = Stream::open(node, &[]).await;
+                stream.create(with_previous("k", deleted)).await;
+                grpc.push(stream);
+                // `k` and `l` in base64.
+                let watch = json!({"key": "aw==", "range_end": "bA==", "start_revision": deleted, "prev_kv": true});
+                let mut http = Http::connect(node).await;
+                let request = json!({"create_request": watch}).to_string();
+                assert_eq!(http.send("POST", "/v3/watch", &request).await, 200);
+                assert!(http.chunk().await.unwrap().contains("created"));
+                json.push(http);
+            }
+            // The watcher that came last has its events, so the others have theirs.
+            let mut line = String::new();
+            while !line.ends_with('\n') {
+                line += &json[19].chunk().await.unwrap();
+            }
+            let line: Value = serde_json::from_str(&line).unwrap();
+            assert_eq!(line["result"]["events"].as_array().unwrap().len(), 12);
+            assert_eq!(grpc[19].next().await.events.len(), 12);
+            let growth_mib = node.memory_kib("VmRSS").saturating_sub(kib_before) / 1024;
+            assert!(growth_mib < 200, "the node grew by {growth_mib} MiB");
+            assert_eq!(grpc[0].next().await.events.len(), 12);
         });
     }
 }

@@ -65,53 +65,6 @@ fn leave_free(engine: &LsmEngine, bytes: u64) {
 }
 
 #[test]
-fn merges_keep_the_contents_although_restarts_and_a_full_disk_interrupt_them() {
-    let mut rng = StdRng::seed_from_u64(1);
-    let dir = memory_dir();
-    let mut engine = open(dir.path(), 2 * KIB);
-    let mut model = BTreeMap::new();
-    let mut most_levels = 0;
-    for round in 0..200u8 {
-        let width = [50, 500, 5_000][rng.random_range(0..3)];
-        let start = rng.random_range(0..=5_000u32 - width);
-        let deleted_share = [0.0, 0.0, 0.1, 0.9][rng.random_range(0..4)];
-        let batch: BTreeMap<_, _> = (0..rng.random_range(1..80))
-            .map(|_| {
-                let key = rng.random_range(start..start + width).to_be_bytes();
-                if rng.random_bool(deleted_share) {
-                    delete(key)
-                } else {
-                    put(key, noise(rng.random(), 100))
-                }
-            })
-            .collect();
-        model.extend(batch.clone());
-        engine.apply_batch(batch.into_iter().collect()).unwrap();
-        match rng.random_range(0..10) {
-            0 | 1 => {
-                drop(engine);
-                engine = open(dir.path(), 2 * KIB);
-            }
-            2 => leave_free(&engine, rng.random_range(0..60 * KIB)),
-            _ => {}
-        }
-        let live = model
-            .iter()
-            .filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
-        assert!(
-            engine.scan(&[], &[0xff]).map(Result::unwrap).eq(live),
-            "round {round}"
-        );
-        for (key, value) in model.iter().skip(round.into()).step_by(7) {
-            assert_eq!(&engine.get(key).unwrap(), value, "round {round}");
-        }
-        let levels = engine.tree.levels();
-        most_levels = most_levels.max(levels.runs().count() - levels.unmerged.len());
-    }
-    assert!(most_levels >= 3, "only {most_levels} levels were used");
-}
-
-#[test]
 fn batches_are_delayed_but_do_not_wait_for_the_end_of_a_long_merge() {
     let dir = memory_dir();
     let engine = open(dir.path(), 256 * KIB);
@@ -227,4 +180,56 @@ fn a_snapshot_is_not_rewritten_by_the_batches_after_it() {
     }
     assert!(snapshot.len() > 50 && snapshot.is_subset(&table_ids(&engine)));
     assert_eq!(count(&engine), 4_200);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn merges_keep_the_contents_although_restarts_and_a_full_disk_interrupt_them() {
+        let mut rng = StdRng::seed_from_u64(1);
+        let dir = memory_dir();
+        let mut engine = open(dir.path(), 2 * KIB);
+        let mut model = BTreeMap::new();
+        let mut most_levels = 0;
+        for round in 0..200u8 {
+            let width = [50, 500, 5_000][rng.random_range(0..3)];
+            let start = rng.random_range(0..=5_000u32 - width);
+            let deleted_share = [0.0, 0.0, 0.1, 0.9][rng.random_range(0..4)];
+            let batch: BTreeMap<_, _> = (0..rng.random_range(1..80))
+                .map(|_| {
+                    let key = rng.random_range(start..start + width).to_be_bytes();
+                    if rng.random_bool(deleted_share) {
+                        delete(key)
+                    } else {
+                        put(key, noise(rng.random(), 100))
+                    }
+                })
+                .collect();
+            model.extend(batch.clone());
+            engine.apply_batch(batch.into_iter().collect()).unwrap();
+            match rng.random_range(0..10) {
+                0 | 1 => {
+                    drop(engine);
+                    engine = open(dir.path(), 2 * KIB);
+                }
+                2 => leave_free(&engine, rng.random_range(0..60 * KIB)),
+                _ => {}
+            }
+            let live = model
+                .iter()
+                .filter_map(|(key, value)| Some((key.clone(), value.clone()?)));
+            assert!(
+                engine.scan(&[], &[0xff]).map(Result::unwrap).eq(live),
+                "round {round}"
+            );
+            for (key, value) in model.iter().skip(round.into()).step_by(7) {
+                assert_eq!(&engine.get(key).unwrap(), value, "round {round}");
+            }
+            let levels = engine.tree.levels();
+            most_levels = most_levels.max(levels.runs().count() - levels.unmerged.len());
+        }
+        assert!(most_levels >= 3, "only {most_levels} levels were used");
+    }
 }

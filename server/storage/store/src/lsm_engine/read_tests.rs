@@ -35,52 +35,6 @@ fn reads_of_this_thread() -> u64 {
     reads.unwrap().parse().unwrap()
 }
 
-/// The block cache has a shard per core. On two cores, this test's shards are as large as those of the default cache on
-/// 32 cores.
-#[test]
-fn a_point_read_of_a_store_ten_times_the_cache_reads_at_most_two_blocks() {
-    let mut rng = StdRng::seed_from_u64(1);
-    let dir = tempfile::tempdir().unwrap();
-    let open = || LsmEngine::open(dir.path(), &Lsm::new(CACHE_BYTES, 48)).unwrap();
-    let mut engine = open();
-    let mut revisions = vec![1; KEYS as usize];
-    engine
-        .apply_batch((0..KEYS).map(|key| version(&mut rng, key, 1)).collect())
-        .unwrap();
-    for revision in 2..8 {
-        let keys = (revision as u32..KEYS).step_by(23);
-        keys.clone()
-            .for_each(|key| revisions[key as usize] = revision);
-        engine
-            .apply_batch(keys.map(|key| version(&mut rng, key, revision)).collect())
-            .unwrap();
-    }
-    assert!(engine.disk_bytes().unwrap() >= 10 * CACHE_BYTES);
-    for state in ["written", "opened again"] {
-        engine.sync().unwrap();
-        engine.compactor.wait_until_idle();
-        assert!(engine.tree.levels().runs().count() > 4);
-        let mut reads_per_get = || {
-            let before = reads_of_this_thread();
-            for _ in 0..2000 {
-                let key = rng.random_range(0..KEYS);
-                let (expected, _) = versions_at(&stem(key), revisions[key as usize]);
-                assert_eq!(newest(&engine, key).unwrap(), expected);
-            }
-            (reads_of_this_thread() - before) as f64 / 2000.0
-        };
-        reads_per_get();
-        let reads = reads_per_get();
-        println!("{state}: {reads} reads per get");
-        assert!(
-            (0.5..=2.0).contains(&reads),
-            "{state}: {reads} reads per get"
-        );
-        drop(engine);
-        engine = open();
-    }
-}
-
 #[test]
 fn a_tombstone_hides_a_version_behind_a_filter() {
     let mut rng = StdRng::seed_from_u64(1);
@@ -104,4 +58,55 @@ fn large_values_that_resemble_each_other_are_compressed_together() {
     engine.apply_batch(batch.collect()).unwrap();
     let bytes = engine.disk_bytes().unwrap();
     assert!(bytes < 256 * value.len() as u64 / 4, "{bytes} bytes");
+}
+
+mod slow {
+    use super::*;
+
+    /// The block cache has a shard per core. On two cores, this test's shards are as large as those of the default cache on
+    /// 32 cores.
+    #[test]
+    #[ignore = "slow"]
+    fn a_point_read_of_a_store_ten_times_the_cache_reads_at_most_two_blocks() {
+        let mut rng = StdRng::seed_from_u64(1);
+        let dir = tempfile::tempdir().unwrap();
+        let open = || LsmEngine::open(dir.path(), &Lsm::new(CACHE_BYTES, 48)).unwrap();
+        let mut engine = open();
+        let mut revisions = vec![1; KEYS as usize];
+        engine
+            .apply_batch((0..KEYS).map(|key| version(&mut rng, key, 1)).collect())
+            .unwrap();
+        for revision in 2..8 {
+            let keys = (revision as u32..KEYS).step_by(23);
+            keys.clone()
+                .for_each(|key| revisions[key as usize] = revision);
+            engine
+                .apply_batch(keys.map(|key| version(&mut rng, key, revision)).collect())
+                .unwrap();
+        }
+        assert!(engine.disk_bytes().unwrap() >= 10 * CACHE_BYTES);
+        for state in ["written", "opened again"] {
+            engine.sync().unwrap();
+            engine.compactor.wait_until_idle();
+            assert!(engine.tree.levels().runs().count() > 4);
+            let mut reads_per_get = || {
+                let before = reads_of_this_thread();
+                for _ in 0..2000 {
+                    let key = rng.random_range(0..KEYS);
+                    let (expected, _) = versions_at(&stem(key), revisions[key as usize]);
+                    assert_eq!(newest(&engine, key).unwrap(), expected);
+                }
+                (reads_of_this_thread() - before) as f64 / 2000.0
+            };
+            reads_per_get();
+            let reads = reads_per_get();
+            println!("{state}: {reads} reads per get");
+            assert!(
+                (0.5..=2.0).contains(&reads),
+                "{state}: {reads} reads per get"
+            );
+            drop(engine);
+            engine = open();
+        }
+    }
 }

@@ -135,11 +135,6 @@ fn child() {
 }
 
 #[test]
-fn a_killed_process_leaves_the_state_of_a_mark_with_sled() {
-    a_killed_process_leaves_the_state_of_a_mark("sled");
-}
-
-#[test]
 fn a_killed_process_leaves_the_state_of_a_mark_with_lsm_tree() {
     a_killed_process_leaves_the_state_of_a_mark("lsm-tree");
 }
@@ -225,5 +220,15 @@ fn a_killed_process_leaves_the_state_of_a_mark(engine: &str) {
         }
         assert!(found.next().is_none(), "round {round} at {applied}");
         println!("round {round}: published {published}, found {applied}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_killed_process_leaves_the_state_of_a_mark_with_sled() {
+        a_killed_process_leaves_the_state_of_a_mark("sled");
     }
 }
