@@ -45,6 +45,9 @@ pub const PEER_PORT_UNVERIFIED_MAX: u64 = 16;
 /// How long new nodes wait to be contacted by a cluster that they belonged to, before they found a new cluster. It is
 /// fixed because no round trip to that cluster is known. A later contact shows as a conflict.
 pub const FOUNDERS_WAIT: Duration = Duration::from_secs(1);
+/// Claims that a recovered node has in flight to the address of one lost member. They cover the timeout of a connection.
+/// At the bound: wait.
+pub const CLAIMS_IN_FLIGHT_MAX: usize = 16;
 /// How long a node with damaged files asks for a new member id. At the bound: it exits. It is fixed because the next
 /// start asks again.
 pub const REJOIN_AFTER_DAMAGE_MAX: Duration = Duration::from_secs(10);

@@ -84,7 +84,7 @@ impl World {
             process.loops.borrow_mut().insert(peer.id, loops);
         }
         for lost in roster.lost_members() {
-            self.exchange_at(process, &lost.peer_url);
+            self.send_roster(process, &lost.peer_url, process.presence(false));
         }
     }
 
@@ -129,8 +129,17 @@ impl World {
     }
 
     fn exchange_at(&self, process: &Process, peer_url: &str) -> Option<RosterNews> {
+        self.send_roster(process, peer_url, process.presence(true))
+    }
+
+    fn send_roster(
+        &self,
+        process: &Process,
+        peer_url: &str,
+        presence: Presence,
+    ) -> Option<RosterNews> {
         let other = self.dial(&process.settings, peer_url)?;
-        let answer = answer_exchange(&other, &news(process, 0, process.presence(true)));
+        let answer = answer_exchange(&other, &news(process, 0, presence));
         let evidence = examine(process, &answer);
         let is_member = process.read(|it, facts| it.recognizes(facts, &answer, &evidence));
         process.step(Event::Found {

@@ -113,8 +113,18 @@ impl Gossip {
 
     /// Exchanges rosters with the node at this peer URL. Returns its reply if it is a verified member.
     pub async fn exchange_at(&self, url: &str) -> Option<RosterNews> {
+        self.send_roster(url, self.examiner.presence_with_history())
+            .await
+    }
+
+    /// Tells any node at the peer URL of a lost member that this cluster claims it.
+    pub async fn claim(&self, url: &str) {
+        self.send_roster(url, self.examiner.presence()).await;
+    }
+
+    async fn send_roster(&self, url: &str, presence: Presence) -> Option<RosterNews> {
         let channel = connect(url, &to_any_node(&self.transport.trust.tls, url)).ok()?;
-        let news = self.news(0, self.examiner.presence_with_history());
+        let news = self.news(0, presence);
         let news = RostersClient::new(channel).exchange(news).await;
         let news = news.ok()?.into_inner();
         let (participation, evidence) = (&self.participation, self.examine(&news));
@@ -232,14 +242,20 @@ impl Rosters for Gossip {
         let (trust, registry) = (&self.transport.trust, &self.membership.registry);
         let is_node = trust.check_is_node(&request, registry).is_ok();
         let has_same_founders = news.founding_id == self.sender.cluster_id;
-        let is_trusted = has_same_founders && trust.trusts_roster(&request, registry)?;
-        let (participation, evidence) = (&self.participation, self.examine(news));
+        let (trusted, evidence) = if has_same_founders {
+            (trust.trusts_roster(&request, registry), self.examine(news))
+        } else {
+            (Ok(false), Evidence::default())
+        };
+        // A claim counts even if it comes from a node that may not speak for the member that it names.
+        let participation = &self.participation;
         participation.step(Event::Asked {
             news,
             evidence: evidence.clone(),
             is_node,
-            is_trusted,
+            is_trusted: matches!(trusted, Ok(true)),
         });
+        trusted?;
         if participation.read(|standing, facts| standing.supersedes(facts, news)) {
             return Ok(Response::new(RosterNews {
                 is_superseded: true,

@@ -93,7 +93,9 @@ impl PeerServer {
                 ours = founding_id,
                 "refused a peer of another cluster"
             );
-            let steps = if self.participation.cluster_serves() {
+            let steps = if self.data.identity().former_founding_ids.contains(&cluster) {
+                "This cluster was recovered from that of the sender"
+            } else if self.participation.cluster_serves() {
                 MISMATCH_WITH_SERVING_CLUSTER
             } else {
                 MISMATCH_AT_FOUNDING
@@ -473,12 +475,8 @@ impl Peer for PeerServer {
                 }
                 let parent = Some(&*request.traceparent).filter(|it| !it.is_empty());
                 let span = parent.and_then(|_| traces.start("propose", parent));
-                answer_forward(
-                    gate.borrow().lets(from),
-                    keyspaces.clone(),
-                    span,
-                    request.decompressed(),
-                )
+                let is_let_in = gate.borrow().lets(from);
+                answer_forward(is_let_in, keyspaces.clone(), span, request.decompressed())
             },
             forwarded_bytes,
             |replies| peer::ForwardReplyBatch { replies },

@@ -4,7 +4,7 @@
 
 use std::{sync::atomic::Ordering, time::Instant};
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, future::join_all, stream};
 use holdfast_config::Config;
 use holdfast_consensus::raft::NodeId;
 use holdfast_controller::membership::MembershipError;
@@ -127,9 +127,14 @@ impl Inner {
     /// there know only each other, and would found a second cluster.
     async fn claim_lost_members(&self) {
         let mut rosters = self.context.registry.members.subscribe();
-        let keep_claiming = async |url: String| loop {
-            self.context.gossip.exchange_at(&url).await;
-            tokio::time::sleep(limits::GOSSIP_RETRY_INTERVAL).await;
+        // The attempts overlap. An address may drop packets until its process starts, and founders listen only briefly.
+        let keep_claiming = async |url: String| {
+            let ticks =
+                stream::repeat(()).then(|()| tokio::time::sleep(limits::GOSSIP_RETRY_INTERVAL));
+            let claim = |()| self.context.gossip.claim(&url);
+            ticks
+                .for_each_concurrent(limits::CLAIMS_IN_FLIGHT_MAX, claim)
+                .await;
         };
         loop {
             let roster = rosters.borrow_and_update().clone();

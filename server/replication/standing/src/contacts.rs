@@ -57,7 +57,7 @@ impl Stranger {
     }
 }
 
-/// A running cluster that was recovered from this node's cluster.
+/// A cluster that was recovered from this node's cluster.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Successor {
     pub peer_url: String,
@@ -66,6 +66,12 @@ pub(crate) struct Successor {
     /// This node's cluster has gone on beside it.
     pub is_outlived: bool,
     pub heard_at: Duration,
+}
+
+impl Successor {
+    pub(crate) fn is_running(&self, now: Duration) -> bool {
+        now < self.heard_at + limits::STRANGER_REMEMBERED_FOR
+    }
 }
 
 #[derive(Debug, Default)]
@@ -104,7 +110,9 @@ impl Contacts {
         self.rivals.retain(|_, it| is_recent(it.heard_at));
         self.newer_rosters.retain(|_, it| is_recent(it.heard_at));
         self.newcomers_heard.take_if(|it| !is_recent(it.end));
-        self.successor.take_if(|it| !is_recent(it.heard_at));
+        // A successor that restarts or hangs has not ended. It is forgotten only by a cluster that has long outlived it.
+        (self.successor)
+            .take_if(|it| it.is_outlived && now >= it.heard_at + limits::SUCCESSOR_REMEMBERED_FOR);
         self.predecessor.take_if(|it| !is_recent(it.heard_at));
         self.namesake_heard_at.take_if(|at| !is_recent(*at));
         self.dialed.retain(|id| roster.member(*id).is_some());

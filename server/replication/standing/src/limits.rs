@@ -30,3 +30,6 @@ pub const STRANGER_REMEMBERED_FOR: Duration = Duration::from_secs(2);
 pub const OTHER_HISTORIES_REMEMBERED_MAX: usize = 64;
 /// Unverified nodes that are remembered. At the bound, further ones are ignored.
 pub const STRANGERS_REMEMBERED_MAX: usize = 64;
+/// How long a cluster that has outlived a recovery remembers that, after the recovered cluster was last heard. A later
+/// recovery is then a new one.
+pub const SUCCESSOR_REMEMBERED_FOR: Duration = Duration::from_secs(600);

@@ -29,9 +29,9 @@ const CHOOSE_A_SIDE: &str = "Nothing was changed. If this directory holds the re
      side, put their real data directories back and start them. Otherwise stop this node. Put the right data directory \
      back; if it is lost, start with an empty one";
 
-const CHOOSE_AFTER_RECOVERY: &str = "To keep the former cluster, stop the recovered nodes, and start them with empty \
-     data directories. To keep the recovered cluster, stop all nodes of the former one, and then start them with empty \
-     data directories";
+const CHOOSE_AFTER_RECOVERY: &str = "To keep the former cluster, stop the recovered nodes, and start each waiting \
+     node again. A recovered node that was a member then joins with an empty data directory. To keep the recovered \
+     cluster, stop all nodes of the former one, and then start them with empty data directories";
 
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -61,7 +61,12 @@ impl fmt::Display for Conflict {
                 "the node at {peer_url} runs a cluster that was recovered from this one, and this node is in the former \
                  cluster. Nothing was changed. {CHOOSE_AFTER_RECOVERY}"
             ),
-            Self::LeftOut => Loss::LeftOut.fmt(f),
+            Self::LeftOut => write!(
+                f,
+                "{}. It joins the recovered cluster with --rejoin auto, or with an empty data directory. If that \
+                 cluster has been given up, start each waiting node again",
+                Loss::LeftOut
+            ),
             Self::AlreadyFounded(why) => write!(
                 f,
                 "its data directory is empty, and its cluster already runs with another list of founders: {why}"

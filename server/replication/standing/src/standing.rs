@@ -369,7 +369,7 @@ impl Standing {
             State::NeedsNewId(_) if self.why_data_must_stay(facts).is_some() => return,
             // The incarnation 0 tells the cluster that the directory is unusable.
             State::NeedsNewId(loss) => (0, loss.to_string()),
-            State::Held(conflict @ Conflict::LeftOut) => (0, conflict.to_string()),
+            State::Held(Conflict::LeftOut) => (0, Loss::LeftOut.to_string()),
             // A founder that no peer admits has lost its directory, or has only started early. The cluster can tell.
             State::Founding | State::Held(Conflict::AlreadyFounded(_)) => {
                 let reason = "its data directory is empty";

@@ -56,7 +56,7 @@ impl Operator<'_> {
                 continue;
             };
             let says = |text: &str| message.contains(text);
-            let may_be_empty = says("empty one") || says("empty data directories");
+            let may_be_empty = says("empty one") || says("empty data director");
             if says("with --join") {
                 if says("at an address that no member has") {
                     self.addresses[number] = self.new_address();
@@ -64,6 +64,10 @@ impl Operator<'_> {
                 self.is_founder[number] = false;
                 to_empty.push(number);
             } else if says("start this node again") && says("data directory back") {
+                to_put_back.push(number);
+            } else if says("start each waiting node again")
+                && (has_its_own || self.world.chance(0.5))
+            {
                 to_put_back.push(number);
             } else if has_its_own {
                 // The message is about another machine.

@@ -72,15 +72,12 @@ fn lifecycle_failed(e: LifecycleError) -> Status {
 
 fn groups(context: &ServiceContext) -> GroupsResponse {
     let groups = context.keyspaces.all();
+    let stays_out_because = context.standing.outward().stays_out_because();
     GroupsResponse {
         node_id: context.config.node.id,
         log_syncs: groups.first().map_or(0, |group| group.log_syncs()),
         groups: groups.iter().map(|g| describe(g)).collect(),
-        stays_out_because: context
-            .standing
-            .outward()
-            .stays_out_because()
-            .unwrap_or_default(),
+        stays_out_because: stays_out_because.unwrap_or_default(),
         next_group_id: context.lifecycle.get().map_or(0, |owner| owner.next_id()),
     }
 }

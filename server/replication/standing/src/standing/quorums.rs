@@ -2,7 +2,8 @@
 //!
 //! - A *rival* is a group of unverified nodes with a quorum of their own that uses this cluster's addresses. No rule can
 //!   tell which of the two is real, so a cluster does not begin to serve beside one.
-//! - A *successor* is a cluster that `holdfast recover` made from this one. A node joins it only at its start.
+//! - A *successor* is a cluster that `holdfast recover` made from this one. A node joins it only at its start. A
+//!   node that it holds stays held even if it falls silent, because it may only be restarting.
 //! - A cluster that serves stops for neither. Both sides then warn an operator.
 
 use std::collections::BTreeSet;
@@ -239,7 +240,7 @@ impl Standing {
         }
         // An operator has accepted the loss of any data that the recovered cluster lacks.
         let successor = self.contacts.successor.as_ref();
-        if successor.is_some_and(|it| it.has_taken_a_member) {
+        if successor.is_some_and(|it| it.has_taken_a_member && !it.is_outlived) {
             return None;
         }
         // The cluster that would admit this node may be the wrong one of two.
@@ -296,7 +297,7 @@ impl Standing {
     fn hears_only_of_minorities(&self, facts: Facts<'_>) -> bool {
         let contacts = &self.contacts;
         let is_lasting = facts.now >= contacts.quorum_heard_at + limits::RECOVERY_ADVISED_AFTER;
-        is_lasting && contacts.namesake_heard_at.is_some() && contacts.successor.is_none()
+        is_lasting && contacts.namesake_heard_at.is_some()
     }
 
     /// Returns the conflicts that do not stop this node, but need an operator.
@@ -304,7 +305,10 @@ impl Standing {
         if !matches!(self.state, State::Confirming | State::Voting) {
             return Vec::new();
         }
-        let successor = self.contacts.successor.as_ref().map(recovered);
+        let successor = self.contacts.successor.as_ref();
+        let successor = successor
+            .filter(|it| it.is_running(facts.now))
+            .map(recovered);
         let conflicts = successor.into_iter().chain(self.rival(facts));
         let texts = conflicts.map(|conflict| conflict.to_string());
         texts.chain(self.serving_predecessor()).collect()
@@ -397,10 +401,8 @@ impl Standing {
         if facts.roster.cluster_id == 0 {
             return self.lose(facts, Loss::LeftOut);
         }
-        let successor = self.contacts.successor.get_or_insert_with(|| Successor {
-            peer_url: peer_url.to_owned(),
-            ..Successor::default()
-        });
+        let successor = self.contacts.successor.get_or_insert_default();
+        peer_url.clone_into(&mut successor.peer_url);
         successor.has_taken_a_member |= is_at_member;
         successor.heard_at = facts.now;
     }

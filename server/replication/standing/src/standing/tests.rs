@@ -274,6 +274,11 @@ fn a_node_that_has_served_beside_a_recovery_stays_even_without_its_quorum() {
     assert!(node.warnings()[0].contains("recovered from this one"));
     node.step(Event::Silent(2));
     assert_eq!(node.standing.state, State::Voting);
+    // The recovered node restarts.
+    node.waits(10 * limits::STRANGER_REMEMBERED_FOR);
+    assert!(node.warnings().is_empty());
+    node.hears(3, &superseded());
+    assert_eq!(node.standing.state, State::Voting);
 }
 
 #[test]
@@ -308,7 +313,11 @@ fn a_recovered_copy_at_another_address_holds_a_starting_node_and_moves_no_data()
     node.is_asked(&claim_after_recovery());
     node.waits(GRACE);
     assert_eq!(node.outward().phase, Phase::Suspended);
-    assert!(!node.has_applied());
+    // The recovered node restarts.
+    node.waits(10 * limits::STRANGER_REMEMBERED_FOR);
+    node.hears(2, &news(2, false));
+    node.is_told(2, Verdict::Confirms);
+    assert!(!node.has_applied() && !node.outward().takes_part());
 }
 
 #[test]
