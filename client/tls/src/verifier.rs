@@ -161,6 +161,10 @@ impl Authorities {
         if !fallback::is_needed_for(&Vec::from_iter(&candidates)) {
             return Err(of_webpki);
         }
+        // webpki stops at an intermediate with the usage "any", so its error would hide the real cause.
+        if parsed_signers().iter().any(fallback::has_any_usage) {
+            return with_fallback();
+        }
         with_fallback().map_err(|error| match error {
             // The fallback has found no chain to judge, so webpki knows more.
             Error::InvalidCertificate(CertificateError::UnknownIssuer) => of_webpki,

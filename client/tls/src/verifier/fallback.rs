@@ -75,7 +75,7 @@ pub(super) fn has_critical_policies(certificate: &X509Certificate<'_>) -> bool {
     extensions.any(|it| it.critical && it.oid == OID_X509_EXT_CERTIFICATE_POLICIES)
 }
 
-fn has_any_usage(certificate: &X509Certificate<'_>) -> bool {
+pub(super) fn has_any_usage(certificate: &X509Certificate<'_>) -> bool {
     matches!(certificate.extended_key_usage(), Ok(Some(usage)) if usage.value.any)
 }
 
