@@ -57,17 +57,16 @@ impl Operator<'_> {
             };
             let says = |text: &str| message.contains(text);
             let may_be_empty = says("empty one") || says("empty data director");
+            let is_in_recovery = says("start each waiting node again");
+            let must_restart = (says("start this node again") && says("data directory back"))
+                || (is_in_recovery && (has_its_own || self.world.chance(0.5)));
             if says("with --join") {
                 if says("at an address that no member has") {
                     self.addresses[number] = self.new_address();
                 }
                 self.is_founder[number] = false;
                 to_empty.push(number);
-            } else if says("start this node again") && says("data directory back") {
-                to_put_back.push(number);
-            } else if says("start each waiting node again")
-                && (has_its_own || self.world.chance(0.5))
-            {
+            } else if must_restart {
                 to_put_back.push(number);
             } else if has_its_own {
                 // The message is about another machine.
