@@ -25,9 +25,10 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose,
 };
 use rustls::pki_types::CertificateDer;
+use x509_parser::prelude::{GeneralName, GeneralSubtree};
 
 pub use self::records::{LIST_FILE, Revoked};
-use crate::{Files, error::FileError, pem};
+use crate::{Files, certificate::parse_whole, error::FileError, pem};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// How long a new CA is valid.
@@ -77,7 +78,8 @@ fn paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
 /// The kind of holder that a certificate is issued to.
 #[derive(Clone, Copy, Debug)]
 pub enum Holder<'a> {
-    /// A node, with the DNS names and IP addresses at which it is reached. Loopback and [`PEER_HOST`] are always added.
+    /// A node, with the DNS names and IP addresses at which it is reached. Loopback is always added, and so is
+    /// [`PEER_HOST`] if the CA may issue that name.
     Node(&'a [String]),
     /// A client. Its certificate does not allow server authentication, so it cannot pose as a node.
     Client,
@@ -139,7 +141,8 @@ impl Authority {
         if let Holder::Node(given) = holder {
             usages.push(ExtendedKeyUsagePurpose::ServerAuth);
             hosts.extend_from_slice(given);
-            hosts.extend(["localhost", "127.0.0.1", "::1", PEER_HOST].map(str::to_owned));
+            hosts.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+            hosts.extend(may_issue_peer_host(&self.certificate).then(|| PEER_HOST.to_owned()));
         }
         let mut params = params(name, hosts, until).map_err(failed)?;
         params.is_ca = IsCa::ExplicitNoCa;
@@ -153,6 +156,25 @@ impl Authority {
         write(&cert, &signed.pem(), 0o644)?;
         Ok(files(&self.dir, name))
     }
+}
+
+/// Returns whether the name constraints of a CA allow [`PEER_HOST`]. One forbidden name makes a certificate invalid.
+fn may_issue_peer_host(ca: &[u8]) -> bool {
+    let parsed = parse_whole(ca);
+    let Some(Ok(Some(constraints))) = parsed.as_ref().map(|ca| ca.name_constraints()) else {
+        return true;
+    };
+    // For each constraint on DNS names, whether it covers the host.
+    let covering = |subtrees: &Option<Vec<GeneralSubtree<'_>>>| -> Vec<bool> {
+        let covers = |subtree: &GeneralSubtree<'_>| match subtree.base {
+            GeneralName::DNSName(domain) => Some(PEER_HOST.ends_with(domain)),
+            _ => None,
+        };
+        subtrees.iter().flatten().filter_map(covers).collect()
+    };
+    let permitted = covering(&constraints.value.permitted_subtrees);
+    let excluded = covering(&constraints.value.excluded_subtrees);
+    (permitted.is_empty() || permitted.contains(&true)) && !excluded.contains(&true)
 }
 
 /// Returns why the name of a node or client is invalid, or `None`. The name must also be usable as a file name.
@@ -209,4 +231,29 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), FileError> {
         fs::rename(&unfinished, path)
     });
     written.map_err(|error| FileError::new(path, error))
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{GeneralSubtree::DnsName, NameConstraints};
+
+    use super::*;
+
+    #[test]
+    fn the_shared_name_of_nodes_is_left_out_below_a_ca_that_may_not_issue_it() {
+        let may_issue = |permitted: &[&str], excluded: &[&str]| {
+            let subtrees =
+                |names: &[&str]| names.iter().map(|it| DnsName((*it).to_owned())).collect();
+            let mut params = params("ca", Vec::new(), SystemTime::now()).unwrap();
+            params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            params.name_constraints = Some(NameConstraints {
+                permitted_subtrees: subtrees(permitted),
+                excluded_subtrees: subtrees(excluded),
+            });
+            let ca = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
+            may_issue_peer_host(ca.der())
+        };
+        assert!(may_issue(&[], &[]) && may_issue(&["example.com", "invalid"], &["example.org"]));
+        assert!(!may_issue(&["example.com", "localhost"], &[]) && !may_issue(&[], &["invalid"]));
+    }
 }

@@ -11,6 +11,10 @@ use crate::certificate::{Certificate, parse_whole};
 impl Credentials {
     /// Returns whether a certificate descends from a CA of `other`, and this CA file has none of its possible signers.
     pub fn excludes_issuers_of(&self, certificate: &Certificate, other: &Self) -> bool {
+        // Two copies of one file differ only while one of them has not been read again, or was refused.
+        if self.files.ca == other.files.ca {
+            return false;
+        }
         let (own, others) = (self.authorities(), other.authorities());
         let compared = || {
             let (own, others) = (parse(&own.certificates)?, parse(&others.certificates)?);

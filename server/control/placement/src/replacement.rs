@@ -4,7 +4,7 @@
 //! - A voter that is permanently down stays if no node can take its place. An outage never lowers the number of voters:
 //!   the dead node may return with data that the others lose next.
 //! - An excluded voter goes even without a replacement, because an operator asked for it.
-//! - A single voter gets a second one only at an operator's request, because the loss of either then stops the keyspace.
+//! - A single voter gets a second one only at an operator's request or if it is an arbiter, because the loss of either then stops the keyspace.
 //! - Arbiters are not left as the only voters while another node may vote, because they are not meant to lead.
 
 use std::collections::{BTreeMap, BTreeSet};

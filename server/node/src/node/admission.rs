@@ -143,7 +143,9 @@ impl<'a> Applicant<'a> {
                 return Err(why);
             }
             if logged != why {
-                tracing::warn!(why, "this node waits for a member id");
+                // A refused handshake only closes the connection, so this node's own checks may be all that explains it.
+                let tls = Some(self.tls.warnings().join("; ")).filter(|it| !it.is_empty());
+                tracing::warn!(why, tls, "this node waits for a member id");
                 probes.waits_for(format!("a member id: {why}"));
                 logged = why;
             }

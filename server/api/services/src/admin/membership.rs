@@ -93,6 +93,7 @@ impl Membership for MembershipService {
     async fn join(&self, request: Request<JoinRequest>) -> Reply<JoinResponse> {
         // Redirect to the peer port: only that port checks node certificates, and a joining node has no user.
         if self.0.tls.peers.is_required() || self.0.access.policies.may_be_enabled() {
+            Caller::of(request.extensions()).is_about("sent to the peer port");
             return Ok(Response::new(JoinResponse {
                 ask_at: self.0.config.node.advertise_peer_url.clone(),
                 ..JoinResponse::default()

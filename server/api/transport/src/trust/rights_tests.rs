@@ -187,6 +187,24 @@ fn a_ca_that_has_expired_or_was_removed_is_no_ca_for_nodes() {
 }
 
 #[test]
+fn a_ca_file_that_only_the_client_port_has_read_again_makes_no_ca_for_nodes() {
+    let fixture = Fixture::new(|_| {});
+    let path = |name: &str| fixture.dir.path().join(name);
+    let ann = fixture.issue("ann", Usage::Both, &["ann.example"]);
+    std::fs::copy(path("other.pem"), path("ca.pem")).unwrap();
+    assert!(
+        fixture
+            .trust
+            .client_port
+            .as_ref()
+            .unwrap()
+            .reload()
+            .unwrap()
+    );
+    assert!(!fixture.admits(Some(&ann), &request("db-3", 3)));
+}
+
+#[test]
 fn two_cas_with_one_name_are_told_apart_by_their_keys() {
     let fixture = Fixture::new(|tls| {
         tls.trusted_ca_file.set_file_name("clients/ca.pem");
