@@ -277,7 +277,8 @@ fn no_place(roster: &Roster, former: &FormerMember, founding_id: u64, node: &Mem
     }
     // An empty founder derives its founding id from its settings, so a new address changes that too.
     let is_empty = former.cluster_id == 0 && former.log_incarnation == 0;
-    match staying(roster).find(|member| is_empty && member.first_id == former.id) {
+    let has_moved = is_empty && former.founding_id != founding_id;
+    match staying(roster).find(|member| has_moved && member.first_id == former.id) {
         Some(member) => RuleError::FounderElsewhere {
             first_id: former.id,
             name: member.name.clone(),
