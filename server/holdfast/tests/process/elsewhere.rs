@@ -334,75 +334,6 @@ fn status_and_maintenance_calls_work_on_a_node_without_a_replica() {
     });
 }
 
-/// Unresponsive nodes may only be partitioned. They could then still form a quorum of the dropped keyspace.
-#[test]
-fn a_name_is_free_again_when_no_quorum_can_serve_the_keyspace_that_had_it() {
-    run(async |rng| {
-        let (cluster, replicas, others) = start(rng).await;
-        let client = cluster.client(others[0]).await;
-        for id in &replicas[..2] {
-            cluster.node(*id).pause();
-        }
-        // A paused node may have led `system`. A drop that was forwarded to it fails, and has no effect.
-        let not_heard_by = until_ok("the drop", async || {
-            client.drop_keyspace(ORDERS, ORDERS, true).await
-        })
-        .await;
-        // The third replica may be listed too, if it answers late.
-        let paused = replicas[..2].iter();
-        assert!(
-            { paused }.all(|id| not_heard_by.contains(id)),
-            "{not_heard_by:?}"
-        );
-        let three = with_replicas(3);
-        let taken = client.create_keyspace(ORDERS, three.clone()).await;
-        let taken = taken.unwrap_err();
-        assert_eq!(taken.code(), Some(Code::FailedPrecondition), "{taken}");
-        cluster.node(replicas[0]).resume();
-        until_ok("the name is free", async || {
-            client.create_keyspace(ORDERS, three.clone()).await
-        })
-        .await;
-        cluster.node(replicas[1]).resume();
-    });
-}
-
-#[test]
-fn a_write_without_any_replica_is_refused_as_etcd_does() {
-    run(async |rng| {
-        let (mut cluster, replicas, others) = start(rng).await;
-        let mut kv = cluster.node(others[0]).kv();
-        for id in &replicas {
-            cluster.node_mut(*id).kill9();
-        }
-        let put = put_request("key", "");
-        // A write that was on its way to a replica when that replica died gets a different error.
-        until("a write times out", PATIENCE, async || {
-            let mut impatient = orders(put.clone());
-            impatient.set_timeout(Duration::from_millis(300));
-            let refused = kv.put(impatient).await.unwrap_err();
-            match refused.code() {
-                Code::DeadlineExceeded | Code::Cancelled => Ok(()),
-                _ => Err(refused.to_string()),
-            }
-        })
-        .await;
-        let mut wants_leader = orders(put.clone());
-        let yes = "true".parse().unwrap();
-        wants_leader.metadata_mut().insert("hasleader", yes);
-        let refused = kv.put(wants_leader).await;
-        assert_refused(refused, Code::Unavailable, "etcdserver: no leader");
-        // The write succeeds as soon as a quorum is back.
-        for id in &replicas[1..] {
-            cluster.node_mut(*id).start();
-        }
-        until_ok("a write is taken again", async || {
-            kv.put(orders(put.clone())).await
-        })
-        .await;
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -431,6 +362,77 @@ mod slow {
                 let findings = found.compare(&history);
                 assert!(findings.clean(), "{findings:?}");
             }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_write_without_any_replica_is_refused_as_etcd_does() {
+        run(async |rng| {
+            let (mut cluster, replicas, others) = start(rng).await;
+            let mut kv = cluster.node(others[0]).kv();
+            for id in &replicas {
+                cluster.node_mut(*id).kill9();
+            }
+            let put = put_request("key", "");
+            // A write that was on its way to a replica when that replica died gets a different error.
+            until("a write times out", PATIENCE, async || {
+                let mut impatient = orders(put.clone());
+                impatient.set_timeout(Duration::from_millis(300));
+                let refused = kv.put(impatient).await.unwrap_err();
+                match refused.code() {
+                    Code::DeadlineExceeded | Code::Cancelled => Ok(()),
+                    _ => Err(refused.to_string()),
+                }
+            })
+            .await;
+            let mut wants_leader = orders(put.clone());
+            let yes = "true".parse().unwrap();
+            wants_leader.metadata_mut().insert("hasleader", yes);
+            let refused = kv.put(wants_leader).await;
+            assert_refused(refused, Code::Unavailable, "etcdserver: no leader");
+            // The write succeeds as soon as a quorum is back.
+            for id in &replicas[1..] {
+                cluster.node_mut(*id).start();
+            }
+            until_ok("a write is taken again", async || {
+                kv.put(orders(put.clone())).await
+            })
+            .await;
+        });
+    }
+
+    /// Unresponsive nodes may only be partitioned. They could then still form a quorum of the dropped keyspace.
+    #[test]
+    #[ignore = "slow"]
+    fn a_name_is_free_again_when_no_quorum_can_serve_the_keyspace_that_had_it() {
+        run(async |rng| {
+            let (cluster, replicas, others) = start(rng).await;
+            let client = cluster.client(others[0]).await;
+            for id in &replicas[..2] {
+                cluster.node(*id).pause();
+            }
+            // A paused node may have led `system`. A drop that was forwarded to it fails, and has no effect.
+            let not_heard_by = until_ok("the drop", async || {
+                client.drop_keyspace(ORDERS, ORDERS, true).await
+            })
+            .await;
+            // The third replica may be listed too, if it answers late.
+            let paused = replicas[..2].iter();
+            assert!(
+                { paused }.all(|id| not_heard_by.contains(id)),
+                "{not_heard_by:?}"
+            );
+            let three = with_replicas(3);
+            let taken = client.create_keyspace(ORDERS, three.clone()).await;
+            let taken = taken.unwrap_err();
+            assert_eq!(taken.code(), Some(Code::FailedPrecondition), "{taken}");
+            cluster.node(replicas[0]).resume();
+            until_ok("the name is free", async || {
+                client.create_keyspace(ORDERS, three.clone()).await
+            })
+            .await;
+            cluster.node(replicas[1]).resume();
         });
     }
 }

@@ -40,54 +40,6 @@ fn a_leader_that_is_killed_is_replaced_at_once() {
     });
 }
 
-#[test]
-fn a_leader_that_hangs_is_replaced_soon_and_leads_no_more_when_it_comes_back() {
-    run_alone(async |rng| {
-        let (cluster, load, leader) = under_load(rng, WRITERS, SOME).await;
-        let others = cluster.others(leader);
-        let hung = Instant::now();
-        cluster.node(leader).pause();
-        let next = cluster.leader_among(&others).await;
-        let took = hung.elapsed();
-        println!("node {leader} hangs: node {next} leads after {took:?}");
-        assert!(took < TIMERS, "{took:?}");
-        load.until_more(SOME).await;
-        let back = Instant::now();
-        cluster.node(leader).resume();
-        until("the old leader follows", TIMERS, async || {
-            let reply = cluster.node(leader).groups().await?;
-            match default_group(&reply)?.leader {
-                again if again == next => Ok(()),
-                other => Err(format!("it sees node {other}")),
-            }
-        })
-        .await;
-        println!("it follows after {:?}", back.elapsed());
-        load.until_more(SOME).await;
-        cluster.stop_and_verify(load).await;
-    });
-}
-
-/// After the restart, each node has a stored vote for a leader that no longer leads.
-#[test]
-fn a_cluster_that_starts_again_elects_before_any_timer_does() {
-    run_alone(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let history = cluster.write(WRITERS, SOME).await;
-        cluster.kill_all();
-        cluster.start_all();
-        for node in &cluster.nodes {
-            node.until_group("default", |_| true).await;
-        }
-        let running = Instant::now();
-        cluster.until_leaders().await;
-        let took = running.elapsed();
-        println!("all run, and {took:?} later all groups are led");
-        assert!(took < TIMERS, "{took:?}");
-        cluster.verify(&history).await;
-    });
-}
-
 /// An idle group holds no election, and serves the first write after the idle time.
 #[test]
 fn a_quiet_group_keeps_its_leader_and_serves_its_first_write() {
@@ -104,4 +56,58 @@ fn a_quiet_group_keeps_its_leader_and_serves_its_first_write() {
         assert_eq!(cluster.node(leader).raft_term().await, before);
         cluster.verify(&history).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_leader_that_hangs_is_replaced_soon_and_leads_no_more_when_it_comes_back() {
+        run_alone(async |rng| {
+            let (cluster, load, leader) = under_load(rng, WRITERS, SOME).await;
+            let others = cluster.others(leader);
+            let hung = Instant::now();
+            cluster.node(leader).pause();
+            let next = cluster.leader_among(&others).await;
+            let took = hung.elapsed();
+            println!("node {leader} hangs: node {next} leads after {took:?}");
+            assert!(took < TIMERS, "{took:?}");
+            load.until_more(SOME).await;
+            let back = Instant::now();
+            cluster.node(leader).resume();
+            until("the old leader follows", TIMERS, async || {
+                let reply = cluster.node(leader).groups().await?;
+                match default_group(&reply)?.leader {
+                    again if again == next => Ok(()),
+                    other => Err(format!("it sees node {other}")),
+                }
+            })
+            .await;
+            println!("it follows after {:?}", back.elapsed());
+            load.until_more(SOME).await;
+            cluster.stop_and_verify(load).await;
+        });
+    }
+
+    /// After the restart, each node has a stored vote for a leader that no longer leads.
+    #[test]
+    #[ignore = "slow"]
+    fn a_cluster_that_starts_again_elects_before_any_timer_does() {
+        run_alone(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let history = cluster.write(WRITERS, SOME).await;
+            cluster.kill_all();
+            cluster.start_all();
+            for node in &cluster.nodes {
+                node.until_group("default", |_| true).await;
+            }
+            let running = Instant::now();
+            cluster.until_leaders().await;
+            let took = running.elapsed();
+            println!("all run, and {took:?} later all groups are led");
+            assert!(took < TIMERS, "{took:?}");
+            cluster.verify(&history).await;
+        });
+    }
 }

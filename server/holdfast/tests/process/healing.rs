@@ -64,14 +64,6 @@ fn wipe(dir: &Path) {
 }
 
 #[test]
-fn a_node_with_an_empty_disk_heals_again_and_again() {
-    run(async |rng| {
-        let cases: [Case; 2] = [("empty", wipe), ("empty again", wipe)];
-        heals_after(Cluster::start(rng).await, &cases).await
-    });
-}
-
-#[test]
 fn a_majority_that_lost_its_data_waits_for_a_person() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
@@ -168,6 +160,15 @@ mod slow {
             membership.pause_autopilot(pause(0)).await.unwrap();
             cluster.until_voters(1, &[1, 2, 3]).await;
             cluster.verify_on(&[1, 2, 3], &history).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_with_an_empty_disk_heals_again_and_again() {
+        run(async |rng| {
+            let cases: [Case; 2] = [("empty", wipe), ("empty again", wipe)];
+            heals_after(Cluster::start(rng).await, &cases).await
         });
     }
 }

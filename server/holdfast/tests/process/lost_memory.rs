@@ -15,71 +15,6 @@ use crate::{
 /// How long a test checks that no leader is elected. Many elections would fit into this time.
 const WATCHED: Duration = Duration::from_secs(3);
 
-#[test]
-fn a_voter_that_lost_its_data_stays_out_and_does_not_count() {
-    run(async |rng| {
-        let mut cluster = Cluster::start_with(rng, never_rejoin).await;
-        let mut history = cluster.write(64, 1_000).await;
-        let leader = cluster.leader().await;
-        // The leader may have committed entries with the acknowledgement of the node that is wiped.
-        let [wiped, other] = cluster.others(leader)[..] else {
-            unreachable!("three nodes");
-        };
-        cluster.node_mut(wiped).kill9();
-        cluster.node(wiped).wipe();
-        let before = cluster.node(wiped).log().len();
-        cluster.node_mut(wiped).start();
-        cluster.until_stays_out(wiped, "must not vote again").await;
-        let lines = [
-            "stays out of the cluster",
-            "another data directory",
-            "the others go on without it",
-        ];
-        cluster.until_logged(wiped, before, &lines).await;
-        // The wiped node refuses clients with the reason, and they switch to the other nodes.
-        let status = fails(cluster.node(wiped).kv().range(get_request("x"))).await;
-        assert_eq!(status.code(), Code::Unavailable, "{status}");
-        assert!(status.message().contains("stays out"), "{status}");
-        let real = [leader, other];
-        cluster.write_more(&mut history, 64, 500).await;
-        cluster.verify_on(&real, &history).await;
-
-        // One intact voter and one wiped voter are no quorum.
-        cluster.node_mut(other).kill9();
-        let term = cluster.node(leader).raft_term().await;
-        let begun = Instant::now();
-        let mut attempts = 0;
-        while begun.elapsed() < WATCHED {
-            let key = format!("without-a-quorum-{attempts}");
-            let put = put_request(key.clone(), key.clone());
-            let request = with_timeout(put, Duration::from_millis(500));
-            let answer = within(PATIENCE, cluster.node(leader).kv().put(request)).await;
-            let status = answer.expect_err("one real voter of three acknowledges nothing");
-            history.unknown(&key, &key, &status.to_string());
-            attempts += 1;
-            let reply = cluster.node(wiped).groups().await.unwrap();
-            assert!(
-                !reply.stays_out_because.is_empty() && reply.groups.is_empty(),
-                "{reply:?}"
-            );
-            sleep(Duration::from_millis(50)).await;
-        }
-        assert!(attempts > 0);
-        // No node has won an election, and pre-votes do not raise the term.
-        assert_eq!(cluster.node(leader).raft_term().await, term);
-
-        cluster.node_mut(other).start();
-        cluster.leader_among(&real).await;
-        history.extend(cluster.write(64, 500).await);
-        cluster.verify_on(&real, &history).await;
-
-        // The wiped node still stays out after a restart.
-        cluster.node_mut(wiped).kill9();
-        cluster.node_mut(wiped).start();
-        cluster.node(wiped).until_groups(stays_out).await;
-    });
-}
-
 fn stays_out(status: &GroupsResponse) -> bool {
     !status.stays_out_because.is_empty()
 }
@@ -169,4 +104,74 @@ fn a_node_with_the_log_of_another_stays_out() {
         cluster.write_more(&mut history, 8, 100).await;
         cluster.verify_on(&[1, 3], &history).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_voter_that_lost_its_data_stays_out_and_does_not_count() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_with(rng, never_rejoin).await;
+            let mut history = cluster.write(64, 1_000).await;
+            let leader = cluster.leader().await;
+            // The leader may have committed entries with the acknowledgement of the node that is wiped.
+            let [wiped, other] = cluster.others(leader)[..] else {
+                unreachable!("three nodes");
+            };
+            cluster.node_mut(wiped).kill9();
+            cluster.node(wiped).wipe();
+            let before = cluster.node(wiped).log().len();
+            cluster.node_mut(wiped).start();
+            cluster.until_stays_out(wiped, "must not vote again").await;
+            let lines = [
+                "stays out of the cluster",
+                "another data directory",
+                "the others go on without it",
+            ];
+            cluster.until_logged(wiped, before, &lines).await;
+            // The wiped node refuses clients with the reason, and they switch to the other nodes.
+            let status = fails(cluster.node(wiped).kv().range(get_request("x"))).await;
+            assert_eq!(status.code(), Code::Unavailable, "{status}");
+            assert!(status.message().contains("stays out"), "{status}");
+            let real = [leader, other];
+            cluster.write_more(&mut history, 64, 500).await;
+            cluster.verify_on(&real, &history).await;
+
+            // One intact voter and one wiped voter are no quorum.
+            cluster.node_mut(other).kill9();
+            let term = cluster.node(leader).raft_term().await;
+            let begun = Instant::now();
+            let mut attempts = 0;
+            while begun.elapsed() < WATCHED {
+                let key = format!("without-a-quorum-{attempts}");
+                let put = put_request(key.clone(), key.clone());
+                let request = with_timeout(put, Duration::from_millis(500));
+                let answer = within(PATIENCE, cluster.node(leader).kv().put(request)).await;
+                let status = answer.expect_err("one real voter of three acknowledges nothing");
+                history.unknown(&key, &key, &status.to_string());
+                attempts += 1;
+                let reply = cluster.node(wiped).groups().await.unwrap();
+                assert!(
+                    !reply.stays_out_because.is_empty() && reply.groups.is_empty(),
+                    "{reply:?}"
+                );
+                sleep(Duration::from_millis(50)).await;
+            }
+            assert!(attempts > 0);
+            // No node has won an election, and pre-votes do not raise the term.
+            assert_eq!(cluster.node(leader).raft_term().await, term);
+
+            cluster.node_mut(other).start();
+            cluster.leader_among(&real).await;
+            history.extend(cluster.write(64, 500).await);
+            cluster.verify_on(&real, &history).await;
+
+            // The wiped node still stays out after a restart.
+            cluster.node_mut(wiped).kill9();
+            cluster.node_mut(wiped).start();
+            cluster.node(wiped).until_groups(stays_out).await;
+        });
+    }
 }

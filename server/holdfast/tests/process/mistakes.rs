@@ -23,25 +23,6 @@ use crate::harness::run;
 const STEPS: &str = "Put the right data directory back";
 
 #[test]
-fn real_data_does_not_give_way_to_a_cluster_that_was_founded_by_mistake() {
-    run(async |rng| {
-        let mut site = Site::build(rng, Shape::of(3, 3)).await;
-        site.play(Mistake::Empty, &[0, 1, 2]).await;
-        site.play(Mistake::PutBack, &[0]).await;
-        let why = site
-            .until_stays_out(0, "stop all nodes of the other side")
-            .await;
-        for machine in [0, 1] {
-            let id = format!("{:016x}", site.cluster_id_on(machine));
-            assert!(why.contains(&id), "{id} is not in: {why}");
-        }
-        site.play(Mistake::PutBack, &[1]).await;
-        site.until_stays_out(2, STEPS).await;
-        site.finish().await;
-    });
-}
-
-#[test]
 fn clones_of_running_nodes_change_nothing() {
     run(async |rng| {
         let mut site = Site::build(rng, Shape::of(3, 3)).await;
@@ -181,6 +162,26 @@ mod slow {
             for (mistake, machines) in &plan.steps {
                 site.play(*mistake, machines).await;
             }
+            site.finish().await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn real_data_does_not_give_way_to_a_cluster_that_was_founded_by_mistake() {
+        run(async |rng| {
+            let mut site = Site::build(rng, Shape::of(3, 3)).await;
+            site.play(Mistake::Empty, &[0, 1, 2]).await;
+            site.play(Mistake::PutBack, &[0]).await;
+            let why = site
+                .until_stays_out(0, "stop all nodes of the other side")
+                .await;
+            for machine in [0, 1] {
+                let id = format!("{:016x}", site.cluster_id_on(machine));
+                assert!(why.contains(&id), "{id} is not in: {why}");
+            }
+            site.play(Mistake::PutBack, &[1]).await;
+            site.until_stays_out(2, STEPS).await;
             site.finish().await;
         });
     }
