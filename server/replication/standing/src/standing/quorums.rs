@@ -1,9 +1,10 @@
-//! Decides whether this node's cluster serves, and whether another cluster stands against it.
+//! Decides whether this node's cluster serves, and whether another cluster stands against it. From that follow the node's
+//! description of itself, whether its data may be set aside, and where it searches for members.
 //!
 //! - A *rival* is a group of unverified nodes with a quorum of their own that uses this cluster's addresses. No rule can
 //!   tell which of the two is real, so a cluster does not begin to serve beside one.
 //! - A *successor* is a cluster that `holdfast recover` made from this one. A node joins it only at its start. A
-//!   node that it holds stays held even if it falls silent, because it may only be restarting.
+//!   successor that falls silent may only be restarting, so a node that is held because of it stays held.
 //! - A cluster that serves stops for neither. Both sides then warn an operator.
 
 use std::collections::BTreeSet;
