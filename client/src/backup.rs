@@ -7,8 +7,8 @@ use holdfast_proto::{
     etcdserverpb::{SnapshotRequest, SnapshotResponse, maintenance_client::MaintenanceClient},
     metadata::TIMEOUT,
     v1::{
-        ArchiveIdRequest, BackupLocationRequest, BeginRestoreRequest, BeginRestoreResponse,
-        LoadRequest, RaiseRevisionRequest, RestoreRequest, RestoreResponse,
+        ArchiveIdRequest, ArchiveIdResponse, BackupLocationRequest, BeginRestoreRequest,
+        BeginRestoreResponse, LoadRequest, RaiseRevisionRequest, RestoreRequest, RestoreResponse,
     },
 };
 use tonic::{Request, Response, Status, Streaming};
@@ -103,6 +103,11 @@ impl Client {
     /// Returns the cluster's id in a backup archive. The ids of its backup histories begin with it.
     pub async fn archive_id(&self) -> Result<String> {
         Ok(self.run(ArchiveIdRequest {}).await?.id)
+    }
+
+    /// Like [`archive_id`](Self::archive_id), with the other facts that the plan of a restore needs.
+    pub async fn restore_facts(&self) -> Result<ArchiveIdResponse> {
+        self.run(ArchiveIdRequest {}).await
     }
 
     /// Adds records to a restore, or finishes it.

@@ -340,7 +340,7 @@ pub struct Compact {
 }
 
 impl Compact {
-    /// Waits until the compacted versions are removed from storage.
+    /// Waits until the node that answers no longer needs the compacted versions.
     pub fn physical(mut self) -> Self {
         self.request.physical = true;
         self

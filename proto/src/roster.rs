@@ -4,6 +4,8 @@ use crate::v1::{Keyspace, Member, MemberRole, MemberState, Roster};
 
 /// The feature of a cluster that has used authentication.
 pub const AUTH_FEATURE: &str = "auth";
+/// The feature of a cluster whose nodes store large values apart from their keys.
+pub const VALUE_FILES_FEATURE: &str = "value-files";
 
 impl Roster {
     /// Returns the member with this id, in any state.
@@ -70,6 +72,21 @@ impl Keyspace {
     /// Returns whether `node` has a replica, even one that still catches up.
     pub fn has_replica_on(&self, node: u64) -> bool {
         self.is_served_by(node) || self.learners.contains(&node)
+    }
+
+    /// Returns whether a restore has replaced this keyspace, which now stays only so that the restore can be undone.
+    pub fn is_kept(&self) -> bool {
+        !self.kept_from.is_empty()
+    }
+
+    /// Returns whether backups include this keyspace.
+    pub fn is_backed_up(&self) -> bool {
+        !self.is_staged && !self.is_kept()
+    }
+
+    /// Returns the name under which this keyspace is kept when a restore replaces it.
+    pub fn name_when_kept(&self) -> String {
+        format!("{:.32}-replaced-{}", self.name, self.group_id)
     }
 }
 

@@ -225,7 +225,7 @@ impl DelArgs {
 pub struct CompactArgs {
     /// The oldest revision that stays readable
     pub revision: i64,
-    /// Wait until the old versions are removed from storage
+    /// Wait until the node no longer needs the old versions
     #[arg(long)]
     pub physical: bool,
 }

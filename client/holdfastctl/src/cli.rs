@@ -124,7 +124,7 @@ pub enum Command {
     /// List or clear alarms
     #[command(subcommand, after_help = examples::ALARM)]
     Alarm(AlarmCommand),
-    /// Free unused disk space; only etcd needs this
+    /// Free the disk space of all compacted versions now
     #[command(after_help = examples::DEFRAG)]
     Defrag(Targets),
     /// Copy keys to another cluster or keyspace, and follow their changes

@@ -152,7 +152,7 @@ async fn execute(
         Command::Alarm(command) => maintenance::alarm(client, command, screen).await,
         Command::Mirror(args) => mirror::run(client, global, &args, screen).await,
         Command::Status(args) => status::status(client, &global.endpoints, &args, screen).await,
-        Command::Backup(command) => commands::backup::run(client, global, command, screen).await,
+        Command::Backup(command) => commands::backup::run(client, command, screen).await,
         Command::Members => cluster::members(client, screen).await,
         Command::Member(command) => member::run(client, command, screen).await,
         Command::Operate(command) => command.run(client, screen).await,

@@ -38,6 +38,10 @@ tls:
     kind: Issuer
     group: cert-manager.io
 
+# A backup that a new cluster restores before it serves, such as s3://backups/production?region=eu-west-1. A cluster
+# that has data ignores it. `env` takes the credentials, and `config` the other settings of [restore].
+restoreFrom: ""
+
 # Further settings, as the text of a TOML file such as deploy/holdfast.toml. The chart sets the name, zone,
 # addresses, data directory and certificates of each node, and the section [cluster].
 config: ""

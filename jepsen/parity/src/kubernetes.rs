@@ -3,6 +3,7 @@
 //! Both get the same requests: pods are created, updated, listed and counted. Then the history is
 //! compacted, and the pods are listed again. A failed comparison or a wrong list ends the run.
 
+pub mod control_plane;
 mod pods;
 
 use std::{

@@ -3,6 +3,7 @@
 //! The program starts its own servers on loopback and removes them at the end, also after a signal.
 //! It does not link the server's logic, so it sees only what a client sees.
 
+mod ageing;
 mod auth;
 mod bench;
 mod ceiling;
@@ -54,6 +55,10 @@ enum Command {
     Speed(speed::Options),
     /// Measure the load of a Kubernetes API server on both servers
     Kubernetes(kubernetes::Options),
+    /// Measure both servers under the steady load of a small Kubernetes control plane
+    ControlPlane(kubernetes::control_plane::Options),
+    /// Measure what an old or idle store costs on both servers, at two sizes
+    Ageing(ageing::Options),
     /// Compare a Holdfast that has many keys with one that has few
     Scale(scale::Options),
     /// Measure how fast both servers are filled with many keys
@@ -127,6 +132,10 @@ async fn run(command: Command) -> Result<bool> {
             Command::Bench(options) => bench::run(&options).await,
             Command::Speed(options) => speed::run(&options).await.map(|()| true),
             Command::Kubernetes(options) => kubernetes::run(&options).await.map(|()| true),
+            Command::ControlPlane(options) => kubernetes::control_plane::run(&options)
+                .await
+                .map(|()| true),
+            Command::Ageing(options) => ageing::run(&options).await.map(|()| true),
             Command::Scale(options) => scale::run(&options).await.map(|()| true),
             Command::Fill(options) => fill::compare(&options).await.map(|()| true),
             Command::Overwrites(options) => fill::overwrite(&options).await.map(|()| true),

@@ -46,6 +46,9 @@ pub struct Options {
     /// Length of a round
     #[arg(long, default_value = "2s", value_parser = humantime::parse_duration)]
     duration: Duration,
+    /// Compact at this interval during each round, up to the revision of the interval before, as Kubernetes does. 0s: never
+    #[arg(long, default_value = "1s", value_parser = humantime::parse_duration)]
+    compact_every: Duration,
     /// Then restart all nodes, and print a second table. Its gets run first, on cold caches
     #[arg(long)]
     restart: bool,
@@ -149,11 +152,20 @@ async fn measure(contenders: &[Contender], loads: &[Load], options: &Options) ->
         let mut rounds = vec![Vec::new(); contenders.len()];
         for round in 0..options.rounds.get() {
             for at in report::turns(round, contenders.len()) {
-                let Contender { name, cluster, .. } = &contenders[at];
+                let Contender {
+                    name,
+                    cluster,
+                    role,
+                } = &contenders[at];
                 let label = format!("{}, round {}, {name}", load.title(), round + 1);
                 let seed = (round * Load::value_variants().len() + load as usize) as u64;
                 let figures = load::round(load, cluster, &clients[at], options.duration, seed);
-                let figures = figures.await.with_context(|| label.clone())?;
+                let compacts = *role != Role::Ceiling && !options.compact_every.is_zero();
+                let figures = tokio::select! {
+                    figures = figures => figures,
+                    Err(error) = load::compact(cluster, options.compact_every), if compacts => Err(error),
+                };
+                let figures = figures.with_context(|| label.clone())?;
                 eprintln!("{label}: {figures:.1?}");
                 rounds[at].push(figures);
                 usage::until_idle(&cluster.nodes, IDLE_WINDOW, IDLE_WAIT_MAX).await?;

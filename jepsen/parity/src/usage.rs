@@ -44,6 +44,26 @@ pub fn read_calls(node: &Node) -> Result<f64> {
     proc_field(node, "io", "syscr:")
 }
 
+/// Returns the bytes that the node has read from files, cached or not. The kernel does not count mapped files.
+pub fn read_bytes(node: &Node) -> Result<f64> {
+    proc_field(node, "io", "rchar:")
+}
+
+/// Returns the bytes that the node has sent to the disk.
+pub fn written_bytes(node: &Node) -> Result<f64> {
+    proc_field(node, "io", "write_bytes:")
+}
+
+/// Returns the bytes that all programs have sent over the loopback device.
+pub fn loopback_bytes() -> Result<f64> {
+    let devices = fs::read_to_string("/proc/net/dev")?;
+    let line = devices
+        .lines()
+        .find_map(|line| line.trim_start().strip_prefix("lo:"));
+    let bytes = line.and_then(|line| line.split_whitespace().next());
+    Ok(bytes.context("no loopback device")?.parse()?)
+}
+
 fn proc_field(node: &Node, file: &str, name: &str) -> Result<f64> {
     let path = format!("/proc/{}/{file}", node.pid());
     let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
@@ -110,7 +130,8 @@ pub async fn until_idle(nodes: &[Node], window: Duration, limit: Duration) -> Re
     Ok(false)
 }
 
-fn cpu_seconds_of(nodes: &[Node]) -> Result<f64> {
+/// Returns the CPU time that the nodes have used since their start.
+pub fn cpu_seconds_of(nodes: &[Node]) -> Result<f64> {
     nodes.iter().map(|node| cpu_seconds(node.pid())).sum()
 }
 

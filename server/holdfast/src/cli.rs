@@ -217,6 +217,7 @@ fn heading(section: &'static str) -> &'static str {
         "storage" => "Storage [storage]",
         "placement" => "Replica placement [placement]",
         "backup" => "Backups [backup]",
+        "restore" => "A new cluster from a backup [restore]",
         "log" => "Log output [log]",
         other => other,
     }

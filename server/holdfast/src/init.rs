@@ -55,6 +55,9 @@ pub struct InitArgs {
     /// Back up continuously to a directory that all nodes share, or to s3://BUCKET/PREFIX
     #[arg(long, value_name = "LOCATION", conflicts_with_all = ["add", "renew"])]
     backup_to: Option<String>,
+    /// Restore this archive or snapshot before the cluster serves. Each node must be able to read it
+    #[arg(long, value_name = "LOCATION", conflicts_with_all = ["add", "renew"])]
+    restore_from: Option<String>,
     /// Add these nodes to an existing DIR. They get the settings of its first node, and join the running cluster
     #[arg(long)]
     add: bool,
@@ -131,14 +134,15 @@ fn found(args: &InitArgs) -> Result<Vec<Node>> {
             "the first argument is the directory, and its name `{name}` is that of the cluster: it {why}"
         )));
     }
-    if args
-        .backup_to
-        .as_ref()
-        .is_some_and(|to| to.trim().is_empty())
-    {
-        return Err(refused(
-            "--backup-to is empty; give a directory or s3://BUCKET/PREFIX",
-        ));
+    for (flag, location) in [
+        ("backup-to", &args.backup_to),
+        ("restore-from", &args.restore_from),
+    ] {
+        if location.as_ref().is_some_and(|it| it.trim().is_empty()) {
+            return Err(refused(format!(
+                "--{flag} is empty; give a directory or s3://BUCKET/PREFIX"
+            )));
+        }
     }
     check_hosts(&args.nodes, args.domain.as_slice(), &[])?;
     let machines: Vec<(u64, &Machine)> = (1..).zip(&args.nodes).collect();
@@ -150,7 +154,10 @@ fn found(args: &InitArgs) -> Result<Vec<Node>> {
     let cluster = texts::Cluster {
         name: &name,
         node: texts::node_section(args.domain.as_deref()),
-        other_sections: &texts::other_sections(args.backup_to.as_deref()),
+        other_sections: &texts::other_sections(
+            args.backup_to.as_deref(),
+            args.restore_from.as_deref(),
+        ),
     };
     let plan = |&(number, machine): &(u64, &Machine)| {
         let settings = if machine.role == Role::Reader {
@@ -313,7 +320,9 @@ fn check_hosts(machines: &[Machine], domains: &[String], existing: &[Node]) -> R
 impl Node {
     fn new(number: u64, settings: String) -> Result<Self> {
         let config = Config::from_toml(&settings).map_err(refused)?;
-        if let Some(why) = texts::backup_problem(&config) {
+        if let Some(why) =
+            texts::backup_problem(&config).or_else(|| texts::restore_problem(&config))
+        {
             return Err(refused(why));
         }
         Ok(Self {

@@ -54,8 +54,8 @@ pub const REJOIN_AFTER_DAMAGE_MAX: Duration = Duration::from_secs(10);
 /// File descriptors reserved for the process itself: standard streams, listening sockets, the runtime's event queues,
 /// the lock of the data directory, and connections that are being closed.
 pub const DESCRIPTORS_RESERVED: u64 = 32;
-/// File descriptors reserved for the state store: its open tables, and the files that a merge reads and writes.
-pub const DESCRIPTORS_OF_STATE: u64 = LSM_OPEN_TABLES_MAX as u64 + 16;
+/// File descriptors reserved for the state store: its open tables, and the files of a merge and of a survey.
+pub const DESCRIPTORS_OF_STATE: u64 = LSM_OPEN_TABLES_MAX as u64 + 28;
 /// File descriptors reserved for the snapshots of one group: one incoming, and one outgoing to each of several
 /// followers.
 pub const DESCRIPTORS_PER_GROUP: u64 = 8;
@@ -89,6 +89,8 @@ pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
 pub const ACKED_SAVED_EVERY: Duration = Duration::from_secs(2);
 /// Time between two checks that the files of the data directory are still in place.
 pub const FILES_CHECKED_EVERY: Duration = Duration::from_secs(1);
+/// Time between two signs of life of the event loop. A stall counts from the last one.
+pub const EVENT_LOOP_BEAT_INTERVAL: Duration = Duration::from_millis(50);
 /// Time between two checks of the free disk space.
 pub const DISK_SPACE_CHECKED_EVERY: Duration = Duration::from_millis(250);
 

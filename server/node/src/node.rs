@@ -48,8 +48,8 @@ use tokio::{sync::watch, task::JoinHandle};
 
 use crate::{descriptors, limits, stop::Step};
 use holdfast_api::{
-    Access, AccessError, Forwarder, MetricsPort, PortState, ServiceContext, WatchBudget,
-    serve_clients, serve_forwarded,
+    Access, AccessError, FirstRestore, Forwarder, LargeReads, MetricsPort, PortState,
+    ServiceContext, WatchBudget, serve_clients, serve_forwarded,
 };
 
 mod admission;
@@ -134,11 +134,13 @@ impl Node {
         NodeTls::load(config)?.check()?;
         Tokens::load(&config.auth).map_err(AccessError::from)?;
         Recipients::parse(config.backup.keys()).map_err(BackupError::from)?;
+        FirstRestore::of(&config.restore).map_err(StartError::Restore)?;
         Ok(())
     }
 
     async fn assemble(mut config: Config) -> Result<Self, StartError> {
         let tls = Arc::new(NodeTls::load(&config)?);
+        let first_restore = FirstRestore::of(&config.restore).map_err(StartError::Restore)?;
         let metrics = MetricsPort::open(&config, client_port::metrics_tls(&config)?).await?;
         let data = Arc::new(admission::open_data_dir(&config, &tls, &metrics).await?);
         let members = Arc::new(Members::new(founding::roster_at_start(&config, &data)?));
@@ -240,6 +242,7 @@ impl Node {
             peers: transport.clone(),
             data_dir: data.path().to_owned(),
         };
+        let memory = config.memory();
         let context = Arc::new(ServiceContext {
             integrity,
             monitor: Arc::new(Monitor::new(sources, Traces::new(&config)?)),
@@ -257,13 +260,14 @@ impl Node {
             membership: gossip.membership.clone(),
             gossip: gossip.clone(),
             started,
-            reads: Arc::default(),
+            reads: Arc::new(LargeReads::new(&memory)),
             metrics: Default::default(),
-            forwarder: Forwarder::new(transport.clone()),
-            watches: WatchBudget::default(),
+            forwarder: Forwarder::new(transport.clone(), memory.forwarded_requests),
+            watches: WatchBudget::new(&memory),
             backups,
             tls: tls.clone(),
         });
+        let first_restore = FirstRestore::hold_clients(first_restore, context.clone());
         // Count `system`, and `default`, which is not yet assigned at the first start.
         let groups = 1 + Assigned::read(data.path())?.groups().count().max(1);
         let shares = descriptors::take(&context.config, roster.nodes().count(), groups);
@@ -309,7 +313,7 @@ impl Node {
             owned: lifecycle::Changing::default(),
             starts: Starts::default(),
             disk_space: Arc::new(DiskSpace::new(context.config.storage.reserve_bytes)),
-            version_cache: Arc::default(),
+            version_cache: Arc::new(VersionCache::new(memory.version_cache)),
             failed: watch::channel(None).0,
             stall_monitor,
         });
@@ -325,6 +329,7 @@ impl Node {
                     inner.report_able_to_answer(),
                     tls.follow_files(|| inner.transport.trust.client_warning()),
                     inner.context.access.policies.follow(),
+                    first_restore,
                 );
             }
         });
@@ -420,7 +425,7 @@ impl Node {
 
 /// Reports periodically to the stall monitor that the event loop is running.
 async fn beat(stall_monitor: Arc<StallMonitor>) {
-    let mut ticks = tokio::time::interval(limits::BEAT_INTERVAL);
+    let mut ticks = tokio::time::interval(limits::EVENT_LOOP_BEAT_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
@@ -473,6 +478,7 @@ fn announce(context: &ServiceContext) {
         incarnation = format_args!("{:016x}", identity.incarnation),
         data_dir = %context.data.path().display(),
         version = env!("CARGO_PKG_VERSION"),
+        memory_limit = holdfast_config::quantity::format_bytes(config.limits.memory_bytes),
         "this node"
     );
     tracing::info!(

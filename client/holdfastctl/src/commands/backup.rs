@@ -11,17 +11,15 @@ use clap::{Args, Subcommand};
 use futures_util::TryStreamExt;
 use holdfast_backup::{
     Error, Location, Source,
-    archive::{Archive, At, catalog::Catalog},
+    archive::{Archive, catalog::Catalog},
     format::Part,
 };
-use holdfast_client::{
-    Bytes, Client, DEFAULT_KEYSPACE, ErrorKind, KeyValue, proto::v1::BackupState,
-};
+use holdfast_client::{Bytes, Client, ErrorKind, KeyValue, proto::v1::BackupState};
+use holdfast_restore::{Live, Request, survey};
 use serde_json::{Value, json};
 
-use super::restore::Keys;
+use super::restore::{options::Keys, remote::Remote};
 use crate::{
-    args::Global,
     exit::{Code, Failure},
     output::{Format, Screen},
 };
@@ -86,7 +84,6 @@ impl From<Error> for Stop {
 
 pub async fn run(
     client: &Client,
-    global: &Global,
     BackupCommand::Verify(args): BackupCommand,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
@@ -106,15 +103,10 @@ pub async fn run(
     let identities = args.keys.read()?;
     let names = if args.all {
         let keyspaces = client.activity().await?.keyspaces;
-        keyspaces.into_iter().map(|it| it.name).collect()
+        let backed_up = keyspaces.into_iter().filter(|it| it.kept_until_ms == 0);
+        backed_up.map(|it| it.name).collect()
     } else {
-        vec![
-            global
-                .keyspace
-                .as_deref()
-                .unwrap_or(DEFAULT_KEYSPACE)
-                .to_owned(),
-        ]
+        vec![Remote::of(client).await?.selected().to_owned()]
     };
     let mut reports = Vec::new();
     for keyspace in names {
@@ -173,15 +165,8 @@ async fn verify_catalog(client: &Client, archive: &Archive) -> Result<Option<Rep
     };
     let begun = Instant::now();
     loop {
-        let keyspaces = client
-            .keyspaces()
-            .await?
-            .into_iter()
-            .filter(|it| !it.is_staged);
         let live = Catalog {
-            keyspaces: keyspaces
-                .map(|it| (it.name, it.settings.unwrap_or_default()))
-                .collect(),
+            keyspaces: Catalog::entries(client.keyspaces().await?.iter()),
             accounts: client.accounts().await?,
         };
         let saved = async {
@@ -191,7 +176,7 @@ async fn verify_catalog(client: &Client, archive: &Archive) -> Result<Option<Rep
             }
         };
         let (problem, may_pass) = match saved.await {
-            Ok(Some(saved)) if saved == live => (None, false),
+            Ok(Some(saved)) if saved.is_up_to_date(&live) => (None, false),
             Ok(Some(_)) => (
                 Some("its users or settings differ from the live ones".into()),
                 true,
@@ -226,8 +211,19 @@ impl Report {
     }
 
     async fn verify(&mut self, client: &Client, archive: &Archive) -> Result<(), Stop> {
-        let history = Some(self.state.history.as_str()).filter(|id| !id.is_empty());
-        let source = Source::from(archive.find(&self.keyspace, history, At::Latest).await?);
+        let request = Request {
+            keyspace: Some(self.keyspace.clone()),
+            history: Vec::from_iter(Some(self.state.history.clone()).filter(|id| !id.is_empty())),
+            ..Request::default()
+        };
+        let chosen = survey::history(archive, &Live::default(), &request).await;
+        let (outline, at) = chosen.map_err(|error| Stop::Problem(error.to_string()))?;
+        let source = Source::from(
+            archive
+                .history(&self.keyspace, &outline.id)
+                .point(at)
+                .await?,
+        );
         let (mut parts, mut start) = (source.parts(), Bytes::from_static(b"\0"));
         while let Some(part) = parts.try_next().await? {
             match part {

@@ -129,6 +129,7 @@ fn json(keyspace: &Keyspace, placed: Option<&PlacedKeyspace>) -> Value {
         "readers": keyspace.readers,
         "create_revision": keyspace.create_revision,
         "mod_revision": keyspace.mod_revision,
+        "kept_from": keyspace.is_kept().then_some(&keyspace.kept_from),
     });
     if let Some(placed) = placed {
         json["leader"] = json!(placed.leader);
@@ -163,7 +164,11 @@ fn row(keyspace: &Keyspace) -> [String; 8] {
             ),
         },
         settings.owner.clone(),
-        limits(&settings),
+        if keyspace.is_kept() {
+            "read-only, replaced by a restore".to_owned()
+        } else {
+            limits(&settings)
+        },
     ]
 }
 

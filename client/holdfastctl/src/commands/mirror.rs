@@ -4,7 +4,7 @@
 //!   start ──▶ copy: pages at one revision; writes what differs ──▶ follow: watch from that revision + 1
 //!               ▲                                                     │
 //!               ├── a lease ended in the destination: same revision ──┤
-//!               └── compaction, with --prune: the current revision ───┘
+//!               └── compaction or rollback, with --prune: newest one ─┘
 //! ```
 //!
 //! Every write sets keys to their values at a source revision, so any step can be repeated after a failure.
@@ -15,6 +15,7 @@ mod destination;
 mod follow;
 mod leases;
 mod revisions;
+mod rollback;
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
@@ -111,6 +112,8 @@ struct Mirror<'a> {
     /// The destination's history is known to be compacted up to at least this revision.
     raised_to: i64,
     copying: Option<Copying>,
+    /// The newest version of a key that was read from the source. A source that still has it has not gone back.
+    witness: Option<KeyValue>,
     /// The number of keys that were written or deleted.
     changes: u64,
     /// The last progress line, and when it was printed.
@@ -199,6 +202,7 @@ impl<'a> Mirror<'a> {
             latest_revision: 0,
             raised_to: 0,
             copying: None,
+            witness: None,
             changes: 0,
             reported: None,
         };
@@ -216,12 +220,17 @@ impl<'a> Mirror<'a> {
 
     /// Copies and follows the source until an error occurs or, with `--once`, until the destination has caught up.
     async fn advance(&mut self) -> Result<(), Failure> {
-        self.latest_revision = self.source_revision().await?;
-        self.raise_revision().await?;
-        while self.copying.is_some() {
-            self.copy_page().await?;
+        loop {
+            self.check_source().await?;
+            self.raise_revision().await?;
+            while self.copying.is_some() {
+                self.copy_page().await?;
+            }
+            self.follow().await?;
+            if self.copying.is_none() {
+                return Ok(());
+            }
         }
-        self.follow().await
     }
 
     async fn source_revision(&self) -> Result<i64, Failure> {
@@ -239,6 +248,14 @@ impl<'a> Mirror<'a> {
     async fn change(&mut self, kv: KeyValue, is_deleted: bool) -> Result<Option<Change>, Failure> {
         if !kv.key.starts_with(&self.prefix) {
             return Ok(None);
+        }
+        if !is_deleted
+            && self
+                .witness
+                .as_ref()
+                .is_none_or(|it| it.mod_revision <= kv.mod_revision)
+        {
+            self.witness = Some(kv.clone());
         }
         let key = self.dest_key(&kv.key);
         if key.is_empty() || self.destination.is_state_key(&key) {

@@ -16,13 +16,15 @@ use holdfast_backup::{
     time,
 };
 use holdfast_client::{Bytes, Client, DEFAULT_KEYSPACE, SnapshotStream};
+use holdfast_restore::{Request, survey};
 use serde_json::{Value, json};
 
 use super::restore::{
-    Keys,
-    accounts::{self, Import, Saved, UserFlags},
-    load::{self, Options},
+    accounts,
+    apply::{apply, refused},
+    options::{Keys, Options},
     progress::Progress,
+    remote::Remote,
 };
 use crate::{
     args::Global,
@@ -75,8 +77,8 @@ pub enum SnapshotCommand {
     },
     /// Load a snapshot of Holdfast or etcd into the running cluster
     ///
-    /// Restores all keyspaces of the file, or the one that --keyspace names. The file is checked before anything
-    /// changes. A keyspace that is being replaced keeps serving until the new data is loaded. If the command is
+    /// Restores all keyspaces of the file, or the one that is selected. The file is checked and the plan is printed
+    /// before anything changes. A keyspace that is being replaced keeps serving until the new data is loaded. If the command is
     /// interrupted, run it again.
     Restore {
         /// The file to read
@@ -84,8 +86,9 @@ pub enum SnapshotCommand {
         /// Accept a database that was copied from etcd's data directory
         #[arg(long)]
         skip_hash_check: bool,
-        #[command(flatten)]
-        users: UserFlags,
+        /// Restore all keyspaces of the file, although the host name or the user selects one
+        #[arg(long, conflicts_with = "name")]
+        all: bool,
         #[command(flatten)]
         keys: Keys,
         #[command(flatten)]
@@ -129,34 +132,22 @@ pub async fn run(
         SnapshotCommand::Restore {
             file,
             skip_hash_check,
-            users,
+            all,
             keys,
             options,
         } => {
             let (source, contents) = open(&file, skip_hash_check, keys.read()?).await?;
-            let chosen = global.keyspace.as_deref();
-            let name = options.name.as_deref().or(chosen);
-            let saved = match source.accounts() {
-                Some(of_etcd) => Saved::of_etcd(of_etcd, name.unwrap_or(DEFAULT_KEYSPACE)),
-                None => Saved::of_headers(&contents, name.is_none()),
+            let remote = Remote::connect(global).await?;
+            let is_selected = global.keyspace.is_some() || remote.selected() != DEFAULT_KEYSPACE;
+            let request = Request {
+                keyspace: (is_selected && !all).then(|| remote.selected().to_owned()),
+                ..options.request()
             };
-            if source.is_of_etcd()
-                && saved.accounts.is_some()
-                && !users.are_required()
-                && !users.no_users
-            {
-                warn(
-                    "warning: the users and roles of this snapshot are left out; pass --users to import them",
-                );
-            }
-            let plan = load::plan(source, contents, chosen, &options)?;
-            let client = global.client().connect().await?;
-            let import = Import::plan(&client, saved, users).await?;
-            let mut code = Code::Ok;
-            if !users.users_only {
-                code = load::run(&client, &[plan], &options, screen).await?;
-            }
-            import.finish(&client, code, screen).await
+            let survey = survey::of_file(source, contents, &request);
+            let survey = survey.map_err(|it| refused("the snapshot", it))?;
+            let is_target = |name: &str| survey.backup.keyspaces.iter().any(|it| it.target == name);
+            let live = remote.live(is_target).await?;
+            apply(&remote, survey, &live, &request, options.dry_run, screen).await
         }
     }
 }
@@ -172,7 +163,7 @@ async fn open(
 ) -> Result<(Source, Vec<Contents>), Failure> {
     let checked = async {
         let source = Source::open(file, skip_hash_check, identities).await?;
-        let contents = load::check(&source).await?;
+        let contents = source.check(Progress::of_check()).await?;
         Ok::<_, holdfast_backup::Error>((source, contents))
     };
     checked.await.map_err(|error| of_file(file, error))
@@ -241,10 +232,16 @@ impl Quorum {
 async fn names(client: &Client, needs_quorum: bool) -> holdfast_client::Result<Vec<String>> {
     if !needs_quorum {
         let known = client.activity().await?.keyspaces.into_iter();
-        return Ok(known.map(|it| it.name).collect());
+        return Ok(known
+            .filter(|it| it.kept_until_ms == 0)
+            .map(|it| it.name)
+            .collect());
     }
     let all = client.keyspaces().await?.into_iter();
-    Ok(all.filter(|it| !it.is_staged).map(|it| it.name).collect())
+    Ok(all
+        .filter(|it| it.is_backed_up())
+        .map(|it| it.name)
+        .collect())
 }
 
 async fn save(

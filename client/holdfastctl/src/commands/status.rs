@@ -98,7 +98,7 @@ pub async fn status(
             let nodes: Vec<_> = rows.values().map(endpoints::json).collect();
             let placement = placement.as_ref().map(topology::json);
             screen.json(
-                &json!({ "nodes": nodes, "placement": placement, "membership": notes.json(), "warnings": notes.warnings, "backups": backups.json() }),
+                &json!({ "nodes": nodes, "placement": placement, "membership": notes.json(), "warnings": notes.warnings, "backups": backups.json(), "kept": backups.kept_json() }),
             )?;
         }
         _ if args.peers => {

@@ -92,6 +92,13 @@ impl Cluster {
         self.runtime.block_on(answers);
     }
 
+    /// Kills a node, and starts it with an empty data directory.
+    pub fn wipe_node(&mut self, id: u64) {
+        self.servers.node_mut(id).kill9();
+        self.servers.node(id).wipe();
+        self.start_node(id);
+    }
+
     /// Stops a node gracefully.
     pub fn stop_node(&mut self, id: u64) {
         self.runtime.block_on(self.servers.node_mut(id).term());

@@ -188,6 +188,24 @@ fn a_mirror_takes_over_from_one_that_is_busy() {
 }
 
 #[test]
+fn a_mirror_notices_a_source_that_has_gone_back() {
+    let [mut source, destination] = [(); 2].map(|()| Cluster::start(&THREE_ZONES[..1]));
+    let pair = Pair {
+        cluster: &destination,
+        source: format!("--endpoints {}", source.endpoint(1)),
+        destination: String::new(),
+        target: "$HOLDFAST_ENDPOINTS".into(),
+    };
+    pair.output("for value in 1 2 3; do src put old $value; done");
+    let _mirror = pair.spawn("--prune");
+    pair.until_equal("''");
+    source.wipe_node(1);
+    pair.until("src put new 1");
+    pair.until_equal("''");
+    pair.output("grep 'has gone back' warnings");
+}
+
+#[test]
 fn a_watch_that_moves_to_the_destination_is_not_silent() {
     let cluster = Cluster::start(&THREE_ZONES);
     cluster.output("holdfastctl keyspace create copy; holdfastctl keyspace create shared");

@@ -130,6 +130,9 @@ spec:
             - {name: HOLDFAST_CERT, value: "$(HOLDFAST_TLS_CERT_FILE)"}
             - {name: HOLDFAST_KEY, value: "$(HOLDFAST_TLS_KEY_FILE)"}
             {{- end }}
+            {{- with $.Values.restoreFrom }}
+            - {name: HOLDFAST_RESTORE_FROM, value: {{ quote . }}}
+            {{- end }}
             {{- with $.Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

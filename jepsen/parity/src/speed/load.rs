@@ -2,16 +2,23 @@
 //!
 //! A failed request, or a get without its value, ends the round with an error.
 
-use std::time::{Duration, Instant};
+use std::{
+    convert::Infallible,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use hdrhistogram::Histogram;
+use holdfast_proto::etcdserverpb::{CompactionRequest, StatusRequest, StatusResponse};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
-use tokio::{task::JoinSet, time::timeout};
+use tokio::{
+    task::JoinSet,
+    time::{interval, timeout},
+};
 
 use crate::stock_client::Client;
-use crate::{ceiling::VALUE_BYTES, cluster::Cluster, usage::CpuSample};
+use crate::{ceiling::VALUE_BYTES, cluster::Cluster, usage::CpuSample, wire};
 
 pub const CONNECTIONS: usize = 48;
 pub const KEYS: usize = 10_000;
@@ -127,6 +134,28 @@ pub async fn round(
         nodes_cpu_ms: nodes_seconds * 1e6 / operations,
         client_cpu_ms: client_seconds * 1e6 / operations,
     })
+}
+
+/// Compacts at once and then at every interval. Each time, it keeps the history since the time before.
+pub async fn compact(cluster: &Cluster, every: Duration) -> Result<Infallible> {
+    let (connection, mut ticks) = (cluster.connect(0).await?, interval(every));
+    let mut earlier = None;
+    loop {
+        ticks.tick().await;
+        let status: StatusResponse = connection.ask(wire::STATUS, &StatusRequest {}).await?;
+        let now = status.header.context("no header")?.revision;
+        let request = CompactionRequest {
+            revision: earlier.replace(now).unwrap_or(now),
+            physical: false,
+        };
+        // Without writes in between, the server refuses, because that revision is compacted already.
+        if let Err(refusal) = connection
+            .call::<()>(wire::COMPACT, wire::frame(&request))
+            .await?
+        {
+            ensure!(refusal.message.contains("compacted"), "{}", refusal.message);
+        }
+    }
 }
 
 /// Sends requests until `end`, and at least one. Returns their latencies.

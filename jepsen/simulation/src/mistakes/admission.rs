@@ -1,6 +1,9 @@
 //! Requests for member ids, on both sides, and the recovery of a cluster from some data directories.
 
-use std::{collections::BTreeSet, rc::Rc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 use holdfast_consensus::raft::NodeId;
 use holdfast_identity::Identity;
@@ -8,7 +11,7 @@ use holdfast_keyspace::roster::{
     changes::{self, Admission},
     healing,
 };
-use holdfast_proto::v1::{FormerMember, JoinRequest, Member, MemberRole, MemberState, Roster};
+use holdfast_proto::v1::{FormerMember, JoinRequest, Member, MemberRole, Roster};
 use holdfast_standing::{Action, Application, Event};
 
 use super::{
@@ -224,15 +227,14 @@ impl World {
             .iter()
             .filter_map(|disk| disk.identity().roster.as_ref());
         let former = rosters.max_by_key(|roster| roster.version);
-        let ids: BTreeSet<NodeId> = disks.iter().map(|disk| disk.identity().node_id).collect();
-        let roster = recovered(
-            former.expect("a survivor has a roster"),
-            &ids,
-            self.random_id(),
-        );
+        let identities = disks.iter().map(|disk| disk.identity());
+        let ids: BTreeMap<NodeId, u64> =
+            identities.map(|it| (it.node_id, it.incarnation)).collect();
+        let former = former.expect("a survivor has a roster");
+        let roster = holdfast_recovery::recovered(former, &ids, self.random_id()).roster;
         let voter = roster
             .with_role(MemberRole::Full)
-            .find(|id| ids.contains(id));
+            .find(|id| ids.contains_key(id));
         let replicas = GROUPS.map(|group| {
             let replicas = disks.iter().map(|disk| &disk.replicas[group]);
             let best = replicas.max_by_key(|replica| replica.last());
@@ -256,38 +258,4 @@ impl World {
             identity.roster = Some(roster.clone());
         }
     }
-}
-
-fn recovered(former: &Roster, survivors: &BTreeSet<NodeId>, cluster_id: u64) -> Roster {
-    let mut roster = Roster {
-        cluster_id,
-        version: former.version + 1,
-        next_id: former.next_id + 100,
-        former_cluster_ids: [&former.former_cluster_ids[..], &[former.cluster_id]].concat(),
-        ..former.clone()
-    };
-    let can_lead = former
-        .with_role(MemberRole::Full)
-        .any(|id| survivors.contains(&id));
-    let mut reserved = Vec::new();
-    for member in roster.members.iter_mut().filter(|it| it.has_started()) {
-        if survivors.contains(&member.id) {
-            if !can_lead {
-                member.set_role(MemberRole::Full);
-            }
-            continue;
-        }
-        if !member.is_departing() {
-            reserved.push(Member {
-                id: roster.next_id,
-                client_url: String::new(),
-                incarnation: 0,
-                ..member.clone()
-            });
-            roster.next_id += 1;
-        }
-        member.set_state(MemberState::Replaced);
-    }
-    roster.members.append(&mut reserved);
-    roster
 }

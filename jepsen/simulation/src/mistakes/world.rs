@@ -7,7 +7,7 @@ use std::{
 };
 
 use holdfast_identity::Identity;
-use holdfast_keyspace::roster::{changes::default_name, features};
+use holdfast_keyspace::roster::{changes::default_name, first_roster};
 use holdfast_proto::v1::{Member, Roster};
 use holdfast_standing::{Event, are_same_founders};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::SliceRandom};
@@ -232,7 +232,7 @@ impl World {
         let Stage::Founding(meeting) = process.stage.borrow().clone() else {
             return Ok(());
         };
-        let (mut roster, answers) = (Roster::clone(&process.roster()), meeting.answers);
+        let (roster, answers) = (Roster::clone(&process.roster()), meeting.answers);
         let is_over = answers.len() + 1 == roster.members.len() && meeting.begins_at <= self.now();
         if !is_over || process.outward().has_withdrawn() {
             return Ok(());
@@ -248,16 +248,11 @@ impl World {
             }));
             return Ok(());
         }
-        for member in &mut roster.members {
-            let answer = answers.iter().find(|it| it.node_id == member.id);
-            member.incarnation = answer.map_or(process.own.incarnation, |it| it.incarnation);
-        }
-        let decided = answers.iter().map(|it| it.cluster_id()).find(|id| *id != 0);
-        roster.cluster_id = decided.unwrap_or(roster.members[0].incarnation);
-        roster.features = features::names();
-        if decided.is_none() {
+        if answers.iter().all(|it| it.cluster_id() == 0) {
             self.check_founding(process)?;
         }
+        let own = &process.own;
+        let roster = first_roster(roster, own.founding_id, own.incarnation, &answers);
         process.set_roster(Rc::new(roster));
         process.stage.replace(Stage::Opening);
         Ok(())

@@ -22,6 +22,7 @@ mod policy;
 mod quota;
 mod refusal;
 mod token;
+mod turns;
 mod uses;
 
 pub use self::{

@@ -11,7 +11,7 @@ pub const DELETED_USERS_BYTES_MAX: usize = 64 << 10;
 pub const NAME_BYTES_MAX: usize = 512;
 /// Length of a password. bcrypt reads no more. At the bound: refused.
 pub const PASSWORD_BYTES_MAX: usize = 72;
-/// Passwords that are being hashed or wait for it. At the bound: refused.
+/// Passwords that wait to be hashed. At the bound: the one that has waited longest is refused.
 pub const HASHES_WAITING_MAX: usize = 256;
 /// Verified tokens that a node remembers. At the bound: a token is verified again, and its use no longer extends it.
 pub const TOKENS_REMEMBERED_MAX: usize = 16_384;

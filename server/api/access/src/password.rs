@@ -3,15 +3,13 @@
 use std::sync::{Arc, OnceLock};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
-use tokio::sync::Semaphore;
 
-use crate::{Refusal, limits};
+use crate::{Refusal, limits, turns::Turns};
 
 /// The password hashing of one node.
 pub struct Passwords {
     cost: u32,
-    waiting: Semaphore,
-    working: Arc<Semaphore>,
+    turns: Turns,
     /// A dummy hash that is checked for an unknown user, so that the response time does not reveal whether a user
     /// exists.
     decoy: Arc<OnceLock<String>>,
@@ -29,8 +27,7 @@ impl Passwords {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Self {
             cost,
-            waiting: Semaphore::new(limits::HASHES_WAITING_MAX),
-            working: Arc::new(Semaphore::new((cores / 2).max(1))),
+            turns: Turns::new((cores / 2).max(1), limits::HASHES_WAITING_MAX),
             decoy: Arc::default(),
         }
     }
@@ -65,9 +62,8 @@ impl Passwords {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Refusal> {
-        let _waiting = self.waiting.try_acquire().or(Err(Refusal::TooManyHashes))?;
-        let turn = self.working.clone().acquire_owned().await;
-        // The permit is held until the work ends, even if the caller is cancelled.
+        let turn = self.turns.take().await.ok_or(Refusal::TooManyHashes)?;
+        // The turn is held until the work ends, even if the caller is cancelled.
         let done = tokio::task::spawn_blocking(move || (work(), turn).0).await;
         done.or(Err(Refusal::TooManyHashes))
     }

@@ -1,38 +1,72 @@
-//! The memory budget that all request bodies of a node share, in JSON and in gRPC.
+//! A budget of memory that callers share, such as that of all request bodies of a node, in JSON and in gRPC.
 //!
 //! - A body is charged for the bytes that have arrived. Announcing a size reserves nothing.
 //! - A small body is not charged, so an exhausted budget never stops small requests.
 //! - A body that does not fit is refused. It must not wait: HTTP/2 would keep buffering its bytes, and partly received
 //!   bodies could deadlock.
+//! - An owner, such as a user, gets at most half of what the others leave. So no owner can take all.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
 use holdfast_proto::metadata::{OUTCOME, outcome};
-use tokio::sync::Semaphore;
+use parking_lot::Mutex;
 use tonic::{Status, metadata::MetadataValue};
 
 use crate::limits;
 
-/// The memory that is still available for request bodies. Clones share one budget.
-#[derive(Clone)]
-pub struct Budget(Arc<Semaphore>);
+/// Whom a share counts for. `None` stands for callers that cannot be told apart, who may take the whole budget.
+pub type Owner = Option<Arc<str>>;
 
-/// One request body's part of the [`Budget`]. It is released on drop.
+/// A number of bytes from which callers take shares. Clones are the same budget.
+#[derive(Clone)]
+pub struct Budget(Arc<Mutex<Ledger>>);
+
+struct Ledger {
+    free: usize,
+    /// The bytes of each owner that holds any.
+    held: HashMap<Arc<str>, usize>,
+}
+
+/// One body's part of the [`Budget`]. It is released on drop.
 pub struct Share {
     budget: Budget,
+    owner: Owner,
     bytes: usize,
+}
+
+impl Ledger {
+    /// Changes a share of `owner` from `old` to `new` bytes. Returns false if that does not fit.
+    fn change(&mut self, owner: &Owner, old: usize, new: usize) -> bool {
+        let held = owner.as_ref().and_then(|owner| self.held.get(owner));
+        let held = owner.as_ref().map_or(0, |_| held.unwrap_or(&0) - old + new);
+        let free = (self.free + old).checked_sub(new);
+        let Some(free) = free.filter(|free| new < old || held <= *free) else {
+            return false;
+        };
+        self.free = free;
+        match owner {
+            Some(owner) if held == 0 => _ = self.held.remove(owner),
+            Some(owner) => _ = self.held.insert(owner.clone(), held),
+            None => {}
+        }
+        true
+    }
 }
 
 impl Budget {
     /// Creates a budget of `bytes` bytes.
     pub fn new(bytes: usize) -> Self {
-        Self(Arc::new(Semaphore::new(bytes)))
+        Self(Arc::new(Mutex::new(Ledger {
+            free: bytes,
+            held: HashMap::new(),
+        })))
     }
 
-    /// Returns a share of zero bytes, for a new request body.
-    pub fn share(&self) -> Share {
+    /// Returns a share of zero bytes, for a new body.
+    pub fn share(&self, owner: Owner) -> Share {
         Share {
             budget: self.clone(),
+            owner,
             bytes: 0,
         }
     }
@@ -42,12 +76,8 @@ impl Share {
     /// Sets the size of the body. Fails with etcd's "too many requests" status if the budget is exhausted.
     pub fn resize(&mut self, bytes: usize) -> Result<(), Status> {
         let bytes = bytes.saturating_sub(limits::BODY_SMALL_BYTES_MAX);
-        if bytes > self.bytes {
-            let more = u32::try_from(bytes - self.bytes).ok();
-            let taken = more.and_then(|more| self.budget.0.try_acquire_many(more).ok());
-            taken.ok_or_else(overloaded)?.forget();
-        } else {
-            self.budget.0.add_permits(self.bytes - bytes);
+        if bytes != self.bytes && !self.budget.0.lock().change(&self.owner, self.bytes, bytes) {
+            return Err(overloaded());
         }
         self.bytes = bytes;
         Ok(())
@@ -56,7 +86,8 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.budget.0.add_permits(self.bytes);
+        let released = self.resize(0);
+        debug_assert!(released.is_ok(), "a share can always shrink");
     }
 }
 
@@ -65,4 +96,25 @@ fn overloaded() -> Status {
     let nothing_done = MetadataValue::from_static(outcome::NOT_APPENDED);
     status.metadata_mut().insert(OUTCOME, nothing_done);
     status
+}
+
+#[cfg(test)]
+#[test]
+fn an_owner_leaves_half_of_the_rest_to_the_next() {
+    let budget = Budget::new(800_000);
+    let take_all = |owner: Option<&str>| {
+        let take = || {
+            let mut share = budget.share(owner.map(Arc::from));
+            share
+                .resize(limits::BODY_SMALL_BYTES_MAX + 100_000)
+                .ok()
+                .map(|()| share)
+        };
+        Vec::from_iter(std::iter::from_fn(take))
+    };
+    let held = [Some("eve"), Some("bob"), Some("root"), None].map(take_all);
+    assert_eq!(held.each_ref().map(Vec::len), [4, 2, 1, 1]);
+    drop(held);
+    assert!(budget.0.lock().held.is_empty());
+    assert_eq!(take_all(None).len(), 8);
 }

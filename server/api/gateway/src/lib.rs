@@ -35,7 +35,7 @@ use tokio::sync::mpsc;
 use tonic::{Status, body::Body};
 
 pub use self::{
-    budget::{Budget, Share},
+    budget::{Budget, Owner, Share},
     reply::{JSON, TEXT, whole},
     requests::Bounds,
     responses::error,
@@ -72,8 +72,8 @@ pub struct Conversion {
 impl Conversion {
     /// Converts a JSON body to gRPC frames, and waits for the first request. The caller must keep the returned share of
     /// the memory budget until the call is answered.
-    pub async fn frames(self, json: Body) -> Result<(Body, Option<Share>), Status> {
-        let mut requests = Requests::new(json, self.method.input(), self.bounds);
+    pub async fn frames(self, json: Body, owner: Owner) -> Result<(Body, Option<Share>), Status> {
+        let mut requests = Requests::new(json, self.method.input(), self.bounds, owner);
         let converted = if self.method.is_client_streaming() {
             let first = requests.next().await;
             let all = |first| frames(first, requests, self.report.clone());

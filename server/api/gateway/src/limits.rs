@@ -15,8 +15,6 @@ pub const JSON_ELEMENTS_DEFAULT: usize = 64 << 10;
 pub const JSON_ELEMENTS_PER_OPERATION: usize = 64;
 /// Large JSON requests that are parsed at a time, each on a blocking thread. At the bound: wait.
 pub const JSON_PARSERS_MAX: usize = 2;
-/// Bytes of all large request bodies of a node, from their arrival to their answer. At the bound: refused.
-pub const BODY_MEMORY_BYTES_MAX: usize = 128 << 20;
 /// The maximum size of a small request. It is not charged to the memory budget, and is parsed on the event loop.
 pub const BODY_SMALL_BYTES_MAX: usize = 16 << 10;
 /// The largest response that is converted to JSON in one piece. A larger one is converted and sent in chunks.
@@ -25,12 +23,12 @@ pub const JSON_WHOLE_BYTES_MAX: usize = 1 << 20;
 pub const JSON_CHUNK_BYTES: usize = 64 << 10;
 /// The largest message of a stream, and the largest field of a large response, that is converted in one step.
 pub const JSON_SMALL_BYTES_MAX: usize = 16 << 10;
-/// Bytes of watch responses, in gRPC and in JSON, that the connections of a node have not sent yet. At the bound: each
-/// stream has one piece of [`UNSENT_PIECE_BYTES_MIN`] at a time, and a line of JSON may take several HTTP chunks.
-pub const UNSENT_BYTES_MAX: usize = 64 << 20;
+/// Bytes of unsent responses of a stream that shares no budget with others. At the bound: as for a spent budget.
+pub const UNSENT_OF_ONE_STREAM_BYTES_MAX: usize = 64 << 20;
 /// Bytes of a stream's responses that are passed to the connection at a time.
 pub const UNSENT_PIECE_BYTES_MAX: usize = 64 << 10;
-/// Bytes of a stream's responses that are passed to the connection at a time while [`UNSENT_BYTES_MAX`] is reached.
+/// Bytes of a stream's responses that are passed to the connection at a time while the budget of unsent events is
+/// spent. A line of JSON may then take several HTTP chunks.
 pub const UNSENT_PIECE_BYTES_MIN: usize = 4 << 10;
 /// The memory that a connection needs to queue one piece, beyond its bytes.
 pub const UNSENT_PIECE_OVERHEAD_BYTES: usize = 384;

@@ -14,7 +14,7 @@ use tokio::{sync::Semaphore, time::timeout};
 use tonic::{Status, body::Body};
 
 use crate::{
-    budget::{Budget, Share},
+    budget::{Budget, Owner, Share},
     limits,
 };
 
@@ -55,12 +55,17 @@ pub(super) struct Requests {
 }
 
 impl Requests {
-    pub(super) fn new(body: Body, descriptor: MessageDescriptor, bounds: Bounds) -> Self {
+    pub(super) fn new(
+        body: Body,
+        descriptor: MessageDescriptor,
+        bounds: Bounds,
+        owner: Owner,
+    ) -> Self {
         Self {
             body,
             ended: false,
             descriptor,
-            share: bounds.budget.share(),
+            share: bounds.budget.share(owner),
             bounds,
             buffer: BytesMut::new(),
         }

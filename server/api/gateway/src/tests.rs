@@ -58,7 +58,7 @@ fn bounds(budget_bytes: usize) -> Bounds {
 
 fn transactions(body: Body, bounds: &Bounds) -> Requests {
     let descriptor = pool().get_message_by_name("etcdserverpb.TxnRequest");
-    Requests::new(body, descriptor.unwrap(), bounds.clone())
+    Requests::new(body, descriptor.unwrap(), bounds.clone(), None)
 }
 
 fn post(body: &'static str) -> Request<Body> {
@@ -144,7 +144,7 @@ async fn a_line_is_one_chunk_or_small_pieces_of_the_same_json_if_memory_is_short
     written.unwrap();
     expected.extend(b"}\n");
 
-    for (bytes_max, is_short) in [(limits::UNSENT_BYTES_MAX, false), (0, true)] {
+    for (bytes_max, is_short) in [(limits::UNSENT_OF_ONE_STREAM_BYTES_MAX, false), (0, true)] {
         let unsent = Unsent::new(bytes_max);
         let gateway = scripted_within(frame.repeat(2).into(), Status::ok(""), unsent.clone());
         let mut body = gateway.answer("watch", post("{}")).await.into_body();
@@ -203,7 +203,7 @@ async fn a_stream_of_requests_is_split_anywhere_and_each_request_is_bounded() {
     let requests = |pieces| {
         let mut bounds = Bounds::new(20, 128, Budget::new(0));
         bounds.arrival_max = Duration::from_millis(50);
-        Requests::new(open_body(pieces), descriptor.clone().unwrap(), bounds)
+        Requests::new(open_body(pieces), descriptor.clone().unwrap(), bounds, None)
     };
     let mut stream = requests(&[
         "\n{\"I",

@@ -39,8 +39,9 @@ struct Flow {
 struct Piece(Vec<u8>, Arc<Flow>);
 
 impl Default for Unsent {
+    /// Creates a count for a single stream whose service has none.
     fn default() -> Self {
-        Self::new(limits::UNSENT_BYTES_MAX)
+        Self::new(limits::UNSENT_OF_ONE_STREAM_BYTES_MAX)
     }
 }
 

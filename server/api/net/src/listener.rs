@@ -71,6 +71,8 @@ pub enum VerifiedBy {
     ByHandshake,
     /// After a call that a member has signed, for which the server calls [`Admission::mark_verified`].
     BySignature,
+    /// Never, but it may stay until its place is needed. For a port whose callers are anonymous and quick.
+    Nothing,
 }
 
 /// Returns a stream of accepted connections. It accepts only while it is polled. All `sockets` share one limit.
@@ -182,7 +184,10 @@ impl ConnectionLimiter {
             name,
             connections_max,
             settles,
-            timeout: limits::HANDSHAKE_TIME_MAX,
+            timeout: match settles {
+                VerifiedBy::Nothing => Duration::MAX,
+                VerifiedBy::ByHandshake | VerifiedBy::BySignature => limits::HANDSHAKE_TIME_MAX,
+            },
             state: Mutex::default(),
         }
     }

@@ -106,8 +106,9 @@ pub struct NodeTls {
     shared_ca_with_clients: bool,
     /// Why the last reload failed, and what is wrong with the files in use.
     file_problems: Mutex<Vec<String>>,
-    /// Held during a reload, so that older files never replace newer ones. It is taken before any other lock.
-    reloading: Mutex<()>,
+    /// When the files in use were last found to have no problem. The lock is held during a reload, so that older files
+    /// never replace newer ones. It is taken before any other lock.
+    sound_at: Mutex<Option<Instant>>,
 }
 
 impl NodeTls {
@@ -154,7 +155,7 @@ impl NodeTls {
             peers,
             open_ports: open_ports.into_iter().flatten().collect(),
             file_problems: Mutex::default(),
-            reloading: Mutex::default(),
+            sound_at: Mutex::default(),
         };
         *this.file_problems.lock() = this.problems_in_use();
         Ok(this)
@@ -254,13 +255,13 @@ impl NodeTls {
 
     /// Reads all files again, and blocks meanwhile. Each file that cannot be used becomes a warning.
     pub fn reload(&self) {
-        let _reloading = self.reloading.lock();
+        let mut sound_at = self.sound_at.lock();
         // Reload the peer port first, because the check of the client port may need the peer port's new CAs.
         let is_listed: Check<'_> = &|it| self.check_listed(it);
         let for_peers: Check<'_> = &|it| check_for_peers(it, it);
         let for_clients: Check<'_> = &|it| self.check_for_clients(it);
         let not_revoked: Check<'_> = &|it| self.check_not_revoked(it);
-        let problems = [
+        let reloads = [
             reload_port("peers", &self.peers, &[for_peers, is_listed, not_revoked]),
             reload_port(
                 "clients",
@@ -270,8 +271,14 @@ impl NodeTls {
             reload_revocations("peers", &self.peers),
             reload_revocations("clients", &self.clients),
         ];
-        let mut problems: Vec<_> = problems.into_iter().flatten().collect();
+        // The checks verify signatures, which would be a tenth of the work of a quiet node.
+        let is_unchanged = reloads.iter().all(|it| *it == Ok(false));
+        if is_unchanged && sound_at.is_some_and(|at| at.elapsed() < limits::TLS_CHECK_INTERVAL) {
+            return;
+        }
+        let mut problems: Vec<_> = reloads.into_iter().filter_map(Result::err).collect();
         problems.extend(self.problems_in_use());
+        *sound_at = problems.is_empty().then(Instant::now);
         *self.file_problems.lock() = problems;
     }
 
@@ -364,26 +371,35 @@ pub fn load_credentials(
 
 type Check<'a> = &'a dyn Fn(&Credentials) -> Result<(), FileError>;
 
-/// Switches a port to its changed TLS files if they pass every check that the current files pass.
-fn reload_port(name: &str, port: &PortTls, checks: &[Check<'_>]) -> Option<String> {
-    let used = port.credentials.as_deref()?;
+/// Switches a port to its changed TLS files if they pass every check that the current files pass. Returns whether it
+/// has switched.
+fn reload_port(name: &str, port: &PortTls, checks: &[Check<'_>]) -> Result<bool, String> {
+    let Some(used) = port.credentials.as_deref() else {
+        return Ok(false);
+    };
     let mut passed = checks.iter().filter(|check| check(used).is_ok());
-    match used.reload_if(|new| passed.try_for_each(|check| check(new))) {
-        Ok(true) => tracing::info!(server = name, "new TLS files are in use"),
-        Ok(false) => {}
-        Err(error) => return Some(format!("the former TLS files stay in use: {error}")),
+    let is_new = used
+        .reload_if(|new| passed.try_for_each(|check| check(new)))
+        .map_err(|error| format!("the former TLS files stay in use: {error}"))?;
+    if is_new {
+        tracing::info!(server = name, "new TLS files are in use");
     }
-    None
+    Ok(is_new)
 }
 
-/// Switches a port to its changed revocation lists, even if they revoke this node's own certificate.
-fn reload_revocations(name: &str, port: &PortTls) -> Option<String> {
-    match port.credentials.as_deref()?.reload_revocations() {
-        Ok(true) => tracing::info!(server = name, "new revocation lists are in use"),
-        Ok(false) => {}
-        Err(error) => return Some(format!("the former revocation lists stay in use: {error}")),
+/// Switches a port to its changed revocation lists, even if they revoke this node's own certificate. Returns whether
+/// it has switched.
+fn reload_revocations(name: &str, port: &PortTls) -> Result<bool, String> {
+    let Some(used) = port.credentials.as_deref() else {
+        return Ok(false);
+    };
+    let is_new = used
+        .reload_revocations()
+        .map_err(|error| format!("the former revocation lists stay in use: {error}"))?;
+    if is_new {
+        tracing::info!(server = name, "new revocation lists are in use");
     }
-    None
+    Ok(is_new)
 }
 
 /// Checks that the CAs of `peers` accept the certificate of `holder` as a node certificate.

@@ -111,7 +111,7 @@ impl Call {
         let timeout = timeout.and_then(parse_timeout);
         Self {
             deadline: timeout.and_then(|time| Instant::now().checked_add(time)),
-            share: context.bodies.share(),
+            share: context.bodies.share(None),
             is_json: false,
             context,
             head,

@@ -95,7 +95,7 @@ async fn answer_json(
     json: Conversion,
 ) -> Response<Body> {
     let (head, body) = request.into_parts();
-    let (body, _share) = match json.frames(body).await {
+    let (body, _share) = match json.frames(body, None).await {
         Ok(converted) => converted,
         Err(refusal) => return refusal.into_http(),
     };

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-pub(crate) use holdfast_gateway::limits::{BODY_MEMORY_BYTES_MAX, JSON_ARRIVAL_MAX};
+pub(crate) use holdfast_gateway::limits::JSON_ARRIVAL_MAX;
+
+/// Bytes of all large JSON requests, from their arrival to their answer. At the bound: refused.
+pub(crate) const BODY_MEMORY_BYTES_MAX: usize = 128 << 20;
 pub(crate) use holdfast_net::limits::{
     CLIENT_KEEPALIVE_INTERVAL, CLIENT_KEEPALIVE_TIMEOUT, STREAMS_CANCELLED_MAX,
     STREAMS_PER_CONNECTION_MAX, TLS_RELOAD_INTERVAL,

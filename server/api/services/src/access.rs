@@ -77,7 +77,7 @@ impl Access {
             tokens: Tokens::load(&config.auth)?,
             passwords: Passwords::new(config.auth.bcrypt_cost),
             quotas: Quotas::new(config.clients.clone()),
-            bodies: Budget::new(limits::BODY_MEMORY_BYTES_MAX),
+            bodies: Budget::new(config.memory().request_bodies),
             turns: Arc::new(Semaphore::new(limits::UNVERIFIED_TURNS_MAX)),
         })
     }

@@ -278,7 +278,7 @@ impl ServiceContext {
         headers: &HeaderMap,
         deadline: Instant,
     ) -> Result<Arc<Group>, Status> {
-        if self.keyspaces.is_empty() {
+        if self.keyspaces.is_empty() || self.keyspaces.held_because().is_some() {
             return Err(self.unknown_keyspace(name));
         }
         let me = self.config.node.id;
@@ -381,6 +381,9 @@ impl ServiceContext {
     pub(super) fn unknown_keyspace(&self, name: &str) -> Status {
         if let Some(why) = self.standing.outward().stays_out_because() {
             return status::not_served(format_args!("this node stays out: {why}"));
+        }
+        if let Some(why) = self.keyspaces.held_because() {
+            return status::not_served(why);
         }
         let none = self.keyspaces.is_empty();
         if !none && self.keyspaces.is_awaited(name) {

@@ -14,3 +14,4 @@ pub(crate) mod version;
 pub(crate) mod watch;
 
 mod contenders;
+mod running;

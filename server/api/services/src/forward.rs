@@ -194,7 +194,7 @@ impl ServiceContext {
 
     /// Returns whether the call is a restore step that this node handles itself, although the keyspace is not served
     /// here.
-    pub(super) fn restores_here(&self, rpc: Rpc, keyspace: &str) -> bool {
+    pub(crate) fn restores_here(&self, rpc: Rpc, keyspace: &str) -> bool {
         declared(rpc).forwarding.when == When::NotRestoredHere
             && self.registry.known().is_none_or(|contents| {
                 let keyspace = contents.keyspaces.get(keyspace);

@@ -17,14 +17,16 @@ mod probes;
 
 use std::sync::Arc;
 
+use std::net::IpAddr;
+
 use holdfast_gateway::{Gateway, JSON, TEXT, whole};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
 use serde_json::json;
 use tonic::body::Body;
 
-use self::metrics::exporter::Exporter;
+use self::metrics::exporter::{Exporter, NotScraped};
 use super::context::ServiceContext;
-use crate::etcd::version;
+use crate::{access::Origin, etcd::version};
 
 /// Returns whether a request is for the gRPC services.
 pub(super) fn is_grpc<B>(request: &Request<B>) -> bool {
@@ -62,7 +64,18 @@ impl HttpApi {
         let (head, _) = request.into_parts();
         match self.console_file(&head) {
             Some(response) => response,
-            None => observe(Observed::Running(&self.context, &self.exporter), &head).await,
+            None => {
+                let from = head
+                    .extensions
+                    .get::<Arc<Origin>>()
+                    .map(|it| it.address.ip());
+                observe(
+                    Observed::Running(&self.context, &self.exporter),
+                    &head,
+                    from,
+                )
+                .await
+            }
         }
     }
 }
@@ -75,7 +88,11 @@ pub(super) enum Observed<'a> {
 }
 
 /// Answers a request for a probe, the metrics or the version.
-pub(super) async fn observe(node: Observed<'_>, head: &Parts) -> Response<Body> {
+pub(super) async fn observe(
+    node: Observed<'_>,
+    head: &Parts,
+    from: Option<IpAddr>,
+) -> Response<Body> {
     let path = head.uri.path();
     let probe = probes::Probe::of(path);
     if probe.is_none() && !matches!(path, "/version" | "/metrics") {
@@ -92,9 +109,11 @@ pub(super) async fn observe(node: Observed<'_>, head: &Parts) -> Response<Body> 
         _ if path == "/version" => versions(),
         (Observed::Waiting(what), _) => waiting(path, &what),
         (Observed::Running(context, _), Some(probe)) => probe.answer(context, head).await,
-        (Observed::Running(_, exporter), None) => match exporter.scrape().await {
+        (Observed::Running(_, exporter), None) => match exporter.scrape(from).await {
             Ok(text) => whole(StatusCode::OK, prometheus::TEXT_FORMAT, text),
-            Err(why) => whole(StatusCode::INTERNAL_SERVER_ERROR, TEXT, why),
+            // An empty body ends the stream, even if the caller reads nothing.
+            Err(NotScraped::TooMany) => whole(StatusCode::TOO_MANY_REQUESTS, TEXT, ""),
+            Err(NotScraped::Failed(why)) => whole(StatusCode::INTERNAL_SERVER_ERROR, TEXT, why),
         },
     }
 }

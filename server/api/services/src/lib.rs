@@ -7,7 +7,7 @@
 //! ```
 //!
 //! `server` assembles the services. `context` holds their shared state, and `status` maps errors to gRPC statuses.
-//! `http_api` also serves the console, health probes and metrics.
+//! `http_api` also serves the console, health probes and metrics. `first_restore` fills a new cluster before it serves.
 //!
 //! This crate reaches other nodes through [`holdfast_transport`].
 
@@ -18,6 +18,7 @@ mod access;
 mod admin;
 mod context;
 mod etcd;
+mod first_restore;
 mod forward;
 mod http_api;
 mod leader_log;
@@ -28,7 +29,8 @@ mod status;
 pub use self::{
     access::{Access, AccessError},
     context::ServiceContext,
-    etcd::watch::budget::WatchBudget,
+    etcd::{kv::large_reads::LargeReads, watch::budget::WatchBudget},
+    first_restore::FirstRestore,
     forward::connections::Forwarder,
     port::{metrics_port::MetricsPort, phase::PortState},
     server::{serve_clients, serve_forwarded},

@@ -65,8 +65,6 @@ pub const KEYSPACE_START_WAIT_MAX: Duration = Duration::from_secs(2);
 pub const RESTORE_RECORD_OVERHEAD_BYTES: u64 = 64;
 /// Zones and nodes whose loss one what-if request may simulate. At the bound: refused.
 pub const WHAT_IF_LOST_MAX: usize = 256;
-/// How long `Defragment` waits for the removal of compacted versions. At the bound: it succeeds all the same.
-pub const DEFRAGMENT_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Longest time for a leadership transfer that a client requested. At the bound: the request fails. It covers seven
 /// long round trips. With slow syncs, the transfer can end after the request.
 pub const HAND_OVER_REQUEST_MAX: Duration = Duration::from_secs(5);
@@ -80,9 +78,10 @@ pub const HTTP_IDLE_MAX: Duration = Duration::from_secs(120);
 /// or the write is handled as it would be without the wait. It is fixed because it must end before the handshake times
 /// out.
 pub const HELD_MAX: Duration = Duration::from_secs(5);
-/// Connections to one of `--listen-metrics-urls`. At the bound: one that has sent no request is closed, or else the new
-/// one.
+/// Connections to one of `--listen-metrics-urls`. At the bound: the oldest is closed, so that a probe always gets in.
 pub const METRICS_CONNECTIONS_MAX: usize = 32;
+/// Concurrent requests of one such connection. At the bound: the client's HTTP/2 library waits.
+pub const METRICS_STREAMS_MAX: u32 = 16;
 /// Bytes of the head of an HTTP/1 request, and of a connection's buffers. At the bound: refused with 431.
 pub const HTTP_HEAD_BYTES_MAX: usize = 64 * KIB as usize;
 /// Bytes of an HTTP/2 body that are discarded after its request was answered. At the bound: the stream is reset.
@@ -106,10 +105,6 @@ pub const READ_TRIALS_MAX: usize = 4;
 pub const READ_TRIAL_RECORDS_MAX: usize = 16 * 1024;
 /// Records that a large read scans between two checks for cancellation.
 pub const WALK_RECORDS_MAX: usize = 256;
-/// Bytes of memory for the unsent responses of all large reads on a node. Each response counts twice, because it is
-/// also encoded. At the bound: one read may exceed it, because a single response can be larger than the bound. The
-/// others wait, and are refused if no memory is released for [`REQUEST_TIMEOUT_DEFAULT`].
-pub const READ_MEMORY_BYTES_MAX: usize = 256 * MIB as usize;
 /// Keys in a read that runs directly on the request's task, without memory accounting. A read of more keys is handled
 /// as a large read.
 pub const SMALL_READ_KEYS_MAX: usize = 8;
@@ -142,8 +137,6 @@ pub const PASSED_WIDE_READS_MAX: usize =
 const _: () = assert!(
     PASSED_READS_MAX * NARROW_WINDOW_BYTES as usize <= PEER_CONNECTION_WINDOW_BYTES as usize
 );
-/// Total bytes of forwarded requests that have no response yet. At the bound: refused at once.
-pub const PASSED_BYTES_MAX: usize = 64 * MIB as usize;
 /// Bytes of a forwarded response that a node reads before it answers its client. If the replica fails within them,
 /// another one is asked. At the bound: the rest is passed on as it arrives.
 pub const PASSED_READ_AHEAD_BYTES: usize = 8 * 1024;
@@ -177,3 +170,8 @@ pub const LEADERLESS_LOGGED_AFTER: Duration = Duration::from_secs(5);
 pub const BUILD_AGE_MAX: Duration = Duration::from_secs(183 * 24 * 3600);
 /// How long a write to a client's socket may make no progress. At the bound: the connection is closed.
 pub const CLIENT_WRITE_STALL_MAX: Duration = Duration::from_secs(60);
+
+/// Interval at which a node that waits for the first restore of its cluster reads how far that is.
+pub const FIRST_RESTORE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Pause of a node whose attempt at the first restore has failed.
+pub const FIRST_RESTORE_RETRY_AFTER: Duration = Duration::from_secs(5);

@@ -17,3 +17,4 @@ pub(crate) mod metrics_port;
 pub(crate) mod phase;
 pub(crate) mod protocol;
 pub(crate) mod socket;
+mod unpacked;

@@ -307,7 +307,14 @@ async fn start_serving(
                     _ = state.until(|phase| phase == Phase::Out), if has_metrics_port => {}
                 }
             };
-            connections::serve(incoming, state.clone(), stopped, needs_users).await;
+            connections::serve(
+                incoming,
+                state.clone(),
+                stopped,
+                limits::STREAMS_PER_CONNECTION_MAX,
+                needs_users,
+            )
+            .await;
             reporting.abort();
             Ok(())
         })

@@ -213,6 +213,8 @@ pub(super) fn answered(error: &Error) -> Status {
         }
         // It is no longer known whether an earlier attempt took effect, so the status has no outcome metadata.
         Kind::RetryForgotten => return Status::aborted(format!("holdfast: {}", error.message)),
+        // The restored keyspace takes the request in a moment.
+        Kind::Sealed => return not_served(&error.message),
         Kind::Malformed | Kind::Unspecified => {
             Status::internal(format!("holdfast: {}", error.message))
         }
@@ -239,6 +241,9 @@ pub(super) fn group(error: &GroupError) -> Status {
             not_appended(Status::data_loss("etcdserver: corrupt cluster")),
             error,
         ),
+        GroupError::ReadOnly => {
+            not_appended(Status::failed_precondition(format!("holdfast: {error}")))
+        }
         GroupError::TooFast { why, wait } => too_fast(why, *wait),
         GroupError::NoLeader => no_leader(),
         GroupError::LeaderLost => Status::unavailable(
@@ -359,6 +364,18 @@ pub(super) fn too_stale(refused: &TooStale) -> Status {
     not_appended(Status::unavailable(format!(
         "holdfast: {shown}, and {MAX_STALENESS} allows {max:?}: {why}"
     )))
+}
+
+/// Refuses a request whose answer would take more than `bytes_max` of memory.
+pub(crate) fn answer_too_large(bytes_max: usize) -> Status {
+    let mut status = Status::resource_exhausted(format!(
+        "holdfast: the answer and its encoding would take more than {} MiB of memory, a quarter of limits.memory_bytes; \
+         ask for fewer keys at a time, or without their values",
+        bytes_max >> 20
+    ));
+    let nothing_done = MetadataValue::from_static(outcome::NOT_APPENDED);
+    status.metadata_mut().insert(OUTCOME, nothing_done);
+    status
 }
 
 #[cfg(test)]

@@ -46,6 +46,8 @@ pub const BULK_PING_WAIT_MAX: Duration = Duration::from_secs(3_600);
 pub const COMPRESSED_BYTES_MIN: usize = 512;
 /// Time between two reachability probes to a peer.
 pub const PEER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Time between two probes to a peer that has answered the last one, and that calls this node.
+pub const PEER_PROBE_INTERVAL_QUIET: Duration = Duration::from_secs(5);
 /// Timeout of a reachability probe, plus the distance.
 pub const PEER_PROBE_MAX: Duration = Duration::from_secs(2);
 /// Time for which probes must fail before a peer is logged as unreachable. Plus the distance, it is also the age at

@@ -1,7 +1,7 @@
 //! Logs once when a peer becomes unreachable, and once when it is back.
 //!
 //! A follower of an idle group sends nothing to most peers, so it would notice a lost peer only when it needs it. This
-//! module therefore sends each peer a cheap probe every second.
+//! module therefore sends each peer a cheap probe: rarely while calls pass in both directions, else every second.
 //!
 //! An unreachable peer may still send messages to this node. Then its process runs, and either it listens on another
 //! address or the network works in only one direction.
@@ -82,11 +82,21 @@ pub fn watch(transport: Arc<GrpcTransport>) -> BoxFuture<'static, ()> {
 
 async fn watch_one(transport: &GrpcTransport, peer: PeerAddress) -> Option<()> {
     let mut reachability = Reachability::default();
+    let mut answered_at: Option<Instant> = None;
     let mut ticks = tokio::time::interval(limits::PEER_PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+        let is_heard = transport
+            .heard
+            .within(peer.id, 2 * limits::PEER_PROBE_INTERVAL);
+        if is_heard
+            && answered_at.is_some_and(|at| at.elapsed() < limits::PEER_PROBE_INTERVAL_QUIET)
+        {
+            continue;
+        }
         let answer = transport.probe(peer.id).await;
+        answered_at = answer.is_ok().then(Instant::now);
         if answer.is_err()
             && let Ok(connection) = transport.peer(peer.id)
         {

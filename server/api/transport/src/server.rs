@@ -89,8 +89,8 @@ impl PeerServer {
         let cluster = field(metadata::CLUSTER_ID)?;
         if cluster != founding_id {
             tracing::warn!(
-                theirs = cluster,
-                ours = founding_id,
+                theirs = %format_args!("{cluster:x}"),
+                ours = %format_args!("{founding_id:x}"),
                 "refused a peer of another cluster"
             );
             let steps = if self.data.identity().former_founding_ids.contains(&cluster) {

@@ -25,6 +25,8 @@ pub const SLOW_SYNC_MIN: Duration = Duration::from_millis(300);
 pub const SLOW_SYNCS_MIN: u64 = 4;
 /// Time without a sync after which a slow disk no longer counts as stalled.
 pub const SLOW_IDLE_MAX: Duration = Duration::from_secs(5);
+/// Time without a sync after which the log counts as idle, and the node sends fewer heartbeats.
+pub const LOG_IDLE_AFTER: Duration = Duration::from_secs(2);
 
 // ---- shutdown of a node -------------------------------------------------------------------------
 

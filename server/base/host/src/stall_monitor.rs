@@ -37,6 +37,8 @@ pub struct StallMonitor {
     epoch: Instant,
     /// When the current write or sync of the log began. One slot is enough, because a node has one log writer.
     syncs: Slots<1>,
+    /// When the last sync ended.
+    synced_at: AtomicU64,
     /// Slow syncs in a row.
     slow_syncs: AtomicU64,
     /// When the run of slow syncs became a stall, and when the last slow sync ended.
@@ -55,6 +57,7 @@ impl Default for StallMonitor {
         Self {
             epoch: Instant::now(),
             syncs: Slots::default(),
+            synced_at: AtomicU64::new(0),
             slow_syncs: AtomicU64::new(0),
             slow_since: AtomicU64::new(0),
             slow_until: AtomicU64::new(0),
@@ -89,7 +92,14 @@ impl StallMonitor {
         self.synced(began, Instant::now());
     }
 
+    /// Returns whether the log has not been written for a while.
+    pub fn is_log_idle(&self, now: Instant) -> bool {
+        let synced_at = self.synced_at.load(Ordering::Relaxed);
+        Duration::from_nanos(self.time(now).saturating_sub(synced_at)) > limits::LOG_IDLE_AFTER
+    }
+
     fn synced(&self, began: Instant, ended: Instant) {
+        self.synced_at.store(self.time(ended), Ordering::Relaxed);
         if ended.saturating_duration_since(began) < limits::SLOW_SYNC_MIN {
             self.slow_syncs.store(0, Ordering::Relaxed);
             self.slow_since.store(0, Ordering::Relaxed);
@@ -218,6 +228,16 @@ mod tests {
             assert_eq!(monitor.worst(later).unwrap().0, Part::LogSync);
         });
         assert_eq!(monitor.worst(later), None);
+    }
+
+    #[test]
+    fn the_log_is_idle_a_while_after_its_last_sync() {
+        let monitor = StallMonitor::default();
+        let later = monitor.epoch + 2 * limits::LOG_IDLE_AFTER;
+        assert!(monitor.is_log_idle(later));
+        monitor.synced(later, later);
+        assert!(!monitor.is_log_idle(later + limits::LOG_IDLE_AFTER));
+        assert!(monitor.is_log_idle(later + 2 * limits::LOG_IDLE_AFTER));
     }
 
     #[test]

@@ -16,13 +16,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_backup::{
-    archive::{Now, Object},
-    time,
-};
+use holdfast_backup::{archive::Object, time};
 use holdfast_consensus::group::Group;
 use parking_lot::Mutex;
-use tokio::time::{sleep, sleep_until, timeout_at};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, sleep_until, timeout_at},
+};
 
 use super::{
     BackupError, Backups,
@@ -44,6 +44,8 @@ pub(super) struct Archiver {
     progress: Arc<Progress>,
     /// When the next verification is due. A failure of the backup storage does not make it earlier.
     verify_at: Mutex<Instant>,
+    /// At most one task, which prunes the history after a failure.
+    pruning: Mutex<JoinSet<()>>,
 }
 
 impl Archiver {
@@ -60,6 +62,7 @@ impl Archiver {
             target,
             group: Arc::downgrade(group),
             verify_at: Mutex::new(Instant::now()),
+            pruning: Mutex::default(),
         }
     }
 
@@ -131,7 +134,10 @@ impl Archiver {
         let Err(stop) = self.write(&mut writer, held.take()).await;
         match stop {
             Stop::Changed => *held = writer.written.lock().pinned.take(),
-            Stop::Failed(error) => return Err(error),
+            Stop::Failed(error) => {
+                self.make_room(&writer);
+                return Err(error);
+            }
             Stop::Lost(why) => self.unrestorable(&why)?,
             Stop::Diverged(why) => {
                 self.unrestorable(&why)?;
@@ -202,6 +208,7 @@ impl Archiver {
             }
             drop(group);
             writer.check().await?;
+            writer.note_if_complete().await?;
             self.succeeded();
             let pause = begun.elapsed() * limits::SNAPSHOT_PAUSE_FACTOR;
             sleep(pause.clamp(limits::BACKUP_TICK, limits::BACKUP_CHECK_EVERY)).await;
@@ -237,6 +244,7 @@ impl Archiver {
                     }
                     Err(Stop::Failed(error)) => {
                         self.report_fault(format!("the verification has failed: {error}"));
+                        self.make_room(writer);
                         *self.verify_at.lock() = Instant::now() + limits::BACKUP_BASE_RETRY_AFTER;
                         continue;
                     }
@@ -251,6 +259,7 @@ impl Archiver {
                     return Err(stop);
                 };
                 self.report_fault(format!("the base was not written: {error}"));
+                self.make_room(writer);
                 sleep(limits::BACKUP_BASE_RETRY_AFTER).await;
             }
             (base_is_own, needs_base) = (true, false);
@@ -303,16 +312,27 @@ impl Archiver {
             tracing::info!(keyspace, "the backup is restorable again");
             self.record("the backup is restorable again");
         }
-        let now = Now {
-            time_ms: time::now_ms(),
-            age_ms: writer.age_ms(),
-        };
-        let pruned = unless_stalled(writer.history.prune(writer.opened.keep, now)).await;
+        let pruned = unless_stalled(writer.history.prune(writer.opened.keep, writer.now())).await;
         if let Err(error) = pruned.and_then(|pruned| Ok(pruned?)) {
             self.backups.failures.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(keyspace, %error, "old backups were not deleted");
         }
         Ok(None)
+    }
+
+    /// Starts to prune after a failure, because the store may be too full to record a verification. That runs beside
+    /// the next attempt, so a store that hangs delays it no further.
+    fn make_room(&self, writer: &Writer) {
+        let mut pruning = self.pruning.lock();
+        while pruning.try_join_next().is_some() {}
+        if pruning.is_empty() {
+            let (history, keep, now) = (writer.history.clone(), writer.opened.keep, writer.now());
+            pruning.spawn(async move {
+                // The failure that has led here is reported already.
+                let _ = history.prune_if_intact(keep, now).await;
+                sleep(limits::BACKUP_BASE_RETRY_AFTER).await;
+            });
+        }
     }
 
     fn record(&self, text: impl AsRef<str>) {

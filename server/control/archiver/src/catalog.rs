@@ -13,7 +13,8 @@ use bytes::Bytes;
 use holdfast_backup::{
     archive::{
         Archive, Keep,
-        catalog::{Catalog, Catalogs, cluster_of},
+        catalog::{Catalog, Catalogs},
+        cluster_of,
     },
     time,
 };
@@ -58,7 +59,10 @@ pub fn accounts_of(policy: &PolicyRecord) -> BackupAccounts {
 pub(super) async fn run(backups: &Backups, node: NodeId) -> Infallible {
     let target_if_leader = || {
         let leader = backups.registry.system()?.leadership().borrow().leader;
-        backups.targets.current().filter(|_| leader == Some(node))
+        // A catalog of a half-restored cluster would only be one more for the next attempt to choose from.
+        let is_restored = backups.keyspaces.held_because().is_none();
+        let target = backups.targets.current();
+        target.filter(|_| leader == Some(node) && is_restored)
     };
     loop {
         sleep(limits::BACKUP_TICK).await;
@@ -167,10 +171,8 @@ impl Writer<'_> {
         let registry = &self.backups.registry;
         let system = registry.system().ok_or(ChangeError::NotRunning)?;
         let contents = registry.local(&system)?;
-        let keyspaces = contents.keyspaces.values().filter(|it| !it.is_staged);
-        let keyspaces =
-            keyspaces.map(|it| (it.name.clone(), it.settings.clone().unwrap_or_default()));
-        let before = std::mem::replace(&mut self.catalog.keyspaces, keyspaces.collect());
+        let keyspaces = Catalog::entries(contents.keyspaces.values());
+        let before = std::mem::replace(&mut self.catalog.keyspaces, keyspaces);
         let Some((policy, revision)) = Registry::policy_after(&system, self.accounts_revision)?
         else {
             return Ok(before != self.catalog.keyspaces);

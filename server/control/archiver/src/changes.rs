@@ -13,6 +13,35 @@ use holdfast_proto::v1::{BackupChanges, BackupTimes, backup_times::Mark};
 use prost::Message;
 
 use super::{BackupError, blocking, export::lease_record, pinned::Pinned};
+use crate::limits;
+
+/// Returns the times of the revisions after `pinned`, up to the last of `noted`. They come from the log, so they hold
+/// whichever node archives them, and however late. `noted` has this leader's own times, for revisions without one.
+pub(super) async fn times(pinned: Pinned, noted: Vec<Mark>) -> Result<Vec<Mark>, BackupError> {
+    blocking(move || {
+        let (view, mut marks) = (pinned.view()?, Vec::new());
+        let through = noted.last().map_or(0, |last| last.revision);
+        for change in History::new(pinned.revision() + 1, through).changes(&view) {
+            let change = change?;
+            if change.revision.sub == 0 {
+                add_mark(&mut marks, change.revision.main, change.time_ms, &noted);
+            }
+        }
+        // A jump of the revision leaves no changes. The upload then reports the gap.
+        let is_whole = marks.last().is_some_and(|last| last.revision == through);
+        Ok(if is_whole { marks } else { noted })
+    })
+    .await
+}
+
+/// Adds the time of a revision. Of the revisions within one step of time, only the last keeps its mark.
+fn add_mark(marks: &mut Vec<Mark>, revision: i64, in_log: Option<u64>, noted: &[Mark]) {
+    let applied_by = || noted[noted.partition_point(|it| it.revision < revision)].time_ms;
+    let time_ms = in_log.unwrap_or_else(applied_by);
+    let step = |time_ms| time_ms / limits::BACKUP_TIME_STEP_MS;
+    marks.pop_if(|last| step(last.time_ms) == step(time_ms));
+    marks.push(Mark { revision, time_ms });
+}
 
 pub(super) struct Changes {
     /// Pins the revision just before the exported range.
@@ -94,5 +123,21 @@ impl Changes {
             chunk.leases.extend(lease.map(|it| lease_record(id, it)));
         }
         Ok(chunk)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_time_in_the_log_wins_over_the_time_at_which_a_leader_saw_the_revision() {
+        let noted = [(3, 500), (6, 9_000)].map(|(revision, time_ms)| Mark { revision, time_ms });
+        let mut marks = Vec::new();
+        for (revision, in_log) in (2..).zip([None, None, Some(601), Some(605), Some(700)]) {
+            add_mark(&mut marks, revision, in_log, &noted);
+        }
+        let marks: Vec<_> = marks.iter().map(|it| (it.revision, it.time_ms)).collect();
+        assert_eq!(marks, [(3, 500), (5, 605), (6, 700)]);
     }
 }

@@ -20,6 +20,7 @@ mod catalog;
 mod changes;
 mod digests;
 mod export;
+mod kept;
 pub mod limits;
 mod pinned;
 mod progress;
@@ -274,6 +275,7 @@ impl Backups {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = self.targets.warnings();
         warnings.extend(self.catalog_warning.lock().clone());
+        warnings.extend(self.keyspaces.held_because());
         warnings
     }
 
@@ -320,6 +322,7 @@ impl Backups {
             tokio::select! {
                 _ = self.targets.run(node) => {}
                 _ = catalog::run(&self, node) => {}
+                _ = kept::drop_when_due(&self.registry, node) => {}
                 () = self.run_archivers(node) => {}
             }
         })
@@ -345,7 +348,9 @@ impl Backups {
             for group in self.keyspaces.served() {
                 let leads = group.leadership().borrow().leader == Some(node);
                 // Empty keyspaces are skipped: in a new cluster, their backups would hide those of the lost cluster.
-                if !leads || group.id() == SYSTEM_GROUP || group.read().0.revisions.current == 1 {
+                let is_empty = group.read().0.revisions.current == 1;
+                let is_kept = group.raft().shared().is_kept();
+                if !leads || group.id() == SYSTEM_GROUP || is_empty || is_kept {
                     continue;
                 }
                 let task = before

@@ -18,8 +18,10 @@ pub const SNAPSHOT_PAUSE_MAX: Duration = Duration::from_millis(100);
 pub const BACKUP_TICK: Duration = Duration::from_millis(500);
 /// Shortest interval between two uploads of changes, unless the archive is far behind.
 pub const BACKUP_CHANGES_EVERY: Duration = Duration::from_secs(1);
-/// Shortest interval between two revision timestamps. A point-in-time restore can miss the writes of one interval.
+/// Shortest interval at which a leader notes its revision. That gives the lag, and dates revisions that the log does not.
 pub const BACKUP_MARK_EVERY: Duration = Duration::from_millis(20);
+/// The archive has one time for the revisions within each such span. A restore by time can miss the writes of one.
+pub const BACKUP_TIME_STEP_MS: u64 = 10;
 /// Revision timestamps that wait for upload. At the bound: every second timestamp is discarded.
 pub const BACKUP_MARKS_MAX: usize = 4096;
 /// Revisions in one upload of changes. At the bound: the next upload follows at once.
@@ -55,6 +57,11 @@ pub const BACKUP_VERIFY_READS_MAX: usize = 4;
 /// Shortest interval between two repairs of a backup, by a new history or a new base. A fault that returns sooner stays
 /// reported, so repairs do not fill the backup storage.
 pub const BACKUP_REPAIR_PAUSE_MIN: Duration = Duration::from_secs(120);
+
+/// How long a replaced keyspace is kept. Beyond: it is dropped.
+pub const KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
+/// How long a node must have known a replaced keyspace, on its monotonic clock, before it drops it.
+pub const KEPT_SEEN_FOR_MIN: Duration = Duration::from_secs(3_600);
 
 /// Bytes of the text that says from which backup a keyspace was restored. Beyond: the restore is refused.
 pub const RESTORE_ORIGIN_BYTES_MAX: usize = 256;

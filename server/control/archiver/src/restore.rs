@@ -9,49 +9,36 @@
 //! - An interrupted restore leaves a keyspace that does not serve. The next restore replaces it.
 //! - A keyspace that has data can keep serving during the load: see `replacement.rs`.
 
+mod error;
+mod rules;
+
 use std::{sync::Arc, time::Instant};
 
+use holdfast_backup::time;
 use holdfast_consensus::group::{Group, GroupError};
 use holdfast_mvcc as mvcc;
 use holdfast_placement::Cluster;
 use holdfast_proto::{
     command::{Command, Restore, answer::Result as Outcome, command::Op},
-    v1::{BeginRestoreRequest, Keyspace, KeyspaceSettings, LoadRequest, RestoreRequest},
+    v1::{BeginRestoreRequest, Keyspace, LoadRequest, RestoreRequest},
 };
 
+pub use self::error::RestoreError;
+pub(super) use self::error::invalid;
+use self::{
+    error::refused,
+    rules::{changed_meanwhile, check_as_planned, continuing_revision, place, settings, staged},
+};
 use super::Backups;
 use crate::limits;
 use holdfast_keyspace::{
-    ChangeError, Contents, events::Kind, name, placement_spec, replacement, revisions::Clock,
+    ChangeError, Contents,
+    events::Kind,
+    name,
+    replacement::{self, Switch},
+    revisions::Clock,
     roster::features,
 };
-
-/// Why a step of a restore failed.
-#[derive(Debug, thiserror::Error)]
-pub enum RestoreError {
-    /// The request is invalid.
-    #[error("{0}")]
-    Invalid(String),
-    /// The keyspace has data, and the request does not allow replacing it.
-    #[error(
-        "keyspace {0:?} exists and is at revision {1}; restore it under another name with --as, or replace its data with --replace"
-    )]
-    InUse(String, i64),
-    /// The registry refused, or did not answer.
-    #[error(transparent)]
-    Registry(#[from] ChangeError),
-    /// A request to the keyspace's Raft group failed.
-    #[error(transparent)]
-    Group(#[from] GroupError),
-}
-
-pub(super) fn invalid(why: impl ToString) -> RestoreError {
-    RestoreError::Invalid(why.to_string())
-}
-
-fn refused(why: String) -> RestoreError {
-    ChangeError::Refused(why).into()
-}
 
 /// The result of beginning a restore, or of switching to a staged keyspace.
 pub struct Begun {
@@ -67,29 +54,6 @@ struct Replaced {
     /// The lowest revision at which the restored keyspace may continue.
     floor: i64,
     has_data: bool,
-}
-
-/// Returns the revision at which a restored keyspace continues. `floor` is above the replaced keyspace's revision.
-fn continuing_revision(
-    request: &RestoreRequest,
-    begin: &BeginRestoreRequest,
-    floor: i64,
-    clock: Clock,
-) -> Result<i64, RestoreError> {
-    let above_backup = |bump| begin.backup_revision.saturating_add(bump);
-    holdfast_planted::planted!(RestoreSetsRevisionsBack => return Ok(above_backup(1)));
-    let seen = request.revision_seen.max(begin.backup_revision).max(0);
-    let revision = floor.max(match begin.revision_bump {
-        0 => clock.above_lost(seen, request.seen_at_ms, limits::RESTORE_REVISION_MARGIN),
-        bump => above_backup(bump),
-    });
-    let max = mvcc::RESTORED_REVISION_MAX;
-    if begin.backup_revision < 1 || begin.revision_bump < 0 || revision > max {
-        return Err(invalid(format_args!(
-            "the revision of the backup and its bump must be positive, and together at most {max}"
-        )));
-    }
-    Ok(revision)
 }
 
 pub(super) async fn require_version(group: &Group, deadline: Instant) -> Result<(), RestoreError> {
@@ -133,6 +97,7 @@ impl Backups {
         loop {
             let contents = registry.read(deadline).await?;
             let present = contents.keyspaces.get(name);
+            check_as_planned(name, request, present)?;
             let replaced = match present {
                 Some(present) => self.replaced(present, begin.replace, deadline).await?,
                 None => Replaced::default(),
@@ -141,10 +106,11 @@ impl Backups {
             let mut keyspace = Keyspace {
                 restored_revision: revision,
                 restored_from: request.origin.clone(),
-                ..place(name, begin.settings.clone(), cluster, &contents)?
+                ..place(name, settings(request, present), cluster, &contents)?
             };
             if let Some(present) = present.filter(|_| may_stage && replaced.has_data) {
                 keyspace = staged(keyspace, present, begin.backup_revision, &contents)?;
+                self.kept(request, present, &contents, deadline).await?;
             }
             let begun = Begun {
                 deletes_data: replaced.has_data && !keyspace.is_staged,
@@ -172,7 +138,7 @@ impl Backups {
         }
     }
 
-    /// Drops a keyspace, and gives its name to the staged keyspace that holds the restored data.
+    /// Drops or keeps a keyspace, and gives its name to the staged keyspace that holds the restored data.
     async fn switch(
         &self,
         name: &str,
@@ -189,12 +155,21 @@ impl Backups {
             if present.group_id == request.staged_group_id {
                 return Ok(Begun {
                     keyspace: present.clone(),
-                    deletes_data: true,
+                    deletes_data: !request.keep_replaced,
                 });
             }
             let staged = contents.keyspaces.get(&replacement::staging_name(present));
             let staged = staged.filter(|it| it.is_staged && it.group_id == request.staged_group_id);
             let staged = staged.ok_or_else(|| overtaken(name))?;
+            let is_altered =
+                settings(request, Some(present)) != staged.settings.clone().unwrap_or_default();
+            if is_altered || check_as_planned(name, request, Some(present)).is_err() {
+                // The loaded copy may be in zones that the new settings forbid.
+                if !begin.check_only {
+                    self.registry.drop_keyspace(&staged.name, deadline).await?;
+                }
+                return Err(changed_meanwhile(name));
+            }
             let replaced = self.replaced(present, begin.replace, deadline).await?;
             let clock = Clock::now();
             // The restored keyspace serves once it reaches its new revision. Choose that revision high enough that
@@ -208,15 +183,55 @@ impl Backups {
                 is_staged: false,
                 ..staged.clone()
             };
-            let records = [present, staged, &switched];
-            if begin.check_only || self.registry.switch(&contents, records, deadline).await? {
-                tokio::time::sleep(Clock::now().until(switched.restored_revision)).await;
+            let switch = Switch {
+                present,
+                staged,
+                switched,
+                kept: self.kept(request, present, &contents, deadline).await?,
+            };
+            if begin.check_only || self.registry.switch(&contents, &switch, deadline).await? {
+                tokio::time::sleep(Clock::now().until(switch.switched.restored_revision)).await;
                 return Ok(Begun {
-                    keyspace: switched,
-                    deletes_data: true,
+                    keyspace: switch.switched,
+                    deletes_data: !request.keep_replaced,
                 });
             }
         }
+    }
+
+    /// Returns the record under which `present` is kept, if the request asks for that. Fails if it cannot be kept.
+    async fn kept(
+        &self,
+        request: &RestoreRequest,
+        present: &Keyspace,
+        contents: &Contents,
+        deadline: Instant,
+    ) -> Result<Option<Keyspace>, RestoreError> {
+        if !request.keep_replaced {
+            return Ok(None);
+        }
+        let until_ms = time::now_ms() + limits::KEPT_FOR.as_millis() as u64;
+        let kept = replacement::kept(present, until_ms);
+        let name = &kept.name;
+        let obstacle = if !self.can_keep_replaced() {
+            Err(format!("the feature `{}` is not enabled", features::UNDO))
+        } else if contents.keyspaces.contains_key(name) || contents.ending.contains_key(name) {
+            Err(format!("another keyspace has the name {name:?}"))
+        } else {
+            let group = self.replica(present, deadline).await?;
+            group.raised_to(mvcc::TIMES, deadline).await
+        };
+        obstacle.map(|()| Some(kept)).map_err(|why| {
+            let name = &present.name;
+            refused(format!(
+                "keyspace {name:?} cannot be kept: {why}; --no-undo replaces it without a way back"
+            ))
+        })
+    }
+
+    /// Returns whether a restore can keep the keyspace that it replaces.
+    pub fn can_keep_replaced(&self) -> bool {
+        self.registry.members.now().has_feature(features::UNDO)
     }
 
     /// Returns the state of the keyspace that a restore would replace. Fails if it has data and `replace` is false.
@@ -227,7 +242,7 @@ impl Backups {
         deadline: Instant,
     ) -> Result<Replaced, RestoreError> {
         let name = &present.name;
-        if present.is_staged {
+        if !present.is_backed_up() {
             return Err(refused(format!(
                 "keyspace {name:?} belongs to another restore; choose another name"
             )));
@@ -303,7 +318,7 @@ impl Backups {
                 leases: records.leases,
                 keep_leases: request.keep_leases,
                 finish: request.finish,
-                only_skip: false,
+                ..Default::default()
             })),
             ..Default::default()
         };
@@ -326,124 +341,5 @@ impl Backups {
             "{:016x}",
             backup_id ^ self.registry.members.cluster_id()
         ))
-    }
-}
-
-/// Returns the temporary record under which `keyspace` is loaded while `present` serves. Its load ends at the revision
-/// after the backup's.
-fn staged(
-    keyspace: Keyspace,
-    present: &Keyspace,
-    backup_revision: i64,
-    contents: &Contents,
-) -> Result<Keyspace, RestoreError> {
-    let name = replacement::staging_name(present);
-    if contents
-        .keyspaces
-        .get(&name)
-        .is_some_and(|it| !it.is_staged)
-    {
-        return Err(refused(format!(
-            "the restore needs the name {name:?} while it loads, but a keyspace has it"
-        )));
-    }
-    Ok(Keyspace {
-        name,
-        restored_revision: backup_revision + 1,
-        is_staged: true,
-        ..keyspace
-    })
-}
-
-/// Chooses the settings and voters of a restored keyspace. It also accepts some clusters in which a create would fail.
-fn place(
-    name: &str,
-    saved: Option<KeyspaceSettings>,
-    cluster: &Cluster,
-    contents: &Contents,
-) -> Result<Keyspace, RestoreError> {
-    let mut others = contents.clone();
-    let present = others.keyspaces.remove(name).unwrap_or_default();
-    let present_settings = present.settings.unwrap_or_default();
-    let settings = match saved {
-        Some(saved) if present_settings == KeyspaceSettings::default() => saved,
-        _ => present_settings.clone(),
-    };
-    placement_spec::check(&settings).map_err(invalid)?;
-    let may_vote = Vec::from_iter(
-        cluster
-            .nodes
-            .keys()
-            .copied()
-            .filter(|id| cluster.may_vote(*id)),
-    );
-    let voters = match placement_spec::place(name, &settings, cluster, &others) {
-        Ok(placed) => return Ok(placed),
-        // With fewer than three nodes that may vote, each is a voter, as for the keyspace `default`.
-        Err(_) if may_vote.len() < 3 && settings.zones.is_empty() => may_vote,
-        // Some nodes may be down, but the replaced keyspace has just answered, so its voters have a quorum.
-        Err(_) if settings == present_settings && !present.voters.is_empty() => present.voters,
-        Err(unmet) => {
-            return Err(refused(format!(
-                "{unmet}; create the keyspace with other settings first, or pass --default-settings"
-            )));
-        }
-    };
-    Ok(Keyspace {
-        name: name.to_owned(),
-        group_id: contents.next_group(),
-        settings: Some(settings),
-        founders: voters.clone(),
-        voters,
-        ..Default::default()
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_reader_of_a_small_cluster_gets_no_vote() {
-        let mut cluster = Cluster::default();
-        for id in [1, 2] {
-            let (zone, health) = (format!("zone-{id}"), holdfast_placement::Health::Healthy);
-            cluster
-                .nodes
-                .insert(id, holdfast_placement::Node { zone, health });
-        }
-        cluster.readers.insert(2);
-        let saved = KeyspaceSettings {
-            replicas: 3,
-            ..Default::default()
-        };
-        let placed = place("orders", Some(saved), &cluster, &Contents::default());
-        assert_eq!(placed.ok().map(|it| it.voters), Some(vec![1]));
-    }
-
-    #[test]
-    fn a_keyspace_continues_above_the_backup_the_clock_and_what_it_replaces() {
-        let clock = Clock::at(std::time::Duration::from_secs(1_800_000_000));
-        let revision = |backup_revision, revision_bump, revision_seen, floor| {
-            let begin = BeginRestoreRequest {
-                backup_revision,
-                revision_bump,
-                ..Default::default()
-            };
-            let request = RestoreRequest {
-                revision_seen,
-                ..Default::default()
-            };
-            continuing_revision(&request, &begin, floor, clock).ok()
-        };
-        let now = 9_593_280_000_000;
-        assert_eq!(revision(50, 0, 0, 0), Some(now));
-        assert_eq!(revision(50, 0, 0, now + 7), Some(now + 7));
-        let with_16_digits = 1_799_000_000_000_000;
-        assert!(revision(50, 0, with_16_digits, 0) > Some(with_16_digits));
-        assert_eq!(revision(50, 1, 0, 0), Some(51));
-        assert_eq!(revision(50, 1, 0, 900), Some(900));
-        assert_eq!(revision(i64::MAX, 1, 0, 0), None);
-        assert_eq!(revision(i64::MIN, 0, i64::MIN, 0), None);
     }
 }

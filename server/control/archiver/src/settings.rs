@@ -1,11 +1,11 @@
 //! Decides the backup settings of the cluster from those of its nodes. It is pure.
 //!
-//! Each node publishes its own settings in one record of the system keyspace. The cluster uses the most frequent value.
-//! Nodes that lack a setting are not counted.
+//! Each node publishes its own settings in one record of the system keyspace.
 //!
-//! - One node with a wrong setting changes nothing.
-//! - A setting stays when no node has it any more. Only the word `none` ends backups or their encryption.
-//! - Encryption does not end while any node has a key.
+//! - The location and the keys change only when a majority of all members states the same new value. So one node with a
+//!   wrong setting changes nothing, and a setting stays when no node has it any more.
+//! - Backups begin encrypted if any node has a key, and encryption does not end while one has.
+//! - A node whose own location is `none` writes nothing, whatever the cluster has decided.
 
 use holdfast_config::{BackupConfig, BackupMode};
 use holdfast_consensus::raft::NodeId;
@@ -41,6 +41,62 @@ fn most_frequent<'a, T: PartialEq>(values: &[&'a T], present: Option<&T>) -> Opt
     values.max_by_key(|value| (count(value), Some(*value) == present))
 }
 
+/// Returns the value that more than half of all members state.
+fn of_majority<'a, T: PartialEq>(values: &[&'a T], members: usize) -> Option<&'a T> {
+    let count = |value: &T| values.iter().filter(|other| **other == value).count();
+    values.iter().copied().find(|it| 2 * count(it) > members)
+}
+
+/// Returns where a node writes backups, or `None` if it writes none.
+pub(super) fn place_of_node<'a>(
+    record: &'a BackupSettingsRecord,
+    own: &NodeBackupSettings,
+) -> Option<&'a BackupPlace> {
+    let is_off = |place: &BackupPlace| place.to.is_empty();
+    let place = record.place.as_ref().filter(|place| !is_off(place));
+    place.filter(|_| !own.place.as_ref().is_some_and(is_off))
+}
+
+fn next_place(record: &BackupSettingsRecord, members: usize) -> Option<&BackupPlace> {
+    let places: Vec<_> = record.nodes.iter().flat_map(|it| &it.place).collect();
+    let present = record.place.as_ref();
+    if let Some(agreed) = of_majority(&places, members) {
+        return Some(agreed);
+    }
+    // Nodes may agree on a new location and differ in the schedule. That must not keep the backups from moving.
+    let locations: Vec<_> = places.iter().map(|it| &it.to).collect();
+    let moved_to = of_majority(&locations, members);
+    let moved_to = moved_to.filter(|to| present.is_none_or(|it| it.to != **to));
+    let there = places.iter().filter(|it| Some(&it.to) == moved_to);
+    most_frequent(&Vec::from_iter(there.copied()), None).or(present)
+}
+
+/// Returns the keys of the cluster, and whether an encrypted archive may go on in plain text.
+fn next_keys(
+    record: &BackupSettingsRecord,
+    members: usize,
+    has_begun: bool,
+) -> (Vec<String>, bool) {
+    let keys = record.nodes.iter().map(|it| &it.encrypt_to);
+    let keys: Vec<_> = keys.filter(|keys| !keys.is_empty()).collect();
+    let for_plain_text = record.nodes.iter().filter(|it| it.allows_plain_text);
+    // One node keeps what is decided. Older versions decide it for one node, and both would overwrite each other.
+    let needed = if record.allows_plain_text {
+        1
+    } else {
+        members / 2 + 1
+    };
+    if keys.is_empty() && for_plain_text.count() >= needed {
+        return (Vec::new(), true);
+    }
+    let chosen = if has_begun {
+        of_majority(&keys, members).or(Some(&record.encrypt_to))
+    } else {
+        most_frequent(&keys, Some(&record.encrypt_to))
+    };
+    (chosen.cloned().unwrap_or_default(), false)
+}
+
 /// Returns `record` with the node's settings `own` added, and with the cluster's settings computed again.
 ///
 /// The first decision waits for all `members`, because the last may have the encryption key. `has_waited` ends the
@@ -59,35 +115,26 @@ pub(super) fn with(
     record.nodes.push(own.clone());
     record.nodes.retain(|it| members.contains(&it.node_id));
     record.nodes.sort_by_key(|it| it.node_id);
+    let has_begun = record.is_decided && record.place.is_some();
     record.is_decided |= has_waited || record.nodes.len() == members.len();
-
-    let places: Vec<_> = record.nodes.iter().flat_map(|it| &it.place).collect();
-    if let Some(place) = most_frequent(&places, record.place.as_ref()) {
-        record.place = Some(place.clone());
-    }
-    let keys = record.nodes.iter().map(|it| &it.encrypt_to);
-    let keys: Vec<_> = keys.filter(|keys| !keys.is_empty()).collect();
-    record.allows_plain_text =
-        keys.is_empty() && record.nodes.iter().any(|it| it.allows_plain_text);
-    if let Some(keys) = most_frequent(&keys, Some(&record.encrypt_to)) {
-        record.encrypt_to = keys.clone();
-    } else if record.allows_plain_text {
-        record.encrypt_to.clear();
-    }
+    (record.encrypt_to, record.allows_plain_text) = next_keys(&record, members.len(), has_begun);
+    record.place = next_place(&record, members.len()).cloned();
     record
 }
 
 /// Returns warnings for the operator of a node whose backup settings are `own`.
 pub(super) fn warnings(record: &BackupSettingsRecord, own: &NodeBackupSettings) -> Vec<String> {
-    let Some(place) = &record.place else {
-        return Vec::new();
-    };
+    let place = record.place.clone().unwrap_or_default();
     let (to, mut warnings) = (&place.to, Vec::new());
-    if own.place.as_ref().is_some_and(|own| own != place) {
-        let to = if to.is_empty() { "none" } else { to };
-        warnings.push(format!(
-            "its backup settings are not used, because other nodes have different ones, with backup.to = {to}"
-        ));
+    match own.place.as_ref().filter(|own| **own != place) {
+        Some(own) if own.to.is_empty() => warnings.push(format!(
+            "its backup.to is none, so the keyspaces that it leads are not backed up to {to}"
+        )),
+        Some(_) => warnings.push(format!(
+            "its backup settings are not used until a majority of the members has them; the cluster has backup.to = {}",
+            if to.is_empty() { "none" } else { to }
+        )),
+        None => {}
     }
     if to.is_empty() {
         return warnings;
@@ -99,9 +146,8 @@ pub(super) fn warnings(record: &BackupSettingsRecord, own: &NodeBackupSettings) 
     }
     let has_key_setting = own.allows_plain_text || !own.encrypt_to.is_empty();
     if has_key_setting && own.encrypt_to != record.encrypt_to {
-        warnings.push(
-            "its backup.encrypt_to is not used, because other nodes have different keys".into(),
-        );
+        warnings
+            .push("its backup.encrypt_to is not used, because the cluster has other keys".into());
     }
     warnings
 }
@@ -130,10 +176,18 @@ mod tests {
         format!("{} {}", place.to, record.encrypt_to.join(","))
     }
 
+    /// Returns the record of a cluster whose nodes all have these settings.
+    fn agreed(to: &str, key: &str) -> BackupSettingsRecord {
+        let mut record = BackupSettingsRecord::default();
+        for id in MEMBERS {
+            enter(&mut record, id, to, key);
+        }
+        record
+    }
+
     #[test]
-    fn most_nodes_decide_and_a_tie_changes_nothing() {
-        let record = &mut BackupSettingsRecord::default();
-        assert_eq!(enter(record, 1, "/a", "k"), "/a k");
+    fn only_a_majority_changes_the_location_or_the_keys() {
+        let record = &mut agreed("/a", "k");
         assert_eq!(enter(record, 2, "/b", "l"), "/a k");
         assert_eq!(warnings(record, &node(2, "/b", "l")).len(), 2);
         assert_eq!(enter(record, 3, "/b", "l"), "/b l");
@@ -141,21 +195,36 @@ mod tests {
     }
 
     #[test]
+    fn a_setting_that_only_one_node_has_changes_nothing() {
+        assert_eq!(enter(&mut agreed("/a", ""), 3, "", "k"), "/a ");
+        let record = &mut agreed("", "");
+        assert_eq!(enter(record, 3, "/b", ""), " ");
+        assert!(warnings(record, &node(3, "/b", ""))[0].contains("majority"));
+    }
+
+    #[test]
     fn only_the_word_none_ends_backups_or_their_encryption() {
-        let record = &mut BackupSettingsRecord::default();
-        enter(record, 1, "/a", "k");
+        let record = &mut agreed("/a", "k");
         assert_eq!(enter(record, 2, "", "none"), "/a k");
         assert_eq!(enter(record, 3, "", "none"), "/a k");
         enter(record, 2, "", "");
         enter(record, 3, "", "");
         assert_eq!(enter(record, 1, "", ""), "/a k");
         assert!(warnings(record, &node(1, "", ""))[0].contains("still go to /a"));
-        assert_eq!(enter(record, 1, "", "none"), "/a ");
-        assert_eq!(enter(record, 1, "none", ""), " ");
+        assert_eq!(enter(record, 1, "none", "none"), "/a k");
+        assert_eq!(enter(record, 2, "none", "none"), " ");
     }
 
     #[test]
-    fn the_first_decision_waits_for_all_members_and_former_ones_do_not_count() {
+    fn a_node_with_none_writes_nothing_while_the_cluster_still_does() {
+        let record = &mut agreed("/a", "");
+        assert_eq!(enter(record, 1, "none", ""), "/a ");
+        assert_eq!(place_of_node(record, &node(1, "none", "")), None);
+        assert!(place_of_node(record, &node(2, "", "")).is_some());
+    }
+
+    #[test]
+    fn the_first_decision_waits_for_the_key_of_the_last_member() {
         let record = &mut BackupSettingsRecord::default();
         enter(record, 3, "", "");
         assert_eq!(*record, BackupSettingsRecord::default());
@@ -165,7 +234,16 @@ mod tests {
         assert!(with(record.clone(), &node(1, "/a", ""), &MEMBERS, true).is_decided);
         assert_eq!(enter(record, 3, "", "k"), "/a k");
         assert!(record.is_decided);
-        let replaced = with(record.clone(), &node(4, "/b", ""), &[3, 4], false);
-        assert_eq!(replaced.place.unwrap().to, "/b");
+    }
+
+    #[test]
+    fn a_majority_for_a_location_need_not_agree_on_the_schedule() {
+        let mut record = BackupSettingsRecord::default();
+        for id in MEMBERS {
+            let mut own = node(id, "/a", "");
+            own.place.as_mut().unwrap().interval_ms = id;
+            record = with(record, &own, &MEMBERS, false);
+        }
+        assert_eq!(record.place.unwrap().to, "/a");
     }
 }

@@ -242,7 +242,7 @@ impl Targets {
     }
 
     fn adopt(&self, record: &BackupSettingsRecord, own: &NodeBackupSettings, is_decided: bool) {
-        let place = record.place.clone().filter(|place| !place.to.is_empty());
+        let place = settings::place_of_node(record, own).cloned();
         let next = place.map(|place| Settings {
             is_own: own.place.as_ref().is_some_and(|own| own.to == place.to),
             place,

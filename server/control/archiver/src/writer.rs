@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use holdfast_backup::{
-    archive::{History, Object},
+    archive::{Complete, History, Now, Object},
     digest::Digest,
     time,
 };
@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use super::{
     BackupError, Backups,
-    changes::Changes,
+    changes::{self, Changes},
     digests,
     export::Export,
     pinned::{Pinned, running},
@@ -142,6 +142,30 @@ impl Writer {
         }
     }
 
+    /// Records that the history is complete up to now, if it has the keyspace's revision. Without that note, a reader
+    /// cannot tell an idle keyspace from a backup that has failed.
+    pub async fn note_if_complete(&self) -> Result<(), BackupError> {
+        let (group, time_ms) = (running(&self.group)?, time::now_ms());
+        let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
+        let is_confirmed = group.linearizable(deadline).await.is_ok();
+        let revision = group.read().0.revisions.current;
+        drop(group);
+        if is_confirmed && self.written.lock().end == revision {
+            let _turn = unless_stalled(self.backups.turns.acquire()).await?;
+            let complete = Complete { revision, time_ms };
+            unless_stalled(self.history.note_complete(complete)).await??;
+        }
+        Ok(())
+    }
+
+    /// Returns the time for pruning, on both clocks.
+    pub fn now(&self) -> Now {
+        Now {
+            time_ms: time::now_ms(),
+            age_ms: self.age_ms(),
+        }
+    }
+
     /// Returns whether the latest base has other encryption keys than the current ones. Plain text counts as no keys.
     pub async fn has_old_keys(&self) -> Result<bool, BackupError> {
         let _turn = unless_stalled(self.backups.turns.acquire()).await?;
@@ -203,7 +227,8 @@ impl Writer {
         self.claim().await?;
         let _turn = unless_stalled(self.backups.turns.acquire()).await?;
         let (end, digest) = self.pinned_end()?.expect("the continuous mode keeps a pin");
-        let (marks, digest) = (marks(), Arc::new(Digest::new(&self.secret, digest)));
+        let marks = changes::times(end.later(end.revision())?, marks()).await?;
+        let digest = Arc::new(Digest::new(&self.secret, digest));
         let last = *marks.last().expect("a later revision was noted");
         let mut object = Object {
             after: end.revision(),

@@ -15,24 +15,28 @@
 //! - Pruning deletes only objects before a complete base. A wrong wall clock cannot make it delete more.
 
 pub mod catalog;
-mod choice;
 mod deletion;
 mod notes;
+mod outline;
+mod pruning;
 mod receipts;
 mod replay;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{fmt, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt, buffered::BufWriter, path::Path};
+use object_store::{
+    ObjectMeta, ObjectStore, ObjectStoreExt, buffered::BufWriter, memory::InMemory, path::Path,
+};
 use tokio::io::AsyncWriteExt;
 
 use self::receipts::Stored;
 pub use self::{
-    choice::{At, Wanted},
     deletion::Deletion,
-    notes::Verified,
+    notes::{Complete, Verified},
+    outline::{At, Coverage, Outline, cluster_of, group_of},
+    pruning::{Keep, Now},
     receipts::{Receipt, Receipts},
     replay::Point,
 };
@@ -51,6 +55,8 @@ const CHANGES: &str = "changes";
 pub struct Archive {
     store: Arc<dyn ObjectStore>,
     identities: Identities,
+    /// The root of the archive, if it is a directory.
+    directory: Option<PathBuf>,
 }
 
 /// The backups of one keyspace of one cluster: full snapshots (bases) and the changes between them.
@@ -59,6 +65,7 @@ pub struct History {
     store: Arc<dyn ObjectStore>,
     identities: Identities,
     path: Path,
+    directory: Option<PathBuf>,
 }
 
 /// A file in an archive: a full snapshot (base), or a set of changes. It covers the revisions `after + 1 ..= through`.
@@ -74,37 +81,28 @@ pub struct Object {
     pub bytes: u64,
 }
 
-/// The retention policy: which full snapshots (bases) are kept, each with the changes after it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Keep {
-    /// Keeps everything that a restore to any time within this period needs.
-    Period(Duration),
-    /// Keeps this number of the newest bases.
-    Bases(usize),
-}
-
-/// The current time on two independent clocks. A base is pruned only if it is old on both.
-#[derive(Clone, Copy, Debug)]
-pub struct Now {
-    /// The wall-clock time, in milliseconds since 1970.
-    pub time_ms: u64,
-    /// The age of the history. Each writer continues from the last recorded age with its monotonic clock. So the age
-    /// never runs ahead of real time, but it stands still while no node writes the history.
-    pub age_ms: u64,
-}
-
 /// An object that is being written. It does not exist before [`Upload::finish`].
 pub struct Upload(BufWriter, Sealer, Stored);
 
 impl Archive {
     /// Opens an archive. With `create`, a missing directory is created.
     pub async fn open(location: &Location, create: bool) -> Result<Self, Error> {
-        let location = location.clone();
+        let (directory, location) = (location.directory(), location.clone());
         let store = tokio::task::spawn_blocking(move || location.open(create)).await;
         Ok(Self {
             store: store.map_err(std::io::Error::other)??,
             identities: Identities::default(),
+            directory,
         })
+    }
+
+    /// Creates an empty archive in memory, for tests.
+    pub fn in_memory() -> Self {
+        Self {
+            store: Arc::new(InMemory::new()),
+            identities: Identities::default(),
+            directory: None,
+        }
     }
 
     /// Sets the private keys for reading encrypted objects.
@@ -118,6 +116,7 @@ impl Archive {
             store: self.store.clone(),
             identities: self.identities.clone(),
             path: Path::from_iter([keyspace, id]),
+            directory: self.directory.as_ref().map(|it| it.join(keyspace).join(id)),
         }
     }
 
@@ -260,45 +259,6 @@ impl History {
         format::decode(self.identities.open(pieces))
             .map_err(named)
             .boxed()
-    }
-
-    /// Deletes the objects that the retention policy `keep` does not need. The newest base always stays.
-    pub async fn prune(&self, keep: Keep, now: Now) -> Result<(), Error> {
-        let bases = self.bases().await?;
-        let first_kept = match keep {
-            Keep::Bases(count) => bases.len().saturating_sub(count.max(1)),
-            Keep::Period(period) => {
-                let receipts = self.list_receipts(true, 0).await?;
-                let is_over =
-                    |now: u64, then| Duration::from_millis(now.saturating_sub(then)) >= period;
-                let old = (0..bases.len()).take_while(|&at| {
-                    // A base backup without a receipt has no recorded age. It is at least as old as the next base, so
-                    // use that age.
-                    let receipt = bases[at..].iter().find_map(|it| receipts.of(it).last());
-                    // A timestamp in the future is wrong, and must not prevent pruning forever.
-                    let time_ms = bases[at].time_ms;
-                    receipt.is_some_and(|it| is_over(now.age_ms, it.age_ms))
-                        && (is_over(now.time_ms, time_ms) || time_ms > now.time_ms)
-                });
-                old.count().saturating_sub(1)
-            }
-        };
-        if first_kept == 0 {
-            return Ok(());
-        }
-        self.note_beginning(bases[0].time_ms).await?;
-        // Delete the changes first. If pruning is interrupted, the old bases remain, so the next call resumes it.
-        let mut changes = self.changes_after(0).await?;
-        changes.retain(|object| object.through <= bases[first_kept].through);
-        self.delete(&changes).await?;
-        self.delete_receipts_before(bases[first_kept].through)
-            .await?;
-        self.delete(&bases[..first_kept]).await
-    }
-
-    async fn delete(&self, objects: &[Object]) -> Result<(), Error> {
-        let paths = objects.iter().map(|it| self.path_of(it)).collect();
-        self.delete_paths(paths).await
     }
 
     async fn delete_paths(&self, paths: Vec<Path>) -> Result<(), Error> {

@@ -36,9 +36,6 @@ pub enum Error {
     /// The archive does not have the requested state.
     #[error("{0}")]
     Missing(String),
-    /// More than one backup history matches the request.
-    #[error("{0}")]
-    Ambiguous(String),
     /// An object of an archive cannot be used.
     #[error("{name}: {error}")]
     Object {
@@ -58,6 +55,14 @@ pub enum Error {
 impl Error {
     pub(crate) fn damaged(why: impl ToString) -> Self {
         Self::Damaged(why.to_string())
+    }
+
+    /// Returns whether the store has failed, so that a later attempt may succeed.
+    pub fn is_of_store(&self) -> bool {
+        match self {
+            Self::Object { error, .. } => error.is_of_store(),
+            other => matches!(other, Self::Store(_) | Self::Io(_)),
+        }
     }
 
     /// Returns whether the stored bytes are invalid, so that neither another key nor a retry can help.

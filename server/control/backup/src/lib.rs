@@ -6,7 +6,7 @@
 //!   etcd ────────────▶ bbolt file ─────────────── etcd ──┘
 //! ```
 //!
-//! This crate depends on neither consensus nor gRPC. The node writes backups with it, and `holdfastctl` reads them.
+//! This crate depends on neither consensus nor gRPC. The node writes backups with it, and `holdfast-restore` reads them.
 
 pub mod archive;
 mod detour;

@@ -23,9 +23,8 @@ pub const VERIFY_BYTES_PER_SECOND_MAX: u64 = 16 * MIB as u64;
 pub const NOTE_BYTES_MAX: u64 = 1024;
 /// Unreadable objects that a restore may skip. Beyond: the restore fails.
 pub const OBJECTS_PASSED_OVER_MAX: usize = 16;
-/// How long a history (one sequence of backups of a keyspace) may appear to stay active after the next one began, to
-/// allow for clock skew. Beyond: a restore fails as ambiguous.
-pub const HISTORY_OVERLAP_MS_MAX: u64 = 10_000;
+/// Time since the last write to the temporary file of an upload. Beyond: the file is removed.
+pub const UPLOAD_ABANDONED_AFTER: Duration = TRANSFER_TIME_MAX.saturating_mul(2);
 /// Retries of a request to S3. At the bound: the request fails.
 pub const STORE_RETRIES_MAX: usize = 3;
 /// Time after which a request to S3 is no longer retried.

@@ -76,6 +76,14 @@ impl Location {
         }
     }
 
+    /// Returns the path, if the location is a directory.
+    pub fn directory(&self) -> Option<PathBuf> {
+        match &self.0 {
+            Place::Directory(path) => Some(path.clone()),
+            Place::S3(_) => None,
+        }
+    }
+
     /// Opens the object store. With `create`, a missing directory is created. It blocks.
     pub(crate) fn open(&self, create: bool) -> Result<Arc<dyn ObjectStore>, Error> {
         match &self.0 {

@@ -1,10 +1,11 @@
-//! A backup that can be restored: a snapshot file of Holdfast or etcd, or a point in an archive.
+//! A backup that can be restored: a snapshot of Holdfast or etcd, or a point in an archive.
 //!
 //! A restore reads its source twice. The first pass checks all of it, before anything in the cluster changes.
 
 use std::{fs::File, io::Read, path::Path, sync::Arc};
 
-use futures_util::{StreamExt, TryStreamExt, stream};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use holdfast_proto::{
     mvccpb::KeyValue,
     v1::{BackupHeader, BackupRecords},
@@ -31,6 +32,7 @@ enum Kind {
     },
     Etcd(Arc<etcd::Snapshot<File>>),
     Archive(Arc<Point>),
+    Stream(Box<dyn Fn() -> Parts + Send + Sync>),
 }
 
 /// A summary of one keyspace in a backup.
@@ -100,6 +102,14 @@ impl Source {
         .await
     }
 
+    /// Creates a source from a function that streams the bytes of a snapshot, with the same keys at each call.
+    pub fn streamed<S>(open: impl Fn() -> S + Send + Sync + 'static) -> Self
+    where
+        S: Stream<Item = Result<Bytes, Error>> + Send + 'static,
+    {
+        Self(Kind::Stream(Box::new(move || format::decode(open()))))
+    }
+
     /// Returns whether this is an etcd snapshot. Its only keyspace is then called `default`.
     pub fn is_of_etcd(&self) -> bool {
         matches!(self.0, Kind::Etcd(_))
@@ -123,6 +133,7 @@ impl Source {
             } => parts_of_file(file.clone(), *length, identities),
             Kind::Etcd(snapshot) => parts_of_etcd(snapshot.clone()),
             Kind::Archive(point) => point.clone().parts(),
+            Kind::Stream(open) => open(),
         }
     }
 

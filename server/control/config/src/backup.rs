@@ -10,8 +10,8 @@ section! {
     /// Scheduled and continuous backup.
     pub struct BackupConfig in "backup" {
         /// Where leaders write backups: a directory that all nodes share, or
-        /// s3://BUCKET/PREFIX?endpoint=URL&region=NAME. The cluster uses the value that most nodes have, also after
-        /// they drop it. The word none ends the backups.
+        /// s3://BUCKET/PREFIX?endpoint=URL&region=NAME. It counts when a majority of the members has it, and stays
+        /// after they drop it. The word none ends the backups.
         to: String = String::new(), Text, "backup-to", "no backups";
         /// What is written: continuous for full copies and the changes of every second, or scheduled for full copies
         /// only.
@@ -21,8 +21,8 @@ section! {
         /// How far back a restore can go: a time such as 7d, or a number of full copies.
         #[serde(deserialize_with = "text_or_number")]
         keep: String = "7d".to_owned(), Text, "backup-keep";
-        /// Public keys of age (age1...) for which backups are encrypted. The cluster uses the keys that most nodes
-        /// have, also after they drop them. The word none ends the encryption. May be repeated.
+        /// Public keys of age (age1...) for which backups are encrypted. They change when a majority of the members
+        /// has new ones, and stay after they drop them. The word none ends the encryption. May be repeated.
         encrypt_to: Vec<String> = Vec::new(), Keys, "backup-encrypt-to", "no encryption";
     }
 }

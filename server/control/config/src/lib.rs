@@ -26,9 +26,11 @@ pub mod etcd;
 mod kind;
 pub mod limits;
 mod load;
+mod memory;
 mod monitoring;
 mod node_section;
 pub mod quantity;
+mod restore;
 mod rules;
 mod sections;
 mod setting;
@@ -43,8 +45,10 @@ pub use backup::{BackupConfig, BackupKeep, BackupMode};
 pub use compaction::{CompactionConfig, CompactionMode};
 pub use error::{ConfigError, Origin, Problem};
 pub use load::{Given, load, load_with_warnings};
+pub use memory::MemoryBudgets;
 pub use monitoring::{ConsoleConfig, TracesConfig};
 pub use node_section::{NodeConfig, PeerRoute, Rejoin, Role};
+pub use restore::RestoreConfig;
 pub use rules::{log_level_problem, name_problem, url_problem};
 pub use sections::{
     ClusterConfig, Config, EngineName, LimitsConfig, LogConfig, LogFormat, Member, PlacementConfig,

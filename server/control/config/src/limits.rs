@@ -1,6 +1,8 @@
 //! Bounds of the settings: defaults, and the ranges that are accepted.
 
-pub(crate) use holdfast_store::limits::{REQUEST_BYTES_CEILING, SNAPSHOT_CHUNK_BYTES};
+pub(crate) use holdfast_store::limits::{
+    REQUEST_BYTES_CEILING, REQUEST_OVERHEAD_BYTES_MAX, SNAPSHOT_CHUNK_BYTES,
+};
 pub(crate) use holdfast_wal::limits::LOG_SEGMENT_BYTES_DEFAULT;
 
 const KIB: u64 = 1024;
@@ -33,9 +35,6 @@ pub const WORKER_THREADS_MAX: u64 = 1024;
 pub const PROPOSALS_IN_FLIGHT_DEFAULT: usize = 4096;
 /// Largest value that `limits.proposals_in_flight_max` accepts.
 pub const PROPOSALS_IN_FLIGHT_CEILING: usize = 1024 * 1024;
-/// Encoded bytes of the pending proposals of one group on this node. At the bound: new proposals are refused at once.
-/// Without this bound, large values could fill memory before the limit on their number applies.
-pub const PROPOSALS_IN_FLIGHT_BYTES_DEFAULT: u64 = 64 * MIB;
 /// Linearizable reads of one group that wait for their read index. At the bound: refused at once. Waiting reads are
 /// cheap, because they share read-index requests. A cancelled read frees its place.
 pub const READS_WAITING_DEFAULT: usize = 16 * 1024;
@@ -89,13 +88,10 @@ pub const LOG_BUDGET_SLACK_SEGMENTS: u64 = 8;
 
 // ---- the state store ----------------------------------------------------------------------------
 
-/// Bytes of the memory tables of all groups. Full tables are flushed while new ones fill. When the new ones are full
-/// too, applying waits.
-pub const TABLE_BYTES_DEFAULT: u64 = 32 * MIB;
+/// Smallest value that `limits.memory_bytes` accepts.
+pub const MEMORY_BYTES_MIN: u64 = 128 * MIB;
 /// Smallest value that `storage.table_bytes_max` accepts.
 pub const TABLE_BYTES_MIN: u64 = 4 * MIB;
-/// Bytes that the database of a node caches in memory. At the bound: the least used data is evicted.
-pub const CACHE_BYTES_DEFAULT: u64 = 64 * MIB;
 /// Smallest value that `storage.cache_bytes` accepts.
 pub const CACHE_BYTES_MIN: u64 = 4 * MIB;
 /// Bytes that stay free on the disk, and at most a quarter of it. At the bound: writes that grow the data are

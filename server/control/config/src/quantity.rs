@@ -20,7 +20,11 @@ pub const MS_FORM: &str = "a time such as 50 (milliseconds), 50ms, 1.5s or 2m";
 
 /// Parses a size in bytes. `None` if the text is invalid or not a whole number of bytes.
 pub(crate) fn parse_bytes(text: &str) -> Option<u64> {
-    parse(text, &BYTE_UNITS)
+    match text.trim().strip_suffix('i') {
+        // Kubernetes writes `512Mi`.
+        Some(start) => parse(&format!("{start}iB"), &BYTE_UNITS),
+        None => parse(text, &BYTE_UNITS),
+    }
 }
 
 /// Parses a time in milliseconds. `None` if the text is invalid or not a whole number of milliseconds.
@@ -189,6 +193,7 @@ mod tests {
             ("1.5MiB", 1_572_864),
             (" 16 MiB ", 16 << 20),
             ("64kib", 64 << 10),
+            ("512Mi", 512 << 20),
             ("1 GiB", 1 << 30),
             ("7B", 7),
         ] {

@@ -32,6 +32,7 @@ impl Config {
 
 /// Fills in the values that are derived from other values.
 fn complete(config: &mut Config) {
+    crate::memory::complete(config, crate::memory::Machine::read());
     let listed = config
         .this_member()
         .map(|member| (member.client_url.clone(), member.peer_url.clone()));
@@ -129,6 +130,7 @@ fn problems(config: &Config) -> Vec<Problem> {
         config.auth.problems(),
         config.audit.problems(),
         config.backup.problems(),
+        config.restore.problems(),
         config.console.problems(),
         config.traces.problems(),
         config.tls.problems(),
@@ -337,6 +339,17 @@ impl Rules {
             limits::RETRY_BYTES_MIN,
             limits::RETRY_BYTES_CEILING,
         );
+        if given.memory_bytes < limits::MEMORY_BYTES_MIN {
+            let remedy = format!(
+                "must be at least {}",
+                format_bytes(limits::MEMORY_BYTES_MIN)
+            );
+            self.refuse(
+                "limits.memory_bytes",
+                format_bytes(given.memory_bytes),
+                remedy,
+            );
+        }
         if given.proposals_in_flight_bytes_max < given.request_bytes_max {
             self.refuse(
                 "limits.proposals_in_flight_bytes_max",

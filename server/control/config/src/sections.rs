@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AuditConfig, AuthConfig, BackupConfig, ClientsConfig, CompactionConfig, ConsoleConfig,
-    TlsConfig, TracesConfig, node_section::NodeConfig,
+    RestoreConfig, TlsConfig, TracesConfig, node_section::NodeConfig,
 };
 use crate::{limits, setting::section};
 
@@ -45,6 +45,8 @@ pub struct Config {
     pub compaction: CompactionConfig,
     /// Scheduled and continuous backup.
     pub backup: BackupConfig,
+    /// The backup with which a new cluster begins.
+    pub restore: RestoreConfig,
     /// The web console.
     pub console: ConsoleConfig,
     /// OpenTelemetry traces.
@@ -139,6 +141,8 @@ impl RaftConfig {
 section! {
     /// Bounds that an operator may change. The other bounds are constants in each crate's `limits` module.
     pub struct LimitsConfig in "limits" {
+        /// Memory that the node may use. The sizes of its caches and budgets follow from it.
+        memory_bytes: u64 = 0, Bytes, "memory-bytes", "the limit of the container, or half of the machine's memory";
         /// Maximum size of a client request. Larger requests fail with InvalidArgument, as in etcd.
         request_bytes_max: usize = limits::REQUEST_BYTES_DEFAULT as usize, Bytes, "request-bytes-max";
         /// Maximum number of operations in each list of a transaction. Larger transactions fail with InvalidArgument,
@@ -149,8 +153,8 @@ section! {
         proposals_in_flight_max: usize = limits::PROPOSALS_IN_FLIGHT_DEFAULT, Integer, "proposals-in-flight-max";
         /// Maximum total size of pending writes per keyspace on this node. Further writes fail with ResourceExhausted
         /// and have no effect.
-        proposals_in_flight_bytes_max: usize = limits::PROPOSALS_IN_FLIGHT_BYTES_DEFAULT as usize,
-            Bytes, "proposals-in-flight-bytes-max";
+        proposals_in_flight_bytes_max: usize = 0,
+            Bytes, "proposals-in-flight-bytes-max", "1/32 of limits.memory_bytes, at most 64 MiB";
         /// Maximum number of waiting linearizable reads per keyspace on this node. Further reads fail with
         /// ResourceExhausted.
         reads_waiting_max: usize = limits::READS_WAITING_DEFAULT, Integer, "reads-waiting-max";
@@ -197,9 +201,9 @@ section! {
         log_bytes_max: u64 = 0, Bytes, "node-log-bytes-max", "twice raft.log_bytes_max plus eight segments";
         /// Size of the write buffer that all keyspaces share. A second buffer of this size is used during a flush.
         /// Writes wait when both are full.
-        table_bytes_max: u64 = limits::TABLE_BYTES_DEFAULT, Bytes, "table-bytes-max";
+        table_bytes_max: u64 = 0, Bytes, "table-bytes-max", "1/64 of limits.memory_bytes, at most 32 MiB";
         /// Size of the storage engine's read cache.
-        cache_bytes: u64 = limits::CACHE_BYTES_DEFAULT, Bytes, "cache-bytes";
+        cache_bytes: u64 = 0, Bytes, "cache-bytes", "1/32 of limits.memory_bytes, at most 64 MiB";
         /// Disk space to keep free, capped at a quarter of the disk. With less free space, writes that add data fail
         /// with ResourceExhausted. Deletes and compactions still work.
         reserve_bytes: u64 = limits::RESERVE_BYTES_DEFAULT, Bytes, "reserve-bytes";

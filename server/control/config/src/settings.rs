@@ -5,8 +5,8 @@
 
 use super::{
     AuditConfig, AuthConfig, BackupConfig, ClientsConfig, ClusterConfig, CompactionConfig,
-    ConsoleConfig, LimitsConfig, LogConfig, PlacementConfig, RaftConfig, StorageConfig, TlsConfig,
-    TracesConfig, node_section::NodeSection,
+    ConsoleConfig, LimitsConfig, LogConfig, PlacementConfig, RaftConfig, RestoreConfig,
+    StorageConfig, TlsConfig, TracesConfig, node_section::NodeSection,
 };
 pub use super::{kind::Kind, setting::Setting};
 
@@ -23,6 +23,7 @@ const SECTIONS: &[&[Setting]] = &[
     PlacementConfig::SETTINGS,
     CompactionConfig::SETTINGS,
     BackupConfig::SETTINGS,
+    RestoreConfig::SETTINGS,
     ConsoleConfig::SETTINGS,
     TracesConfig::SETTINGS,
     LogConfig::SETTINGS,

@@ -318,7 +318,7 @@ fn storage_holds_what_a_request_may_carry() {
         "storage.log_segment_bytes = 2 MiB: give 3 MiB or more",
         "storage.log_bytes_max = 127 MiB: give 128 MiB or more",
         "storage.table_bytes_max = 1 MiB: at least 4 MiB",
-        "storage.cache_bytes = 0 B: at least 4 MiB",
+        "storage.cache_bytes = 1 B: at least 4 MiB",
     ]);
     refused(
         |c| c.limits.request_bytes_max = 9 << 20,
@@ -363,12 +363,12 @@ fn all_problems_are_reported_at_once() {
     let mut config = valid();
     config.raft.max_payload_entries = 0;
     config.node.worker_threads = 1025;
-    config.storage.cache_bytes = 0;
+    config.storage.cache_bytes = 1;
     let message = config.resolve().unwrap_err().to_string();
     for field in [
         "raft.max_payload_entries = 0",
         "node.worker_threads = 1025",
-        "storage.cache_bytes = 0 B",
+        "storage.cache_bytes = 1 B",
     ] {
         assert!(message.contains(field), "{message}");
     }

@@ -1,15 +1,14 @@
 //! Warnings about settings that are allowed but are probably mistakes.
 
-use std::{collections::BTreeMap, fs};
+use std::collections::BTreeMap;
 
-use super::quantity::format_bytes;
-use super::sections::{Config, StorageConfig};
+use super::{memory::Machine, quantity::format_bytes, sections::Config};
 
 impl Config {
     /// Returns a sentence for each setting that is probably a mistake.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = member_warnings(self);
-        warnings.extend(memory_warning(&self.storage));
+        warnings.extend(memory_warning(self));
         warnings.extend(self.tls.protocol_warnings());
         warnings
     }
@@ -65,23 +64,23 @@ fn member_warnings(config: &Config) -> Vec<String> {
     warnings
 }
 
-fn memory_warning(storage: &StorageConfig) -> Option<String> {
-    let memory = memory_bytes()?;
+fn memory_warning(config: &Config) -> Option<String> {
+    let (storage, limit) = (&config.storage, config.limits.memory_bytes);
     let buffers = storage.table_bytes_max.saturating_mul(2);
-    (storage.cache_bytes.saturating_add(buffers) > memory).then(|| {
+    if storage.cache_bytes.saturating_add(buffers) > limit / 2 {
+        return Some(format!(
+            "storage.cache_bytes ({}) plus twice storage.table_bytes_max ({}) is more than half of \
+             limits.memory_bytes ({}); lower them, or the node may exceed that limit",
+            format_bytes(storage.cache_bytes),
+            format_bytes(storage.table_bytes_max),
+            format_bytes(limit)
+        ));
+    }
+    let available = Machine::read().available_bytes()?;
+    (limit > available).then(|| {
         format!(
-            "storage.cache_bytes ({}) plus twice storage.table_bytes_max ({}) is more than the {} MiB of \
-             memory here; lower them, or the system may kill the node",
-            format_bytes(storage.cache_bytes), format_bytes(storage.table_bytes_max), memory >> 20
+            "limits.memory_bytes ({}) is more than the {} MiB of memory here; the system may kill the node",
+            format_bytes(limit), available >> 20
         )
     })
-}
-
-/// Returns the memory of the machine, or the container's limit if that is lower. Linux only.
-fn memory_bytes() -> Option<u64> {
-    let info = fs::read_to_string("/proc/meminfo").ok()?;
-    let (_, total) = info.split_once("MemTotal:")?;
-    let kib: u64 = total.split_whitespace().next()?.parse().ok()?;
-    let limit = fs::read_to_string("/sys/fs/cgroup/memory.max").unwrap_or_default();
-    Some(limit.trim().parse().unwrap_or(u64::MAX).min(kib << 10))
 }

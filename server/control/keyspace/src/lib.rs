@@ -85,6 +85,8 @@ pub struct Keyspaces {
     stopped: RwLock<HashSet<String>>,
     /// Groups that were dropped in the cluster and no longer run here.
     dropped: RwLock<DroppedGroups>,
+    /// Groups that a restore has replaced, and whose seal this node knows to be committed.
+    sealed: RwLock<HashSet<GroupId>>,
     /// Incremented whenever a group is added or removed, or starts or stops serving clients.
     changes: watch::Sender<u64>,
     /// The leader of each group, including groups that have no replica here.
@@ -100,6 +102,16 @@ struct Running {
     by_name: HashMap<String, Arc<Group>>,
     /// Groups that must not serve clients until they have started again.
     withdrawn: HashSet<GroupId>,
+    /// Why no keyspace serves clients, while a new cluster waits for its first restore.
+    held_because: Option<String>,
+}
+
+impl Running {
+    fn may_serve(&self, group: &Group) -> bool {
+        let shared = group.raft().shared();
+        let is_held = self.held_because.is_some() && group.id() != SYSTEM_GROUP;
+        !is_held && !shared.awaits_restore() && !shared.has_lost_its_name()
+    }
 }
 
 impl Keyspaces {
@@ -215,9 +227,24 @@ impl Keyspaces {
         }
     }
 
-    /// Returns whether this node has seen the drop of a group and no longer runs it.
+    fn note_sealed(&self, id: GroupId) {
+        self.sealed.write().insert(id);
+    }
+
+    /// Returns whether a group can no longer serve under its former name here: it is dropped, or sealed.
     pub fn has_dropped(&self, id: GroupId) -> bool {
-        self.dropped.read().contains(id)
+        self.dropped.read().contains(id) || self.sealed.read().contains(&id)
+    }
+
+    /// Hides all keyspaces from clients for this reason, or shows them again.
+    pub fn hold(&self, why: Option<String>) {
+        self.running.write().held_because = why;
+        self.changes.send_modify(|changes| *changes += 1);
+    }
+
+    /// Returns why all keyspaces are hidden from clients, if they are.
+    pub fn held_because(&self) -> Option<String> {
+        self.running.read().held_because.clone()
     }
 
     /// Removes and returns a group that is about to stop permanently.
@@ -247,8 +274,9 @@ impl Keyspaces {
 
     /// Returns the group of a keyspace, if it serves clients on this node.
     pub fn by_name(&self, name: &str) -> Option<Arc<Group>> {
-        let group = self.running.read().by_name.get(name).cloned();
-        group.filter(|group| !group.raft().shared().awaits_restore())
+        let running = self.running.read();
+        let group = running.by_name.get(name);
+        group.filter(|group| running.may_serve(group)).cloned()
     }
 
     /// Returns a running group, whether or not it serves clients.
@@ -270,8 +298,9 @@ impl Keyspaces {
 
     /// Returns the groups that serve clients on this node, sorted by id.
     pub fn served(&self) -> Vec<Arc<Group>> {
-        let mut groups: Vec<_> = self.running.read().by_name.values().cloned().collect();
-        groups.retain(|group| !group.raft().shared().awaits_restore());
+        let running = self.running.read();
+        let served = running.by_name.values().filter(|it| running.may_serve(it));
+        let mut groups: Vec<_> = served.cloned().collect();
         groups.sort_unstable_by_key(|group| group.id());
         groups
     }

@@ -16,6 +16,9 @@ pub struct Assignment {
     /// the local registry can be behind after a restart.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restored_revision: i64,
+    /// A restore has replaced the keyspace, and `keyspace` is the name under which it is kept.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_kept: bool,
 }
 
 fn is_zero(revision: &i64) -> bool {
@@ -61,6 +64,7 @@ pub trait Lifecycle: Send + Sync {
     fn create(&self, groups: Vec<Assignment>) -> BoxFuture<Result<(), LifecycleError>>;
 
     /// Gives a group that a restore has loaded under a temporary name its final name and revision. It keeps running.
+    /// A group that a restore has replaced gets the name under which it is kept, and restarts.
     fn rename(&self, group: Assignment) -> BoxFuture<Result<(), LifecycleError>>;
 
     /// Drops groups and deletes all their data on this node. Their ids are refused from then on.

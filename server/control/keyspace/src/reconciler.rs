@@ -228,8 +228,10 @@ impl Reconciler {
         if dropped.is_ok() {
             self.record_drops(contents);
         }
+        // A rename restarts a replaced group, so a seal after it would wait for an election.
+        let sealed = self.registry.seal_replaced(contents).await;
         let mut renamed = Ok(());
-        for group in replacement::renamed(contents, &assigned) {
+        for group in replacement::renamed(contents, self.node, &assigned) {
             renamed = renamed.and(self.lifecycle.rename(group).await);
         }
         let here: BTreeSet<GroupId> = assigned.iter().map(|group| group.id).collect();
@@ -250,7 +252,7 @@ impl Reconciler {
         // Errors are returned last, so that one failed step does not block the others.
         dropped.and(renamed).and(started)?;
         left?;
-        Ok(completed?)
+        Ok(sealed.and(completed)?)
     }
 
     /// Records that the dropped groups no longer run here, unless one of them is still being created.
@@ -312,6 +314,7 @@ mod tests {
             keyspace: format!("k{id}"),
             voters: vec![1, 2, 3],
             restored_revision: 0,
+            is_kept: false,
         }
     }
 

@@ -264,11 +264,24 @@ impl Registry {
             let contents = self.read(deadline).await?;
             let keyspace = contents.keyspaces.get(name);
             let keyspace = keyspace.ok_or_else(|| ChangeError::Unknown(name.to_owned()))?;
-            let change = records::drop(&contents, keyspace);
-            if self.changed(change, deadline).await? {
+            if self
+                .drop_if_unchanged(&contents, keyspace, deadline)
+                .await?
+            {
                 return Ok(keyspace.clone());
             }
         }
+    }
+
+    /// Like [`Self::drop_keyspace`], but returns false if the keyspace has changed since `contents` was read.
+    pub async fn drop_if_unchanged(
+        &self,
+        contents: &Contents,
+        keyspace: &Keyspace,
+        deadline: Instant,
+    ) -> Result<bool, ChangeError> {
+        self.changed(records::drop(contents, keyspace), deadline)
+            .await
     }
 
     /// Frees the name of a dropped keyspace. The caller must have checked that its group has no quorum left.

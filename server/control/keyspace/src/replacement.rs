@@ -1,20 +1,25 @@
 //! Replaces a keyspace with a restored group. The old keyspace serves while the backup is loaded.
 //!
 //! ```text
-//!   stage ─▶ load ─────────────▶ switch ──────────────────▶ old quorum is gone ────▶ the revision jumps
-//!   a new group under a          one transaction: it gets   each node renames        and the new group
-//!   temporary name; it           the name, and the old      its replica              serves
-//!   serves no client             group is dropped
+//!   stage ─▶ load ─────────────▶ switch ──────────────────▶ the old group ends ────▶ the revision jumps
+//!   a new group under a          one transaction gives      it is sealed and kept,   and the new group
+//!   temporary name; it           it the name                or dropped               serves
+//!   serves no client
 //! ```
 //!
 //! - The old keyspace serves until the switch. A restore that is interrupted before the switch has changed no data.
 //! - After the switch, the nodes complete the replacement without the client.
-//! - The new group stays below its `restored_revision` until the old one has lost its quorum. So two groups never serve
-//!   one name.
+//! - The new group stays below its `restored_revision` until the old one has ended. So two groups never serve one name.
+//! - A kept group still has a quorum, which a node with an outdated registry could reach under the former name. So it
+//!   ends by a command in its own log. No write passes that seal, and no linearizable read under the former name.
 
 use std::time::Instant;
 
-use holdfast_consensus::group::{Group, GroupError};
+use futures_util::future::join_all;
+use holdfast_consensus::{
+    group::{Group, GroupError},
+    raft::NodeId,
+};
 use holdfast_proto::{
     command::{Command, Restore, command::Op},
     v1::Keyspace,
@@ -30,6 +35,30 @@ pub fn staging_name(replaced: &Keyspace) -> String {
     format!("{:.32}-restoring-{}", replaced.name, replaced.group_id)
 }
 
+/// The records before and after a switch.
+pub struct Switch<'a> {
+    /// The keyspace that is replaced.
+    pub present: &'a Keyspace,
+    /// The loaded replacement, under its temporary name.
+    pub staged: &'a Keyspace,
+    /// The replacement under its final name.
+    pub switched: Keyspace,
+    /// The replaced keyspace under its new name. Without it, that keyspace is dropped.
+    pub kept: Option<Keyspace>,
+}
+
+/// Returns the record under which a replaced keyspace stays until `until_ms`. It keeps its replicas and its settings.
+pub fn kept(replaced: &Keyspace, until_ms: u64) -> Keyspace {
+    Keyspace {
+        name: replaced.name_when_kept(),
+        kept_from: replaced.name.clone(),
+        kept_until_ms: until_ms,
+        // It can be read at any revision, even if its own restore never finished.
+        restored_revision: 0,
+        ..replaced.clone()
+    }
+}
+
 /// Converts a keyspace's record into the assignment that a node needs to run its group.
 pub(crate) fn assignment(keyspace: &Keyspace) -> Assignment {
     Assignment {
@@ -41,31 +70,64 @@ pub(crate) fn assignment(keyspace: &Keyspace) -> Assignment {
         } else {
             keyspace.restored_revision
         },
+        is_kept: keyspace.is_kept(),
     }
 }
 
-/// Returns new assignments for the local groups that a restore loaded under a temporary name, and that the registry has
-/// since renamed. A lagging registry undoes no rename.
-pub(crate) fn renamed(contents: &Contents, assigned: &[Assignment]) -> Vec<Assignment> {
-    let staged = assigned.iter().filter(|it| it.restored_revision == NEVER);
-    let records = staged.filter_map(|group| {
-        let mut keyspaces = contents.keyspaces.values();
-        keyspaces.find(|it| it.group_id == group.id && it.name != group.keyspace)
+/// Returns new assignments for the groups of node `me` that a switch has renamed. The replaced groups come first, because
+/// they free the names for the others. A lagging registry undoes no rename.
+pub(crate) fn renamed(contents: &Contents, me: NodeId, assigned: &[Assignment]) -> Vec<Assignment> {
+    let mut renamed = Vec::new();
+    for record in contents.keyspaces.values() {
+        let is_outdated = |group: &Assignment| {
+            let is_switched = group.restored_revision == NEVER && group.keyspace != record.name;
+            // A node without a replica leaves the group instead.
+            let is_replaced = record.is_kept() && !group.is_kept && record.has_replica_on(me);
+            group.id == record.group_id && (is_switched || is_replaced)
+        };
+        if (record.is_kept() || record.restored_revision > 0) && assigned.iter().any(is_outdated) {
+            renamed.push(assignment(record));
+        }
+    }
+    renamed.sort_by_key(|group| !group.is_kept);
+    renamed
+}
+
+/// Seals the local groups that a restore has replaced. Each node proposes that once, and so learns that it is committed.
+pub(crate) async fn seal(contents: &Contents, running: &Keyspaces) -> Result<(), GroupError> {
+    let kept = contents.keyspaces.values().filter(|it| it.is_kept());
+    let groups = kept.filter_map(|it| running.by_id(it.group_id));
+    let seals = groups.map(async |group| {
+        if !group.read().0.is_sealed && !running.has_dropped(group.id()) {
+            let seal = Restore {
+                seal: true,
+                ..Default::default()
+            };
+            let deadline = Instant::now() + limits::RESTORE_START_WAIT_MAX;
+            propose(&group, seal, deadline).await?;
+        }
+        running.note_sealed(group.id());
+        Ok(())
     });
-    records.map(assignment).collect()
+    join_all(seals).await.into_iter().collect()
+}
+
+async fn propose(group: &Group, step: Restore, deadline: Instant) -> Result<(), GroupError> {
+    let command = Command {
+        op: Some(Op::Restore(step)),
+        ..Default::default()
+    };
+    group.propose(command, deadline).await.map(drop)
 }
 
 /// Raises a keyspace to `revision`, and compacts all history before it. Does nothing if it has reached that revision.
 pub async fn skip_to(group: &Group, revision: i64, deadline: Instant) -> Result<(), GroupError> {
-    let command = Command {
-        op: Some(Op::Restore(Restore {
-            revision,
-            only_skip: true,
-            ..Default::default()
-        })),
+    let skip = Restore {
+        revision,
+        only_skip: true,
         ..Default::default()
     };
-    group.propose(command, deadline).await.map(drop)
+    propose(group, skip, deadline).await
 }
 
 /// Lets local restored groups serve, once each has its final name and the group that it replaces has lost its quorum.
@@ -107,19 +169,44 @@ mod tests {
         };
         let (staged, switched) = (record("a-restoring-3", true), record("a", false));
         let (before, after) = ([assignment(&staged)], [assignment(&switched)]);
-        assert_eq!(renamed(&registry(&staged), &before), []);
-        assert_eq!(renamed(&registry(&switched), &before), after);
-        assert_eq!(renamed(&registry(&switched), &after), []);
-        assert_eq!(renamed(&registry(&staged), &after), []);
+        assert_eq!(renamed(&registry(&staged), 1, &before), []);
+        assert_eq!(renamed(&registry(&switched), 1, &before), after);
+        assert_eq!(renamed(&registry(&switched), 1, &after), []);
+        assert_eq!(renamed(&registry(&staged), 1, &after), []);
     }
 
     #[test]
-    fn the_longest_name_has_a_valid_staging_name() {
+    fn a_replaced_group_frees_its_name_first_and_never_takes_it_back() {
+        let record = |name: &str, group_id, is_staged| Keyspace {
+            name: name.to_owned(),
+            group_id,
+            voters: vec![1],
+            restored_revision: 50,
+            is_staged,
+            ..Default::default()
+        };
+        let registry = |records: [&Keyspace; 2]| Contents {
+            keyspaces: records.map(|it| (it.name.clone(), it.clone())).into(),
+            ..Default::default()
+        };
+        let (old, staged) = (record("a", 3, false), record("a-restoring-3", 7, true));
+        let (old_after, switched) = (kept(&old, 1), record("a", 7, false));
+        let before = [&old, &staged].map(assignment);
+        let after = [&old_after, &switched].map(assignment);
+        let switched = registry([&old_after, &switched]);
+        assert_eq!(renamed(&switched, 1, &before), after);
+        assert_eq!(renamed(&switched, 1, &after), []);
+        assert_eq!(renamed(&registry([&old, &staged]), 1, &after), []);
+    }
+
+    #[test]
+    fn the_longest_name_has_valid_temporary_names() {
         let replaced = Keyspace {
             name: "a".repeat(63),
             group_id: u64::MAX,
             ..Default::default()
         };
         assert_eq!(crate::name::check(&staging_name(&replaced)), Ok(()));
+        assert_eq!(crate::name::check(&replaced.name_when_kept()), Ok(()));
     }
 }

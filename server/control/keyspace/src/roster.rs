@@ -21,7 +21,10 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use holdfast_config::{Config, Role};
 use holdfast_consensus::raft::NodeId;
-use holdfast_proto::v1::{Member, MemberRole, Roster};
+use holdfast_proto::{
+    peer::HelloResponse,
+    v1::{Member, MemberRole, Roster},
+};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -128,4 +131,33 @@ pub fn initial_roster(config: &Config, cluster_id: u64) -> Roster {
         members,
         ..Roster::default()
     }
+}
+
+/// Completes the initial `roster` with the answers of all other founders. It enables no features if a founder runs an
+/// older version.
+pub fn first_roster(
+    mut roster: Roster,
+    founding_id: u64,
+    own_incarnation: u64,
+    answers: &[HelloResponse],
+) -> Roster {
+    let incarnation = |id: NodeId| {
+        let answer = answers.iter().find(|answer| answer.node_id == id);
+        answer.map_or(own_incarnation, |answer| answer.incarnation)
+    };
+    let decided = answers
+        .iter()
+        .flat_map(|answer| answer.cluster_id)
+        .find(|id| *id != 0);
+    let all_are_new = answers.iter().all(|answer| answer.cluster_id.is_some());
+    let first_founder = roster.founders.first().filter(|_| all_are_new);
+    let random = first_founder.map(|id| (founding_id ^ incarnation(*id)).max(1));
+    roster.cluster_id = decided.or(random).unwrap_or(founding_id);
+    if roster.cluster_id != founding_id {
+        roster.features = features::names();
+        for member in &mut roster.members {
+            member.incarnation = incarnation(member.id);
+        }
+    }
+    roster
 }

@@ -149,6 +149,7 @@ impl Monitor {
             load: (window.counts.get(&meter.group)).and_then(|it| it.load(window.seconds)),
             watch_streams: watch_streams.get(&meter.group).copied().unwrap_or(0),
             state: states.remove(&meter.group),
+            kept_until_ms: 0,
         });
         let is_active =
             |it: &KeyspaceActivity| it.load.is_some() || it.state.is_some() || it.watch_streams > 0;
@@ -180,6 +181,7 @@ impl Monitor {
             let sum = KeyspaceActivity {
                 name: name.clone(),
                 settings: keyspace.settings.clone(),
+                kept_until_ms: keyspace.kept_until_ms,
                 ..Default::default()
             };
             (name.as_str(), sum)

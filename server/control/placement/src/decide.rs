@@ -72,6 +72,7 @@ pub(crate) enum Wait {
     Unhealthy(NodeId, State),
     LagUnknown(NodeId),
     Lags(NodeId, u64),
+    PoorlyLinked(NodeId),
     Steady {
         node: NodeId,
         since: Duration,
@@ -337,6 +338,9 @@ impl Subject<'_> {
         if lag > self.policy().lag_entries_max {
             return Some(Wait::Lags(node, lag));
         }
+        if self.observation.poorly_linked.contains(&node) {
+            return Some(Wait::PoorlyLinked(node));
+        }
         let (healthy_for, needed) = self.steadiness(node);
         let fit_for = self.record.fit_for(node, self.now());
         let since = healthy_for.min(fit_for.unwrap_or(Duration::ZERO));
@@ -378,6 +382,7 @@ impl Subject<'_> {
                 && index.node(*node).is_some_and(|node| node.zone == zone)
                 && own - leaders(*node) >= 2
                 && self.is_fit(*node)
+                && !self.observation.poorly_linked.contains(node)
                 && self.is_steady(*node)
         });
         let peer = peers.min_by_key(|node| self.preference(*node))?;

@@ -30,6 +30,8 @@ pub struct Observation {
     /// The number of log entries that each voter and learner is behind, as the leader reports it. A missing node has an
     /// unknown lag and never counts as caught up. The leader itself may be missing.
     pub lag: BTreeMap<NodeId, u64>,
+    /// The voters that reach fewer voters than the leader does. As leaders they would serve fewer clients.
+    pub poorly_linked: BTreeSet<NodeId>,
     /// The total number of writes from the clients of each zone. A counter that decreases was reset.
     pub writes_by_zone: BTreeMap<String, u64>,
     /// Whether a membership change or a leadership transfer is running, even one that the planner did not start.
@@ -73,6 +75,7 @@ impl Observation {
             learners: BTreeSet::new(),
             leader: None,
             lag: BTreeMap::new(),
+            poorly_linked: BTreeSet::new(),
             writes_by_zone: BTreeMap::new(),
             changing: false,
             objectives: Objectives::default(),

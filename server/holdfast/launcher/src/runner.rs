@@ -1,5 +1,11 @@
 //! Runs a test with its own runtime and a printed seed.
 
+use std::{
+    ops::Range,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::atomic::{AtomicU64, Ordering},
+};
+
 use parking_lot::RwLock;
 use rand::{SeedableRng, rngs::StdRng};
 
@@ -20,6 +26,36 @@ pub fn run(test: impl AsyncFnOnce(&mut StdRng)) {
 pub fn run_alone(test: impl AsyncFnOnce(&mut StdRng)) {
     let _exclusive = MACHINE.write();
     run_seeded(test);
+}
+
+/// Plays the sequence of each seed, and fails at the end if one has. The environment variable `selection` can name other
+/// seeds as `FIRST..END`, and `HOLDFAST_TEST_SITES` plays several at once.
+pub fn run_sequences(selection: &str, seeds: Range<u64>, play: impl Fn(u64) + Sync) {
+    let number = |text: &str| text.parse::<u64>().expect("a number");
+    let seeds = std::env::var(selection).map_or(seeds, |text| {
+        let (first, end) = text.split_once("..").expect("FIRST..END");
+        number(first)..number(end)
+    });
+    let next = AtomicU64::new(seeds.start);
+    let play_remaining = || {
+        let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        let failed = taken.take_while(|seed| *seed < seeds.end).filter(|seed| {
+            let outcome = catch_unwind(AssertUnwindSafe(|| play(*seed)));
+            let verdict = if outcome.is_ok() { "passed" } else { "FAILED" };
+            println!("sequence {seed} {verdict}");
+            outcome.is_err()
+        });
+        failed.collect::<Vec<u64>>()
+    };
+    let sites = std::env::var("HOLDFAST_TEST_SITES").map_or(1, |text| number(&text));
+    let failed: Vec<u64> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..sites).map(|_| scope.spawn(play_remaining)).collect();
+        let failed = threads
+            .into_iter()
+            .map(|it| it.join().expect("each panic is caught"));
+        failed.flatten().collect()
+    });
+    assert!(failed.is_empty(), "these sequences failed: {failed:?}");
 }
 
 fn run_seeded(test: impl AsyncFnOnce(&mut StdRng)) {

@@ -36,9 +36,10 @@ use holdfast_proto::{
 };
 use holdfast_wal::LogPos;
 
-use self::{choice::Candidate, new_members::Recovered, replay::Replay, survivor::Survivor};
+use self::{choice::Candidate, replay::Replay, survivor::Survivor};
 pub use self::{
     error::RecoveryError,
+    new_members::{Recovered, recovered},
     registry::{Access, Loss, Outcome},
 };
 

@@ -48,7 +48,8 @@ pub(crate) fn former(
 }
 
 /// The members of the recovered cluster.
-pub(crate) struct Recovered {
+pub struct Recovered {
+    /// The first roster of the recovered cluster.
     pub roster: Roster,
     /// The names of the members that are given up.
     pub lost: Vec<String>,
@@ -60,11 +61,7 @@ pub(crate) struct Recovered {
 ///
 /// A lost member's id is never used again. A new id is reserved for its address, so the machine can rejoin if it
 /// returns.
-pub(crate) fn recovered(
-    former: &Roster,
-    survivors: &BTreeMap<NodeId, u64>,
-    cluster_id: u64,
-) -> Recovered {
+pub fn recovered(former: &Roster, survivors: &BTreeMap<NodeId, u64>, cluster_id: u64) -> Recovered {
     let mut roster = Roster {
         cluster_id,
         version: former.version + 1,

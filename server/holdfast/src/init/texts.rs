@@ -138,13 +138,21 @@ pub fn node_section_of(
 }
 
 /// Returns [`Cluster::other_sections`] for a new cluster.
-pub fn other_sections(backup_to: Option<&str>) -> String {
+pub fn other_sections(backup_to: Option<&str>, restore_from: Option<&str>) -> String {
+    let restore =
+        restore_from.map(|from| format!("\n[restore]\nfrom = {}\n", Value::from(from.trim())));
     let backup = backup_to.map(|to| format!("\n[backup]\nto = {}\n", Value::from(to.trim())));
     let peers = format!(
         "# Only nodes have this name in their certificates. No other certificate can join.\n\
          peer_cert_allowed_hostname = [\"{PEER_HOST}\"]\n"
     );
-    [TLS, &peers, &backup.unwrap_or_default()].concat()
+    [
+        TLS,
+        &peers,
+        &backup.unwrap_or_default(),
+        &restore.unwrap_or_default(),
+    ]
+    .concat()
 }
 
 /// Returns [`Cluster::other_sections`] from the settings of an existing node.
@@ -176,6 +184,23 @@ pub fn backup_problem(config: &Config) -> Option<String> {
         format!("is in {dir}, which the systemd unit hides from the node")
     };
     Some(format!("the backup directory `{text}` {why}"))
+}
+
+/// Returns why the service could not read `restore.from`, or `None`.
+pub fn restore_problem(config: &Config) -> Option<String> {
+    let from = &config.restore.from;
+    if from.is_empty() || from.starts_with("s3://") {
+        return None;
+    }
+    let Some(path) = backup_directory(from) else {
+        return Some(format!(
+            "--restore-from `{from}` must be an absolute path on the nodes, or s3://BUCKET/PREFIX"
+        ));
+    };
+    let dir = HIDDEN.iter().find(|dir| Path::new(path).starts_with(dir))?;
+    Some(format!(
+        "the backup `{from}` is in {dir}, which the systemd unit hides from the node"
+    ))
 }
 
 /// Returns the script `ctl`. It uses variables, so that a flag can override each of them.

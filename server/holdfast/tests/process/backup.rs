@@ -3,11 +3,15 @@
 mod archive;
 mod encrypted;
 mod files;
+mod first_restore;
 mod health;
 mod needs_etcd;
 mod needs_s3;
 mod old_formats;
+mod plans;
 mod restores;
+mod sequences;
 mod speed;
+mod store;
 mod tool;
 mod users;

@@ -14,6 +14,7 @@ mod cli_init;
 mod cli_start;
 mod client_port;
 mod connections;
+mod costs;
 mod crashes;
 mod damage;
 mod data_directory;

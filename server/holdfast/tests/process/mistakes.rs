@@ -48,12 +48,8 @@ fn a_quorum_of_old_copies_does_not_replace_newer_data() {
 }
 
 mod slow {
-    use std::{
-        panic::AssertUnwindSafe,
-        sync::atomic::{AtomicU64, Ordering},
-    };
-
     use super::*;
+    use crate::harness::run_sequences;
 
     #[test]
     #[ignore = "slow"]
@@ -126,32 +122,11 @@ mod slow {
         });
     }
 
-    /// `HOLDFAST_TEST_MISTAKES=FIRST..END` selects the seeds. `HOLDFAST_TEST_SITES` plays several at once.
+    /// `HOLDFAST_TEST_MISTAKES=FIRST..END` selects the seeds.
     #[test]
     #[ignore = "slow"]
     fn random_mistakes_lose_nothing() {
-        let setting = |name, default: &str| std::env::var(name).unwrap_or(default.to_owned());
-        let seeds = setting("HOLDFAST_TEST_MISTAKES", "0..3");
-        let (first, end) = seeds.split_once("..").expect("FIRST..END");
-        let (first, end): (u64, u64) = (first.parse().unwrap(), end.parse().unwrap());
-        let next = AtomicU64::new(first);
-        let play_remaining = || {
-            let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-            let failed = seeds.take_while(|seed| *seed < end).filter(|seed| {
-                let outcome = std::panic::catch_unwind(AssertUnwindSafe(|| play(*seed)));
-                let verdict = if outcome.is_ok() { "passed" } else { "FAILED" };
-                println!("sequence {seed} {verdict}");
-                outcome.is_err()
-            });
-            failed.collect::<Vec<u64>>()
-        };
-        let sites: usize = setting("HOLDFAST_TEST_SITES", "1").parse().unwrap();
-        let failed: Vec<u64> = std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..sites).map(|_| scope.spawn(play_remaining)).collect();
-            let failed = threads.into_iter().map(|thread| thread.join().unwrap());
-            failed.flatten().collect()
-        });
-        assert!(failed.is_empty(), "these sequences failed: {failed:?}");
+        run_sequences("HOLDFAST_TEST_MISTAKES", 0..3, play);
     }
 
     fn play(seed: u64) {

@@ -16,11 +16,12 @@ fn long_key() -> String {
 }
 
 /// Returns the recorded writes, from revision 2 on. The last two are only in the Raft log.
-fn recorded(keyspace: &str) -> Vec<Write> {
+fn recorded(keyspace: &str, padding: usize) -> Vec<Write> {
     let value = |text: String| Some(format!("{keyspace}-{text}"));
+    let padded = |text: String| Some(format!("{:padding$}{keyspace}-{text}", ""));
     let mut writes = Vec::new();
-    writes.extend((10..30).map(|n| (format!("key-{n}"), value(format!("first-{n}")))));
-    writes.extend((10..20).map(|n| (format!("key-{n}"), value(format!("second-{n}")))));
+    writes.extend((10..30).map(|n| (format!("key-{n}"), padded(format!("first-{n}")))));
+    writes.extend((10..20).map(|n| (format!("key-{n}"), padded(format!("second-{n}")))));
     writes.extend((25..30).map(|n| (format!("key-{n}"), None)));
     writes.extend((1..=3).map(|n| (long_key(), value(format!("long-{n}")))));
     writes.push(("only-in-log".into(), value("last".into())));
@@ -55,6 +56,10 @@ async fn assert_history(client: &Client, writes: &[Write]) {
 }
 
 fn opens_whole(version: &str, keyspaces: &[&str]) {
+    opens_whole_with_padding(version, keyspaces, 0);
+}
+
+fn opens_whole_with_padding(version: &str, keyspaces: &[&str], padding: usize) {
     run(async |rng| {
         let mut cluster = Cluster::down(rng, |_| {});
         cluster.groups = 1 + keyspaces.len();
@@ -68,11 +73,17 @@ fn opens_whole(version: &str, keyspaces: &[&str]) {
             cluster.start_all_and_wait().await;
             for keyspace in keyspaces {
                 let client = cluster.client(1).await.keyspace(keyspace).unwrap();
-                let mut writes = recorded(keyspace);
+                let mut writes = recorded(keyspace, padding);
                 writes.extend(vec![(long_key(), Some("new".into())); start]);
                 assert_history(&client, &writes).await;
                 client.put(long_key(), "new").await.unwrap();
             }
+            // The other nodes keep their old files, so the hashes compare both forms.
+            let client = cluster.client(1).await;
+            client
+                .defragment(&cluster.node(1).client_url())
+                .await
+                .unwrap();
             cluster.until_caught_up(&[1, 2, 3]).await;
             cluster.same_hash(&[1, 2, 3]).await;
             for node in &mut cluster.nodes {
@@ -114,6 +125,19 @@ mod slow {
     #[ignore = "slow"]
     fn a_directory_of_format_4_opens_whole() {
         opens_whole("format-4", &["default", "orders"]);
+    }
+
+    /// Its large values lie beside their keys, and move to files of their own.
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_8d4d06a8_opens_whole() {
+        opens_whole_with_padding("8d4d06a8", &["default", "orders"], 600);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_format_6_opens_whole() {
+        opens_whole_with_padding("format-6", &["default", "orders"], 600);
     }
 
     /// The roster in this recording has the old ports, so the test also changes the address of every node.

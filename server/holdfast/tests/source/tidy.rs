@@ -7,6 +7,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// Directories that the commands in the manual create in a clone.
+const GENERATED: [&str; 3] = ["target", "holdfast-data", "holdfast-jepsen-runs"];
+
 /// The line limit of a source file, so that it can be read in one go.
 const LINES_MAX: usize = 500;
 /// The line limit of a test file. It is higher because tests are read one by one.
@@ -123,7 +126,7 @@ fn texts(endings: &[&str]) -> Vec<Text> {
                 if !is_hidden
                     && !is_recorded
                     && !path.join("CACHEDIR.TAG").exists()
-                    && name != "target"
+                    && !GENERATED.contains(&&*name)
                 {
                     directories.push(path);
                 }

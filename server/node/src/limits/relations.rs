@@ -11,8 +11,6 @@ const _: () = {
     assert!(APPEND_ENTRIES_DEFAULT <= APPEND_ENTRIES_CEILING);
     assert!(LOG_SEGMENT_BYTES_MIN <= LOG_SEGMENT_BYTES_DEFAULT);
     assert!(LOG_SEGMENT_BYTES_DEFAULT <= LOG_SEGMENT_BYTES_CEILING);
-    assert!(TABLE_BYTES_MIN <= TABLE_BYTES_DEFAULT);
-    assert!(CACHE_BYTES_MIN <= CACHE_BYTES_DEFAULT);
 
     assert!(RETRY_CLIENTS_DEFAULT <= RETRY_CLIENTS_CEILING);
     assert!(RETRY_BYTES_MIN <= RETRY_BYTES_DEFAULT && RETRY_BYTES_DEFAULT <= RETRY_BYTES_CEILING);
@@ -30,10 +28,6 @@ const _: () = {
     // A memory table exceeds its bound by at most a fraction of the bound plus one entry.
     assert!(2 * APPLY_CHUNK_BYTES_MAX <= TABLE_BYTES_MIN);
     assert!(2 * REQUEST_BYTES_DEFAULT <= LOG_BATCH_BYTES_MAX as u64);
-    assert!(REQUEST_BYTES_DEFAULT <= PROPOSALS_IN_FLIGHT_BYTES_DEFAULT);
-
-    // A request of the largest size can be forwarded.
-    assert!(request <= PASSED_BYTES_MAX as u64);
 
     // The LSM tree starts merging its sorted runs before their number delays a write batch. Between the two thresholds,
     // merges get faster.
@@ -44,16 +38,13 @@ const _: () = {
     // A request does not time out while its batch is delayed and flushed.
     assert!(2 * LSM_BATCH_DELAY_MAX.as_millis() < REQUEST_TIMEOUT_DEFAULT.as_millis());
 
-    // A small part of each response is exempt from the memory budget for reads. Together, these parts stay below it.
-    assert!(READS_WORKING_MAX * READ_FREE_BYTES_MAX < READ_MEMORY_BYTES_MAX);
-    assert!(READ_STEP_BYTES <= READ_MEMORY_BYTES_MAX);
+    // A small part of each response is exempt from the memory budget for reads. Together, these parts stay small.
+    assert!(8 * READS_WORKING_MAX * READ_FREE_BYTES_MAX <= MEMORY_BYTES_MIN as usize);
     assert!(RESPONSE_SLICE_BYTES <= READ_FREE_BYTES_MAX);
 
-    // The log's queue has capacity for the largest append message. The most recently written entries are still cached
-    // when they are applied.
+    // The log's queue has capacity for the largest append message.
     assert!(APPEND_BYTES_MAX + request <= LOG_QUEUE_BYTES_MAX as u64);
     assert!(LOG_BATCH_BYTES_MAX <= LOG_QUEUE_BYTES_MAX);
-    assert!(LOG_QUEUE_BYTES_MAX as u64 <= LOG_CACHE_BYTES_MAX);
 
     // A log without live entries stays within the smallest budget.
     assert!(LOG_FREE_SEGMENTS_MAX as u64 + 2 < LOG_BUDGET_SLACK_SEGMENTS);
@@ -74,10 +65,8 @@ const _: () = {
 
     assert!(METADATA_BYTES_MAX < METADATA_WIRE_BYTES_MAX as usize);
 
-    // The bodies of unauthenticated callers do not use the memory budget for bodies. The largest request fits into that
-    // budget.
+    // The bodies of unauthenticated callers do not use the memory budget for bodies.
     assert!(UNVERIFIED_BODY_BYTES_MAX <= BODY_SMALL_BYTES_MAX);
-    assert!(JSON_EXPANSION_MAX as u64 * request <= BODY_MEMORY_BYTES_MAX as u64 / 2);
 
     assert!(UNVERIFIED_READ_BYTES_MAX <= UNVERIFIED_AHEAD_BYTES_MAX);
 

@@ -142,6 +142,7 @@ mod tests {
             keyspace: format!("k{id}"),
             voters: vec![1, 2, 3],
             restored_revision: 0,
+            is_kept: false,
         }
     }
 

@@ -44,6 +44,9 @@ pub enum StartError {
     /// A key for tokens or the audit file cannot be used.
     #[error(transparent)]
     Access(#[from] holdfast_api::AccessError),
+    /// A setting of the first restore is invalid. The text names it.
+    #[error("{0}")]
+    Restore(String),
     /// The backup destination is invalid, or its credentials are missing.
     #[error("backup.to: {0}")]
     Backup(#[from] holdfast_archiver::BackupError),
@@ -64,6 +67,7 @@ impl StartError {
             | Self::Peers(_)
             | Self::Vote(_)
             | Self::Backup(_)
+            | Self::Restore(_)
             | Self::Traces(_)
             | Self::Tls(_)
             | Self::Access(_)

@@ -92,6 +92,7 @@ impl Inner {
                     tokio::time::sleep(limits::JOIN_REFUSED_INTERVAL).await;
                     continue;
                 }
+                self.follow_data_format();
             }
             let _ = rosters.changed().await;
         }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use holdfast_config::Config;
 use holdfast_consensus::raft::{NodeId, has_acked_nothing};
-use holdfast_keyspace::roster::{features, initial_roster};
-use holdfast_proto::{peer::HelloResponse, v1::Roster};
+use holdfast_keyspace::roster::initial_roster;
+use holdfast_proto::v1::Roster;
 use holdfast_wal::{Log, files::DiskFiles};
 
 use super::{StartError, opening::log_options};
-use holdfast_identity::{DataDir, Identity};
+use holdfast_identity::DataDir;
 
 /// Returns the roster that a node starts with. Its cluster id is 0 for a founder that has not met the other founders
 /// yet.
@@ -61,31 +61,6 @@ fn warn_of_differences(config: &Config, roster: &Roster) {
              See `holdfastctl node list`"
         );
     }
-}
-
-/// Builds the first roster from the answers of all other founders. The roster enables no features if a founder runs an
-/// older version.
-pub(super) fn first_roster(config: &Config, me: &Identity, answers: &[HelloResponse]) -> Roster {
-    let incarnation = |id: NodeId| {
-        let answer = answers.iter().find(|answer| answer.node_id == id);
-        answer.map_or(me.incarnation, |answer| answer.incarnation)
-    };
-    let mut roster = initial_roster(config, me.founding_id);
-    let decided = answers
-        .iter()
-        .flat_map(|answer| answer.cluster_id)
-        .find(|id| *id != 0);
-    let all_are_new = answers.iter().all(|answer| answer.cluster_id.is_some());
-    let first_founder = roster.founders.first().filter(|_| all_are_new);
-    let random = first_founder.map(|id| (me.founding_id ^ incarnation(*id)).max(1));
-    roster.cluster_id = decided.or(random).unwrap_or(me.founding_id);
-    if roster.cluster_id != me.founding_id {
-        roster.features = features::names();
-        for member in &mut roster.members {
-            member.incarnation = incarnation(member.id);
-        }
-    }
-    roster
 }
 
 /// Returns whether this node has never voted for or acknowledged another node. Only then may it found its cluster again

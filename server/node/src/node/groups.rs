@@ -172,6 +172,7 @@ impl Inner {
             keyspace,
             voters,
             restored_revision,
+            is_kept,
         } = assignment;
         let config = &self.context.config;
         let log = surroundings.log.group(id)?;
@@ -252,6 +253,9 @@ impl Inner {
             },
         );
         group.raft().shared().expect_restore(restored_revision);
+        if is_kept {
+            group.raft().shared().mark_as_kept();
+        }
         self.context.registry.configure_new(&group);
         if let Err(e) = self.take_part(&group, &voters).await {
             // The group is not registered yet, so nothing else would stop it.

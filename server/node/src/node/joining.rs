@@ -6,14 +6,17 @@ use futures_util::FutureExt;
 use holdfast_consensus::raft::{CommittedLog, GroupId, Reach, reach_of};
 use holdfast_controller::placement::Controller;
 use holdfast_identity::DataSummary;
-use holdfast_keyspace::{AutoCompactor, EventRecorder, Reconciler, roster::features};
+use holdfast_keyspace::{
+    AutoCompactor, EventRecorder, Reconciler,
+    roster::{features, first_roster, initial_roster},
+};
 use holdfast_proto::peer::HelloResponse;
 use holdfast_standing::{Event, Outward, are_same_founders};
 use holdfast_transport::Introduction;
 use holdfast_wal::Log;
 use tokio::{task::JoinSet, time::MissedTickBehavior};
 
-use super::{Inner, error::RunError, founding, groups::Opened, lifecycle::Handle, refusals};
+use super::{Inner, error::RunError, groups::Opened, lifecycle::Handle, refusals};
 use crate::limits;
 
 impl Inner {
@@ -160,7 +163,9 @@ impl Inner {
     /// Makes the first roster, on which all founders agree.
     fn found(&self, answers: &[HelloResponse]) -> Result<(), RunError> {
         let context = &self.context;
-        let roster = founding::first_roster(&context.config, &context.data.identity(), answers);
+        let me = context.data.identity();
+        let initial = initial_roster(&context.config, me.founding_id);
+        let roster = first_roster(initial, me.founding_id, me.incarnation, answers);
         if roster.has_feature(features::MEMBERS) {
             tokio::task::block_in_place(|| context.data.set_roster(&roster))?;
         }

@@ -34,6 +34,7 @@ impl Inner {
             keyspace: keyspace.to_owned(),
             voters,
             restored_revision: 0,
+            is_kept: false,
         }
     }
 
@@ -168,7 +169,18 @@ impl Inner {
             );
         }
         *self.database.lock() = Some(database.clone());
+        self.follow_data_format();
         Ok(database)
+    }
+
+    /// Lets the store use the format that the identity on disk states, so that an older program refuses the directory
+    /// before it meets a file that it cannot read.
+    pub(super) fn follow_data_format(&self) {
+        if self.context.data.identity().allows_value_files()
+            && let Some(database) = &*self.database.lock()
+        {
+            database.separate_values();
+        }
     }
 
     /// Opens the state store of a group, and watches it for failures.
@@ -192,6 +204,7 @@ impl Inner {
 pub(super) fn log_options(config: &Config) -> LogOptions {
     LogOptions {
         segment_bytes: u32::try_from(config.storage.log_segment_bytes).unwrap_or(u32::MAX),
+        cache_bytes: config.memory().log_cache as u64,
         ..LogOptions::default()
     }
 }

@@ -1,12 +1,35 @@
-//! Renames a group that a restore has loaded under a temporary name, to the name of the keyspace that it replaces.
+//! Renames the two groups of a restore: the one that was loaded under a temporary name, and the one that it replaces.
+
+use std::sync::Arc;
 
 use holdfast_keyspace::{Assignment, LifecycleError};
 
 use super::{Inner, error::failed};
 
 impl Inner {
-    /// Renames a restored group. Saves the new name first, so that the group starts under that name after a crash.
-    pub(super) async fn rename_group(&self, group: Assignment) -> Result<(), LifecycleError> {
+    /// Renames a group. A replaced one restarts, which ends the watches and locks that it served under its former name.
+    pub(super) async fn rename_group(
+        self: &Arc<Self>,
+        group: Assignment,
+    ) -> Result<(), LifecycleError> {
+        if !group.is_kept {
+            return self.record_name(group).await;
+        }
+        let id = group.id;
+        self.stop_assigned(vec![id]).await?;
+        self.record_name(group).await?;
+        // The replacement waits for the name, and must not wait for this start too.
+        let node = self.clone();
+        holdfast_host::task::spawn(async move {
+            if let Err(error) = node.start_assigned(vec![id]).await {
+                tracing::warn!(group = id, %error, "a replaced keyspace has not started");
+            }
+        });
+        Ok(())
+    }
+
+    /// Saves the new name first, so that the group starts under that name after a crash.
+    async fn record_name(&self, group: Assignment) -> Result<(), LifecycleError> {
         let mut owned = self.change().await?;
         let before = owned.assigned.get(group.id).cloned();
         let before = before.ok_or(LifecycleError::Unknown(group.id))?;

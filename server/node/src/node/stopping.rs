@@ -82,6 +82,7 @@ impl Inner {
             keyspace: group.keyspace().to_owned(),
             voters: group.status().voters,
             restored_revision: 0,
+            is_kept: false,
         });
         drop(group);
         self.begin_stop(&mut owned, id);
@@ -203,7 +204,9 @@ impl Inner {
     ) -> Result<(), String> {
         self.starts.until_ended(id).await;
         steps.send_replace(Step::HandOver);
-        if let Some(group) = self.context.keyspaces.by_id(id) {
+        // All nodes stop a sealed group at the same moment, so none could take it over.
+        let group = self.context.keyspaces.by_id(id);
+        if let Some(group) = group.filter(|group| !group.read().0.is_sealed) {
             let handover = Duration::from_millis(limits::HANDOVER_MS_MAX);
             leave(&group, Instant::now() + handover).await;
         }

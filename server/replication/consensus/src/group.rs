@@ -101,6 +101,9 @@ pub enum GroupError {
     /// The alarm CORRUPT was raised by hand, so the keyspace refuses writes. The request had no effect.
     #[error("the alarm CORRUPT was raised by hand; `holdfastctl alarm disarm` clears it")]
     Corrupt,
+    /// A restore has replaced the keyspace, and keeps it only to be undone. The request had no effect.
+    #[error("the keyspace is read-only, because a restore has replaced it")]
+    ReadOnly,
     /// The keyspace has exceeded its limit of requests per second. The request had no effect.
     #[error("{why}")]
     TooFast {
@@ -402,9 +405,19 @@ impl Group {
         self.log.live_bytes()
     }
 
-    /// Waits until superseded versions up to `revision` are gone from this node's storage.
+    /// Waits until nothing on this node needs the superseded versions up to `revision`, so that their space counts as
+    /// free. The store returns it to the file system when that is worth a rewrite.
     pub async fn collected_to(&self, revision: i64) {
-        let mut collected = self.collected.subscribe();
+        let (mut collected, shared) = (self.collected.subscribe(), self.raft.shared());
+        let mut published = shared.watch();
+        // The flush only saves the wait for the next one. A failed store stops the group, which callers watch.
+        if published
+            .until(|now| now.revisions.compact >= revision)
+            .await
+            .is_ok()
+        {
+            let _ = shared.store().flush().await;
+        }
         // The sender lives in `self`, so the wait cannot fail.
         let _ = collected.wait_for(|done| *done >= revision).await;
     }

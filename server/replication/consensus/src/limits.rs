@@ -91,12 +91,11 @@ pub const APPLY_SCAN_BYTES_MAX: usize = MIB as usize;
 pub const DELETE_STEP_BYTES_MAX: usize = 256 * KIB as usize;
 /// Records that one step of garbage collection examines. Entries are applied between steps.
 pub const GC_STEP_RECORDS_MAX: usize = 512;
+/// Keys that must have left their leases before the store may remove the records of that without a compaction.
+pub const GC_DETACHMENTS_MIN: usize = 4096;
 
 // ---- version cache ------------------------------------------------------------------------------
 
-/// Memory of the version cache, for all groups of a node. A key of 16 bytes takes about 48 bytes, so a million such
-/// keys fit. At the bound: some keys are evicted, and their next write seeks in the store.
-pub const VERSION_CACHE_BYTES_MAX: usize = 48 * MIB as usize;
 /// Longest key in the version cache, in bytes. Each write of a longer key seeks in the store.
 pub const CACHED_KEY_BYTES_MAX: usize = KIB as usize;
 /// If at least this many keys of an entry are missing from the version cache, a thread reads them ahead. Fewer keys are
@@ -107,8 +106,6 @@ pub const READ_AHEAD_KEYS_MIN: usize = 8;
 pub const READ_AHEAD_KEYS_MAX: usize = 4096;
 /// Most threads that fill the version cache for one entry. At the bound: each thread reads more keys.
 pub const READ_AHEAD_THREADS_MAX: usize = 8;
-/// Memory of the Bloom filter of written keys, for all groups of a node. As it fills, false positives cause more seeks.
-pub const WRITTEN_KEYS_BYTES: usize = 16 * MIB as usize;
 /// Most versions that a group scans after a start to fill the Bloom filter of written keys. At the bound: the group
 /// does not use the filter.
 pub const KEY_SCAN_RECORDS_MAX: usize = 32_000_000;

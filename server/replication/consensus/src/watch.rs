@@ -39,7 +39,7 @@
 //! - A progress notification promises that all events up to its revision were sent.
 //! - A watch is a position, not a queue. If its stream is slow, it later reads the missed events from the store.
 //! - A watch never skips events. It ends with [`Update::Compacted`] if its next events are compacted, or if one
-//!   revision exceeds [`crate::limits::watch::WATCH_REVISION_BYTES_MAX`].
+//!   revision exceeds [`Memory::revision_bytes_max`].
 //! - Garbage collection waits for the hub, so a compaction does not end a watch that keeps up.
 //! - Applying does no work for watchers, so a slow client cannot delay it. A group without watch streams has no hub.
 

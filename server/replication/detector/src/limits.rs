@@ -9,11 +9,14 @@ use std::time::Duration;
 
 // ---- heartbeats and timeouts --------------------------------------------------------------------
 
-/// Interval between two messages of a detector to each peer.
-pub const BEAT_INTERVAL: Duration = Duration::from_millis(40);
-/// Fixed part of the timeout for a peer, added to the round trip, two heartbeats and the scheduling delays of both
-/// nodes.
-pub const SILENCE_SLACK: Duration = Duration::from_millis(120);
+/// Interval between two heartbeats to each peer. A peer may pause for `SILENCE_MIN` less this interval, and is not
+/// suspected.
+pub const BEAT_INTERVAL: Duration = Duration::from_millis(48);
+/// The same while this node writes nothing. Heartbeats are most of an idle node's cost. The timeout stays, so a failure is
+/// found as soon, and a shorter pause of a peer can cause an election that delays no write.
+pub const IDLE_BEAT_INTERVAL: Duration = Duration::from_millis(96);
+/// Fixed part of the timeout for a peer, added to the round trip and the scheduling delays of both nodes.
+pub const SILENCE_MIN: Duration = Duration::from_millis(200);
 /// Multiple of a detector's scheduling delay (lateness) that is added to the timeout. A detector may be late when it
 /// sends, and again when it answers.
 pub const LATENESS_FACTOR: u32 = 2;
@@ -65,6 +68,9 @@ pub const DIAL_PAUSE_SILENT_MAX: Duration = Duration::from_secs(3);
 pub const ADDRESSES_PER_PEER_MAX: usize = 8;
 /// Shortest time between two DNS look-ups of a peer's host name.
 pub const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+/// How long a connection must have lasted until its link counts as steady. Until then, no leader returns home over it.
+pub const CONNECTION_STEADY_AFTER: Duration = Duration::from_secs(1);
 
 // ---- incoming connections -----------------------------------------------------------------------
 

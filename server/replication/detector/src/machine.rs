@@ -75,6 +75,7 @@ pub(super) struct Machine {
     lateness: Lateness,
     stall: Option<(Part, Time)>,
     next_beat: Time,
+    beat_interval: Duration,
     /// The time for which the next tick was requested.
     due: Time,
     /// Whether the thread woke late, so that unread messages may have waited for an unknown time.
@@ -105,6 +106,7 @@ impl Machine {
             lateness: Lateness::default(),
             stall: None,
             next_beat: now,
+            beat_interval: limits::BEAT_INTERVAL,
             due: now,
             is_late: false,
             stays_out: false,
@@ -215,6 +217,15 @@ impl Machine {
 
     // ---- time -------------------------------------------------------------------------------------
 
+    /// Sets the pace of the heartbeats after the next one.
+    pub fn set_idle(&mut self, is_idle: bool) {
+        self.beat_interval = if is_idle {
+            limits::IDLE_BEAT_INTERVAL
+        } else {
+            limits::BEAT_INTERVAL
+        };
+    }
+
     /// Updates the suspicions, dials peers and sends heartbeats when they are due. The caller must pass in all events
     /// first. `stall` is the component of this node that has been stalled for longest.
     pub fn tick(&mut self, stall: Option<(Part, Duration)>, now: Time) {
@@ -275,7 +286,7 @@ impl Machine {
     fn send(&mut self, changed: bool, now: Time) {
         let beats = now >= self.next_beat;
         if beats {
-            self.next_beat = now + limits::BEAT_INTERVAL;
+            self.next_beat = now + self.beat_interval;
         }
         let ids: Vec<NodeId> = self.peers.keys().copied().collect();
         for id in ids {
@@ -413,6 +424,7 @@ impl Machine {
                 timeout: peer.timeout(own_lateness),
                 heard: peer.proved_at().map(|at| at.on(start)),
                 alive_since: peer.alive_since().map(|at| at.on(start)),
+                connected_since: peer.outgoing.as_ref().map(|it| it.since.on(start)),
             };
             (peer.id, measured)
         })

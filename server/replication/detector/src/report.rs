@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{Evidence, Suspicions};
-use crate::NodeId;
+use crate::{NodeId, limits::CONNECTION_STEADY_AFTER};
 
 /// The detector's measurements of one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,6 +29,17 @@ pub(super) struct Measured {
     pub heard: Option<Instant>,
     /// The time since which the peer has been continuously alive.
     pub alive_since: Option<Instant>,
+    /// The time at which this node's present connection to the peer was established.
+    pub connected_since: Option<Instant>,
+}
+
+impl Measured {
+    /// Returns whether the connection was just replaced, although the peer has been alive for longer.
+    fn is_reconnecting(&self, now: Instant) -> bool {
+        let is_older = |since: Option<Instant>, age| since.is_some_and(|it| it + age < now);
+        is_older(self.alive_since, 2 * CONNECTION_STEADY_AFTER)
+            && !is_older(self.connected_since, CONNECTION_STEADY_AFTER)
+    }
 }
 
 /// The measurements of all peers, shared between the detector's thread and the reporters.
@@ -102,6 +113,13 @@ impl Reporter {
         reports.push(self.of_this_node(&suspicions, now));
         reports.sort_by_key(|report| report.node);
         reports
+    }
+
+    /// Returns the peers whose connections have just broken. They are not suspected if a new connection works at once.
+    pub fn reconnecting(&self) -> Vec<NodeId> {
+        let (measured, now) = (self.measured.lock(), Instant::now());
+        let peers = measured.iter().filter(|(_, it)| it.is_reconnecting(now));
+        peers.map(|(node, _)| *node).collect()
     }
 
     /// Returns the recent round trips to each peer that was heard.
@@ -185,6 +203,7 @@ mod tests {
             timeout: Duration::from_millis(200),
             heard: Some(ago(4)),
             alive_since: Some(ago(30)),
+            connected_since: Some(ago(30)),
         }
     }
 
@@ -230,6 +249,20 @@ mod tests {
         };
         let elsewhere = Suspicions::new(1).with_suspicion(3, 2, suspicion);
         assert_eq!(seen(elsewhere, measured()), (State::Alive, Some(30)));
+    }
+
+    #[test]
+    fn a_new_connection_shows_a_fault_of_the_link_only_if_the_peer_was_alive_before() {
+        let is_reconnecting = |alive_for, connected_for| {
+            let measured = Measured {
+                alive_since: Some(ago(alive_for)),
+                connected_since: Some(ago(connected_for)),
+                ..measured()
+            };
+            measured.is_reconnecting(Instant::now())
+        };
+        assert!(is_reconnecting(30, 0));
+        assert!(!is_reconnecting(30, 5) && !is_reconnecting(0, 0));
     }
 
     #[test]

@@ -284,6 +284,8 @@ impl Shell {
             self.close_unverified(now);
             self.machine.stays_out(self.stall_monitor.stays_out(), now);
             let stall = self.stall_monitor.worst(Instant::now());
+            self.machine
+                .set_idle(self.stall_monitor.is_log_idle(Instant::now()));
             self.machine.tick(stall, now);
             self.perform(now);
             self.publish_suspicions();

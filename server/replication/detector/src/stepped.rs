@@ -114,6 +114,8 @@ impl SteppedDetector {
     /// Ends a round of events: judges the peers and publishes the result. Returns the next steps, in their order.
     pub fn tick(&mut self) -> Vec<(u64, Step)> {
         let stall = self.stall_monitor.worst(Instant::now());
+        self.machine
+            .set_idle(self.stall_monitor.is_log_idle(Instant::now()));
         self.machine.tick(stall, self.now());
         let Reporter {
             start, measured, ..

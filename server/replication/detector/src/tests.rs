@@ -75,7 +75,7 @@ fn a_process_that_is_killed_is_gone_within_some_round_trips() {
 
 #[test]
 fn a_process_that_is_stopped_is_silent_within_a_quarter_of_a_second() {
-    for offset in 0..40 {
+    for offset in 0..48 {
         let mut world = quiet(3, RACK);
         run(&mut world, ms(offset));
         world.delay(1, ms(60_000));
@@ -83,6 +83,21 @@ fn a_process_that_is_stopped_is_silent_within_a_quarter_of_a_second() {
         assert!(after > ms(150), "{after:?}: sooner than a hiccup ends");
         assert_eq!(evidence(&world, 2, 1), Some(Evidence::Silent));
     }
+}
+
+#[test]
+fn idle_nodes_find_a_stopped_process_no_later() {
+    let mut soonest = Duration::MAX;
+    for offset in 0..96 {
+        let mut world = quiet(3, RACK);
+        for node in world.nodes.values_mut() {
+            node.machine.as_mut().unwrap().set_idle(true);
+        }
+        calm_after(&mut world, ms(500 + offset));
+        world.delay(1, ms(60_000));
+        soonest = soonest.min(suspected_after(&mut world, &[2], 1, ms(205)));
+    }
+    assert!((ms(100)..ms(110)).contains(&soonest), "{soonest:?}");
 }
 
 #[test]
@@ -397,7 +412,7 @@ fn note_trouble(world: &mut World) {
 #[test]
 fn the_bounds_of_the_detector_fit_together() {
     // A detector that was itself delayed restarts its timeouts. That delay must be below a peer's tolerated silence.
-    assert!(limits::OWN_DELAY_MIN < limits::SILENCE_SLACK);
+    assert!(limits::OWN_DELAY_MIN < limits::SILENCE_MIN - limits::IDLE_BEAT_INTERVAL);
     assert!(limits::LATENESS_COUNTED_MAX < limits::LATENESS_STOPPED_MIN);
     assert_eq!(Time::from_micros(5) + ms(1), Time::from_micros(1005));
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   timeout  = round trip (its mean plus four deviations, and at least the longest recent one)
-//!            + two beats + SILENCE_SLACK
+//!            + SILENCE_MIN
 //!            + LATENESS_FACTOR × (how late this detector gets to run + how late the peer's does)
 //! ```
 //!
@@ -140,10 +140,7 @@ fn place(second: u64) -> usize {
 /// Returns how long a peer may be silent before it is suspected. The module's documentation has the formula.
 pub(super) fn timeout(round_trip: &RoundTrip, own: Duration, theirs: Duration) -> Duration {
     let theirs = theirs.min(limits::LATENESS_COUNTED_MAX);
-    round_trip.bound()
-        + 2 * limits::BEAT_INTERVAL
-        + limits::SILENCE_SLACK
-        + limits::LATENESS_FACTOR * (own + theirs)
+    round_trip.bound() + limits::SILENCE_MIN + limits::LATENESS_FACTOR * (own + theirs)
 }
 
 #[cfg(test)]
@@ -160,7 +157,7 @@ mod tests {
 
     #[test]
     fn a_quiet_machine_has_the_floor() {
-        let floor = 2 * limits::BEAT_INTERVAL + limits::SILENCE_SLACK;
+        let floor = limits::SILENCE_MIN;
         let nothing = RoundTrip::default();
         assert_eq!(timeout(&nothing, ms(0), ms(0)), floor);
         assert!(floor <= ms(200), "{floor:?}");

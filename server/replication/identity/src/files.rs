@@ -25,7 +25,10 @@ pub(super) const PEERS: &str = "peers.json";
 /// - 3 stores each key of 32 KiB or more as its own record, and the store may hold a part of an unfinished deletion.
 /// - 4 compresses the tables of the store.
 /// - 5 adds the roster, the record of the cluster's members.
-pub const FORMAT: u32 = 5;
+/// - 6 stores large values in tables of their own.
+pub const FORMAT: u32 = 6;
+/// The format of a directory whose cluster has not enabled the feature for such tables.
+const FORMAT_WITHOUT_VALUE_FILES: u32 = 5;
 /// The format of a directory that stores no record of the members (roster). A directory keeps this format until its
 /// cluster enables a feature, so the previous release can still open it.
 const FORMAT_WITHOUT_ROSTER: u32 = 4;
@@ -255,13 +258,20 @@ impl Identity {
         }
     }
 
-    /// Returns the format version of the data directory, which depends on whether it stores the cluster's members.
+    /// Returns the format version of the data directory, which depends on the features of its cluster.
     pub fn format(&self) -> u32 {
-        if self.roster.is_some() {
-            FORMAT
-        } else {
-            FORMAT_WITHOUT_ROSTER
+        match self.roster {
+            None => FORMAT_WITHOUT_ROSTER,
+            Some(_) if self.allows_value_files() => FORMAT,
+            Some(_) => FORMAT_WITHOUT_VALUE_FILES,
         }
+    }
+
+    /// Returns whether the store may keep large values in tables of their own.
+    pub fn allows_value_files(&self) -> bool {
+        let allows =
+            |roster: &Roster| roster.has_feature(holdfast_proto::roster::VALUE_FILES_FEATURE);
+        self.roster.as_ref().is_some_and(allows)
     }
 
     /// Writes `identity.json` durably.

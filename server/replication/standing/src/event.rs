@@ -193,7 +193,8 @@ pub enum Action {
     AdoptRoster(Roster),
     /// Reach a member at this peer URL from now on.
     TakeAddress(NodeId, String),
-    /// Record durably that this member has refused the data directory.
+    /// Record durably that this member has refused the data directory. The gate closes first, so a kill before the
+    /// record is like a kill before the refusal arrived.
     RecordRefusal(NodeId),
     /// Remove the records of these refusals.
     ClearRefusals(Vec<NodeId>),

@@ -31,7 +31,8 @@ const CHOOSE_A_SIDE: &str = "Nothing was changed. If this directory holds the re
 
 const CHOOSE_AFTER_RECOVERY: &str = "To keep the former cluster, stop the recovered nodes, and start each waiting \
      node again. A recovered node that was a member then joins with an empty data directory. To keep the recovered \
-     cluster, stop all nodes of the former one, and then start them with empty data directories";
+     cluster, stop all nodes of the former one. Move their data aside and keep it, because it may hold later writes. \
+     Then start them with empty data directories";
 
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -161,5 +162,5 @@ pub(crate) const NO_MEMBER_SERVES: &str = "it reaches no member of its cluster t
      another one has a wrong directory, put the right data directory back, and start this node again";
 
 /// The advice of a waiting node that hears only of nodes without a quorum.
-pub(crate) const NO_QUORUM_ADVICE: &str = "If a majority of the nodes has lost its data, a person must decide: put \
-     their data directories back, or accept a possible loss of writes with `holdfast recover`";
+pub(crate) const NO_QUORUM_ADVICE: &str = "Start the members that are down. If a majority of the nodes has lost its data, \
+     a person must decide: put their data directories back, or accept a possible loss of writes with `holdfast recover`";

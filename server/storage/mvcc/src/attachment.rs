@@ -1,18 +1,17 @@
 //! The index from a lease to its keys.
 //!
-//! A put with a lease writes an attachment: lease id and key, with the revision of the put as its value.
-//! An attachment is only a hint. A key belongs to a lease if its live version says so.
+//! A put with a lease writes an attachment: lease id and key, with the revision of the put as its value. When the key
+//! leaves the lease, a *detachment* replaces it, with the revision of that change.
 //!
 //! ```text
-//!   attachments   7·a   7·b   7·c
-//!   live version  lease 7   deleted   lease 9        → the keys of lease 7: a
+//!   records       7·a   7·b: left at 5   7·c: left at 9
+//!   live version  lease 7   deleted        lease 7        → the keys of lease 7 at revision 8: a, c
 //! ```
 //!
-//! No command removes an attachment. Garbage collection removes it together with the version that
-//! wrote it last. This has three consequences:
+//! An attachment is only a hint. A key belongs to a lease if its version says so. No command removes a record here:
+//! garbage collection removes a detachment once nothing reads an earlier revision. So:
 //!
-//! - Deletes and puts without a lease do no work for leases.
-//! - The keys of a lease can be read at a fixed revision during `apply`, so snapshots stream them.
+//! - The keys of a lease can be read at a fixed revision during `apply`, and snapshots stream them.
 //! - A revocation that is written in steps destroys nothing that it needs after a crash.
 
 use std::ops::ControlFlow;
@@ -22,7 +21,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::{
     Corrupt, Reader, Revisions, StateError, Write,
     key::{self, Revision},
-    live, record,
+    live,
 };
 
 /// The length of an attachment key's prefix: one byte for the record family, and the lease id.
@@ -57,13 +56,34 @@ pub(crate) fn attach(lease: i64, user_key: &[u8], revision: Revision) -> Write {
     Write::put(record_key(lease, user_key), record_value(revision))
 }
 
+/// Returns the write that ends the attachment of a key at the revision `main`, unless the key had no lease.
+pub(crate) fn detach(lease: i64, user_key: &[u8], main: i64) -> Option<Write> {
+    let value = || Bytes::copy_from_slice(&main.to_be_bytes());
+    (lease != 0).then(|| Write::put(record_key(lease, user_key), value()))
+}
+
+/// Returns whether a write takes a key from a lease, which leaves a record for garbage collection.
+pub fn is_detachment(write: &Write) -> bool {
+    let has_ended = |record: &Bytes| has_ended(record, i64::MAX);
+    write.key.first() == Some(&key::ATTACHMENTS) && write.value.as_ref().is_some_and(has_ended)
+}
+
+/// Returns whether the record says that its key has left the lease by the revision `at`.
+pub(crate) fn has_ended(record: &[u8], at: i64) -> bool {
+    <[u8; 8]>::try_from(record).is_ok_and(|main| i64::from_be_bytes(main) <= at)
+}
+
 /// Checks an entry of the lease index. Returns the revision of the key's version at `at`, if that version has the
 /// entry's lease.
 fn confirm<R: Reader>(
     reader: &R,
     attachment: &[u8],
+    record: &[u8],
     at: i64,
 ) -> Result<Option<Revision>, StateError<R::Error>> {
+    if has_ended(record, at) {
+        return Ok(None);
+    }
     let Some((prefix, user_key)) = attachment.split_at_checked(PREFIX_BYTES) else {
         return Err(Corrupt::new(attachment, "not the key of an attachment").into());
     };
@@ -81,8 +101,8 @@ pub(crate) fn walk<R: Reader>(
     mut each: impl FnMut(Bytes) -> live::Walk<R::Error>,
 ) -> Result<(), StateError<R::Error>> {
     for item in reader.scan(&record_key(lease, from), &end_of(lease)) {
-        let (attachment, _) = item.map_err(StateError::Read)?;
-        if confirm(reader, &attachment, at)?.is_some()
+        let (attachment, record) = item.map_err(StateError::Read)?;
+        if confirm(reader, &attachment, &record, at)?.is_some()
             && each(attachment.slice(PREFIX_BYTES..))?.is_break()
         {
             break;
@@ -133,13 +153,13 @@ pub fn lease_is_within<R: Reader>(
         let end = stop.map_or_else(|| end_of(lease), |key| record_key(lease, key));
         let mut passed = usize::from(stop.is_some());
         for item in reader.scan(&record_key(lease, gap_start), &end) {
-            let (attachment, _) = item.map_err(StateError::Read)?;
+            let (attachment, record) = item.map_err(StateError::Read)?;
             let key = attachment.get(PREFIX_BYTES..).unwrap_or_default();
             if gap_end.is_some_and(|gap_end| key >= gap_end) {
                 passed = ahead.partition_point(|(start, _)| start <= key);
                 break;
             }
-            if confirm(reader, &attachment, revisions.current)?.is_some() {
+            if confirm(reader, &attachment, &record, revisions.current)?.is_some() {
                 return Ok(false);
             }
         }
@@ -173,27 +193,9 @@ pub(crate) fn snapshot<R: Reader>(
 ) -> impl Iterator<Item = Result<(Bytes, Bytes), StateError<R::Error>>> + '_ {
     let (start, end) = key::family(key::ATTACHMENTS);
     let confirmed = reader.scan(start, end).map(move |item| {
-        let (attachment, _) = item.map_err(StateError::Read)?;
-        let revision = confirm(reader, &attachment, at)?;
+        let (attachment, record) = item.map_err(StateError::Read)?;
+        let revision = confirm(reader, &attachment, &record, at)?;
         Ok(revision.map(|revision| (attachment, record_value(revision))))
     });
     confirmed.filter_map(Result::transpose)
-}
-
-/// Returns the write that deletes the lease index entry of a garbage-collected version, unless a later put uses that
-/// entry.
-pub(crate) fn collect<R: Reader>(
-    reader: &R,
-    version_key: &Bytes,
-    record: &Bytes,
-) -> Result<Option<Write>, StateError<R::Error>> {
-    let (length, revision) = key::split_version(version_key)?;
-    let version = record::decode(version_key, revision, record)?;
-    let lease = version.map_or(0, |version| version.counters.lease);
-    if lease == 0 {
-        return Ok(None);
-    }
-    let attachment = record_key(lease, &key::user_key(&version_key.slice(..length)));
-    let written_at = reader.get(&attachment).map_err(StateError::Read)?;
-    Ok((written_at == Some(record_value(revision))).then(|| Write::delete(attachment)))
 }

@@ -12,7 +12,7 @@ use std::{cmp::Reverse, collections::BinaryHeap};
 use bytes::{BufMut, Bytes};
 use holdfast_proto::v1::{PrefixSize, SizesRequest, SizesResponse};
 
-use crate::{Reader, error::StateError, key, record};
+use crate::{Floor, Reader, Sieve, Verdict, error::StateError, key, record};
 
 /// The characters that end a key prefix.
 const SEPARATORS: [u8; 2] = [b'/', b':'];
@@ -61,6 +61,9 @@ impl Census {
     /// Closes the prefixes that `key` does not have, and opens the new prefixes of `key`.
     fn move_to(&mut self, key: &[u8], is_first: bool) {
         while let Some(size) = self.open.pop_if(|size| !key.starts_with(&size.prefix)) {
+            if size.bytes == 0 {
+                continue;
+            }
             if size.may_be_partial {
                 self.partial.push(size);
                 continue;
@@ -84,7 +87,10 @@ impl Census {
 
     fn finish(self) -> Vec<PrefixSize> {
         let largest = self.largest.into_iter().map(|Reverse(size)| size);
-        let all = self.open.into_iter().chain(self.partial).chain(largest);
+        let mut open = self.open.into_iter();
+        let root = open.next();
+        let open = root.into_iter().chain(open.filter(|size| size.bytes > 0));
+        let all = open.chain(self.partial).chain(largest);
         let described = all.map(|mut size| {
             size.prefix.put_slice(&TERMINATOR);
             PrefixSize {
@@ -109,9 +115,10 @@ pub fn prefix_span(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Counts keys and bytes by prefix, starting at the request's cursor. Stops after reading about `cost_max` bytes, and
-/// returns the next cursor.
+/// returns the next cursor. What the compaction at `compact` has removed does not count.
 pub fn sizes<R: Reader>(
     reader: &R,
+    compact: i64,
     request: &SizesRequest,
     cost_max: usize,
 ) -> Result<SizesResponse, StateError<R::Error>> {
@@ -121,7 +128,12 @@ pub fn sizes<R: Reader>(
     let start = [&previous[..], &[0]].concat().clamp(first, end.clone());
     let mut census = Census::below(&request.prefix);
     let (mut cost, mut next) = (0, Bytes::new());
-    for record in reader.scan(&start, &end) {
+    let mut sieve = Sieve::new(Floor::at(compact));
+    if key::version_prefix(&previous).is_some() {
+        // The last version of the previous call may hide the first ones of this call. Its record does not matter.
+        sieve.judge(&previous, &[0])?;
+    }
+    for record in reader.scan_heads(&start, &end) {
         let (key, value) = record.map_err(StateError::Read)?;
         if cost >= cost_max {
             next = previous;
@@ -131,13 +143,16 @@ pub fn sizes<R: Reader>(
         let is_newest = key::version_prefix(&previous) != Some(&key[..length]);
         let is_live = is_newest && !record::is_tombstone(&key, &value)?;
         census.move_to(&key[..length], cost == 0);
-        let bytes = length - 1 - TERMINATOR.len() + value.len();
+        let bytes = match sieve.judge(&key, &value)? {
+            Verdict::Keep => length - 1 - TERMINATOR.len() + record::whole_bytes(&key, &value),
+            _ => 0,
+        };
         for size in &mut census.open {
             size.bytes += bytes as u64;
             size.keys += u64::from(is_live);
             size.history_bytes += if is_live { 0 } else { bytes as u64 };
         }
-        cost += bytes + RECORD_COST;
+        cost += key.len() + value.len() + RECORD_COST;
         previous = key;
     }
     Ok(SizesResponse {

@@ -44,7 +44,10 @@ fn holds<R: Reader>(reader: &R, at: i64, compare: &Compare) -> Result<bool, Stat
     if let Some(span) = span {
         live::walk(reader, &span, at, None, |live| {
             found = true;
-            let version = live.read()?.1;
+            let (_, mut version) = live.without_value()?;
+            if compare.target() == CompareTarget::Value {
+                version.value = live.value(reader)?.unwrap_or_default();
+            }
             all = version_holds(compare, version.revision, &version.counters, &version.value);
             Ok(if all {
                 ControlFlow::Continue(())

@@ -34,6 +34,7 @@ pub(crate) struct Deletion {
     pub keys: Keys,
     /// The revision of the next tombstone.
     pub next: Revision,
+    pub time_ms: u64,
 }
 
 /// The keys that a deletion has not reached yet.
@@ -69,25 +70,29 @@ impl Deferred {
         let mut writes = std::mem::take(&mut deletion.preceding);
         let (mut bytes, mut resume_at) = (0, None);
         let before = deletion.next.main - 1;
-        let mut delete = |user_key: Bytes| {
+        let mut delete = |user_key: Bytes, lease: i64| {
             if bytes > bytes_max {
                 resume_at = Some(user_key);
                 return ControlFlow::Break(());
             }
-            let records = record::deletion(&user_key, deletion.next);
+            let records = record::deletion(&user_key, deletion.next, deletion.time_ms);
+            let detachment = attachment::detach(lease, &user_key, deletion.next.main);
             deletion.next.sub += 1;
-            bytes += records.iter().map(Write::bytes).sum::<usize>();
-            writes.extend(records);
+            for write in records.into_iter().chain(detachment) {
+                bytes += write.bytes();
+                writes.push(write);
+            }
             ControlFlow::Continue(())
         };
         match &deletion.keys {
             Keys::Span { span, pending } => {
                 live::walk(reader, span, before, pending.as_ref(), |live| {
-                    Ok(delete(key::user_key(&live.read()?.0)))
+                    let (key, version) = live.without_value()?;
+                    Ok(delete(key, version.counters.lease))
                 })?;
             }
             Keys::Lease { id, from } => {
-                attachment::walk(reader, *id, from, before, |key| Ok(delete(key)))?;
+                attachment::walk(reader, *id, from, before, |key| Ok(delete(key, *id)))?;
             }
         }
         match (resume_at, &mut deletion.keys) {

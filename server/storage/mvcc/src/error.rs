@@ -83,6 +83,7 @@ pub(crate) enum Refusal {
     Malformed(&'static str),
     RetryForgotten(String),
     ClientUnknown,
+    Sealed,
 }
 
 impl From<Refusal> for command::Error {
@@ -114,6 +115,10 @@ impl From<Refusal> for command::Error {
                 format!("revision {requested} is in the future; the present one is {current}"),
             ),
             Refusal::Malformed(what) => (Kind::Malformed, what.to_owned()),
+            Refusal::Sealed => (
+                Kind::Sealed,
+                "a restore has replaced the keyspace".to_owned(),
+            ),
             Refusal::RetryForgotten(message) => (Kind::RetryForgotten, message),
             Refusal::ClientUnknown => (
                 Kind::ClientUnknown,

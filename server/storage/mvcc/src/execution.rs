@@ -51,6 +51,10 @@ pub(crate) struct Execution<'a, R> {
     deferred: Option<&'a mut Deferred>,
     writes: Vec<Write>,
     changes: u64,
+    /// The time that the revision index gets.
+    time_ms: u64,
+    /// An answer that is larger than this is not used, so it may stay incomplete.
+    answer_bytes_max: usize,
 }
 
 /// The branches that a transaction takes, decided before it runs.
@@ -69,6 +73,21 @@ impl<'a, R: Reader> Execution<'a, R> {
             deferred,
             writes: Vec::new(),
             changes: 0,
+            time_ms: 0,
+            answer_bytes_max: usize::MAX,
+        }
+    }
+
+    /// Sets the time of the command's revision.
+    pub fn at(self, time_ms: u64) -> Self {
+        Self { time_ms, ..self }
+    }
+
+    /// Lets an answer stay incomplete once it is larger than `answer_bytes_max`.
+    pub fn answering_up_to(self, answer_bytes_max: usize) -> Self {
+        Self {
+            answer_bytes_max,
+            ..self
         }
     }
 
@@ -127,9 +146,14 @@ impl<'a, R: Reader> Execution<'a, R> {
         let prev_kv = previous
             .filter(|_| request.prev_kv)
             .map(|previous| previous.into_key_value(request.key.clone()));
-        let entry = record::index_entry_in(&mut buffer, revision, false, &request.key);
+        let entry =
+            record::index_entry_in(&mut buffer, revision, self.time_ms, false, &request.key);
         let lease = version.counters.lease;
         self.record([Write::put(version_key, record), entry], Some(version));
+        if let Some(before) = before.filter(|before| before.lease != lease) {
+            let detachment = attachment::detach(before.lease, &request.key, revision.main);
+            self.writes.extend(detachment);
+        }
         if lease != 0 {
             self.writes
                 .push(attachment::attach(lease, &request.key, revision));
@@ -149,8 +173,8 @@ impl<'a, R: Reader> Execution<'a, R> {
         if let Some(span) = Span::new(&request.key, &request.range_end) {
             if !span.single || request.prev_kv {
                 response.prev_kvs = self.delete_span(span, request.prev_kv)?;
-            } else if self.counters(&span.start)?.is_some() {
-                self.delete_key(&request.key);
+            } else if let Some(counters) = self.counters(&span.start)? {
+                self.delete_key(&request.key, counters.lease);
             }
         }
         response.deleted = (self.changes - changes_before) as i64;
@@ -158,22 +182,27 @@ impl<'a, R: Reader> Execution<'a, R> {
         Ok(response)
     }
 
-    fn delete_key(&mut self, user_key: &[u8]) {
-        self.record(record::deletion(user_key, self.next_revision()), None);
+    fn delete_key(&mut self, user_key: &[u8], lease: i64) {
+        let revision = self.next_revision();
+        self.record(record::deletion(user_key, revision, self.time_ms), None);
+        let detachment = attachment::detach(lease, user_key, revision.main);
+        self.writes.extend(detachment);
     }
 
     /// Deletes the live keys of a span. Returns their last versions if `prev_kv` is set.
     fn delete_span(&mut self, span: Span, prev_kv: bool) -> Result<Vec<KeyValue>, Fail<R::Error>> {
         let (mut count, mut keys, mut previous) = (0, Vec::new(), Vec::new());
-        let pending = self.pending.as_ref();
+        let (pending, mut answer_bytes) = (self.pending.as_ref(), 0);
         live::walk(self.reader, &span, self.begin.current, pending, |live| {
             count += 1;
-            let (prefix, version) = live.read()?;
-            if prev_kv {
-                previous.push(version.into_key_value(key::user_key(&prefix)));
-            }
+            let (key, mut version) = live.without_value()?;
             if self.deferred.is_none() {
-                keys.push(key::user_key(&prefix));
+                keys.push((key.clone(), version.counters.lease));
+            }
+            if prev_kv && answer_bytes <= self.answer_bytes_max {
+                version.value = live.value(self.reader)?.unwrap_or_default();
+                answer_bytes += key.len() + version.value.len();
+                previous.push(version.into_key_value(key));
             }
             Ok(ControlFlow::Continue(()))
         })?;
@@ -185,10 +214,11 @@ impl<'a, R: Reader> Execution<'a, R> {
                     preceding: std::mem::take(&mut self.writes),
                     keys: Keys::Span { span, pending },
                     next,
+                    time_ms: self.time_ms,
                 });
                 self.changes += count;
             }
-            _ => keys.iter().for_each(|key| self.delete_key(key)),
+            _ => (keys.iter()).for_each(|(key, lease)| self.delete_key(key, *lease)),
         }
         Ok(previous)
     }
@@ -216,10 +246,11 @@ impl<'a, R: Reader> Execution<'a, R> {
                     preceding: Vec::new(),
                     keys: Keys::Lease { id, from },
                     next,
+                    time_ms: self.time_ms,
                 });
                 self.changes += count;
             }
-            _ => keys.iter().for_each(|key| self.delete_key(key)),
+            _ => keys.iter().for_each(|key| self.delete_key(key, id)),
         }
         self.writes.push(Write::delete(lease::record_key(id)));
         Ok(())
@@ -352,6 +383,9 @@ impl<'a, R: Reader> Execution<'a, R> {
     fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Fail<R::Error>> {
         let now = self.now();
         let at = range::resolve(request.revision, now, self.begin)?;
+        if self.answer_bytes_max == 0 {
+            return Ok(RangeResponse::default());
+        }
         let pending = self.pending.as_ref().filter(|_| at > self.begin.current);
         // After a crash, the store can hold a part of this command's own writes. Read only earlier revisions.
         let at = at.min(self.begin.current);

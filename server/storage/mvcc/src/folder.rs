@@ -8,12 +8,7 @@ use bytes::Bytes;
 use holdfast_proto::v1::{KeyEntry, ListKeysRequest, ListKeysResponse};
 
 use crate::{
-    ReadError, Reader, Revisions,
-    census::prefix_span,
-    error::Fail,
-    key::{self, Span},
-    live,
-    range::resolve,
+    ReadError, Reader, Revisions, census::prefix_span, error::Fail, key::Span, live, range::resolve,
 };
 
 /// Returns up to `request.limit` entries. The caller must check for a compaction afterwards, as for [`crate::range`].
@@ -37,8 +32,8 @@ pub fn list_folder<R: Reader>(
     while span.start < span.end {
         let mut next_start = span.end.clone();
         let walked = live::walk(reader, &span, revision, None, |live| {
-            let (record_prefix, version) = live.read()?;
-            let kv = version.into_key_value(key::user_key(&record_prefix));
+            let (key, version) = live.without_value()?;
+            let kv = version.into_key_value(key);
             let entry = match folder_of(&kv.key, request.prefix.len()) {
                 Some(key) => KeyEntry {
                     key,

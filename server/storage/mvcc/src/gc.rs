@@ -1,37 +1,23 @@
-//! Garbage collection: removes the records that a compaction has made unreadable.
+//! Garbage collection by deletes, for a store that cannot apply the [`Sieve`] while it merges its files.
 //!
-//! It is local to a replica, and changes no answer, hash or snapshot. It scans the revision index, so it visits only
-//! the keys that were written at or before the compact revision and are not collected yet:
-//!
-//! ```text
-//!   index   3→a  5→b  8→a  │ 12→b          compact revision 10
-//!           skip  ▲    ▲   │
-//!                 b@5  a@8: newest at 10 → remove what is older (a@3), and itself if a deletion
-//! ```
-//!
-//! Everything written at the compact revision itself stays, including index entries and tombstones, because a watch may
-//! start there, as in etcd. The next compaction visits it again.
-//!
-//! If an index entry's version is not the newest, only the entry is removed. The newest version's entry comes later in
-//! the index, and removes all older versions. A tombstone is removed last, after every version that it hides. A key's
-//! attachment to a lease is removed with the version that wrote it last.
+//! It is local to a replica, and changes no answer, hash or snapshot. It scans all versions, the revision index up to
+//! the compact revision, and the attachments.
 
 use bytes::{Bytes, BytesMut};
 
 use crate::{
-    Reader, StateError, Write, attachment,
+    Floor, Reader, Sieve, StateError, Verdict, Write,
     key::{self, Revision},
-    planted, record,
 };
 
 /// The position at which the next step of garbage collection starts. The default is the beginning.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GcCursor {
-    /// The key of the next revision index entry to visit.
+    /// The key of the next record to visit.
     next: Bytes,
-    /// Set if the step ended within the versions of one key: the compact revision, and the next version to remove.
-    /// Restarting at the key would scan all earlier deletions again.
-    version: Option<(i64, Bytes)>,
+    sieve: Option<Sieve>,
+    /// A tombstone that is deleted after the versions that it hides.
+    tombstone: Option<Bytes>,
 }
 
 /// The result of one garbage collection step: the deletions in order, and the next position, or `None` when done.
@@ -40,86 +26,54 @@ pub type GcStep = (Vec<Write>, Option<GcCursor>);
 /// Runs one step of garbage collection, and returns the records to delete.
 ///
 /// The keyspace must have been compacted to `compact_revision`, and no read or snapshot may still need an earlier
-/// revision. The step visits at most `max_records` records, with a minimum of 2. The caller must write the deletions
-/// before the next step.
+/// revision. The step visits at most `max_records` records, and at least one. The caller must write the deletions
+/// before it applies the next command.
 pub fn collect_garbage<R: Reader>(
     reader: &R,
-    cursor: GcCursor,
+    mut cursor: GcCursor,
     compact_revision: i64,
     max_records: usize,
 ) -> Result<GcStep, StateError<R::Error>> {
     let mut writes = Vec::new();
-    let mut budget = max_records.max(2);
     if compact_revision < 0 {
         return Ok((writes, None));
     }
-    let start = if cursor.next.is_empty() {
-        Bytes::from_static(key::family(key::INDEX).0)
-    } else {
-        cursor.next
-    };
-    let past = Revision {
-        main: compact_revision.saturating_add(1),
+    if let Some(gaps) = reader.gaps() {
+        gaps.forget_history_before(compact_revision);
+    }
+    if let Some(counts) = reader.key_counts() {
+        counts.forget_history_before(compact_revision);
+    }
+    let new = || Sieve::new(Floor::at(compact_revision));
+    let sieve = cursor.sieve.get_or_insert_with(new);
+    let first_kept = Revision {
+        main: compact_revision,
         sub: 0,
     };
-    let end = key::index_in(&mut BytesMut::new(), past);
-    if start >= end {
-        return Ok((writes, None));
-    }
-    for item in reader.scan(&start, &end) {
-        let (entry, value) = item.map_err(StateError::Read)?;
-        if budget == 0 {
-            return Ok((
-                writes,
-                Some(GcCursor {
-                    next: entry,
-                    version: None,
-                }),
-            ));
+    let first_kept = key::index_in(&mut BytesMut::new(), first_kept);
+    let spans = [
+        key::family(key::VERSIONS),
+        (key::family(key::INDEX).0, &first_kept[..]),
+        key::family(key::ATTACHMENTS),
+    ];
+    let from = cursor.next.clone();
+    let spans = spans.map(|(start, end)| (start.max(&from[..]), end));
+    let left = spans.into_iter().filter(|(start, end)| start < end);
+    let records = left.flat_map(|(start, end)| reader.scan_heads(start, end));
+    for (visited, item) in records.enumerate() {
+        let (key, record) = item.map_err(StateError::Read)?;
+        if visited >= max_records.max(1) {
+            cursor.next = key;
+            return Ok((writes, Some(cursor)));
         }
-        budget -= 1;
-        let revision = key::split_index(&entry)?;
-        let prefix = key::prefix(record::indexed_key(&entry, &value)?);
-        let end = key::prefix_end(&prefix);
-        let newest = reader
-            .first(&key::visible_at(&prefix, compact_revision), &end)
-            .map_err(StateError::Read)?;
-        if let Some((newest, value)) = newest
-            && key::split_version(&newest)?.1 == revision
-        {
-            let older = match &cursor.version {
-                Some((goal, version)) if entry == start && *goal == compact_revision => {
-                    version.to_vec()
-                }
-                _ => [&newest[..], &[0]]
-                    .concat()
-                    .max(key::visible_at(&prefix, compact_revision - 1)),
-            };
-            for item in reader.scan(&older, &end) {
-                let (older, record) = item.map_err(StateError::Read)?;
-                if budget == 0 {
-                    let version = Some((compact_revision, older));
-                    return Ok((
-                        writes,
-                        Some(GcCursor {
-                            next: entry,
-                            version,
-                        }),
-                    ));
-                }
-                budget -= 1;
-                writes.extend(attachment::collect(reader, &older, &record)?);
-                writes.push(Write::delete(older));
-            }
-            if (revision.main < compact_revision && record::is_tombstone(&newest, &value)?)
-                || (planted::splits_transactions() && revision.sub > 0)
-            {
-                writes.push(Write::delete(newest));
-            }
-        }
-        if revision.main < compact_revision {
-            writes.push(Write::delete(entry));
+        let is_passed = |it: &mut Bytes| key::version_prefix(it) != key::version_prefix(&key);
+        writes.extend(cursor.tombstone.take_if(is_passed).map(Write::delete));
+        match sieve.judge(&key, &record)? {
+            Verdict::Keep => {}
+            Verdict::Drop | Verdict::Delete => writes.push(Write::delete(key)),
+            Verdict::DropLast => cursor.tombstone = Some(key),
         }
     }
+    writes.extend(cursor.tombstone.map(Write::delete));
     Ok((writes, None))
 }

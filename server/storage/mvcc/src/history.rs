@@ -19,6 +19,9 @@ pub struct Change {
     pub revision: Revision,
     /// The changed key, as the client sees it.
     pub key: Bytes,
+    /// When the leader appended the revision, in milliseconds since 1970. Only the first change of a revision has it,
+    /// and only from state machine version 6 on.
+    pub time_ms: Option<u64>,
 }
 
 /// A range of consecutive revisions whose changes can be read in order.
@@ -52,9 +55,11 @@ impl History {
     ) -> impl Iterator<Item = Result<Change, StateError<R::Error>>> + 'a {
         reader.scan(&self.start, &self.end).map(|entry| {
             let (key, value) = entry.map_err(StateError::Read)?;
+            let (time_ms, user_key) = record::split_index_entry(&key, &value)?;
             Ok(Change {
                 revision: key::split_index(&key)?,
-                key: value.slice_ref(record::indexed_key(&key, &value)?),
+                key: value.slice_ref(user_key),
+                time_ms,
             })
         })
     }

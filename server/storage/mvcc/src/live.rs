@@ -9,6 +9,8 @@
 //!   skip  ▲   skip   skip         ▲     ▲            → a@7, b@3, c@4
 //! ```
 //!
+//! The scan reads only the heads of large versions. A caller that needs a value asks for it.
+//!
 //! A transaction reads its own writes through [`Pending`], merged by key. Long runs of deleted keys are
 //! skipped if the reader caches them ([`Reader::gaps`]).
 //!
@@ -43,7 +45,7 @@ pub(crate) enum Live<'a> {
         length: usize,
         /// The revision that is encoded in `key`.
         revision: Revision,
-        /// The encoded version. It is never a tombstone.
+        /// The encoded version or its head. It is never a tombstone.
         record: &'a Bytes,
     },
     /// A key whose visible version was written by the running transaction.
@@ -62,20 +64,57 @@ impl Live<'_> {
         }
     }
 
-    /// Decodes the version, and returns it with the key's prefix. `key::user_key` turns the prefix into the user key.
-    pub fn read(&self) -> Result<(Bytes, Version), Corrupt> {
-        match *self {
+    /// Returns the key as the client sees it, and its version with an empty value.
+    pub fn without_value(&self) -> Result<(Bytes, Version), Corrupt> {
+        let (prefix, revision, counters) = match *self {
             Live::Stored {
                 key,
                 length,
                 revision,
                 record,
             } => {
-                let version = record::decode(key, revision, record)?
+                let counters = record::counters(key, record)?
                     .ok_or_else(|| Corrupt::new(key, "a tombstone where a value was expected"))?;
-                Ok((key.slice(..length), version))
+                (key.slice(..length), revision, counters)
             }
-            Live::Pending { prefix, version } => Ok((prefix.clone(), version.clone())),
+            Live::Pending { prefix, version } => {
+                (prefix.clone(), version.revision, version.counters)
+            }
+        };
+        let version = Version {
+            revision,
+            counters,
+            value: Bytes::new(),
+        };
+        Ok((key::user_key(&prefix), version))
+    }
+
+    /// Returns about the size of the value, without reading it.
+    pub fn value_bytes(&self) -> usize {
+        match *self {
+            Live::Stored { key, record, .. } => record::whole_bytes(key, record),
+            Live::Pending { version, .. } => version.value.len(),
+        }
+    }
+
+    /// Reads the value. Returns `None` if a compaction has overtaken the read, and the version is gone.
+    pub fn value<R: Reader>(&self, reader: &R) -> Result<Option<Bytes>, StateError<R::Error>> {
+        match *self {
+            Live::Stored {
+                key,
+                revision,
+                record,
+                ..
+            } => {
+                let whole = if record::is_head(record) {
+                    reader.whole(key, record).map_err(StateError::Read)?
+                } else {
+                    Some(record.clone())
+                };
+                let version = whole.map(|whole| record::decode(key, revision, &whole));
+                Ok(version.transpose()?.flatten().map(|it| it.value))
+            }
+            Live::Pending { version, .. } => Ok(Some(version.value.clone())),
         }
     }
 }
@@ -109,8 +148,7 @@ pub(crate) fn get<R: Reader>(
     Ok(record::decode(&key, revision, &value)?)
 }
 
-/// Returns the revision and the counters of a key at the revision `at`. It avoids reading the value if the version is
-/// cached.
+/// Returns the revision and the counters of a key at the revision `at`. It reads no large value.
 pub(crate) fn counters<R: Reader>(
     reader: &R,
     prefix: &[u8],
@@ -120,7 +158,14 @@ pub(crate) fn counters<R: Reader>(
         Some(newest) if newest.revision.main <= at => {
             Ok(newest.counters.map(|counters| (newest.revision, counters)))
         }
-        _ => Ok(get(reader, prefix, at)?.map(|version| (version.revision, version.counters))),
+        _ => {
+            let (start, end) = key::versions_at(prefix, at);
+            let Some((key, head)) = reader.first(&start, &end).map_err(StateError::Read)? else {
+                return Ok(None);
+            };
+            let (_, revision) = key::split_version(&key)?;
+            Ok(record::counters(&key, &head)?.map(|counters| (revision, counters)))
+        }
     }
 }
 
@@ -224,7 +269,7 @@ fn walk_between<R: Reader>(
     loop {
         let mut steps = 0;
         let mut seek = None;
-        for item in reader.scan(&start, end) {
+        for item in reader.scan_heads(&start, end) {
             let (key, record) = item.map_err(StateError::Read)?;
             let (length, revision) = key::split_version(&key)?;
             let same = key[..length] == decided[..];

@@ -17,7 +17,7 @@ use crate::{
     error::{Fail, Refusal},
     execution::Execution,
     lease, meta, record, restore,
-    retry::{Admission, Limits, RetryTable},
+    retry::{ANSWER_BYTES_MAX, Admission, Limits, RetryTable},
     version::{self, REGISTRATION, Unknown},
 };
 
@@ -28,6 +28,15 @@ pub struct Applied {
     pub answer: Answer,
     /// The records that the caller must make readable, in order and with the applied position, before the next `apply`.
     pub writes: Vec<Write>,
+}
+
+/// Who gets the answer to a command from this replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Asker {
+    /// A caller waits for it.
+    Waiting,
+    /// Nobody. The answer is then complete only if the retry table keeps it. The records are the same.
+    Absent,
 }
 
 /// The in-memory part of a keyspace's state: its revisions and the index of its retry table. It holds no keys or
@@ -43,6 +52,8 @@ pub struct StateMachine {
     retries: RetryTable,
     /// Set during a restore from a backup: the revision at which the keyspace will continue afterwards.
     restoring: Option<i64>,
+    /// Keys and leases never change again.
+    is_sealed: bool,
 }
 
 impl StateMachine {
@@ -58,6 +69,7 @@ impl StateMachine {
             version: settings.map_or(1, |settings| settings.version),
             retries,
             restoring: restore::load_unfinished(reader)?,
+            is_sealed: restore::is_sealed(reader)?,
         })
     }
 
@@ -74,6 +86,11 @@ impl StateMachine {
     /// Returns whether a restore from a backup has started and is not finished.
     pub fn is_restoring(&self) -> bool {
         self.restoring.is_some()
+    }
+
+    /// Returns whether a restore has replaced the keyspace, so that its keys and leases never change again.
+    pub fn is_sealed(&self) -> bool {
+        self.is_sealed
     }
 
     /// Returns the revisions to pass to [`crate::snapshot_versions`]. They cover the keys of an unfinished restore.
@@ -95,7 +112,7 @@ impl StateMachine {
         index: u64,
         command: &Command,
     ) -> Result<Applied, StateError<R::Error>> {
-        self.evaluate(reader, index, command, None)
+        self.evaluate(reader, index, command, Asker::Waiting, None)
     }
 
     /// Like [`Self::apply`], with the same records in the same order. The records of range deletions
@@ -105,9 +122,10 @@ impl StateMachine {
         reader: &R,
         index: u64,
         command: &Command,
+        asker: Asker,
     ) -> Result<(Deferred, Applied), StateError<R::Error>> {
         let mut deferred = Deferred::default();
-        let applied = self.evaluate(reader, index, command, Some(&mut deferred))?;
+        let applied = self.evaluate(reader, index, command, asker, Some(&mut deferred))?;
         if matches!(applied.answer.result, Some(Outcome::Error(_))) {
             // A transaction that is refused after some of its operations must delete nothing.
             deferred = Deferred::default();
@@ -120,6 +138,7 @@ impl StateMachine {
         reader: &R,
         index: u64,
         command: &Command,
+        asker: Asker,
         deferred: Option<&mut Deferred>,
     ) -> Result<Applied, StateError<R::Error>> {
         version::check(command)?;
@@ -131,11 +150,20 @@ impl StateMachine {
             Admission::Known(answer) => return Ok(Applied::unchanged(answer)),
             Admission::Refused(refusal) => return Ok(Applied::unchanged(refused(refusal))),
         };
+        let answer_bytes_max = match (asker, remembered) {
+            (Asker::Waiting, _) => usize::MAX,
+            (Asker::Absent, Some(_)) => ANSWER_BYTES_MAX,
+            (Asker::Absent, None) => 0,
+        };
         let (mut applied, revisions) = match &command.op {
+            Some(op) if self.is_sealed && version::changes_data(op) => {
+                (Applied::unchanged(refused(Refusal::Sealed)), self.revisions)
+            }
             Some(Op::Register(request)) => (self.register(index, *request), self.revisions),
             Some(Op::SetSettings(settings)) => (self.set(*settings), self.revisions),
+            Some(Op::Restore(request)) if request.seal => (self.seal(), self.revisions),
             Some(Op::Restore(request)) => self.restore(index, request),
-            op => match self.execute(reader, index, op.as_ref(), deferred) {
+            _ => match self.execute(reader, index, command, answer_bytes_max, deferred) {
                 Ok(done) => done,
                 Err(Fail::Refused(refusal)) => {
                     (Applied::unchanged(refused(refusal)), self.revisions)
@@ -193,6 +221,11 @@ impl StateMachine {
         }
     }
 
+    fn seal(&mut self) -> Applied {
+        self.is_sealed = true;
+        Applied::of(Outcome::Restore(Restored {}), vec![restore::seal()])
+    }
+
     fn restore(&mut self, index: u64, request: &Restore) -> (Applied, Revisions) {
         match restore::step(self.revisions, self.restoring, index, request) {
             Ok(step) => {
@@ -208,14 +241,17 @@ impl StateMachine {
         &self,
         reader: &R,
         index: u64,
-        op: Option<&Op>,
+        command: &Command,
+        answer_bytes_max: usize,
         deferred: Option<&mut Deferred>,
     ) -> Result<(Applied, Revisions), Fail<R::Error>> {
         if self.is_restoring() {
             return Err(Refusal::Malformed("the keyspace is being restored").into());
         }
-        let mut execution = Execution::new(reader, self.revisions, deferred);
-        let outcome = match op {
+        let mut execution = Execution::new(reader, self.revisions, deferred)
+            .at(command.time_ms)
+            .answering_up_to(answer_bytes_max);
+        let outcome = match &command.op {
             Some(Op::Put(request)) => Outcome::Put(execution.put(request)?),
             Some(Op::DeleteRange(request)) => {
                 Outcome::DeleteRange(execution.delete_range(request)?)

@@ -17,7 +17,7 @@ pub use self::listing::Listing;
 use crate::{
     ReadError, Reader, Revisions, StateError,
     error::{Fail, Refusal},
-    key::{self, Span},
+    key::Span,
     live,
     pending::Pending,
 };
@@ -37,6 +37,37 @@ pub fn range<R: Reader>(
 ) -> Result<RangeResponse, ReadError<R::Error>> {
     let at = resolve(request.revision, revisions.current, revisions)?;
     Ok(select(reader, request, at, revisions.current, None)?)
+}
+
+/// Passes the size of each key that a request could return at `revisions.current` to `each`, as [`Reader::keep`] would
+/// get it. It reads no large value.
+pub fn measure_range<R: Reader>(
+    reader: &R,
+    revisions: Revisions,
+    request: &RangeRequest,
+    mut each: impl FnMut(usize),
+) -> Result<(), ReadError<R::Error>> {
+    let Some(span) = Span::new(&request.key, &request.range_end) else {
+        return Ok(());
+    };
+    let mut left = Some(request.limit)
+        .filter(|limit| *limit > 0)
+        .unwrap_or(i64::MAX);
+    let walked = live::walk(reader, &span, revisions.current, None, |live| {
+        let value_bytes = if request.keys_only {
+            0
+        } else {
+            live.value_bytes()
+        };
+        each(size_of::<KeyValue>() + live.prefix().len() + value_bytes);
+        left -= 1;
+        Ok(if left > 0 {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break(())
+        })
+    });
+    Ok(walked.map_err(Fail::State)?)
 }
 
 /// Returns the revision that a request reads: `requested`, or `now` if that is 0 or negative. Fails for a compacted or
@@ -103,7 +134,7 @@ pub(crate) fn select<R: Reader>(
 
 /// Collects the keys for a range response during the scan.
 ///
-/// - With a limit, it holds only a small multiple of the limit, in any sort order. It sorts periodically and drops the
+/// - With a limit, it holds about twice the limit, in any sort order. It sorts periodically and drops the
 ///   excess, but keeps one extra key to compute `more`.
 /// - Values that the response omits are kept only while they are needed for sorting.
 struct Selection<'a, R> {
@@ -118,9 +149,6 @@ struct Selection<'a, R> {
     sorts_first: bool,
     kvs: Vec<KeyValue>,
 }
-
-/// The smallest batch of collected keys that is worth sorting in order to drop those beyond the limit.
-const SORT_AT_MIN: usize = 64;
 
 impl<'a, R: Reader> Selection<'a, R> {
     fn new(reader: &'a R, request: &'a RangeRequest) -> Self {
@@ -150,17 +178,24 @@ impl<'a, R: Reader> Selection<'a, R> {
     }
 
     fn take(&mut self, live: &live::Live<'_>) -> Result<(), StateError<R::Error>> {
-        let (prefix, version) = live.read()?;
+        let (key, version) = live.without_value()?;
         if !self.filter.admits(&version) {
             return Ok(());
         }
-        let mut kv = version.into_key_value(key::user_key(&prefix));
-        if self.request.keys_only && self.request.sort_target() != SortTarget::Value {
-            kv.value.clear();
+        let mut kv = version.into_key_value(key);
+        // The key beyond the limit only shows that there are more, unless sorting moves it.
+        let may_be_returned = self.sorts || self.kvs.len() + 1 < self.keep_max;
+        if self.request.sort_target() == SortTarget::Value
+            || (may_be_returned && !self.request.keys_only)
+        {
+            let Some(value) = live.value(self.reader)? else {
+                return Ok(());
+            };
+            kv.value = value;
         }
         self.reader.keep(bytes(&kv)).map_err(StateError::Read)?;
         self.kvs.push(kv);
-        if self.sorts_first && self.kvs.len() / 2 >= self.keep_max.max(SORT_AT_MIN) {
+        if self.sorts_first && self.kvs.len() / 2 >= self.keep_max {
             self.sort();
             self.cut(self.keep_max);
         }

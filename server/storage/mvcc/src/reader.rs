@@ -26,12 +26,27 @@ pub trait Reader {
         end: &[u8],
     ) -> impl Iterator<Item = Result<(Bytes, Bytes), Self::Error>> + '_;
 
-    /// Returns the first record in `[start, end)`.
+    /// Like [`Self::scan`], but a large version may come as its [head](crate::head), so that its value is not read.
+    fn scan_heads(
+        &self,
+        start: &[u8],
+        end: &[u8],
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), Self::Error>> + '_ {
+        self.scan(start, end)
+    }
+
+    /// Returns the whole record of which a scan gave the `head`, unless garbage collection has removed it since.
+    fn whole(&self, key: &[u8], head: &[u8]) -> Result<Option<Bytes>, Self::Error> {
+        let _ = head;
+        self.get(key)
+    }
+
+    /// Returns the first record in `[start, end)`, or its head.
     ///
     /// The caller guarantees that newer records sort before older ones within the range. So a layered store may stop at
     /// the first layer that has a record.
     fn first(&self, start: &[u8], end: &[u8]) -> Result<Option<(Bytes, Bytes)>, Self::Error> {
-        self.scan(start, end).next().transpose()
+        self.scan_heads(start, end).next().transpose()
     }
 
     /// Returns the record of the key's version that is visible at the revision `at`. It may be a tombstone.
@@ -39,7 +54,12 @@ pub trait Reader {
     /// A reader may answer from a cache.
     fn version_at(&self, prefix: &[u8], at: i64) -> Result<Option<(Bytes, Bytes)>, Self::Error> {
         let (start, end) = crate::key::versions_at(prefix, at);
-        self.first(&start, &end)
+        match self.first(&start, &end)? {
+            Some((key, head)) if crate::record::is_head(&head) => {
+                Ok(self.whole(&key, &head)?.map(|record| (key, record)))
+            }
+            found => Ok(found),
+        }
     }
 
     /// Returns the cached revision and counters of the newest version of the key with this `prefix`, or `None` after a

@@ -11,6 +11,12 @@ use crate::{
 };
 
 const TOMBSTONE: u8 = 1;
+/// The flag of a version whose value the store has left out.
+const HEAD: u8 = 2;
+/// The flag of an index entry that has the time of its revision. Only the first entry of a revision has it.
+const DATED: u8 = 2;
+/// The bytes of a time in milliseconds. They last until the year 10889.
+const TIME_BYTES: usize = 6;
 /// The longest header of a version record: one flag byte and three varints of at most ten bytes.
 const HEADER_BYTES_MAX: usize = 31;
 
@@ -48,8 +54,7 @@ impl Newest {
 /// versions.
 pub fn version_written(write: &Write) -> Option<(&[u8], Newest)> {
     let (length, revision) = key::try_split_version(&write.key)?;
-    let version = decode(&write.key, revision, write.value.as_ref()?).ok()?;
-    let counters = version.map(|version| version.counters);
+    let counters = counters(&write.key, write.value.as_ref()?).ok()?;
     Some((&write.key[..length], Newest { revision, counters }))
 }
 
@@ -96,30 +101,26 @@ impl Version {
 }
 
 /// Returns the records that delete a key: its tombstone and its entry in the revision index.
-pub(crate) fn deletion(user_key: &[u8], revision: Revision) -> [Write; 2] {
+pub(crate) fn deletion(user_key: &[u8], revision: Revision, time_ms: u64) -> [Write; 2] {
     let mut buffer = buffer(user_key, 0);
     let version_key = key::version_in(&mut buffer, user_key, revision);
     [
         Write::put(version_key, Bytes::from_static(&[TOMBSTONE])),
-        index_entry_in(&mut buffer, revision, true, user_key),
+        index_entry_in(&mut buffer, revision, time_ms, true, user_key),
     ]
 }
 
 /// Returns whether a version record is a tombstone, without decoding the rest.
 pub(crate) fn is_tombstone(key: &[u8], record: &[u8]) -> Result<bool, Corrupt> {
     match record.first() {
-        Some(0) => Ok(false),
+        Some(&(0 | HEAD)) => Ok(false),
         Some(&TOMBSTONE) if record.len() == 1 => Ok(true),
         _ => Err(Corrupt::new(key, "bad flags of a version")),
     }
 }
 
-/// Decodes a record stored under `key`; `None` for a deletion.
-pub(crate) fn decode(
-    key: &[u8],
-    revision: Revision,
-    record: &Bytes,
-) -> Result<Option<Version>, Corrupt> {
+/// Decodes the counters of a version or of its head, and returns the bytes after them.
+fn split<'a>(key: &[u8], record: &'a [u8]) -> Result<Option<(Counters, &'a [u8])>, Corrupt> {
     if is_tombstone(key, record)? {
         return Ok(None);
     }
@@ -131,23 +132,71 @@ pub(crate) fn decode(
         version: number()? as i64,
         lease: number()? as i64,
     };
-    let value = record.slice(record.len() - rest.remaining()..);
-    Ok(Some(Version {
+    Ok(Some((counters, rest)))
+}
+
+/// Decodes the counters of a version or of its head; `None` for a deletion.
+pub(crate) fn counters(key: &[u8], record: &[u8]) -> Result<Option<Counters>, Corrupt> {
+    Ok(split(key, record)?.map(|(counters, _)| counters))
+}
+
+/// Decodes a whole record stored under `key`; `None` for a deletion.
+pub(crate) fn decode(
+    key: &[u8],
+    revision: Revision,
+    record: &Bytes,
+) -> Result<Option<Version>, Corrupt> {
+    if is_head(record) {
+        return Err(Corrupt::new(key, "a version without its value"));
+    }
+    Ok(split(key, record)?.map(|(counters, value)| Version {
         revision,
         counters,
-        value,
+        value: record.slice(record.len() - value.len()..),
     }))
 }
 
-/// Encodes an entry of the revision index, in the memory of `buffer` to save an allocation.
+/// Returns whether a version record is only the head of a version.
+pub(crate) fn is_head(record: &[u8]) -> bool {
+    record.first() == Some(&HEAD)
+}
+
+/// Returns the head of a version, which stands for it in [`crate::Reader::scan_heads`]. Returns `None` for a record
+/// that has no value to leave out.
+pub fn head(key: &[u8], record: &[u8]) -> Option<Vec<u8>> {
+    key::version_prefix(key).filter(|_| !is_head(record))?;
+    let (_, value) = split(key, record).ok()??;
+    let mut head = record[..record.len() - value.len()].to_vec();
+    head[0] = HEAD;
+    encode_varint(record.len() as u64, &mut head);
+    Some(head)
+}
+
+/// Returns the length of a whole record, also if `record` is only its head.
+pub fn whole_bytes(key: &[u8], record: &[u8]) -> usize {
+    let stated = || {
+        key::version_prefix(key).filter(|_| is_head(record))?;
+        let (_, mut rest) = split(key, record).ok()??;
+        usize::try_from(decode_varint(&mut rest).ok()?).ok()
+    };
+    stated().unwrap_or(record.len())
+}
+
+/// Encodes an entry of the revision index, in the memory of `buffer` to save an allocation. A time of 0 is unknown.
 pub(crate) fn index_entry_in(
     buffer: &mut BytesMut,
     revision: Revision,
+    time_ms: u64,
     deleted: bool,
     user_key: &[u8],
 ) -> Write {
     let key = key::index_in(buffer, revision);
-    buffer.put_u8(deleted.into());
+    if revision.sub == 0 && time_ms != 0 {
+        buffer.put_u8(u8::from(deleted) | DATED);
+        buffer.put_uint(time_ms, TIME_BYTES);
+    } else {
+        buffer.put_u8(deleted.into());
+    }
     buffer.put_slice(user_key);
     Write::put(key, buffer.split().freeze())
 }
@@ -155,7 +204,7 @@ pub(crate) fn index_entry_in(
 /// Allocates one buffer for the keys and values of a version record and its index entry. They are written and flushed
 /// together, so one allocation serves all four.
 pub(crate) fn buffer(user_key: &[u8], value_bytes: usize) -> BytesMut {
-    let values = HEADER_BYTES_MAX + value_bytes + 1 + user_key.len();
+    let values = HEADER_BYTES_MAX + value_bytes + 1 + TIME_BYTES + user_key.len();
     BytesMut::with_capacity(key::write_bytes(user_key) + values)
 }
 
@@ -184,8 +233,20 @@ pub(crate) fn event(write: &Write) -> Option<Event> {
 
 /// Returns the user key from the value of a revision index entry.
 pub(crate) fn indexed_key<'a>(key: &[u8], entry: &'a [u8]) -> Result<&'a [u8], Corrupt> {
+    Ok(split_index_entry(key, entry)?.1)
+}
+
+/// Returns the time, if there is one, and the user key from the value of a revision index entry.
+pub(crate) fn split_index_entry<'a>(
+    key: &[u8],
+    entry: &'a [u8],
+) -> Result<(Option<u64>, &'a [u8]), Corrupt> {
     match entry {
-        [0 | 1, user_key @ ..] => Ok(user_key),
+        [0 | 1, user_key @ ..] => Ok((None, user_key)),
+        [flags, rest @ ..] if flags & !TOMBSTONE == DATED && rest.len() >= TIME_BYTES => {
+            let (mut time, user_key) = rest.split_at(TIME_BYTES);
+            Ok((Some(time.get_uint(TIME_BYTES)), user_key))
+        }
         _ => Err(Corrupt::new(key, "bad kind of an index entry")),
     }
 }

@@ -1,4 +1,4 @@
-//! Loads a backup into a keyspace that was never written.
+//! Loads a backup into a keyspace that was never written, and seals the keyspace that it replaces.
 //!
 //! ```text
 //!   revision 1 ── Restore ── Restore ── … ── Restore { finish } ──▶ revision R, compacted at R
@@ -25,6 +25,8 @@ use crate::{
 
 /// The key of a record that exists during a restore. Its value is the revision at which the keyspace will continue.
 const UNFINISHED: [u8; 2] = [key::META, 0x10];
+/// The key of an empty record that exists in a sealed keyspace.
+const SEALED: [u8; 2] = [key::META, 0x11];
 
 /// The result of one restore command: the records to write, the new revisions, and the target revision if unfinished.
 pub(crate) struct Step {
@@ -40,6 +42,14 @@ pub(crate) fn load_unfinished<R: Reader>(reader: &R) -> Result<Option<i64>, Stat
     let bytes = <[u8; 8]>::try_from(&value[..])
         .map_err(|_| Corrupt::new(&UNFINISHED, "bad length of the revision of a restore"))?;
     Ok(Some(i64::from_be_bytes(bytes)))
+}
+
+pub(crate) fn is_sealed<R: Reader>(reader: &R) -> Result<bool, StateError<R::Error>> {
+    Ok(reader.get(&SEALED).map_err(StateError::Read)?.is_some())
+}
+
+pub(crate) fn seal() -> Write {
+    Write::put(Bytes::from_static(&SEALED), Bytes::new())
 }
 
 pub(crate) fn step(

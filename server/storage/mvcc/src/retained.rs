@@ -1,43 +1,27 @@
-//! Selects the versions that survive a compaction, whether or not garbage collection has run.
+//! Selects the records that survive a compaction, whether or not garbage collection has run.
 //!
-//! Every version at or after the compact revision is retained, including tombstones, because a watch may start there.
-//! If a key has no version at the compact revision, its newest earlier version is retained, unless it is a tombstone.
-//! Hashes and snapshots use this filter, so they do not depend on the progress of garbage collection.
+//! Hashes, snapshots and quotas read through the [`Sieve`], so they do not depend on the progress of garbage collection.
 
 use bytes::Bytes;
 
-use crate::{Reader, Revisions, StateError, attachment, key, planted, record};
+use crate::{
+    Floor, Reader, Revisions, Sieve, StateError, Verdict, attachment, key, planted, record,
+};
 
-/// A filter for a scan of versions. It drops those that are compacted, or newer than the revision `at`.
-///
-/// - The scan must be complete and in key order, so that a version comes after the newer ones that hide it.
-struct Retained {
-    compact: i64,
+/// Drops the versions that are compacted, or newer than the revision `at`, from a scan of all versions.
+fn sifted<E>(
+    versions: impl Iterator<Item = Result<(Bytes, Bytes), E>>,
     at: i64,
-    /// The prefix of the last key whose version at the compact revision was seen. Its older versions are dropped,
-    /// except those written at the compact revision itself.
-    settled: Bytes,
-}
-
-impl Retained {
-    fn keeps<E>(&mut self, key: &Bytes, value: &[u8]) -> Result<bool, StateError<E>> {
-        let (length, revision) = key::split_version(key)?;
-        if revision.main > self.at {
-            return Ok(false);
-        }
-        if revision.main > self.compact {
-            return Ok(true);
-        }
-        if revision.main == self.compact {
-            self.settled = key.slice(..length);
-            return Ok(true);
-        }
-        if key[..length] == self.settled[..] {
-            return Ok(false);
-        }
-        self.settled = key.slice(..length);
-        Ok(!record::is_tombstone(key, value)?)
-    }
+    compact: i64,
+) -> impl Iterator<Item = Result<(Bytes, Bytes), StateError<E>>> {
+    let mut sieve = Sieve::new(Floor::at(compact));
+    let judged = versions.map(move |item| {
+        let (key, record) = item.map_err(StateError::Read)?;
+        let is_kept =
+            key::split_version(&key)?.1.main <= at && sieve.judge(&key, &record)? == Verdict::Keep;
+        Ok(is_kept.then_some((key, record)))
+    });
+    judged.filter_map(Result::transpose)
 }
 
 pub(crate) fn versions<R: Reader>(
@@ -46,19 +30,17 @@ pub(crate) fn versions<R: Reader>(
     compact: i64,
 ) -> impl Iterator<Item = Result<(Bytes, Bytes), StateError<R::Error>>> + '_ {
     let (start, end) = key::family(key::VERSIONS);
-    let mut retained = Retained {
-        compact,
-        at,
-        settled: Bytes::new(),
-    };
-    reader.scan(start, end).filter_map(move |item| match item {
-        Ok((key, value)) => match retained.keeps(&key, &value) {
-            Ok(true) => Some(Ok((key, value))),
-            Ok(false) => None,
-            Err(error) => Some(Err(error)),
-        },
-        Err(error) => Some(Err(StateError::Read(error))),
-    })
+    sifted(reader.scan(start, end), at, compact)
+}
+
+/// Returns the bytes of the leases, and of the versions that a compaction at `compact` leaves. It reads no large value.
+pub fn retained_bytes<R: Reader>(reader: &R, compact: i64) -> Result<u64, StateError<R::Error>> {
+    let spans = [key::VERSIONS, key::LEASES].map(key::family);
+    let [versions, leases] = spans.map(|(start, end)| reader.scan_heads(start, end));
+    let leases = leases.map(|item| item.map_err(StateError::Read));
+    let records = sifted(versions, i64::MAX, compact).chain(leases);
+    let bytes = |(key, head): (Bytes, Bytes)| (key.len() + record::whole_bytes(&key, &head)) as u64;
+    records.map(|item| item.map(bytes)).sum()
 }
 
 /// Returns the versioned part of a snapshot at `revisions.current`, in key order: versions, index, attachments.

@@ -18,6 +18,7 @@
 //! | 3 | several commands in one entry of the log |
 //! | 4 | leases |
 //! | 5 | restoring a backup |
+//! | 6 | the time of each revision; sealing a keyspace |
 //!
 //! Applying depends only on the state, including its [`Settings`](holdfast_proto::command::Settings), and on the
 //! constants of this crate. Changing such a constant requires a new version.
@@ -30,7 +31,7 @@ use holdfast_proto::{
 use prost::Message;
 
 /// The version of the state machine in this program.
-pub const VERSION: u32 = 5;
+pub const VERSION: u32 = 6;
 /// The first state machine version in which clients must register to use retry ids.
 pub const REGISTRATION: u32 = 2;
 /// The first state machine version in which several commands can share one log entry.
@@ -39,6 +40,8 @@ pub const BATCHES: u32 = 3;
 pub const LEASES: u32 = 4;
 /// The first state machine version that can restore a backup.
 pub const RESTORE: u32 = 5;
+/// The first state machine version that records the time of each revision, and can seal a keyspace.
+pub const TIMES: u32 = 6;
 
 /// A command or a state that this program does not support. It must not be skipped, so the group stops on this node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -83,6 +86,7 @@ pub fn needed(op: &Op) -> u32 {
         Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) | Op::LeaseCheckpoint(_) => {
             LEASES
         }
+        Op::Restore(restore) if restore.seal => TIMES,
         Op::Restore(_) => RESTORE,
     }
 }
@@ -100,7 +104,11 @@ pub fn decode(bytes: Bytes) -> Result<Command, Unknown> {
 pub fn decode_entry(bytes: Bytes) -> Result<Vec<Command>, Unknown> {
     let command = decode_any(bytes)?;
     match command.op {
-        Some(Op::Batch(batch)) => batch.commands.into_iter().map(decode_member).collect(),
+        Some(Op::Batch(batch)) => {
+            let time_ms = command.time_ms;
+            let members = batch.commands.into_iter().map(decode_member);
+            members.map(|it| Ok(Command { time_ms, ..it? })).collect()
+        }
         _ => Ok(vec![command]),
     }
 }
@@ -123,6 +131,30 @@ pub fn encode_entry(commands: Vec<Bytes>) -> Bytes {
         ..Default::default()
     };
     command.encode_to_vec().into()
+}
+
+/// Adds the leader's time to an encoded log entry. Protobuf merges concatenated messages, so nothing is decoded.
+pub fn dated(entry: &[u8], time_ms: u64) -> Bytes {
+    let time = Command {
+        time_ms,
+        ..Default::default()
+    };
+    let mut bytes = Vec::with_capacity(entry.len() + time.encoded_len());
+    bytes.extend_from_slice(entry);
+    time.encode_raw(&mut bytes);
+    bytes.into()
+}
+
+/// Returns whether an operation can change keys or leases. A sealed keyspace refuses it.
+pub fn changes_data(op: &Op) -> bool {
+    match op {
+        Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_) | Op::Batch(_) => true,
+        Op::LeaseGrant(_) | Op::LeaseRevoke(_) | Op::LeaseExpire(_) | Op::LeaseCheckpoint(_) => {
+            true
+        }
+        Op::Restore(restore) => !restore.seal && !restore.only_skip,
+        Op::Compact(_) | Op::Register(_) | Op::SetSettings(_) => false,
+    }
 }
 
 /// Returns whether a command may share a log entry with others. A registration may not, because the client id contains
@@ -248,6 +280,16 @@ mod tests {
         assert_eq!(decode_entry(registers), Err(Unknown::Batch));
         let unknown = encode_entry(vec![put(b"a"), encoded(0, None)]);
         assert_eq!(decode_entry(unknown), Err(Unknown::Operation));
+    }
+
+    #[test]
+    fn each_command_of_an_entry_gets_its_time() {
+        let put = || encoded(0, Some(Op::Put(PutRequest::default())));
+        for (entry, commands) in [(put(), 1), (encode_entry(vec![put(), put()]), 2)] {
+            let decoded = decode_entry(dated(&entry, 77)).unwrap();
+            let times: Vec<_> = decoded.iter().map(|it| it.time_ms).collect();
+            assert_eq!(times, vec![77; commands]);
+        }
     }
 
     #[test]

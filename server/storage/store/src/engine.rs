@@ -21,6 +21,22 @@ use std::{
 
 use bytes::Bytes;
 use holdfast_host::Cause;
+use holdfast_mvcc::Floor;
+use tokio::sync::oneshot;
+
+/// The length of a [`Prefix`].
+pub const PREFIX_BYTES: usize = 12;
+
+/// What all keys of one group's state begin with. The rest of a key is as `holdfast_mvcc` defines it.
+pub type Prefix = [u8; PREFIX_BYTES];
+
+/// Returns the inclusive start and the exclusive end of the keys with this prefix.
+pub fn range_of(prefix: &Prefix) -> (Vec<u8>, Vec<u8>) {
+    let mut number = [0; 16];
+    number[16 - PREFIX_BYTES..].copy_from_slice(prefix);
+    let after = (u128::from_be_bytes(number) + 1).to_be_bytes();
+    (prefix.to_vec(), after[16 - PREFIX_BYTES..].to_vec())
+}
 
 /// A key, and its new value or `None` to delete.
 pub type Change = (Bytes, Option<Bytes>);
@@ -39,11 +55,21 @@ pub trait Engine: Send + Sync {
     /// Returns the records of `[start, end)` in ascending order. The scan is empty if `start >= end`.
     fn scan<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a>;
 
-    /// Like [`Engine::scan`], for the versions of one key: every key in the range is `stem` followed by a revision.
+    /// Like [`Engine::scan`], but a large version may come as its [head](holdfast_mvcc::head).
+    fn scan_heads<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a> {
+        self.scan(start, end)
+    }
+
+    /// Like [`Engine::get`], for a key of which a scan has given the `head`.
+    fn whole(&self, key: &[u8], _head: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.get(key)
+    }
+
+    /// Like [`Engine::scan_heads`], for the versions of one key: every key in the range is `stem` followed by a revision.
     ///
     /// An engine may skip the files that hold no key with this stem.
     fn scan_stem<'a>(&'a self, _stem: &[u8], start: &[u8], end: &[u8]) -> Scan<'a> {
-        self.scan(start, end)
+        self.scan_heads(start, end)
     }
 
     /// Applies the whole batch, atomically across a crash. Called by one thread at a time.
@@ -72,6 +98,24 @@ pub trait Engine: Send + Sync {
     /// does nothing.
     fn release(&self, _start: &[u8], _end: &[u8]) -> Result<(), EngineError> {
         Ok(())
+    }
+
+    /// Allows the engine to keep large values apart from their keys, in a format that older programs cannot read.
+    fn separate_values(&self) {}
+
+    /// Lets the engine remove a group's garbage below `floor`, whenever that suits it. The state that allows this floor
+    /// must be durable. Returns false if the engine cannot do that, and the caller must delete the garbage.
+    fn set_floor(&self, _group: Prefix, _floor: Floor) -> bool {
+        false
+    }
+
+    /// Tells the engine that all records with this prefix have been deleted.
+    fn removed(&self, _group: Prefix) {}
+
+    /// Begins to free the space of all garbage, whatever that costs. The receiver learns of the end. Returns `None` if
+    /// the engine has no such work.
+    fn reclaim(&self) -> Result<Option<oneshot::Receiver<()>>, EngineError> {
+        Ok(None)
     }
 
     /// Makes everything applied so far durable.

@@ -114,6 +114,8 @@ pub const LSM_MERGE_RETRY_AFTER: Duration = Duration::from_secs(10);
 
 // ---- pacing of LSM merges -----------------------------------------------------------------------
 
+/// Bytes that a merge processes between two pauses, if its records are large.
+pub const LSM_MERGE_BYTES_BETWEEN_PAUSES: u64 = 8 * MIB;
 /// Records that a merge processes between two pauses. They take a few milliseconds.
 pub const LSM_MERGE_RECORDS_BETWEEN_PAUSES: usize = 4096;
 /// Longest pause of a merge, as a multiple of the time that it has worked. It applies while write batches arrive and
@@ -134,9 +136,28 @@ pub const LSM_CLEANUP_TOMBSTONES_MIN: u64 = 4096;
 /// Bytes that merges which only remove tombstones may write in a burst. At the bound: they wait.
 pub const LSM_CLEANUP_BURST_BYTES: u64 = GIB;
 /// Bytes that merges which only remove tombstones may write each second on average.
-pub const LSM_CLEANUP_BYTES_PER_SECOND: u64 = MIB;
+pub const LSM_CLEANUP_BYTES_PER_SECOND: u64 = 16 * KIB;
 /// Below this much free space, a single tombstone justifies a cleanup merge. The threshold is at most half of the disk.
 pub const LSM_LOW_SPACE_BYTES: u64 = GIB;
+
+// ---- large values and compacted versions --------------------------------------------------------
+
+/// Smallest version whose value is stored apart from its key. A smaller one costs a scan less than a second look-up.
+pub const LSM_SEPARATE_VALUE_BYTES_MIN: usize = 512;
+/// Small tables of values that are joined at a time. A table is small if this many of them fill at most one table.
+pub const LSM_VALUE_TABLES_JOINED: usize = 8;
+/// Tables are rewritten without their garbage if that is one part in this many.
+pub const LSM_GARBAGE_ONE_IN: u64 = 4;
+/// The mark of a key that has left its lease counts as this many records of garbage.
+pub const LSM_DETACHMENT_WEIGHT: u64 = 4;
+/// Replaces [`LSM_GARBAGE_ONE_IN`] below [`LSM_LOW_SPACE_BYTES`].
+pub const LSM_GARBAGE_ONE_IN_AT_LOW_SPACE: u64 = 32;
+/// Pause between two surveys of the garbage, for each record of the tree. A survey needs about a hundredth of that.
+pub const LSM_SURVEY_PAUSE_PER_RECORD: Duration = Duration::from_micros(50);
+/// Shortest pause between two surveys of the garbage.
+pub const LSM_SURVEY_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Records that a survey reads at a time. Merges that are due run in between.
+pub const LSM_SURVEY_STEP_RECORDS: usize = 32 * 1024;
 
 // ---- sled ---------------------------------------------------------------------------------------
 

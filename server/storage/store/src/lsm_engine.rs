@@ -6,7 +6,9 @@
 //! ```text
 //!   apply_batch   sorted tables, fsync ─▶ new list of tables, fsync ─▶ current, renamed, fsync
 //!   sync          nothing: all of it was durable before
-//!   merging       one thread: `plan` chooses tables, `merge` rewrites them in bounded steps
+//!   merging       one thread: `plan` chooses tables, `merge` rewrites them in bounded steps,
+//!                 without compacted versions (`sifter`); `cleanup` frees what no write would merge
+//!   values        large ones lie in tables of their own, which merges of keys do not touch
 //! ```
 //!
 //! The crate provides tables, filters, caches and the file formats. Its own `Tree` is not used, because it
@@ -21,6 +23,7 @@
 //! Every block has a checksum. A read of a damaged block returns an error.
 
 mod blocks;
+mod cleanup;
 mod compaction;
 mod levels;
 mod list;
@@ -31,11 +34,20 @@ mod merge_space;
 mod output;
 mod pace;
 mod plan;
+mod schedule;
+mod sifter;
 mod size;
 mod stem_filters;
+mod survey;
+mod table;
+mod table_writer;
 mod tree;
+mod value_merge;
+mod values;
 mod verify;
 
+#[cfg(test)]
+mod cleanup_tests;
 #[cfg(test)]
 mod file_tests;
 #[cfg(test)]
@@ -48,18 +60,29 @@ mod tests;
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use bytes::Bytes;
+use holdfast_mvcc::Floor;
 use lsm_tree::{Cache, DescriptorTable, Slice, Table};
 use parking_lot::Mutex;
+use tokio::sync::oneshot;
 
-use self::{compaction::Compactor, levels::Levels, load::TreeLoad, tree::Tree};
+use self::{
+    compaction::Compactor,
+    levels::{Depth, Levels},
+    load::TreeLoad,
+    tree::Tree,
+};
 use super::{
     clock,
     engine::{
-        Batch, Change, Engine, EngineError, Load, OpenEngine, Progress, Scan, allocated_bytes,
+        Batch, Change, Engine, EngineError, Load, OpenEngine, Prefix, Progress, Scan,
+        allocated_bytes, range_of,
     },
     panic_guard::guarded,
 };
@@ -170,6 +193,13 @@ impl LsmEngine {
         Ok(found.map(to_bytes))
     }
 
+    fn scan_to(&self, depth: Depth, start: &[u8], end: &[u8]) -> Scan<'_> {
+        let levels = self.tree.levels();
+        let open =
+            move |start: &[u8], end: &[u8]| self.scan_short(&levels, start, end, depth, |_| true);
+        long_keys::scan(open, start, end, &self.dir)
+    }
+
     /// Scans the records of `[start, end)` as stored: keys of 32 KiB or more stay in their encoded form. A sorted run
     /// is skipped if the caller's filter `may_hold` rejects all its tables in the range.
     fn scan_short(
@@ -177,15 +207,17 @@ impl LsmEngine {
         levels: &Levels,
         start: &[u8],
         end: &[u8],
+        depth: Depth,
         may_hold: impl Fn(&Table) -> bool,
     ) -> Scan<'_> {
         if start >= end {
             return Box::new(std::iter::empty());
         }
-        let mut records = match guarded(&self.dir, || Ok(levels.range(start, end, &may_hold))) {
-            Ok(records) => records,
-            Err(error) => return Box::new(std::iter::once(Err(error))),
-        };
+        let mut records =
+            match guarded(&self.dir, || Ok(levels.range(start, end, depth, &may_hold))) {
+                Ok(records) => records,
+                Err(error) => return Box::new(std::iter::once(Err(error))),
+            };
         Box::new(std::iter::from_fn(move || {
             guarded(&self.dir, || {
                 let record = records.next().transpose().map_err(failed(&self.dir))?;
@@ -204,19 +236,33 @@ impl Engine for LsmEngine {
     }
 
     fn scan<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a> {
-        let levels = self.tree.levels();
-        let open = move |start: &[u8], end: &[u8]| self.scan_short(&levels, start, end, |_| true);
-        long_keys::scan(open, start, end, &self.dir)
+        self.scan_to(Depth::Whole, start, end)
+    }
+
+    fn scan_heads<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a> {
+        self.scan_to(Depth::Head, start, end)
+    }
+
+    fn whole(&self, key: &[u8], head: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let read = |origin| {
+            let found = values::read(&self.tree.levels().values, key, origin);
+            found.map_err(failed(&self.dir))
+        };
+        match guarded(&self.dir, || values::origin(head).map_or(Ok(None), read))? {
+            Some(value) => Ok(Some(to_bytes(value))),
+            // Only the present pointer can tell a value that was collected from one that is lost.
+            None => self.get(key),
+        }
     }
 
     fn scan_stem<'a>(&'a self, stem: &[u8], start: &[u8], end: &[u8]) -> Scan<'a> {
         // A key of 32 KiB or more is stored encoded, so the Bloom filters of key prefixes (stems) do not cover it.
         if stem.len() + holdfast_mvcc::REVISION_BYTES >= long_keys::HEAD_BYTES {
-            return self.scan(start, end);
+            return self.scan_heads(start, end);
         }
         let hash = stem_filters::hash(stem);
         let may_hold = |table: &Table| self.tree.stem_filters.may_hold(table, hash);
-        self.scan_short(&self.tree.levels(), start, end, may_hold)
+        self.scan_short(&self.tree.levels(), start, end, Depth::Head, may_hold)
     }
 
     fn apply_batch(&self, batch: Batch) -> Result<(), EngineError> {
@@ -239,6 +285,42 @@ impl Engine for LsmEngine {
         Ok(())
     }
 
+    fn separate_values(&self) {
+        self.tree.separates_values.store(true, Ordering::Relaxed);
+    }
+
+    fn set_floor(&self, group: Prefix, floor: Floor) -> bool {
+        self.tree.floors.lock().insert(group, floor);
+        self.tree.garbage.lock().suspects.insert(group);
+        self.compactor.wake();
+        true
+    }
+
+    fn removed(&self, group: Prefix) {
+        self.tree.floors.lock().remove(&group);
+        let (start, end) = range_of(&group);
+        let overlaps =
+            |it: &Table| table::first_key(it) < &end[..] && &start[..] <= table::last_key(it);
+        let has_values = self
+            .tree
+            .levels()
+            .values
+            .iter()
+            .any(|it| overlaps(&it.table));
+        self.tree.garbage.lock().is_survey_wanted |= has_values;
+        self.compactor.wake();
+    }
+
+    fn reclaim(&self) -> Result<Option<oneshot::Receiver<()>>, EngineError> {
+        let (done, is_done) = oneshot::channel();
+        let mut requests = self.tree.garbage.lock();
+        requests.waiting.retain(|earlier| !earlier.is_closed());
+        requests.waiting.push(done);
+        drop(requests);
+        self.compactor.wake();
+        self.compactor.check().map(|()| Some(is_done))
+    }
+
     fn lost_file(&self) -> Option<PathBuf> {
         self.tree.lost_file()
     }
@@ -255,7 +337,8 @@ impl Engine for LsmEngine {
 
     fn range_bytes(&self, start: &[u8], end: &[u8]) -> Result<u64, EngineError> {
         guarded(&self.dir, || {
-            size::of_range(&self.tree.levels(), start, end).map_err(failed(&self.dir))
+            let bytes = self.tree.sizes.of_range(&self.tree.levels(), start, end);
+            bytes.map_err(failed(&self.dir))
         })
     }
 

@@ -300,6 +300,14 @@ impl StateStore {
         self.flush().await
     }
 
+    /// Waits until the engine has freed the space of all garbage, of all groups. That may rewrite the whole database.
+    pub async fn reclaim(&self) -> Result<(), StateError> {
+        match self.database.shared.engine.reclaim()? {
+            Some(reclaimed) => reclaimed.await.map_err(|_| StateError::Closed),
+            None => Ok(()),
+        }
+    }
+
     /// Closes the store cleanly, so that the state can be opened again. Waits for the disk.
     ///
     /// Writes up to the last [`Self::mark_applied`] are flushed. Later writes are discarded, and so is a snapshot that

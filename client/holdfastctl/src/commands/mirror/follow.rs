@@ -37,6 +37,7 @@ impl Backlog {
 }
 
 impl Mirror<'_> {
+    /// Returns when the destination has caught up with `--once`, or when all keys must be compared again.
     pub(super) async fn follow(&mut self) -> Result<(), Failure> {
         self.latest_revision = self.source_revision().await?;
         let goal = if self.args.once {
@@ -57,7 +58,10 @@ impl Mirror<'_> {
         let (mut next_tick, mut next_check) = (Instant::now(), Instant::now() + CHECK_INTERVAL);
         while self.revision < goal {
             if Instant::now() >= next_tick {
-                self.latest_revision = self.source_revision().await?;
+                self.check_source().await?;
+                if self.copying.is_some() {
+                    return Ok(());
+                }
                 if has_progress {
                     watch.request_progress();
                 }

@@ -16,6 +16,12 @@ impl Default for Progress {
 }
 
 impl Progress {
+    /// Returns a function that reports how many keys of a backup have been checked.
+    pub fn of_check() -> impl FnMut(u64) + Send {
+        let mut progress = Self::default();
+        move |keys| progress.show(|| format!("checked {keys} keys"))
+    }
+
     /// Prints the line if `INTERVAL` has passed since the last one.
     pub fn show(&mut self, line: impl FnOnce() -> String) {
         if self.0.elapsed() >= INTERVAL {

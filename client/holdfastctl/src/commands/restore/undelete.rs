@@ -1,119 +1,48 @@
-//! `restore --undelete`: restores the keys that one revision deleted, and keeps all later writes.
-//!
-//! ```text
-//!   changes after --at ─▶ the deletion, at revision D ─▶ the keys at D - 1 ─▶ put each one that is still missing
-//! ```
+//! `restore --undelete`: writes the deleted keys that its plan has found, and keeps all later writes.
 //!
 //! Each put requires that the key is missing, so the command is safe with concurrent writers, and safe to repeat.
 
-use std::{
-    collections::HashMap,
-    io,
-    time::{Duration, Instant},
-};
+use std::collections::HashMap;
 
-use futures_util::TryStreamExt;
-use holdfast_backup::{
-    Error,
-    archive::{At, Deletion, History},
-    format::Part,
-    limits::CHUNK_BYTES,
-};
+use holdfast_backup::limits::CHUNK_BYTES;
 use holdfast_client::{Client, Compare, ErrorKind, KeyValue, Put};
+use holdfast_restore::undelete::Undeletion;
 use serde_json::json;
 
-use super::load;
+use super::apply;
 use crate::{
     exit::{Code, Failure, warn},
     output::{Format, Screen},
 };
 
-/// The longest wait for the archive to reach the current revision. The archive is normally one second behind.
-const CATCH_UP_MAX: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Keys in one transaction. Servers accept 128 operations by default.
 const TXN_KEYS_MAX: usize = 64;
 
 pub async fn run(
     client: &Client,
-    history: &History,
-    prefix: &[u8],
-    at: At,
+    mut plan: Undeletion,
+    is_dry_run: bool,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
-    let failed = |error: Error| Failure::Io(io::Error::other(error));
-    let header = client.get("\0").count_only().await?.header;
-    let present = header.map_or(0, |header| header.revision);
-    until_archived(history, present).await.map_err(failed)?;
-    let after = match history.point(at).await {
-        Err(Error::Missing(why)) => {
-            let first = history.bases().await.map_err(failed)?.into_iter().next();
-            let advice = first.map(|base| {
-                let (id, revision) = (history.id(), base.through);
-                format!(". --at {revision} searches history {id} from its start, and --history chooses another one")
-            });
-            return Err(Failure::Stopped(
-                Code::Failed,
-                why + &advice.unwrap_or_default(),
-            ));
+    apply::show(&plan, screen)?;
+    if is_dry_run {
+        if screen.format == Format::Json {
+            screen.json(&json!({ "plan": { "history": plan.history, "deleted": plan.deleted, "keys": plan.keys.len() } }))?;
         }
-        point => point.map_err(failed)?.revision(),
-    };
-    let deletion = history.deletion(prefix, after, matches!(at, At::Revision(_)));
-    let Some(deletion) = deletion.await.map_err(failed)? else {
-        return Err(Failure::Stopped(
-            Code::Failed,
-            format!(
-                "the backup has no deletion under '{}' after revision {after}; give an earlier --at",
-                prefix.escape_ascii()
-            ),
-        ));
-    };
-    let before = At::Revision(deletion.revision - 1);
-    let (source, _) = load::check_point(history, before).await.map_err(failed)?;
+        return Ok(Code::Ok);
+    }
     let mut writer = Writer {
-        client,
+        client: &client.keyspace(&plan.keyspace)?,
         live_leases: HashMap::from([(0, true)]),
         written: 0,
         expired: 0,
     };
-    let written = async {
-        let mut parts = source.parts();
-        while let Some(part) = parts.try_next().await.map_err(failed)? {
-            if let Part::Records(mut records) = part {
-                records
-                    .keys
-                    .retain(|kv| deletion.untouched.contains(&kv.key));
-                writer.put_missing(records.keys).await?;
-            }
-        }
-        Ok::<_, Failure>(())
-    };
-    if let Err(failure) = written.await {
+    if let Err(failure) = writer.put_missing(std::mem::take(&mut plan.keys)).await {
         warn(failure);
         warn("some keys may still be missing; run the command again");
         return Ok(Code::EffectUnknown);
     }
-    writer.report(&deletion, screen).map(|()| Code::Ok)
-}
-
-/// Waits until the archive has reached `revision`. Otherwise a recent deletion could be missed, and an earlier one
-/// undone.
-async fn until_archived(history: &History, revision: i64) -> Result<(), Error> {
-    let deadline = Instant::now() + CATCH_UP_MAX;
-    loop {
-        let end = history.newest_object().await?.map_or(0, |it| it.through);
-        if end >= revision {
-            return Ok(());
-        }
-        if Instant::now() >= deadline {
-            warn(format_args!(
-                "warning: the backup ends at revision {end}, and the keyspace is at {revision}"
-            ));
-            return Ok(());
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    writer.report(&plan, screen).map(|()| Code::Ok)
 }
 
 struct Writer<'a> {
@@ -185,10 +114,10 @@ impl Writer<'_> {
         Ok(is_written)
     }
 
-    fn report(&self, deletion: &Deletion, screen: &mut Screen) -> Result<(), Failure> {
-        let (revision, deleted) = (deletion.revision, deletion.count);
+    fn report(&self, plan: &Undeletion, screen: &mut Screen) -> Result<(), Failure> {
+        let (revision, deleted) = (plan.first_revision, plan.deleted);
         let (written, expired) = (self.written, self.expired);
-        let written_since = deleted.saturating_sub(written + expired);
+        let written_since = deleted.saturating_sub(written + expired + plan.created_since);
         if screen.format == Format::Json {
             return screen.json(&json!({
                 "deleted_at_revision": revision,
@@ -196,10 +125,11 @@ impl Writer<'_> {
                 "put_back": written,
                 "written_since": written_since,
                 "lease_ended": expired,
+                "created_since": plan.created_since,
             }));
         }
         screen.line(format!(
-            "revision {revision} deleted {deleted} keys: {written} are back, {written_since} were written since, \
+            "of {deleted} deleted keys, {written} are back, {written_since} were written since, \
              {expired} had a lease that has ended"
         ))
     }

@@ -1,24 +1,28 @@
-//! Prints the backup state of each keyspace, as its leader reports it. Prints nothing for a cluster without backups.
+//! Prints the backup state of each keyspace, as its leader reports it, and the keyspaces that restores have kept.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use holdfast_backup::time;
 use holdfast_client::{
     Client,
-    proto::v1::{ActivityResponse, BackupState},
+    proto::v1::{ActivityResponse, BackupState, KeyspaceActivity},
 };
 use serde_json::{Value, json};
 
-use crate::commands::naming;
+use crate::{commands::naming, output};
 
 /// The longest time by which a hanging node can delay `status`.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of distinct backup problems that are printed. The JSON output has all.
 const PROBLEMS_SHOWN: usize = 10;
 
-/// The keyspaces that have data and a leader, each with its backup if the leader makes one.
 #[derive(Default)]
-pub(super) struct Backups(Vec<(String, Option<BackupState>)>);
+pub(super) struct Backups {
+    /// The keyspaces that have data and a leader, each with its backup if the leader makes one.
+    states: Vec<(String, Option<BackupState>)>,
+    /// The keyspaces that restores have replaced.
+    kept: Vec<KeyspaceActivity>,
+}
 
 fn problem(state: &BackupState) -> Option<&str> {
     if !state.error.is_empty() {
@@ -42,18 +46,26 @@ impl Backups {
     }
 
     fn of(activity: ActivityResponse) -> Self {
-        if !activity.nodes.iter().any(|node| node.writes_backups) {
-            return Self::default();
+        let has_backups = activity.nodes.iter().any(|node| node.writes_backups);
+        let (kept, others): (Vec<_>, _) = activity
+            .keyspaces
+            .into_iter()
+            .partition(|it| it.kept_until_ms > 0);
+        let states = others
+            .into_iter()
+            .filter(|_| has_backups)
+            .filter_map(|keyspace| {
+                let state = keyspace.state.filter(|state| state.revision > 1)?;
+                Some((keyspace.name, state.backup))
+            });
+        Self {
+            states: states.collect(),
+            kept,
         }
-        let keyspaces = activity.keyspaces.into_iter().filter_map(|keyspace| {
-            let state = keyspace.state.filter(|state| state.revision > 1)?;
-            Some((keyspace.name, state.backup))
-        });
-        Self(keyspaces.collect())
     }
 
     fn states(&self) -> impl Iterator<Item = &BackupState> {
-        self.0.iter().filter_map(|(_, state)| state.as_ref())
+        self.states.iter().filter_map(|(_, state)| state.as_ref())
     }
 
     /// Returns whether a leader reports a backup problem. A backup that has only just started does not count as one.
@@ -63,7 +75,7 @@ impl Backups {
 
     pub fn lines(&self) -> Vec<String> {
         let (mut problems, mut verified_ms) = (BTreeMap::<&str, Vec<String>>::new(), Vec::new());
-        for (name, state) in &self.0 {
+        for (name, state) in &self.states {
             let why = match state.as_ref().map(|state| (problem(state), state)) {
                 None => "its leader has not begun it",
                 Some((Some(problem), _)) => problem,
@@ -75,7 +87,7 @@ impl Backups {
             };
             problems.entry(why).or_default().push(name.clone());
         }
-        let (good, all) = (verified_ms.len(), self.0.len());
+        let (good, all) = (verified_ms.len(), self.states.len());
         let summary = verified_ms.into_iter().min().map(|oldest| {
             let oldest = time::show(oldest);
             format!("{good} of {all} backups are good; the oldest verification is from {oldest}")
@@ -83,11 +95,30 @@ impl Backups {
         let problems = problems.iter().take(PROBLEMS_SHOWN);
         let problems =
             problems.map(|(why, names)| format!("backup of {}: {why}", naming::some_of(names)));
-        summary.into_iter().chain(problems).collect()
+        let kept = self.kept.iter().map(|it| {
+            let (name, until) = (&it.name, time::show(it.kept_until_ms));
+            let size = it
+                .state
+                .as_ref()
+                .map(|state| output::size(state.bytes as i64));
+            let size = size.unwrap_or_else(|| "an unknown space".to_owned());
+            format!(
+                "{name} is kept until {until} to undo a restore, and takes {size} on each replica"
+            )
+        });
+        summary.into_iter().chain(problems).chain(kept).collect()
+    }
+
+    pub fn kept_json(&self) -> Value {
+        let kept = self.kept.iter().map(|it| {
+            let bytes = it.state.as_ref().map(|state| state.bytes);
+            json!({ "keyspace": it.name, "until_ms": it.kept_until_ms, "bytes": bytes })
+        });
+        kept.collect()
     }
 
     pub fn json(&self) -> Value {
-        let keyspaces = self.0.iter().map(|(name, state)| {
+        let keyspaces = self.states.iter().map(|(name, state)| {
             let state = state.clone().unwrap_or_default();
             json!({
                 "keyspace": name,
@@ -114,13 +145,17 @@ mod tests {
             is_unverified,
             ..Default::default()
         };
-        let mut backups = Backups(vec![
+        let states = vec![
             ("good".into(), Some(state(1000, false))),
             ("new".into(), Some(state(0, false))),
             ("none".into(), None),
-        ]);
+        ];
+        let mut backups = Backups {
+            states,
+            kept: Vec::new(),
+        };
         assert!(!backups.has_problem());
-        backups.0.push(("old".into(), Some(state(1, true))));
+        backups.states.push(("old".into(), Some(state(1, true))));
         assert!(backups.has_problem());
         assert_eq!(
             backups.lines(),

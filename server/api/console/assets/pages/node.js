@@ -1,4 +1,4 @@
-// One node: its addresses, its disk, its charts and its replicas.
+// One node: its addresses, its disk, its memory, its charts and its replicas.
 
 import { members, report } from "../api.js";
 import { LiveCharts, NODE_MEASURES } from "../charts.js";
@@ -25,7 +25,15 @@ export function node(page) {
     "This node has no replica.",
   );
   const charts = new LiveCharts(cluster, NODE_MEASURES, { node: id });
-  page.show("Node", summary, charts.element, heading("Replicas"), replicas.element);
+  /** @type {Table<Message>} */
+  const budgets = new Table(
+    [
+      { title: "Part", cell: (it) => it.name },
+      { title: "At most", cell: (it) => size(it.bytes) },
+    ],
+    "This node has not reported its budgets.",
+  );
+  page.show("Node", summary, charts.element, heading("Replicas"), replicas.element, heading("Memory"), budgets.element);
   /** @type {Message} */
   let own = {};
   const draw = cluster.followPlacement(() => {
@@ -53,11 +61,13 @@ export function node(page) {
         ["Up for", ifKnown(duration(own.uptime_ms))],
         ["Data on disk", ifKnown(size(own.data_bytes))],
         ["Free disk space", ifKnown(size(own.free_bytes))],
+        ["Memory limit", own.memory_limit_bytes ? size(own.memory_limit_bytes) : "–"],
         ["Connections", ifKnown(count(own.connection_count))],
         ["Replicas", `${count(held.length)}, leads ${count(led.length)}`],
       ]),
     );
     replicas.show([...led, ...others]);
+    budgets.show(own.memory_budgets ?? []);
   });
   page.repeat(4000, async () => {
     own = (await report("activity")).nodes.find((/** @type {Message} */ it) => it.member.id === id) ?? {};

@@ -21,7 +21,7 @@ use super::{excuses::Excuses, streams::Streams, valve::Valve};
 
 /// One connection of a client.
 pub(crate) struct Origin {
-    pub(super) address: SocketAddr,
+    pub address: SocketAddr,
     /// The user that the client certificate names. Anonymous unless certificate authentication is on.
     pub(super) identity: Identity,
     /// The connection's quota reservations: one for its address, and one for each user who has used the connection.
@@ -83,6 +83,11 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// Returns whom the memory of this caller's requests counts for.
+    pub(crate) fn owner(&self) -> holdfast_gateway::Owner {
+        self.identity.user().cloned()
+    }
+
     /// Returns the caller of a request. The caller is anonymous if the request skipped the access check.
     pub fn of(extensions: &Extensions) -> &Arc<Self> {
         static ANONYMOUS: LazyLock<Arc<Caller>> = LazyLock::new(Arc::default);

@@ -153,24 +153,36 @@ impl Policies {
         Ok(())
     }
 
+    /// Updates the copy of the policy with all that the local replica of `system` has applied.
+    pub(crate) fn refresh_from_replica(&self) -> Result<(), Status> {
+        self.refresh(&*self.system()?)
+    }
+
     /// Keeps the copy of the policy up to date with the `system` keyspace. Never returns.
     pub async fn follow(&self) {
         loop {
+            let changed = self.next_change_of_system();
             if let Ok(system) = self.system() {
-                let (mut published, revision) = (
-                    system.raft().shared().watch(),
-                    system.read().0.revisions.current,
-                );
                 // Ignore the error here. The next request that needs the policy reports it.
                 let _ = self.refresh(&system);
-                drop(system);
+            }
+            changed.await;
+        }
+    }
+
+    /// Returns a future that ends when the local replica of `system` may have changed since this call.
+    pub(crate) fn next_change_of_system(&self) -> impl Future<Output = ()> + use<> {
+        let watched = self.system().map(|system| {
+            let published = system.raft().shared().watch();
+            (published, system.read().0.revisions.current)
+        });
+        async move {
+            if let Ok((mut published, revision)) = watched {
                 // The `system` group may be replaced during the wait, so the wait has a timeout.
                 let changed = published.until(|now| now.revisions.current > revision);
-                if !matches!(
-                    tokio::time::timeout(limits::LEADER_SILENCE_MAX, changed).await,
-                    Ok(Err(_))
-                ) {
-                    continue;
+                let waited = tokio::time::timeout(limits::LEADER_SILENCE_MAX, changed).await;
+                if !matches!(waited, Ok(Err(_))) {
+                    return;
                 }
             }
             tokio::time::sleep(limits::PASSED_AGAIN_AFTER).await;

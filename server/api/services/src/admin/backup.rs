@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Instant};
 use futures_util::{StreamExt, TryStreamExt};
 use holdfast_archiver::{BackupError, Begun, RestoreError, accounts_of};
 use holdfast_consensus::group::Group;
-use holdfast_keyspace::ChangeError;
+use holdfast_keyspace::{ChangeError, roster::features};
 use holdfast_proto::{
     etcdserverpb::{SnapshotRequest, SnapshotResponse},
     metadata::MAX_STALENESS,
@@ -36,7 +36,7 @@ fn not_saved(error: BackupError) -> Status {
     }
 }
 
-fn not_restored(error: RestoreError) -> Status {
+pub(crate) fn not_restored(error: RestoreError) -> Status {
     match error {
         RestoreError::Invalid(why) => keyspaces::invalid(why),
         RestoreError::InUse(..) => Status::already_exists(format!("holdfast: {error}")),
@@ -57,6 +57,51 @@ async fn until_over(
         return Ok(());
     }
     Err(status::registry(ChangeError::Deletion(name.to_owned())))
+}
+
+/// Begins the restore of a keyspace that has a replica on this node or does not exist, or switches to its replacement.
+pub(crate) async fn restore(
+    context: &Arc<ServiceContext>,
+    name: &str,
+    asked: &RestoreRequest,
+    deadline: Instant,
+) -> Result<RestoreResponse, Status> {
+    let bytes_max = context.request_bytes_max() as u64;
+    // A backup record also stores the key's revisions, so it is slightly larger than the original put.
+    let record_bytes_max = asked.begin.as_ref().map_or(0, |it| it.record_bytes_max);
+    if record_bytes_max > bytes_max + limits::RESTORE_RECORD_OVERHEAD_BYTES {
+        return Err(keyspaces::invalid(format_args!(
+            "the backup has a key of {record_bytes_max} bytes with its value; raise limits.request_bytes_max, which is {bytes_max}"
+        )));
+    }
+    let service = KeyspacesService::new(context.clone());
+    until_over(&service, name, deadline).await?;
+    let cluster = service.cluster();
+    let begin = || (context.backups).begin_restore(name, asked, &cluster, deadline);
+    let mut begun = begin().await;
+    // An earlier restore has left a staging keyspace, which is being dropped.
+    if let Err(RestoreError::Registry(ChangeError::Deletion(dropped))) = &begun {
+        until_over(&service, dropped, deadline).await?;
+        begun = begin().await;
+    }
+    let Begun {
+        keyspace,
+        deletes_data,
+    } = begun.map_err(not_restored)?;
+    until_over(&service, &keyspace.name, deadline).await?;
+    Ok(RestoreResponse {
+        begun: Some(BeginRestoreResponse {
+            group_id: keyspace.group_id,
+            revision: keyspace.restored_revision,
+            load_bytes_max: bytes_max,
+        }),
+        staging_keyspace: if keyspace.is_staged {
+            keyspace.name
+        } else {
+            String::new()
+        },
+        deletes_data,
+    })
 }
 
 /// Returns whether the client refuses an answer that no quorum has confirmed.
@@ -142,45 +187,12 @@ impl Backups for BackupsService {
     }
 
     async fn restore(&self, request: Request<RestoreRequest>) -> Reply<RestoreResponse> {
-        let (context, asked) = (&self.0, request.get_ref());
-        let name = context.named(request.metadata().as_ref(), request.extensions())?;
+        let name = self
+            .0
+            .named(request.metadata().as_ref(), request.extensions())?;
         let deadline = context::deadline(request.metadata());
-        let bytes_max = context.request_bytes_max() as u64;
-        // A backup record also stores the key's revisions, so it is slightly larger than the original put.
-        let record_bytes_max = asked.begin.as_ref().map_or(0, |it| it.record_bytes_max);
-        if record_bytes_max > bytes_max + limits::RESTORE_RECORD_OVERHEAD_BYTES {
-            return Err(keyspaces::invalid(format_args!(
-                "the backup has a key of {record_bytes_max} bytes with its value; raise limits.request_bytes_max, which is {bytes_max}"
-            )));
-        }
-        let service = KeyspacesService::new(context.clone());
-        until_over(&service, name, deadline).await?;
-        let cluster = service.cluster();
-        let begin = || (context.backups).begin_restore(name, asked, &cluster, deadline);
-        let mut begun = begin().await;
-        // An earlier restore has left a staging keyspace, which is being dropped.
-        if let Err(RestoreError::Registry(ChangeError::Deletion(dropped))) = &begun {
-            until_over(&service, dropped, deadline).await?;
-            begun = begin().await;
-        }
-        let Begun {
-            keyspace,
-            deletes_data,
-        } = begun.map_err(not_restored)?;
-        until_over(&service, &keyspace.name, deadline).await?;
-        Ok(Response::new(RestoreResponse {
-            begun: Some(BeginRestoreResponse {
-                group_id: keyspace.group_id,
-                revision: keyspace.restored_revision,
-                load_bytes_max: bytes_max,
-            }),
-            staging_keyspace: if keyspace.is_staged {
-                keyspace.name
-            } else {
-                String::new()
-            },
-            deletes_data,
-        }))
+        let answer = restore(&self.0, name, request.get_ref(), deadline).await;
+        answer.map(Response::new)
     }
 
     async fn raise_revision(
@@ -201,8 +213,15 @@ impl Backups for BackupsService {
     async fn archive_id(&self, request: Request<ArchiveIdRequest>) -> Reply<ArchiveIdResponse> {
         let deadline = context::deadline(request.metadata());
         let id = self.0.backups.archive_id(deadline).await;
-        let id = id.map_err(status::registry)?;
-        Ok(Response::new(ArchiveIdResponse { id }))
+        let keyspace = self
+            .0
+            .named(request.metadata().as_ref(), request.extensions())?;
+        Ok(Response::new(ArchiveIdResponse {
+            id: id.map_err(status::registry)?,
+            keyspace: keyspace.to_owned(),
+            can_keep_replaced: self.0.backups.can_keep_replaced(),
+            has_always_been_open: !self.0.registry.members.now().has_feature(features::AUTH),
+        }))
     }
 
     async fn load(&self, request: Request<LoadRequest>) -> Reply<LoadResponse> {

@@ -11,7 +11,7 @@ use holdfast_detector::State;
 use holdfast_monitor::{Monitor, MonitorError, Peers, limits};
 use holdfast_proto::{
     peer::ActivityQuery,
-    v1::{self, Member, NodeActivity, PeersResponse, drills_server, monitor_server},
+    v1::{self, Member, MemoryBudget, NodeActivity, PeersResponse, drills_server, monitor_server},
 };
 use holdfast_store::state::{StateError, View};
 use tonic::{Request, Response, Status};
@@ -50,6 +50,13 @@ pub(crate) async fn own_activity(
         uptime_ms: context.started.elapsed().as_millis() as u64,
         watches: context.watches.in_use() as u64,
         warnings: context.warnings(),
+        memory_limit_bytes: context.config.limits.memory_bytes,
+        memory_budgets: Vec::from(context.config.memory().named().map(|(name, bytes)| {
+            MemoryBudget {
+                name: name.to_owned(),
+                bytes: bytes as u64,
+            }
+        })),
         ..activity
     }
 }
@@ -164,12 +171,16 @@ impl monitor_server::Monitor for MonitorService {
         (context.access.permit(caller, &group, &keys, &context.reads)).await?;
         let request = request.into_inner();
         let counted = context.reads.run(move |reading| {
-            let (_, view, _pin) = group.read_pinned();
+            let (published, view, _pin) = group.read_pinned();
+            let compact = published.revisions.compact;
             match estimate(&view, &request) {
                 Ok(Some(sizes)) => Ok(sizes),
-                Ok(None) => {
-                    holdfast_mvcc::sizes(&reading.of(&view), &request, limits::SIZES_COST_BYTES_MAX)
-                }
+                Ok(None) => holdfast_mvcc::sizes(
+                    &reading.of(&view),
+                    compact,
+                    &request,
+                    limits::SIZES_COST_BYTES_MAX,
+                ),
                 Err(error) => Err(holdfast_mvcc::StateError::Read(error.into())),
             }
         });

@@ -239,6 +239,7 @@ impl Admin for AdminService {
                 group.voters
             },
             restored_revision: 0,
+            is_kept: false,
         });
         let created = self.lifecycle()?.create(groups.collect());
         created.await.map_err(lifecycle_failed)?;

@@ -2,6 +2,7 @@
 
 pub(crate) mod fast_path;
 pub(crate) mod large_reads;
+mod large_writes;
 mod listing;
 #[cfg(feature = "planted-bugs")]
 pub(crate) mod planted;
@@ -15,7 +16,7 @@ use std::{
 
 use futures_util::FutureExt;
 use holdfast_access::UsesKeys;
-use holdfast_consensus::group::{Group, GroupError};
+use holdfast_consensus::group::Group;
 use holdfast_mvcc as mvcc;
 use holdfast_mvcc::{ReadError, Revisions, validate};
 use holdfast_planted::planted;
@@ -36,6 +37,7 @@ use self::{
     large_reads::{Held, LargeReads, Reading, WalkError, Walked},
     read_shape::ReadShape,
 };
+use super::running::while_running;
 use crate::{
     context::{self, ServiceContext},
     forward::degraded,
@@ -58,12 +60,12 @@ impl KvService {
             .map_err(status::invalid)
     }
 
-    /// Proposes a write. Returns its outcome and the term in which it was applied.
+    /// Proposes a write. Returns its outcome, the term in which it was applied, and the memory reserved for a large answer.
     pub(crate) async fn write<T: UsesKeys + Sync>(
         &self,
         request: Request<T>,
         op: impl FnOnce(T) -> Op,
-    ) -> Result<(Outcome, u64), Status> {
+    ) -> Result<(Outcome, u64, Option<Held>), Status> {
         let group = self.context.permitted_group(&request).await?;
         group.admit_request().map_err(|e| status::group(&e))?;
         let retry_id = self.context.own_retry_id(&request)?;
@@ -74,8 +76,14 @@ impl KvService {
             }
             group.count_write();
         }
-        self.propose(&group, retry_id, op(request.into_inner()), deadline)
-            .await
+        let op = op(request.into_inner());
+        let ranges = large_writes::answered_ranges(&op);
+        let mut held = None;
+        if !ranges.is_empty() {
+            held = Some(Box::pin(large_writes::reserve(&self.context, &group, ranges)).await?);
+        }
+        let (outcome, term) = self.propose(&group, retry_id, op, deadline).await?;
+        Ok((outcome, term, held))
     }
 
     /// This is no `async fn`, because the future of every write would then hold a second copy of the operation.
@@ -105,20 +113,6 @@ impl KvService {
                     }
                 }
             })
-    }
-
-    /// Waits until garbage collection has removed the compacted revisions. Only the client's deadline limits the wait:
-    /// the compaction has already taken effect, and a snapshot or a slow disk can delay the removal.
-    async fn until_collected(&self, group: &Group, revision: i64) -> Result<(), Status> {
-        let mut leadership = group.leadership();
-        let mut stopping = self.context.stopping.subscribe();
-        tokio::select! {
-            () = group.collected_to(revision) => return Ok(()),
-            _ = leadership.wait_for(|now| now.stopped.is_some()) => {}
-            _ = stopping.wait_for(|stopping| *stopping) => {}
-        }
-        // The compaction has taken effect, so the status must not say that the request was refused.
-        Err(status::group(&GroupError::LeaderLost))
     }
 
     /// Reads the local state. A linearizable read first waits for a read index from the leader.
@@ -181,7 +175,7 @@ impl KvService {
     }
 }
 
-/// The resources and metadata that accompany the result of a read.
+/// The resources and metadata that accompany an answer.
 #[derive(Default)]
 struct Beside {
     /// The memory reservation of a large response, kept until the response is sent.
@@ -190,6 +184,15 @@ struct Beside {
     pinned: Option<Pinned>,
     /// An upper bound on the age of a serializable response, if one is known.
     staleness: Option<Duration>,
+}
+
+impl Beside {
+    fn holding(held: Option<Held>) -> Self {
+        Self {
+            held,
+            ..Self::default()
+        }
+    }
 }
 
 /// Reads at the current revision without pinning it. If a compaction happened meanwhile, versions may have been
@@ -230,11 +233,11 @@ impl KvService {
         validate::put(request.get_ref()).map_err(status::invalid)?;
         self.check_size(request.get_ref())?;
         match self.write(request, Op::Put).await? {
-            (Outcome::Put(mut answer), term) => {
+            (Outcome::Put(mut answer), term, _) => {
                 self.context.complete(&mut answer.header, term);
                 Ok(Response::new(answer))
             }
-            (other, _) => Err(mismatch(&other)),
+            (other, ..) => Err(mismatch(&other)),
         }
     }
 
@@ -245,11 +248,11 @@ impl KvService {
         validate::delete_range(request.get_ref()).map_err(status::invalid)?;
         self.check_size(request.get_ref())?;
         match self.write(request, Op::DeleteRange).await? {
-            (Outcome::DeleteRange(mut answer), term) => {
+            (Outcome::DeleteRange(mut answer), term, held) => {
                 self.context.complete(&mut answer.header, term);
-                Ok(Response::new(answer))
+                Ok(answered(answer, Beside::holding(held)))
             }
-            (other, _) => Err(mismatch(&other)),
+            (other, ..) => Err(mismatch(&other)),
         }
     }
 
@@ -270,8 +273,8 @@ impl KvService {
                 request.map(|txn| self::planted::without_what_holds_here(&group, txn))
             };
             match self.write(request, Op::Txn).await? {
-                (Outcome::Txn(answer), term) => (answer, term, Beside::default()),
-                (other, _) => return Err(mismatch(&other)),
+                (Outcome::Txn(answer), term, held) => (answer, term, Beside::holding(held)),
+                (other, ..) => return Err(mismatch(&other)),
             }
         };
         self.context.complete(&mut answer.header, term);
@@ -285,14 +288,14 @@ impl KvService {
         let CompactionRequest { revision, physical } = *request.get_ref();
         let group = self.context.group(&request).await?;
         match self.write(request, Op::Compact).await? {
-            (Outcome::Compact(mut answer), term) => {
+            (Outcome::Compact(mut answer), term, _) => {
                 if physical {
-                    self.until_collected(&group, revision).await?;
+                    while_running(&self.context, &group, group.collected_to(revision)).await?;
                 }
                 self.context.complete(&mut answer.header, term);
                 Ok(Response::new(answer))
             }
-            (other, _) => Err(mismatch(&other)),
+            (other, ..) => Err(mismatch(&other)),
         }
     }
 }

@@ -142,11 +142,11 @@ impl Lease for LeaseService {
         }
         Caller::of(request.extensions()).is_about(format_args!("lease {:x}", request.get_ref().id));
         match self.kv.write(request, Op::LeaseGrant).await? {
-            (Outcome::LeaseGrant(mut answer), term) => {
+            (Outcome::LeaseGrant(mut answer), term, _) => {
                 self.context.complete(&mut answer.header, term);
                 Ok(Response::new(answer))
             }
-            (other, _) => Err(mismatch(&other)),
+            (other, ..) => Err(mismatch(&other)),
         }
     }
 
@@ -161,11 +161,11 @@ impl Lease for LeaseService {
         Caller::of(request.extensions()).is_about(format_args!("lease {id:x}"));
         self.permit_revocation(&request).await?;
         match self.kv.write(request, Op::LeaseRevoke).await? {
-            (Outcome::LeaseRevoke(mut answer), term) => {
+            (Outcome::LeaseRevoke(mut answer), term, _) => {
                 self.context.complete(&mut answer.header, term);
                 Ok(Response::new(answer))
             }
-            (other, _) => Err(mismatch(&other)),
+            (other, ..) => Err(mismatch(&other)),
         }
     }
 

@@ -216,17 +216,19 @@ impl Maintenance for MaintenanceService {
         }))
     }
 
-    /// Only waits briefly until compacted versions are removed, so that a following `alarm disarm` finds their space
-    /// free. The storage engine frees space while it runs.
+    /// Waits until this node has returned the space of all compacted versions to the file system. It serves meanwhile.
+    /// Only the client's deadline limits the wait, and the work goes on after that.
     async fn defragment(&self, request: Request<DefragmentRequest>) -> Reply<DefragmentResponse> {
         let replica = self.replica(&request).await?;
         if let Ok(group) = &replica {
             // Another node may have answered the compaction before this one has applied it.
             self.context.leader(group).await;
-            let compacted = group.read().0.revisions.compact;
-            let _ =
-                tokio::time::timeout(limits::DEFRAGMENT_WAIT_MAX, group.collected_to(compacted))
-                    .await;
+            let reclaim = async {
+                group.collected_to(group.read().0.revisions.compact).await;
+                group.raft().shared().store().reclaim().await
+            };
+            let reclaimed = super::running::while_running(&self.context, group, reclaim).await?;
+            reclaimed.map_err(|e| Status::internal(format!("holdfast: {e}")))?;
         }
         Ok(Response::new(DefragmentResponse {
             header: self.header(&replica).await,

@@ -43,14 +43,14 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// Creates a forwarder that uses these peer connections.
-    pub fn new(peers: Arc<GrpcTransport>) -> Self {
+    /// Creates a forwarder that uses these peer connections, and holds at most `bytes_max` of requests without an answer.
+    pub fn new(peers: Arc<GrpcTransport>, bytes_max: usize) -> Self {
         Self {
             peers,
             requests: Arc::new(Semaphore::new(limits::PASSED_REQUESTS_MAX)),
             reads: Arc::new(Semaphore::new(limits::PASSED_READS_MAX)),
             wide_reads: Arc::new(Semaphore::new(limits::PASSED_WIDE_READS_MAX)),
-            bytes: Arc::new(Semaphore::new(limits::PASSED_BYTES_MAX)),
+            bytes: Arc::new(Semaphore::new(bytes_max)),
             retry_ids: Mutex::default(),
         }
     }
@@ -72,7 +72,7 @@ impl Forwarder {
             place.read = Some(take(&self.reads)?);
             place.wide = take(&self.wide_reads);
         }
-        let bytes = u32::try_from(bytes.min(limits::PASSED_BYTES_MAX)).ok()?;
+        let bytes = u32::try_from(bytes).ok()?;
         let bytes_permit = self.bytes.clone().try_acquire_many_owned(bytes).ok()?;
         Some((place, bytes_permit))
     }

@@ -63,6 +63,20 @@ impl ServiceContext {
         .await
     }
 
+    /// Makes a call with this node's own rights to a node that has a replica of the keyspace.
+    pub(crate) async fn call_elsewhere<A: Message + Default>(
+        &self,
+        rpc: Rpc,
+        keyspace: &str,
+        request: &impl Message,
+        deadline: Instant,
+    ) -> Result<A, Status> {
+        let elsewhere = Elsewhere::new(keyspace, self.own_headers());
+        let frame = framed(request).expect("a request is far below 4 GiB");
+        let answer = self.try_forward(rpc, &elsewhere, frame, Some(deadline));
+        decoded(answer.await?).await
+    }
+
     /// Fetches the current revision of a keyspace that has no replica on this node.
     pub(crate) async fn revision_elsewhere(
         &self,
@@ -82,10 +96,8 @@ impl ServiceContext {
             key: Bytes::from_static(b"\0"),
             ..Default::default()
         };
-        let elsewhere = Elsewhere::new(keyspace, self.own_headers());
-        let frame = framed(&anything).expect("it is small");
-        let answer = self.try_forward(Rpc::KvRange, &elsewhere, frame, Some(deadline));
-        let answer: RangeResponse = decoded(answer.await?).await?;
+        let answer = self.call_elsewhere(Rpc::KvRange, keyspace, &anything, deadline);
+        let answer: RangeResponse = answer.await?;
         Ok(answer.header.unwrap_or_default())
     }
 

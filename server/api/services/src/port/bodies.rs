@@ -14,7 +14,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 use holdfast_gateway::{Budget, Share};
 use holdfast_proto::framing::PREFIX_BYTES;
-use http::Request;
+use http::{HeaderValue, Request};
 use http_body::{Frame, SizeHint};
 use http_body_util::{BodyExt, StreamBody};
 use parking_lot::Mutex;
@@ -25,7 +25,11 @@ use tokio::{
 };
 use tonic::{Status, body::Body};
 
-use crate::limits::{self, UNVERIFIED_BODY_BYTES_MAX};
+use super::{protocol::ENCODING, unpacked::Unpacked};
+use crate::{
+    access::Caller,
+    limits::{self, UNVERIFIED_BODY_BYTES_MAX},
+};
 
 /// Wraps a request body so that it fails with `too_large` after [`UNVERIFIED_BODY_BYTES_MAX`].
 ///
@@ -65,13 +69,18 @@ pub(crate) fn metered(
     request: Request<Body>,
     budget: &Budget,
 ) -> (Request<Body>, Arc<Mutex<Share>>) {
-    let share = Arc::new(Mutex::new(budget.share()));
+    let share = Arc::new(Mutex::new(
+        budget.share(Caller::of(request.extensions()).owner()),
+    ));
+    let encoding = request.headers().get(ENCODING).cloned();
     let request = request.map(|body| {
         Body::new(Metered {
             body,
             share: share.clone(),
             prefix: [0; PREFIX_BYTES],
             arrived: 0,
+            encoding,
+            unpacked: None,
             largest: 0,
             stalled: None,
         })
@@ -86,8 +95,11 @@ struct Metered {
     prefix: [u8; PREFIX_BYTES],
     /// The bytes of the current message that have arrived, including its prefix.
     arrived: usize,
-    /// The size of the largest message so far. The reservation never shrinks, because the decoder keeps its largest
-    /// buffer.
+    encoding: Option<HeaderValue>,
+    /// Measures the current message, if it is compressed.
+    unpacked: Option<Unpacked>,
+    /// The size of the largest message so far, with its unpacked copy. The reservation never shrinks, because the decoder
+    /// keeps its largest buffers.
     largest: usize,
     /// The timeout that runs while the rest of a large message has not arrived.
     stalled: Option<Pin<Box<Sleep>>>,
@@ -100,13 +112,21 @@ impl Metered {
             if self.arrived < PREFIX_BYTES {
                 self.prefix[self.arrived] = data.get_u8();
                 self.arrived += 1;
+                if self.arrived == PREFIX_BYTES && self.prefix[0] == 1 {
+                    self.unpacked = self.encoding.as_ref().and_then(Unpacked::of);
+                }
             }
             if self.arrived >= PREFIX_BYTES {
                 let whole = PREFIX_BYTES + (&self.prefix[1..]).get_u32() as usize;
                 let taken = data.len().min(whole - self.arrived);
+                let unpacked = self
+                    .unpacked
+                    .as_mut()
+                    .map_or(0, |it| it.add(&data[..taken]));
                 data.advance(taken);
-                self.largest = self.largest.max(self.arrived + taken);
+                self.largest = self.largest.max(self.arrived + taken + unpacked);
                 self.arrived = (self.arrived + taken) % whole;
+                self.unpacked.take_if(|_| self.arrived == 0);
             }
         }
         if self.largest > largest_before.max(limits::BODY_SMALL_BYTES_MAX) {
@@ -125,7 +145,7 @@ impl http_body::Body for Metered {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(cx) else {
-            if self.arrived <= limits::BODY_SMALL_BYTES_MAX {
+            if self.arrived <= limits::BODY_SMALL_BYTES_MAX && self.unpacked.is_none() {
                 return Poll::Pending;
             }
             let timer = || Box::pin(tokio::time::sleep(limits::BODY_STALL_MAX));
@@ -185,6 +205,23 @@ mod tests {
         assert!(read(50_000, 0).await.is_ok() && read(100, 10_000).await.is_ok());
         drop(unanswered);
         assert!(read(1, 100_000).await.is_ok());
+    }
+
+    #[tokio::test]
+    async fn a_compressed_message_is_charged_for_its_unpacked_size() {
+        let plain = vec![7; 1_000_000];
+        let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
+        std::io::Write::write_all(&mut gzip, &plain).unwrap();
+        let zstd = zstd::encode_all(&plain[..], 0).unwrap();
+        for (encoding, packed) in [("gzip", gzip.finish().unwrap()), ("zstd", zstd)] {
+            let message = [&[1][..], &(packed.len() as u32).to_be_bytes(), &packed].concat();
+            for (budget, fits) in [(900_000, false), (1_200_000, true)] {
+                let body = Body::new(http_body_util::Full::new(Bytes::from(message.repeat(2))));
+                let request = Request::builder().header(ENCODING, encoding).body(body);
+                let (request, _share) = metered(request.unwrap(), &Budget::new(budget));
+                assert_eq!(request.collect().await.is_ok(), fits, "{encoding}");
+            }
+        }
     }
 
     #[tokio::test]

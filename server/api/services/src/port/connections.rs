@@ -46,6 +46,7 @@ pub(crate) async fn serve<I, S, F, B, E>(
     incoming: impl Stream<Item = io::Result<(I, S)>>,
     port: Arc<PortState>,
     stopped: impl Future<Output = ()>,
+    streams_max: u32,
     needs_users: impl Fn() -> bool,
 ) where
     I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -64,7 +65,7 @@ pub(crate) async fn serve<I, S, F, B, E>(
         .timer(TokioTimer::new())
         .keep_alive_interval(Some(limits::CLIENT_KEEPALIVE_INTERVAL))
         .keep_alive_timeout(limits::CLIENT_KEEPALIVE_TIMEOUT)
-        .max_concurrent_streams(limits::STREAMS_PER_CONNECTION_MAX)
+        .max_concurrent_streams(streams_max)
         .initial_stream_window_size(limits::CLIENT_STREAM_WINDOW_BYTES)
         .initial_connection_window_size(limits::CLIENT_CONNECTION_WINDOW_BYTES)
         .max_pending_accept_reset_streams(Some(limits::STREAMS_CANCELLED_MAX))
@@ -167,7 +168,13 @@ mod tests {
         };
         let incoming = stream::iter([Ok((server, service))]).chain(stream::pending());
         let port = Arc::new(PortState::fixed(Phase::Starting));
-        tokio::spawn(serve(incoming, port, pending(), || false));
+        tokio::spawn(serve(
+            incoming,
+            port,
+            pending(),
+            limits::STREAMS_PER_CONNECTION_MAX,
+            || false,
+        ));
 
         let mut sent = [PREFACE, &frame(SETTINGS, 0, &[])].concat();
         for id in (0..streams).map(|n| 2 * n + 1) {

@@ -13,8 +13,10 @@
 use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
+use holdfast_config::AuditKind;
 use holdfast_gateway::{Bounds, Conversion, Gateway};
 use holdfast_proto::{FILE_DESCRIPTOR_SET, metadata::CLIENT_ID};
+use holdfast_rpcs::{Rpc, Who};
 use http::{Request, Response, header::USER_AGENT};
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
@@ -89,6 +91,12 @@ where
 
     /// Reads the body of a request that has passed the access check, and answers the request.
     async fn admitted(&self, request: Request<Body>, json: Option<Conversion>) -> Response<Answer> {
+        if self.context.port.is_held()
+            && let Some(why) = self.context.keyspaces.held_because()
+            && !only_observes(&request)
+        {
+            return status::not_served(&why).into_http().map(Answer::Library);
+        }
         let (head, mut body) = request.into_parts();
         let caller = Caller::of(&head.extensions);
         if let Some(why) = caller.unverified {
@@ -96,7 +104,11 @@ where
         }
         let (body, _share) = match json {
             None => (body, None),
-            Some(json) => match caller.excuses.during(json.frames(body).boxed()).await {
+            Some(json) => match caller
+                .excuses
+                .during(json.frames(body, caller.owner()).boxed())
+                .await
+            {
                 Ok(converted) => converted,
                 Err(refusal) => return refusal.into_http().map(Answer::Library),
             },
@@ -104,6 +116,14 @@ where
         let Ok(response) = self.fast_path.answer(Request::from_parts(head, body)).await;
         response
     }
+}
+
+/// Returns whether a call may run before the first restore. Until its users are in, no call can be checked.
+fn only_observes<B>(request: &Request<B>) -> bool {
+    let declared = Rpc::from_path(request.uri().path()).map(holdfast_rpcs::declared);
+    declared.is_none_or(|it| {
+        it.audit == AuditKind::Status || matches!(it.who, Who::Anyone | Who::Observer)
+    })
 }
 
 /// Returns how long a gRPC request waits for a starting node, if it is a write that its client cannot repeat. Other
@@ -237,7 +257,8 @@ where
         }
         let call = self.grpc.calls.start(context, &origin, &mut request);
         let is_traced = call.as_ref().is_some_and(|call| call.span().is_some());
-        if is_traced || !context.access.is_open_to(Port::Clients(&origin)) {
+        if is_traced || context.port.is_held() || !context.access.is_open_to(Port::Clients(&origin))
+        {
             let request = request.map(Body::new);
             let response = Box::pin(self.grpc.guarded(&origin, call, request, None)).await;
             return Ok(placed(place, response));

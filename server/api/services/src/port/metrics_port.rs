@@ -5,6 +5,7 @@
 
 use std::{
     convert::Infallible,
+    net::IpAddr,
     sync::{Arc, OnceLock},
 };
 
@@ -60,7 +61,7 @@ impl MetricsPort {
                 } else {
                     PortTls::default()
                 };
-                let (max, verified) = (limits::METRICS_CONNECTIONS_MAX, VerifiedBy::ByHandshake);
+                let (max, verified) = (limits::METRICS_CONNECTIONS_MAX, VerifiedBy::Nothing);
                 ports.push(listener::accept(
                     vec![socket],
                     "metrics",
@@ -72,14 +73,17 @@ impl MetricsPort {
             }
             let shared = subject.clone();
             let serving = (!ports.is_empty()).then(|| {
-                let answer = move |request| shared.clone().answer(request);
-                let incoming = select_all(ports).map(move |opened| Ok((opened?, answer.clone())));
+                let incoming = select_all(ports).map(move |opened| {
+                    let (opened, shared) = (opened?, shared.clone());
+                    let from = opened.address()?.ip();
+                    Ok((opened, move |request| shared.clone().answer(from, request)))
+                });
                 run("metrics", |stopped| {
                     Box::pin(async move {
                         let port = Arc::new(PortState::fixed(Phase::Serving));
                         tokio::select! {
                             // No caller is a user here, so the lower bound for request headers applies.
-                            () = connections::serve(incoming, port, stopped, || true) => {}
+                            () = connections::serve(incoming, port, stopped, limits::METRICS_STREAMS_MAX, || true) => {}
                             () = follow_files(tls) => {}
                         }
                         Ok(())
@@ -108,6 +112,7 @@ impl MetricsPort {
 impl Subject {
     async fn answer(
         self: Arc<Self>,
+        from: IpAddr,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Infallible> {
         let (head, _) = request.into_parts();
@@ -115,7 +120,7 @@ impl Subject {
             Some((context, exporter)) => Observed::Running(context, exporter),
             None => Observed::Waiting(self.waits_for.lock().clone()),
         };
-        let mut response = http_api::observe(node, &head).await;
+        let mut response = http_api::observe(node, &head, Some(from)).await;
         if head.version < Version::HTTP_2 {
             // Close after the response, so that idle connections do not use up the port's low connection limit.
             let close = HeaderValue::from_static("close");

@@ -13,6 +13,8 @@ use tokio::sync::watch;
 pub struct PortState {
     standing: watch::Receiver<Outward>,
     has_closed: watch::Sender<bool>,
+    /// The node counts as starting, because its cluster waits for its first restore.
+    is_held: watch::Sender<bool>,
 }
 
 impl PortState {
@@ -21,6 +23,7 @@ impl PortState {
         Self {
             standing,
             has_closed: watch::Sender::new(false),
+            is_held: watch::Sender::new(false),
         }
     }
 
@@ -38,11 +41,24 @@ impl PortState {
         self.has_closed.send_replace(true);
     }
 
+    /// Keeps clients away as from a starting node, or ends that.
+    pub(crate) fn hold(&self, is_held: bool) {
+        self.is_held.send_replace(is_held);
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        *self.is_held.borrow()
+    }
+
     pub(crate) fn phase(&self) -> Phase {
         if *self.has_closed.borrow() {
             return Phase::Closed;
         }
-        self.standing.borrow().phase
+        let phase = self.standing.borrow().phase;
+        if phase == Phase::Serving && self.is_held() {
+            return Phase::Starting;
+        }
+        phase
     }
 
     pub(crate) fn is_serving(&self) -> bool {
@@ -52,6 +68,7 @@ impl PortState {
     /// Waits for a phase that `is_wanted`, and returns it.
     pub(crate) async fn until(&self, is_wanted: impl Fn(Phase) -> bool) -> Phase {
         let (mut standing, mut has_closed) = (self.standing.clone(), self.has_closed.subscribe());
+        let mut is_held = self.is_held.subscribe();
         loop {
             let phase = self.phase();
             if is_wanted(phase) {
@@ -60,6 +77,7 @@ impl PortState {
             tokio::select! {
                 Ok(()) = standing.changed() => {}
                 _ = has_closed.changed() => {}
+                _ = is_held.changed() => {}
             }
         }
     }

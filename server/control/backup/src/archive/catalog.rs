@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use holdfast_proto::v1::{BackupAccounts, BackupHeader, KeyspaceSettings};
+use holdfast_proto::v1::{BackupAccounts, BackupHeader, Keyspace, KeyspaceSettings};
 use object_store::{ObjectMeta, ObjectStoreExt, path::Path};
 
 use super::Archive;
@@ -30,8 +30,17 @@ const FOLDER: &str = "system";
 pub struct Catalog {
     /// Users, roles, and whether authentication is on.
     pub accounts: BackupAccounts,
-    /// The settings of each keyspace, by name.
-    pub keyspaces: BTreeMap<String, KeyspaceSettings>,
+    /// The keyspaces, by name.
+    pub keyspaces: BTreeMap<String, Entry>,
+}
+
+/// One keyspace in a catalog.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Entry {
+    /// The keyspace's group. It is 0 in the catalogs of older versions.
+    pub group_id: u64,
+    /// The keyspace's settings.
+    pub settings: KeyspaceSettings,
 }
 
 /// One catalog in the archive.
@@ -50,11 +59,35 @@ pub struct Catalogs {
     path: Path,
 }
 
-/// Returns the id of the cluster that wrote a history, from the history's name.
-pub fn cluster_of(history: &str) -> &str {
-    history
-        .split_once('-')
-        .map_or(history, |(cluster, _)| cluster)
+impl Catalog {
+    /// Returns the entries for those of the `keyspaces` that backups include.
+    pub fn entries<'a>(keyspaces: impl Iterator<Item = &'a Keyspace>) -> BTreeMap<String, Entry> {
+        let entries = keyspaces.filter(|it| it.is_backed_up()).map(|keyspace| {
+            let entry = Entry {
+                group_id: keyspace.group_id,
+                settings: keyspace.settings.clone().unwrap_or_default(),
+            };
+            (keyspace.name.clone(), entry)
+        });
+        entries.collect()
+    }
+
+    /// Returns whether this catalog has the users, the keyspaces and the settings of the `live` one.
+    pub fn is_up_to_date(&self, live: &Self) -> bool {
+        let mut pairs = self.keyspaces.values().zip(live.keyspaces.values());
+        self.accounts == live.accounts
+            && self.keyspaces.keys().eq(live.keyspaces.keys())
+            && pairs.all(|(saved, live)| {
+                saved.settings == live.settings && saved.may_be_of(live.group_id)
+            })
+    }
+}
+
+impl Entry {
+    /// Returns whether this can be the entry of a group. A later keyspace of the same name has another group.
+    pub fn may_be_of(&self, group_id: u64) -> bool {
+        self.group_id == group_id || self.group_id == 0
+    }
 }
 
 fn name(number: u64, time_ms: u64) -> String {
@@ -148,10 +181,11 @@ impl Catalogs {
             ..Default::default()
         };
         let mut pieces = vec![sealer.seal(encoder.encode(Part::Keyspace(first)))];
-        for (name, settings) in &catalog.keyspaces {
+        for (name, entry) in &catalog.keyspaces {
             let header = BackupHeader {
                 name: name.clone(),
-                settings: Some(settings.clone()),
+                settings: Some(entry.settings.clone()),
+                group_id: entry.group_id,
                 ..Default::default()
             };
             pieces.push(sealer.seal(encoder.encode(Part::Keyspace(header))));
@@ -189,7 +223,11 @@ impl Catalogs {
                 match part {
                     Part::Keyspace(header) if header.name == FOLDER => accounts = header.accounts,
                     Part::Keyspace(header) => {
-                        keyspaces.insert(header.name, header.settings.unwrap_or_default());
+                        let entry = Entry {
+                            group_id: header.group_id,
+                            settings: header.settings.unwrap_or_default(),
+                        };
+                        keyspaces.insert(header.name, entry);
                     }
                     _ => return Err(Error::damaged("it is not a catalog")),
                 }
@@ -252,7 +290,10 @@ mod tests {
         };
         let mut catalog = Catalog::default();
         catalog.accounts.is_enabled = true;
-        catalog.keyspaces.insert("orders".into(), settings);
+        let group_id = 3;
+        catalog
+            .keyspaces
+            .insert("orders".into(), Entry { group_id, settings });
         catalog
     }
 

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!   HISTORY/began        the time of the first base; written before that base is pruned
+//!   HISTORY/complete     a revision, and the last time at which the keyspace was still at it
 //!   HISTORY/keys         a hash of the public keys of the newest base; empty or missing for plain text
 //!   HISTORY/verified     the last verification
 //! ```
@@ -12,6 +13,7 @@ use super::History;
 use crate::Error;
 
 const BEGAN: &str = "began";
+const COMPLETE: &str = "complete";
 const KEYS: &str = "keys";
 const VERIFIED: &str = "verified";
 
@@ -24,6 +26,15 @@ pub struct Verified {
     pub time_ms: u64,
     /// The age of the history at the verification. See [`Now::age_ms`](super::Now::age_ms).
     pub age_ms: u64,
+}
+
+/// A proof that a history lacks no write up to some time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Complete {
+    /// A revision that the history has.
+    pub revision: i64,
+    /// A time at which the keyspace had no later revision, in milliseconds since 1970.
+    pub time_ms: u64,
 }
 
 fn hash_of(keys: &[String]) -> String {
@@ -46,6 +57,27 @@ impl History {
             self.write_note(BEGAN, time_ms.to_string()).await?;
         }
         Ok(())
+    }
+
+    /// Returns the last proof that the history is complete. All fields are 0 if there is none.
+    pub(super) async fn complete(&self) -> Result<Complete, Error> {
+        let note = self.note(COMPLETE).await?;
+        let parse = |(revision, time_ms): (&str, &str)| {
+            Some(Complete {
+                revision: revision.parse().ok()?,
+                time_ms: time_ms.parse().ok()?,
+            })
+        };
+        Ok(note.split_once(' ').and_then(parse).unwrap_or_default())
+    }
+
+    /// Records that the history is complete.
+    pub async fn note_complete(
+        &self,
+        Complete { revision, time_ms }: Complete,
+    ) -> Result<(), Error> {
+        self.write_note(COMPLETE, format!("{revision} {time_ms}"))
+            .await
     }
 
     /// Returns whether the newest base was encrypted for exactly these public keys.

@@ -21,7 +21,7 @@ use holdfast_proto::{
     v1::{BackupHeader, BackupRecords},
 };
 
-use super::{Archive, At, History, Object, Wanted, chain, choice::missing};
+use super::{At, History, Object, chain};
 use crate::{
     Error,
     format::{Part, Parts},
@@ -37,38 +37,6 @@ pub struct Point {
     /// The last version of each key that changed after the base. `None` for a deleted key.
     changed: BTreeMap<Bytes, Option<KeyValue>>,
     leases: BTreeMap<i64, LeaseRecord>,
-}
-
-impl Archive {
-    /// Returns whether a keyspace has a base at or before `at`.
-    pub async fn has(&self, keyspace: &str, at: At) -> Result<bool, Error> {
-        for history in self.histories(keyspace).await? {
-            let bases = history.bases().await?;
-            if bases.iter().any(|it| at.includes(it.through, it.time_ms)) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
-    }
-
-    /// Finds a state of a keyspace, and reads the changes that lead to it.
-    ///
-    /// Unless `history` names one, it must be clear which history is meant: see [`Archive::choose`].
-    pub async fn find(
-        &self,
-        keyspace: &str,
-        history: Option<&str>,
-        at: At,
-    ) -> Result<Point, Error> {
-        let wanted = Wanted {
-            keyspace,
-            history,
-            at,
-            own_cluster: None,
-            own_history: None,
-        };
-        self.choose(wanted).await?.point(at).await
-    }
 }
 
 /// The base and the sets of changes that lead to a requested state, or as close to it as the archive allows.
@@ -93,7 +61,7 @@ impl History {
         let is_within = |it: &Object| at.includes(it.through, it.time_ms);
         let mut bases = self.bases().await?.into_iter();
         let base = bases.rfind(|base| is_within(base) && !left_out.contains(base));
-        let base = base.ok_or_else(|| missing(&self.keyspace_name(), at))?;
+        let base = base.ok_or_else(|| Error::Missing(at.is_missing_in(&self.keyspace_name())))?;
         let mut all = self.changes_after(base.through).await?;
         all.retain(|object| !left_out.contains(object));
         let mut changes = chain(base.through, &all);

@@ -1,6 +1,6 @@
 //! Tests with archives of a synthetic history. Revision N is written at the time 100 * N.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use holdfast_proto::{
     mvccpb::{Event, KeyValue, event::EventType},
@@ -104,7 +104,7 @@ async fn archive(objects: &[(i64, i64)]) -> (TempDir, Archive, History) {
 
 /// Restores the state at `at`, checks its keys, and returns its revision.
 async fn restored(archive: &Archive, at: At) -> Result<i64, String> {
-    let point = archive.find("orders", None, at).await;
+    let point = archive.history("orders", "first").point(at).await;
     let source = Source::from(point.map_err(|error| error.to_string())?);
     let contents = source.check(drop).await.map_err(|it| it.to_string())?;
     let revision = contents[0].header.revision;
@@ -131,7 +131,8 @@ async fn every_revision_and_time_is_restored_although_two_leaders_overlap() {
         assert_eq!(restored(&archive, time).await, Ok(revision));
     }
     assert_eq!(restored(&archive, At::Latest).await, Ok(30));
-    for at in [At::Revision(4), At::Revision(31), At::Time(499)] {
+    assert!(restored(&archive, At::Revision(31)).await.is_err());
+    for at in [At::Revision(4), At::Time(499)] {
         let refused = restored(&archive, at).await.unwrap_err();
         assert!(refused.contains("there is no backup"), "{refused}");
     }
@@ -181,6 +182,36 @@ async fn one_wrong_clock_prunes_nothing_and_does_not_stop_pruning() {
     // Bases from an older version have no receipts, so their age is unknown.
     std::fs::remove_dir_all(dir.path().join("orders/first/base-receipts")).unwrap();
     assert_eq!(left_after(u64::MAX, u64::MAX).await, 3);
+}
+
+#[tokio::test]
+async fn without_a_verification_only_an_intact_base_allows_pruning() {
+    let (dir, _, history) = archive(&[(0, 5), (0, 10)]).await;
+    let left = async || {
+        let pruned = history.prune_if_intact(Keep::Bases(1), now(2000));
+        pruned.await.unwrap();
+        history.bases().await.unwrap().len()
+    };
+    let newest = history.bases().await.unwrap().remove(1);
+    std::fs::write(dir.path().join(history.name_of(&newest)), "damaged").unwrap();
+    assert_eq!(left().await, 2);
+    write(&history, 0, 10).await;
+    assert_eq!(left().await, 1);
+}
+
+#[tokio::test]
+async fn the_file_of_an_upload_is_removed_once_it_is_abandoned() {
+    let (dir, _, history) = archive(&[(0, 5)]).await;
+    let paths =
+        ["old#1", "new#1", "foreign"].map(|it| dir.path().join("orders/first/bases").join(it));
+    let files = paths
+        .each_ref()
+        .map(|it| std::fs::File::create(it).unwrap());
+    for file in [&files[0], &files[2]] {
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+    history.prune(Keep::Bases(1), now(2000)).await.unwrap();
+    assert_eq!(paths.map(|it| it.exists()), [false, true, true]);
 }
 
 #[tokio::test]

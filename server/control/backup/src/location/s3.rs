@@ -106,8 +106,9 @@ impl ObjectStore for S3Store {
     async fn get_opts(&self, path: &Path, opts: GetOptions) -> Result<GetResult> {
         let bytes = match &opts.range {
             Some(GetRange::Bounded(range)) => range.end.saturating_sub(range.start),
-            _ if opts.head => 0,
-            _ => u64::MAX,
+            Some(_) => u64::MAX,
+            // Only notes are read whole.
+            None => 0,
         };
         self.client_for(bytes).get_opts(path, opts).await
     }

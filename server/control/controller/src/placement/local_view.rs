@@ -82,7 +82,7 @@ impl LocalView {
         });
         peer::PlacedResponse {
             round_trips: round_trips.collect(),
-            outages: Some(topology::outages(&reports)),
+            outages: Some(topology::outages(&self.reporter)),
             ..placed_here(&self.keyspaces)
         }
     }

@@ -67,7 +67,7 @@ impl Observer {
             if node != self.node {
                 return (node, peers.placed(node).await.ok());
             }
-            let outages = Some(topology::outages(&self.reporter.report()));
+            let outages = Some(topology::outages(&self.reporter));
             (
                 node,
                 Some(peer::PlacedResponse {
@@ -152,6 +152,7 @@ fn combine_reports(
     let observations = wanted.iter().map(|keyspace| {
         let of_group = by_group.get(&keyspace.group_id).unwrap_or(&none);
         let mut seen = observation(keyspace, &cluster, of_group);
+        seen.poorly_linked = poorly_linked(&seen, &cluster, reports);
         let is_short = |node: &&NodeId| {
             reports
                 .get(node)
@@ -168,6 +169,23 @@ fn combine_reports(
         keyspaces: observations.collect(),
         cluster,
     }
+}
+
+/// Returns the voters that reach fewer voters than the leader. A link is broken if either of its ends says so.
+fn poorly_linked(seen: &Observation, cluster: &Cluster, reports: &NodeReports) -> BTreeSet<NodeId> {
+    let suspects = |node: &NodeId, peer: &NodeId| {
+        let outages = reports.get(node).and_then(|it| it.outages.as_ref());
+        outages.is_some_and(|it| it.down_ms.contains_key(peer) || it.reconnecting.contains(peer))
+    };
+    let reach = |node: &NodeId| {
+        let is_linked = |peer: &&NodeId| {
+            !suspects(node, peer) && !suspects(peer, node) && !cluster.is_blocked(*node, **peer)
+        };
+        seen.voters.iter().filter(is_linked).count()
+    };
+    let of_leader = seen.leader.as_ref().map_or(0, reach);
+    let voters = seen.voters.iter().copied();
+    voters.filter(|node| reach(node) < of_leader).collect()
 }
 
 fn observation(
@@ -339,6 +357,21 @@ mod tests {
             (3, placed(vec![follows(7, 0)])),
         ]);
         assert_eq!(seen.lag, [(3, 0)].into());
+    }
+
+    #[test]
+    fn both_ends_of_a_broken_link_are_poorly_linked_unless_one_of_them_leads() {
+        let suspects_2 = |groups| peer::PlacedResponse {
+            outages: Some(peer::Outages {
+                down_ms: [(2, 500)].into(),
+                ..Default::default()
+            }),
+            ..placed(groups)
+        };
+        let seen = observed(&[(1, suspects_2(vec![])), (3, placed(vec![leads(7, &[])]))]);
+        assert_eq!(seen.poorly_linked, [1, 2].into());
+        let seen = observed(&[(1, suspects_2(vec![leads(7, &[])]))]);
+        assert_eq!(seen.poorly_linked, [].into());
     }
 
     #[test]

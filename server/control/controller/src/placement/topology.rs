@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use holdfast_config::PlacementConfig;
 use holdfast_consensus::raft::NodeId;
-use holdfast_detector::{Report, State};
+use holdfast_detector::{Report, Reporter, State};
 use holdfast_placement::{Cluster, Health, Node};
 use holdfast_planted::planted;
 use holdfast_proto::{
@@ -75,7 +75,8 @@ pub(crate) fn cluster(
 }
 
 /// Returns the nodes that one failure detector sees as down or stalled, and for how long.
-pub(super) fn outages(reports: &[Report]) -> Outages {
+pub(super) fn outages(reporter: &Reporter) -> Outages {
+    let reports = reporter.report();
     let unwell = reports.iter().filter(|report| report.state != State::Alive);
     let ages = unwell.map(|report| {
         let age = report.since.unwrap_or_default().as_millis();
@@ -83,6 +84,7 @@ pub(super) fn outages(reports: &[Report]) -> Outages {
     });
     Outages {
         down_ms: ages.collect(),
+        reconnecting: reporter.reconnecting(),
     }
 }
 
@@ -127,6 +129,7 @@ mod tests {
         let answers = reports.iter().map(|ms| PlacedResponse {
             outages: Some(Outages {
                 down_ms: ms.iter().map(|ms| (9, *ms)).collect(),
+                ..Outages::default()
             }),
             ..PlacedResponse::default()
         });

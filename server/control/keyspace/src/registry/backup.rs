@@ -4,6 +4,7 @@
 //!   backup/settings       BackupSettingsRecord   the backup location and the encryption keys
 //!   backup/secret         32 random bytes        the key of the digests in the archive
 //!   backup/history/NAME   id of a history        a keyspace's current backup history, if it is not the first
+//!   backup/first-restore  FirstRestoreRecord     the restore with which the cluster began
 //! ```
 
 use std::time::Instant;
@@ -13,16 +14,17 @@ use holdfast_consensus::group::GroupError;
 use holdfast_proto::{
     command::{Command, answer::Result as Outcome, command::Op},
     etcdserverpb::response_op::Response,
-    registry::BackupSettingsRecord,
+    registry::{BackupSettingsRecord, FirstRestoreRecord},
     v1::Keyspace,
 };
 use prost::Message;
 
 use super::{ChangeError, Contents, ReadError, Registry, records};
-use crate::replacement;
+use crate::replacement::{self, Switch};
 
 const SETTINGS: &str = "backup/settings";
 const SECRET: &str = "backup/secret";
+const FIRST_RESTORE: &str = "backup/first-restore";
 const HISTORIES: &str = "backup/history/";
 
 impl Registry {
@@ -37,16 +39,38 @@ impl Registry {
         self.changed(change, deadline).await
     }
 
-    /// Drops the keyspace `present`, and gives its name to the restored group that was loaded as `staged`. `switched`
-    /// is the new record. Returns false if the registry has changed since `contents` was read.
+    /// Gives the name of a keyspace to the group that was staged for it. Returns false if the registry has changed since
+    /// `contents` was read.
     pub async fn switch(
         &self,
         contents: &Contents,
-        [present, staged, switched]: [&Keyspace; 3],
+        switch: &Switch<'_>,
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
-        let change = records::backup::switch(contents, present, staged, switched);
-        self.changed(change, deadline).await
+        self.changed(records::backup::switch(contents, switch), deadline)
+            .await
+    }
+
+    /// Seals the groups on this node that a restore has replaced.
+    pub(crate) async fn seal_replaced(&self, contents: &Contents) -> Result<(), GroupError> {
+        replacement::seal(contents, &self.keyspaces).await
+    }
+
+    /// Returns the record of the cluster's first restore in the local replica, and the revision at which it was written.
+    /// That is 0 if there is no record.
+    pub fn first_restore(&self) -> Result<(FirstRestoreRecord, i64), ChangeError> {
+        self.decoded_record(FIRST_RESTORE)
+    }
+
+    /// Writes the record of the first restore unless it was written after `read_at`. Returns whether it did.
+    pub async fn write_first_restore(
+        &self,
+        record: &FirstRestoreRecord,
+        read_at: i64,
+        deadline: Instant,
+    ) -> Result<bool, ChangeError> {
+        self.write_record(FIRST_RESTORE, record.encode_to_vec(), read_at, deadline)
+            .await
     }
 
     /// Lets restored groups on this node serve, once the groups that they replace are gone.
@@ -90,9 +114,13 @@ impl Registry {
 
     /// Returns the backup settings in the local replica, and the revision at which they were written.
     pub fn backup_settings(&self) -> Result<(BackupSettingsRecord, i64), ChangeError> {
-        let (value, revision) = self.backup_record(SETTINGS)?;
-        let record = BackupSettingsRecord::decode(value).map_err(|error| ReadError::Damaged {
-            key: SETTINGS.to_owned(),
+        self.decoded_record(SETTINGS)
+    }
+
+    fn decoded_record<T: Message + Default>(&self, key: &str) -> Result<(T, i64), ChangeError> {
+        let (value, revision) = self.backup_record(key)?;
+        let record = T::decode(value).map_err(|error| ReadError::Damaged {
+            key: key.to_owned(),
             why: error.to_string(),
         })?;
         Ok((record, revision))

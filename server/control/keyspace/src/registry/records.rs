@@ -8,7 +8,7 @@
 //!   registry/backup-id       hexadecimal number         identifies this cluster in a backup archive
 //!   registry/next-group      decimal number             the id for the next new group
 //!   registry/dropped/ID      "from ID"                  groups that every node must drop
-//!   registry/ending/NAME     KeyspaceRecord             a dropped keyspace that a quorum may still serve
+//!   registry/ending/NAME     KeyspaceRecord             a dropped or replaced keyspace that a quorum may still serve
 //!   registry/members         Roster                     the members of the cluster
 //!   registry/pause           decimal number             end of the pause of automatic actions, in ms since 1970
 //! ```
@@ -137,7 +137,9 @@ impl Contents {
         for kv in kvs {
             contents.take(kv)?;
         }
-        if !contents.dropped.contains(DEFAULT_GROUP) && !contents.keyspaces.contains_key(DEFAULT) {
+        let is_default = |it: &Keyspace| it.name == DEFAULT || it.group_id == DEFAULT_GROUP;
+        if !contents.dropped.contains(DEFAULT_GROUP) && !contents.keyspaces.values().any(is_default)
+        {
             let default = Keyspace {
                 name: DEFAULT.to_owned(),
                 group_id: DEFAULT_GROUP,
@@ -182,6 +184,8 @@ impl Contents {
                 restored_revision: record.restored_revision,
                 restored_from: record.restored_from,
                 is_staged: record.is_staged,
+                kept_from: record.kept_from,
+                kept_until_ms: record.kept_until_ms,
             };
             self.keyspaces.insert(name.to_owned(), keyspace);
         } else if let Some(id) = key.strip_prefix(DROPPED) {
@@ -341,6 +345,8 @@ fn record(keyspace: &Keyspace) -> Vec<u8> {
         restored_revision: keyspace.restored_revision,
         restored_from: keyspace.restored_from.clone(),
         is_staged: keyspace.is_staged,
+        kept_from: keyspace.kept_from.clone(),
+        kept_until_ms: keyspace.kept_until_ms,
     };
     record.encode_to_vec()
 }
@@ -408,22 +414,27 @@ pub(super) fn alter(keyspace: &Keyspace, revision: i64) -> TxnRequest {
     }
 }
 
-/// Returns the transaction that removes a keyspace and marks its group as dropped. It fails if the keyspace was
-/// changed, or another was dropped, since `contents` was read.
-pub(super) fn drop(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
-    let id = keyspace.group_id;
+/// Returns the write that blocks the name of a keyspace until its group can no longer serve under it.
+fn ending(keyspace: &Keyspace) -> RequestOp {
     let deletion = KeyspaceRecord {
-        group_id: id,
+        group_id: keyspace.group_id,
         voters: keyspace.voters.clone(),
         learners: keyspace.learners.clone(),
         ..Default::default()
     };
+    put(deletion_of(&keyspace.name), deletion.encode_to_vec())
+}
+
+/// Returns the transaction that removes a keyspace and marks its group as dropped. It fails if the keyspace was
+/// changed, or another was dropped, since `contents` was read.
+pub(super) fn drop(contents: &Contents, keyspace: &Keyspace) -> TxnRequest {
+    let id = keyspace.group_id;
     let mut success = vec![
         delete(key_of(&keyspace.name)),
         delete(home_of(id)),
         delete(compaction::key_of(id)),
         delete(alarms_of(id)),
-        put(deletion_of(&keyspace.name), deletion.encode_to_vec()),
+        ending(keyspace),
     ];
     let (mut first, mut last) = (id, id);
     for (start, end) in contents.dropped.ranges() {

@@ -16,6 +16,12 @@ pub const USER_KEYSPACES: &str = "user-keyspaces";
 pub const KEYSPACE_ZONES: &str = "keyspace-zones";
 /// The feature that allows arbiters and readers. An older node would drop the roles from the roster.
 pub const ROLES: &str = "roles";
+/// The feature that allows the state machine version that records the time of each revision.
+pub const REVISION_TIMES: &str = "revision-times";
+/// The feature that allows keeping a replaced keyspace. An older node would go on serving it under its former name.
+pub const UNDO: &str = "undo";
+/// The feature that allows storing large values apart from their keys, which raises the format of each data directory.
+pub const VALUE_FILES: &str = holdfast_proto::roster::VALUE_FILES_FEATURE;
 
 /// The cluster has used authentication. The first `auth enable` sets it, so it is not in [`ALL`].
 ///
@@ -36,6 +42,9 @@ pub const ALL: &[(&str, &str)] = &[
         "a keyspace can name the zones that may hold its data",
     ),
     (ROLES, "a node can be an arbiter or a reader"),
+    (REVISION_TIMES, "the log has the time of each revision"),
+    (UNDO, "a restore keeps the keyspace that it replaces"),
+    (VALUE_FILES, "large values are stored apart from their keys"),
 ];
 
 /// The state machine version of the last release without the feature `restore`.
@@ -53,8 +62,10 @@ pub fn known() -> Vec<String> {
 
 /// Returns the highest state machine version that the enabled features allow.
 pub fn state_version(roster: &Roster) -> u32 {
-    if roster.has_feature(RESTORE) {
+    if roster.has_feature(REVISION_TIMES) {
         holdfast_mvcc::VERSION
+    } else if roster.has_feature(RESTORE) {
+        holdfast_mvcc::RESTORE
     } else {
         STATE_VERSION_WITHOUT_RESTORE
     }

@@ -113,6 +113,9 @@ impl Subject<'_> {
                     self.place(*node)
                 )
             }
+            Wait::PoorlyLinked(node) => {
+                format!("{} reaches fewer voters than the leader", self.place(*node))
+            }
             Wait::Steady {
                 node,
                 since,

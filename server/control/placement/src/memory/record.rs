@@ -61,7 +61,7 @@ pub(crate) struct Record {
     pub(crate) not_before: Duration,
     /// The leader, if it is already in the most preferred zone that is available.
     pub(crate) settled: Option<NodeId>,
-    /// The time since which each voter is healthy and caught up. Tracked only while the keyspace needs a step.
+    /// The time since which each voter is healthy, caught up and well linked. Tracked only while the keyspace needs a step.
     fit_since: Vec<(NodeId, Duration)>,
     pub(crate) auto: Option<AutoHome>,
     /// Whether the keyspace needed no step in the last planner run.
@@ -205,7 +205,10 @@ impl Record {
         if settled.is_some() && self.target == observation.voters {
             self.fit_since.clear();
         } else {
-            let is_fit = |node: NodeId| is_fit(index, observation, policy, node);
+            let is_fit = |node: NodeId| {
+                is_fit(index, observation, policy, node)
+                    && !observation.poorly_linked.contains(&node)
+            };
             self.fit_since
                 .retain(|(node, _)| observation.voters.contains(node) && is_fit(*node));
             for node in &observation.voters {

@@ -24,6 +24,17 @@ async fn cluster_with_archive(rng: &mut StdRng, to: &str) -> Cluster {
     let mut cluster = Cluster::down(rng, |config| config.backup.to = to.to_owned());
     cluster.nodes.iter_mut().for_each(start);
     cluster.until_leaders().await;
+    until(
+        "the members have agreed on the archive",
+        PATIENCE,
+        async || {
+            for node in &cluster.nodes {
+                metric(node, "holdfast_backup_failures_total").await?;
+            }
+            Ok(())
+        },
+    )
+    .await;
     cluster
 }
 

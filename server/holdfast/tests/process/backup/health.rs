@@ -7,7 +7,7 @@ use std::{
 
 use holdfast_backup::encryption::generate_key;
 use holdfast_proto::v1::BackupState;
-use holdfast_server::config::Config;
+use holdfast_server::config::{BackupMode, Config};
 use holdfast_testing::wait::holds_in;
 use rand::rngs::StdRng;
 
@@ -240,6 +240,7 @@ fn a_leader_without_settings_uses_the_place_and_the_key_of_the_cluster() {
         let (archive, (private, public)) = (Workdir::new(), generate_key());
         let mut cluster = Cluster::down(rng, |_| {});
         cluster.node_mut(2).configure(to(&archive));
+        cluster.node_mut(3).configure(to(&archive));
         (cluster.node_mut(3)).configure(|it| it.backup.encrypt_to = vec![public.clone()]);
         cluster.start_all_and_wait().await;
         fs::write(cluster.dir().join("key"), private).unwrap();
@@ -254,6 +255,36 @@ fn a_leader_without_settings_uses_the_place_and_the_key_of_the_cluster() {
             }
         }
         assert_restorable(&cluster, " --identity key").await;
+    });
+}
+
+#[test]
+fn a_store_that_takes_no_more_objects_is_still_pruned() {
+    run(async |rng| {
+        let archive = Workdir::new();
+        let settings = |config: &mut Config| {
+            to(&archive)(config);
+            (config.backup.mode, config.backup.interval_ms) = (BackupMode::Scheduled, 1_000);
+        };
+        let mut cluster = Cluster::start_of(rng, 1, settings).await;
+        back_up(&cluster, "a").await;
+        let history = back_up(&cluster, "b").await;
+        stop_all(&mut cluster).await;
+        // Each upload begins with this note, and each verification ends with the other.
+        for note in ["writer", "verified"] {
+            let note = archive.path().join("default").join(&history).join(note);
+            fs::remove_file(&note).unwrap();
+            fs::create_dir_all(note.join("in the way")).unwrap();
+        }
+        cluster
+            .node_mut(1)
+            .configure(|it| it.backup.keep = "1".into());
+        cluster.start_all_and_wait().await;
+        until("only the newest base is left", PATIENCE, async || {
+            let bases = objects(archive.path(), &history, "bases");
+            holds_in(bases.len() == 1, bases)
+        })
+        .await;
     });
 }
 

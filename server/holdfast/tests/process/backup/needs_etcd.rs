@@ -109,11 +109,14 @@ fn a_snapshot_of_etcd_is_restored_with_equal_keys_revisions_versions_and_leases(
         shop.put("last", "mine").await.unwrap();
         shop.put("app1", "mine").await.unwrap();
         shop.get("app1").await.unwrap();
-        for refused in [shop.get("key").await, client.get("last").await] {
-            assert!(matches!(refused.unwrap_err().kind(), ErrorKind::Denied(_)));
+        for denied in [shop.get("key").await, client.get("last").await] {
+            assert!(matches!(denied.unwrap_err().kind(), ErrorKind::Denied(_)));
         }
         let line = "--user root:secret snapshot restore users.db --users-only";
-        try_ctl(&cluster, line).await.unwrap();
+        refused(&cluster, line, 1, "--grant-existing").await;
+        try_ctl(&cluster, &format!("{line} --grant-existing"))
+            .await
+            .unwrap();
         let ann = cluster.connect(1, |it| it.user("ann", "secret")).await;
         assert_eq!(ann.get("app1").await.unwrap().kvs, []);
     });

@@ -1,7 +1,7 @@
-//! Recorded snapshots, archives and a data directory of commit d88dfa2 can still be read completely.
+//! Recorded snapshots, archives and a data directory of the commits d88dfa2 and 8d4d06a8 can still be read completely.
 //! `testdata/record-backups` recorded them.
 //!
-//! Each has two keyspaces with the same keys. The revisions of `restored` have 16 digits.
+//! Each has two keyspaces with the same keys.
 
 use std::{fs, path::Path, process::Command};
 
@@ -12,15 +12,35 @@ use crate::harness::{Cluster, PATIENCE, run, until};
 
 /// The revision of `default` before its last three writes.
 const DEFAULT_AT: i64 = 3;
-/// The revision of `restored` before its last three writes, in the plain recording and the data directory.
-const PLAIN_AT: i64 = 1_798_370_501_100_424;
-/// The revision of `restored` before its last three writes, in the encrypted recording.
-const ENCRYPTED_AT: i64 = 1_798_370_496_734_667;
 
-fn unpack(cluster: &Cluster, names: &[&str]) {
+struct Recording {
+    file: &'static str,
+    /// The revision of `restored` before its last three writes, in the plain backups and the data directory.
+    plain_at: i64,
+    /// That revision in the encrypted backups.
+    encrypted_at: i64,
+    has_users_in_backups: bool,
+}
+
+/// Its revisions have 16 digits.
+const D88DFA2: Recording = Recording {
+    file: "d88dfa2-backups.tar.gz",
+    plain_at: 1_798_370_501_100_424,
+    encrypted_at: 1_798_370_496_734_667,
+    has_users_in_backups: false,
+};
+
+const OF_8D4D06A8: Recording = Recording {
+    file: "8d4d06a8-backups.tar.gz",
+    plain_at: 9_456_182_240_566,
+    encrypted_at: 9_456_181_457_030,
+    has_users_in_backups: true,
+};
+
+fn unpack(cluster: &Cluster, recording: &Recording, names: &[&str]) {
     let testdata = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/testdata");
     let mut tar = Command::new("tar");
-    tar.arg("-xzf").arg(testdata.join("d88dfa2-backups.tar.gz"));
+    tar.arg("-xzf").arg(testdata.join(recording.file));
     tar.args(names).current_dir(cluster.dir());
     assert!(tar.status().unwrap().success());
 }
@@ -57,66 +77,95 @@ async fn assert_whole(client: &Client, restored_at: i64) {
     }
 }
 
-/// Restores `name` with `command` into a new cluster, and checks it.
-fn restores_whole(command: &str, name: &str, restored_at: i64) {
+async fn sign_in(cluster: &Cluster, user: &str) -> Client {
+    let connected = cluster.connect(1, |it| it.user(user, "secret").timeout(PATIENCE));
+    connected.await
+}
+
+async fn assert_rights_of_ann(cluster: &Cluster) {
+    let ann = sign_in(cluster, "ann").await.keyspace("restored").unwrap();
+    assert_eq!(ann.get("kept").await.unwrap().kvs.len(), 1);
+    let refusal = ann.get("leased").await.unwrap_err();
+    assert!(matches!(refusal.kind(), ErrorKind::Denied(_)), "{refusal}");
+}
+
+/// Restores each backup of a recording into a new cluster, and checks it.
+fn backups_are_restored_whole(recording: &Recording) {
+    let backups = [
+        ("snapshot restore", "plain.backup", recording.plain_at),
+        (
+            "snapshot restore",
+            "encrypted.backup",
+            recording.encrypted_at,
+        ),
+        ("restore --all --from", "plain-archive", recording.plain_at),
+        (
+            "restore --all --from",
+            "encrypted-archive",
+            recording.encrypted_at,
+        ),
+    ];
     run(async |rng| {
-        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
-        unpack(&cluster, &["backup.key", name]);
-        let said = warnings(&cluster, &format!("{command} {name} --identity backup.key")).await;
-        assert!(said.contains("older version has no users"), "{said}");
-        let client = cluster.client(1).await;
-        assert_whole(&client, restored_at).await;
-        if name.ends_with("-archive") {
-            let at = restored_at + 1;
-            let line = format!("restore --keyspace restored --at {at} --as earlier --from {name}");
-            ctl(&cluster, &format!("{line} --identity backup.key")).await;
-            let expected = ["deleted value 3 3 1", &format!("kept second 2 {at} 2")];
-            assert_eq!(listed(&client, "earlier", 0).await, expected);
+        for (command, name, restored_at) in backups {
+            let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+            unpack(&cluster, recording, &["backup.key", name]);
+            let said = warnings(&cluster, &format!("{command} {name} --identity backup.key")).await;
+            let (client, user) = if recording.has_users_in_backups {
+                assert_rights_of_ann(&cluster).await;
+                (sign_in(&cluster, "root").await, " --user root:secret")
+            } else {
+                assert!(said.contains("older version has no users"), "{said}");
+                (cluster.client(1).await, "")
+            };
+            assert_whole(&client, restored_at).await;
+            if name.ends_with("-archive") {
+                let at = restored_at + 1;
+                let line =
+                    format!("restore --keyspace restored --at {at} --as earlier --from {name}");
+                ctl(&cluster, &format!("{line} --identity backup.key{user}")).await;
+                let expected = ["deleted value 3 3 1", &format!("kept second 2 {at} 2")];
+                assert_eq!(listed(&client, "earlier", 0).await, expected);
+            }
         }
     });
 }
 
 #[test]
-fn a_snapshot_of_d88dfa2_is_restored_whole() {
-    restores_whole("snapshot restore", "plain.backup", PLAIN_AT);
+fn the_snapshots_and_archives_of_d88dfa2_are_restored_whole() {
+    backups_are_restored_whole(&D88DFA2);
 }
 
 #[test]
-fn an_encrypted_snapshot_of_d88dfa2_is_restored_whole() {
-    restores_whole("snapshot restore", "encrypted.backup", ENCRYPTED_AT);
-}
-
-#[test]
-fn an_archive_of_d88dfa2_is_restored_whole() {
-    restores_whole("restore --all --from", "plain-archive", PLAIN_AT);
-}
-
-#[test]
-fn an_encrypted_archive_of_d88dfa2_is_restored_whole() {
-    restores_whole("restore --all --from", "encrypted-archive", ENCRYPTED_AT);
+fn the_snapshots_and_archives_of_8d4d06a8_are_restored_with_their_users() {
+    backups_are_restored_whole(&OF_8D4D06A8);
 }
 
 #[test]
 fn a_directory_of_d88dfa2_keeps_its_users_its_long_revisions_and_its_archive() {
+    directory_opens_whole(&D88DFA2);
+}
+
+#[test]
+fn a_directory_of_8d4d06a8_keeps_its_users_and_its_archive() {
+    directory_opens_whole(&OF_8D4D06A8);
+}
+
+fn directory_opens_whole(recording: &Recording) {
+    let plain_at = recording.plain_at;
     run(async |rng| {
         let mut cluster = Cluster::start_of(rng, 1, |_| {}).await;
         cluster.node_mut(1).kill9();
         fs::remove_dir_all(cluster.node(1).data_dir()).unwrap();
-        unpack(&cluster, &["node-1", "plain-archive"]);
+        unpack(&cluster, recording, &["node-1", "plain-archive"]);
         let archive = cluster.dir().join("plain-archive").display().to_string();
         let node = cluster.node_mut(1);
         node.configure(|config| config.backup.to = archive.clone());
         node.start();
-        let root = cluster.connect(1, |it| it.user("root", "secret").timeout(PATIENCE));
-        let root = root.await;
-        assert_whole(&root, PLAIN_AT).await;
+        let root = sign_in(&cluster, "root").await;
+        assert_whole(&root, plain_at).await;
         let first = ["deleted value 3 3 1", "kept first 2 2 1"];
-        assert_eq!(listed(&root, "restored", PLAIN_AT).await, first);
-        let ann = cluster.connect(1, |it| it.user("ann", "secret").keyspace("restored"));
-        let ann = ann.await;
-        assert_eq!(ann.get("kept").await.unwrap().kvs.len(), 1);
-        let refusal = ann.get("leased").await.unwrap_err();
-        assert!(matches!(refusal.kind(), ErrorKind::Denied(_)), "{refusal}");
+        assert_eq!(listed(&root, "restored", plain_at).await, first);
+        assert_rights_of_ann(&cluster).await;
 
         let restore = "--user root:secret restore --keyspace restored --as copy --replace";
         until("the archive has the new write", PATIENCE, async || {
@@ -126,7 +175,7 @@ fn a_directory_of_d88dfa2_keeps_its_users_its_long_revisions_and_its_archive() {
         .await;
         let expected = keys(&root, "restored", 0).await;
         assert_eq!(keys(&root, "copy", 0).await, expected);
-        ctl(&cluster, &format!("{restore} --at {PLAIN_AT}")).await;
+        ctl(&cluster, &format!("{restore} --at {plain_at}")).await;
         assert_eq!(listed(&root, "copy", 0).await, first);
     });
 }

@@ -9,7 +9,7 @@ use holdfast_proto::{
 };
 use rand::rngs::StdRng;
 
-use super::tool::{ctl, keys, put, refused, try_ctl, until_archived};
+use super::tool::{ctl, keys, pairs, put, refused, try_ctl, until_archived};
 use crate::{
     harness::{Cluster, PATIENCE, Workdir, run, until},
     protocol::requests::{serializable_get, with_replicas},
@@ -23,12 +23,6 @@ async fn node_with_archive(rng: &mut StdRng, archive: &Workdir) -> (Cluster, Cli
     let cluster = Cluster::start_of(rng, 1, |it| it.backup.to = to.to_owned()).await;
     let client = cluster.client(1).await;
     (cluster, client)
-}
-
-async fn pairs(client: &Client) -> Vec<String> {
-    let all = keys(client, "default", 0).await.into_iter();
-    let show = |kv: KeyValue| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii());
-    all.map(show).collect()
 }
 
 /// Uploads a restore of `default` with one key and its lease. Returns the request that activates the restored data.
@@ -129,6 +123,23 @@ fn the_old_data_serves_until_the_switch_and_the_nodes_complete_it() {
 }
 
 #[test]
+fn a_keyspace_that_is_altered_during_the_load_is_not_replaced() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let client = cluster.client(1).await;
+        put(&client, "old", "1").await;
+        let switch = stage(&client).await;
+        try_ctl(&cluster, "keyspace alter default --owner shop")
+            .await
+            .unwrap();
+        let refusal = client.restore(switch).await.unwrap_err().to_string();
+        assert!(refusal.contains("altered"), "{refusal}");
+        assert_eq!(pairs(&client).await, ["old=1"]);
+        assert_eq!(client.keyspaces().await.unwrap().len(), 1);
+    });
+}
+
+#[test]
 fn revisions_rise_through_repeated_restores_and_keep_14_digits() {
     run(async |rng| {
         let old = Cluster::start_of(rng, 1, |_| {}).await;
@@ -174,12 +185,18 @@ fn a_second_run_of_restore_all_completes_the_first() {
         assert_eq!(pairs(&client).await, ["a=1", "b=2"]);
         assert_eq!(keys(&client, "orders", 0).await.len(), 1);
         refused(&new, "restore", 1, "--replace").await;
-        refused(&new, "restore --all --at 0s", 1, "--replace").await;
+        refused(
+            &new,
+            "restore --all --at 0s --allow-earlier",
+            1,
+            "--replace",
+        )
+        .await;
     });
 }
 
 #[test]
-fn undelete_undoes_one_deletion_and_keeps_later_writes() {
+fn undelete_undoes_all_deletions_of_a_span_and_keeps_later_writes() {
     run(async |rng| {
         let archive = Workdir::new();
         let (cluster, client) = node_with_archive(rng, &archive).await;
@@ -201,13 +218,20 @@ fn undelete_undoes_one_deletion_and_keeps_later_writes() {
 
         let time = until_archived(&cluster, start).await[0]["first_time"].take();
         let line = format!("restore --undelete app/ --at {}", time.as_str().unwrap());
-        for put_back in [2, 0] {
+        for put_back in [4, 0] {
             let done = try_ctl(&cluster, &line).await.unwrap();
             assert_eq!(
                 (&done["deleted"], &done["put_back"]),
-                (&5.into(), &put_back.into())
+                (&6.into(), &put_back.into())
             );
-            let expected = ["app/a=2", "app/b=1", "app/rewritten=3", "other=3"];
+            let expected = [
+                "app/a=2",
+                "app/b=1",
+                "app/obsolete=1",
+                "app/removed=3",
+                "app/rewritten=3",
+                "other=3",
+            ];
             assert_eq!(pairs(&client).await, expected);
         }
         let line = format!("restore --undelete other --at {start}");

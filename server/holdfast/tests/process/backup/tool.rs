@@ -66,6 +66,13 @@ pub async fn keys(client: &Client, keyspace: &str, revision: i64) -> Vec<KeyValu
     all.await.unwrap().kvs
 }
 
+/// Reads all keys of `default`, each as `KEY=VALUE`.
+pub async fn pairs(client: &Client) -> Vec<String> {
+    let all = keys(client, "default", 0).await.into_iter();
+    let show = |kv: KeyValue| format!("{}={}", kv.key.escape_ascii(), kv.value.escape_ascii());
+    all.map(show).collect()
+}
+
 /// Writes a key and returns its revision.
 pub async fn put(client: &Client, key: &str, value: &str) -> i64 {
     let put = client.put(key.to_owned(), value.to_owned()).await.unwrap();

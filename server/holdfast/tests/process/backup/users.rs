@@ -49,7 +49,8 @@ async fn protect(cluster: &Cluster) {
 
 async fn settings(root: &Client) -> Vec<(String, Option<KeyspaceSettings>)> {
     let all = root.keyspaces().await.unwrap().into_iter();
-    all.map(|it| (it.name, it.settings)).collect()
+    let live = all.filter(|it| !it.is_kept());
+    live.map(|it| (it.name, it.settings)).collect()
 }
 
 /// Checks that `new` has all users and settings of `old`.

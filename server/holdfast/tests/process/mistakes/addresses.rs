@@ -22,6 +22,12 @@ fn nodes_that_take_each_others_addresses_record_them_and_heal_there() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         cluster.until_voters(1, &[1, 2, 3]).await;
+        // Without a first record, the nodes would simply found the cluster at their new addresses.
+        until("the founders are on record", PATIENCE, async || {
+            let roster = cluster.node(3).read_json("identity.json")["roster"].take();
+            holds_in(roster["version"].as_u64() > Some(0), &roster)
+        })
+        .await;
         let [first, second] = [1, 2].map(|id| cluster.node(id).config.node.peer_addr);
         cluster.kill_all();
         for node in &mut cluster.nodes {

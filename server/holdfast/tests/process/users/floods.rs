@@ -3,9 +3,12 @@
 use std::{any::Any, net::SocketAddr};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::{StreamExt, future::join_all, stream};
 use holdfast_proto::{
-    etcdserverpb::{AuthenticateRequest, auth_client::AuthClient},
+    etcdserverpb::{
+        AuthenticateRequest, WatchCreateRequest, WatchRequest, auth_client::AuthClient,
+        watch_client::WatchClient, watch_request::RequestUnion,
+    },
     v1::GroupsRequest,
 };
 use tokio::{io::AsyncWriteExt, net::TcpSocket};
@@ -185,6 +188,42 @@ fn a_request_without_a_user_is_refused_by_its_head_and_is_small_also_when_unpack
         auth.authenticate(request(PASSWORD.into())).await.unwrap();
         let refusal = auth.authenticate(request("x".repeat(1 << 20))).await;
         assert_eq!(refusal.unwrap_err().code(), Code::ResourceExhausted);
+    });
+}
+
+#[test]
+fn a_user_gets_half_of_the_budget_for_bodies_whether_they_are_compressed_or_not() {
+    const KEY_BYTES: usize = 1_000_000;
+    run(async |rng| {
+        // The budget is 8 MiB.
+        let (cluster, root) = start(rng, 1, |config| config.limits.memory_bytes = 128 << 20).await;
+        let token = root.authenticate("ann", PASSWORD).await.unwrap();
+        for is_compressed in [false, true] {
+            let mut watches = WatchClient::new(channel(&cluster.node(1).client_url()));
+            if is_compressed {
+                watches = watches.send_compressed(CompressionEncoding::Gzip);
+                watches = watches.accept_compressed(CompressionEncoding::Gzip);
+            }
+            let create = WatchRequest {
+                request_union: Some(RequestUnion::CreateRequest(WatchCreateRequest {
+                    key: vec![b'k'; KEY_BYTES].into(),
+                    ..Default::default()
+                })),
+            };
+            let (mut open, mut refusals) = (Vec::new(), Vec::new());
+            for _ in 0..12 {
+                let requests = stream::iter([create.clone()]).chain(stream::pending());
+                let answers = watches.watch(with_metadata(requests, &[(TOKEN, &token)]));
+                let mut answers = answers.await.unwrap().into_inner();
+                match answers.message().await {
+                    Ok(_) => open.push(answers),
+                    Err(status) => refusals.push(status.code()),
+                }
+            }
+            assert!(open.len() * KEY_BYTES <= 4 << 20, "{}", open.len());
+            assert_eq!(refusals[0], Code::ResourceExhausted);
+            root.put("large", vec![7; KEY_BYTES]).await.unwrap();
+        }
     });
 }
 

@@ -46,7 +46,7 @@ async fn stalled_watchers_give_way(
         ..with_previous("k", last + 1)
     };
     let mut stalled = Vec::new();
-    for n in 0..limits::WATCH_LARGE_MEMORY_BYTES_MAX / (KEYS * MIB) {
+    for n in 0..64 * MIB / (KEYS * MIB) {
         let mut stream = Stream::open(node, metadata).await;
         stream.create(distinct(n)).await;
         until_held(node, (n + 1) * KEYS * MIB).await;

@@ -13,6 +13,7 @@ fn fuzz_assigned_groups() {
         keyspace: "orders".to_owned(),
         voters: Default::default(),
         restored_revision: 0,
+        is_kept: false,
     };
     assigned.add(&[group]).unwrap();
     let path = dir.path().join(FILE);

@@ -54,6 +54,7 @@ fn assignment(id: GroupId) -> Assignment {
         keyspace: format!("extra-{id}"),
         voters: vec![1],
         restored_revision: 0,
+        is_kept: false,
     }
 }
 

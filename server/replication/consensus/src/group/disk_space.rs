@@ -38,10 +38,13 @@ fn grows(command: Bytes) -> bool {
     }
 }
 
-/// Returns whether a command is part of a restore. A restore needs disk space, but is exempt from the keyspace's quota,
-/// which would stop it halfway.
-fn is_restore(command: Bytes) -> bool {
-    Command::decode(command).is_ok_and(|command| matches!(command.op, Some(Op::Restore(_))))
+/// Returns whether a command loads a backup. That needs disk space, but is exempt from the keyspace's quota, which would
+/// stop it halfway. The steps of a switch load nothing, and the keyspace is down until they are done.
+fn loads_backup(command: Bytes) -> bool {
+    match Command::decode(command).map(|command| command.op) {
+        Ok(Some(Op::Restore(step))) => !step.keys.is_empty() || !step.leases.is_empty(),
+        _ => false,
+    }
 }
 
 fn is_grant(command: Bytes) -> bool {
@@ -92,7 +95,7 @@ impl Group {
     /// limit. Also refuses what an alarm forbids.
     pub(super) fn admit_growth(&self, command: &Bytes) -> Result<(), GroupError> {
         if self.blocking_nodes().is_some()
-            && (grows(command.clone()) || is_restore(command.clone()))
+            && (grows(command.clone()) || loads_backup(command.clone()))
         {
             return Err(GroupError::NoSpace);
         }
@@ -188,6 +191,24 @@ mod tests {
     };
 
     use super::*;
+
+    #[test]
+    fn a_full_disk_stops_the_load_of_a_restore_but_not_its_switch() {
+        let needs_space = |keys, seal| {
+            let step = holdfast_proto::command::Restore {
+                keys,
+                seal,
+                ..Default::default()
+            };
+            let command = Command {
+                op: Some(Op::Restore(step)),
+                ..Default::default()
+            };
+            loads_backup(command.encode_to_vec().into())
+        };
+        assert!(needs_space(vec![Default::default()], false));
+        assert!(!needs_space(Vec::new(), true));
+    }
 
     #[test]
     fn one_full_disk_of_three_does_not_block_writes_but_two_do() {

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use holdfast_detector::Suspicions;
+use holdfast_detector::{Evidence, Suspicions};
 use holdfast_planted::planted;
 
 use super::{Group, health::is_well, left, links::Links};
@@ -165,9 +165,14 @@ impl Group {
         let links = Links::new(&suspicions, &blocked, &voters);
         let matched = |node: NodeId| status.matched.get(&node).copied().flatten();
         let is_near = |at: u64| at + limits::HAND_OVER_LAG_ENTRIES_MAX >= status.last_log_index;
+        // A voter whose process has ended will not catch up, so a leader that stops last must not wait for it.
+        let is_gone = |node: NodeId| {
+            let suspicion = suspicions.suspicion(self.node_id, node);
+            suspicion.is_some_and(|it| it.evidence == Evidence::Gone)
+        };
         let mut successors: Vec<NodeId> = (voters.iter().copied())
             .filter(|node| *node != self.node_id && to.is_none_or(|to| to == *node))
-            .filter(|node| matched(*node).is_some_and(is_near))
+            .filter(|node| matched(*node).is_some_and(is_near) && !is_gone(*node))
             .filter(|node| !suspicions.hears(*node) || links.reaches_quorum(*node))
             .collect();
         successors.sort_by_key(|&node| {

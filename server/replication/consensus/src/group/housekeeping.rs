@@ -1,12 +1,14 @@
 //! Background tasks of a group: purging its log, and garbage collection of superseded versions.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
+use holdfast_mvcc::Floor;
+
 use super::{Group, versions};
-use crate::limits;
+use crate::{limits, raft::Published};
 
 /// How many applied entries the log keeps, so that a lagging follower can catch up without a snapshot.
 #[derive(Clone, Copy, Debug)]
@@ -145,54 +147,61 @@ impl Group {
     }
 }
 
-async fn collect_garbage(group: Weak<Group>) {
-    let Some(mut published) = group.upgrade().map(|g| g.raft.shared().watch()) else {
-        return;
-    };
+/// Tells the store how far garbage may go, after each compaction and after many keys have left their leases.
+async fn collect_garbage(group: Weak<Group>) -> Option<()> {
+    let mut published = group.upgrade()?.raft.shared().watch();
+    let mut told = Floor::NONE;
     loop {
-        let (is_left, collected) = {
-            let Some(group) = group.upgrade() else {
-                return;
-            };
-            let compact = published.now().revisions.compact;
-            let mut is_left = false;
-            if compact > *group.collected.borrow() {
-                loop {
-                    if group
-                        .raft
-                        .shared()
-                        .store()
-                        .wait_for_capacity()
-                        .await
-                        .is_err()
-                    {
-                        return;
-                    }
-                    match group.raft.gc_step(limits::GC_STEP_RECORDS_MAX).await {
-                        Ok(true) => tokio::task::yield_now().await,
-                        Ok(false) => break,
-                        Err(_) => return,
-                    }
-                }
-                let done = group.raft.collected_to().await.unwrap_or(-1);
-                group.collected.send_replace(done);
-                is_left = done < compact;
-            }
-            (is_left, *group.collected.borrow())
+        let has_garbage = |now: Published, group: &Group| {
+            let detachments = group.raft.shared().detachments.load(Ordering::Relaxed);
+            now.revisions.compact > *group.collected.borrow()
+                || detachments >= limits::GC_DETACHMENTS_MIN
         };
+        let mut now = published.now();
+        while !has_garbage(now, &*group.upgrade()?) {
+            published.changed().await.ok()?;
+            now = published.now();
+        }
+        let mut durable = {
+            let shared = group.upgrade()?.raft.shared().clone();
+            shared.detachments.store(0, Ordering::Relaxed);
+            shared.store().durable_applied()
+        };
+        // After a crash, the log is applied again from the durable state, and may read what that state still shows.
+        durable
+            .wait_for(|index| Some(*index) >= now.index)
+            .await
+            .ok()?;
+        let is_left = group.upgrade()?.collect(now, &mut told).await?;
         if is_left {
             // A running snapshot or read has pinned the remaining versions. Try again later.
             tokio::time::sleep(POLL_INTERVAL).await;
-            continue;
         }
-        // Wait for the next compaction. It may have been applied already.
-        if published
-            .until(|now| now.revisions.compact > collected)
-            .await
-            .is_err()
-        {
-            return;
+    }
+}
+
+impl Group {
+    /// Leaves the garbage of the state `now` to the engine, or deletes it. `told` is the engine's last floor. Returns
+    /// whether a pin has kept some garbage, or `None` if the group has stopped.
+    async fn collect(&self, now: Published, told: &mut Floor) -> Option<bool> {
+        let store = self.raft.shared().store();
+        let floor = self.raft.shared().floor(now);
+        if floor == *told || store.view().set_floor(floor) {
+            *told = floor;
+            self.collected
+                .send_modify(|done| *done = floor.compact.max(*done));
+        } else {
+            loop {
+                store.wait_for_capacity().await.ok()?;
+                if !self.raft.gc_step(limits::GC_STEP_RECORDS_MAX).await.ok()? {
+                    break;
+                }
+                tokio::task::yield_now().await;
+            }
+            self.collected
+                .send_replace(self.raft.collected_to().await.ok()?);
         }
+        Some(*self.collected.borrow() < now.revisions.compact)
     }
 }
 

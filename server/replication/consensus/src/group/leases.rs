@@ -205,6 +205,10 @@ impl Group {
                 leases.deadlines.lock().renew(&query.ids, Instant::now());
             }
             self.confirm_term(&leases).await?;
+            if query.renew && self.read().0.is_sealed {
+                // The caller must ask the group that has taken over the keyspace's name.
+                return Err(ReadIndexError::NotLeader(None));
+            }
             let times = if query.renew {
                 self.renew(&leases, &query.ids).await?
             } else {

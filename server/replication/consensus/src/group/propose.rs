@@ -70,10 +70,18 @@ impl Group {
         deadline: Instant,
     ) -> impl Future<Output = Result<Proposed, GroupError>> + Send + '_ {
         // Every request in flight has this future. As an `async fn`, it would hold the command twice.
-        match self.require_version(&mut command) {
+        let admitted = self.require_writable(&command);
+        match admitted.and_then(|()| self.require_version(&mut command)) {
             Ok(()) => Either::Left(self.propose_to_leader(command, deadline)),
             Err(error) => Either::Right(std::future::ready(Err(error))),
         }
+    }
+
+    fn require_writable(&self, command: &Command) -> Result<(), GroupError> {
+        if self.raft.shared().is_kept() && command.op.as_ref().is_some_and(mvcc::changes_data) {
+            return Err(GroupError::ReadOnly);
+        }
+        Ok(())
     }
 
     /// Marks a command with the version of the state machine that it needs. Fails if the keyspace is at a lower one.

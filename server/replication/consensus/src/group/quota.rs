@@ -27,13 +27,11 @@ use std::{
 };
 
 use holdfast_mvcc as mvcc;
-use holdfast_mvcc::Reader;
-use holdfast_store::state::StateStore;
 use parking_lot::Mutex;
 
 pub use self::alarms::RaisedAlarms;
 use super::{Group, GroupError};
-use crate::limits;
+use crate::{limits, raft::SharedState};
 
 /// The quota of a keyspace. A limit of 0 means no limit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -223,11 +221,11 @@ impl Group {
         let judged = state.usage.judge(bytes as u64, max, term, Instant::now());
         state.refusal.note(bytes, max, judged.refused_at.is_some());
         if judged.count {
-            let store = self.raft.shared().store().clone();
+            let shared = self.raft.shared().clone();
             let quota = self.quota.state.clone();
             holdfast_host::task::spawn_blocking(move || {
                 let begun = Instant::now();
-                let bytes = count(&store);
+                let bytes = count(&shared);
                 let now = Instant::now();
                 let pause = limits::KEYSPACE_COUNTED_EVERY.max(4 * (now - begun));
                 let count = bytes.map(|bytes| Count {
@@ -250,12 +248,9 @@ impl Group {
 }
 
 /// Counts the bytes of a group's data with a scan. The size of the files is no substitute, because they are compressed.
-fn count(store: &StateStore) -> Option<u64> {
-    let view = store.view();
-    let spans = [mvcc::versions_span(), mvcc::leases_span()].into_iter();
-    let records = spans.flat_map(|(start, end)| view.scan(start, end));
-    let bytes = records.map(|record| record.map(|(key, value)| (key.len() + value.len()) as u64));
-    bytes.sum::<Result<u64, _>>().ok()
+fn count(shared: &SharedState) -> Option<u64> {
+    let (published, view) = shared.read();
+    mvcc::retained_bytes(&view, published.revisions.compact).ok()
 }
 
 #[cfg(test)]

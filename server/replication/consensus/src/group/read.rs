@@ -219,6 +219,10 @@ impl Group {
         };
         match done {
             Err(GroupError::Overloaded) if self.leader_is_lost() => Err(GroupError::NoLeader),
+            // The group that now has the name may have acknowledged later writes.
+            Ok(()) if self.raft.shared().has_lost_its_name() => {
+                Err(GroupError::Stopped("a restore has replaced it".into()))
+            }
             done => done,
         }
     }

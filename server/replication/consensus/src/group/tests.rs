@@ -436,7 +436,8 @@ async fn a_forwarded_command_of_a_later_version_is_refused_before_it_is_appended
     match now(node.group.handle_forward(forwarded)).await.reply {
         Some(Reply::Error(error)) => {
             assert_eq!(error.kind(), Kind::Unsupported, "{error:?}");
-            assert!(error.message.contains("needs version 6"), "{error:?}");
+            let needs = format!("needs version {}", holdfast_mvcc::VERSION + 1);
+            assert!(error.message.contains(&needs), "{error:?}");
         }
         other => panic!("{other:?}"),
     }

@@ -25,6 +25,9 @@ pub const CLOCK_STEP_MAX: Duration = Duration::from_millis(500);
 /// The leader writes the remaining TTL of a lease to the log if the lease was not renewed for this long, and at least
 /// as much time remains.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
+/// With many leases, [`CHECKPOINT_INTERVAL`] grows to this time for each, so that idle leases cost a bounded rate of
+/// writes.
+pub const CHECKPOINT_PAUSE_PER_LEASE: Duration = Duration::from_millis(6);
 
 /// Most leases that the leader checks and revokes between two quorum checks. At the bound: the rest follows in the next
 /// batch.

@@ -19,9 +19,8 @@ pub const WATCH_BATCH_CHANGES_MAX: usize = 4096;
 /// Events that a stream selects at a time, summed over its watches. At the bound: the batch ends after the current
 /// revision.
 pub const WATCH_SELECTED_EVENTS_MAX: usize = 64 * 1024;
-/// Most bytes of the watched events of one revision, which must be in memory together. The watches that match a larger
-/// revision end as if it was compacted.
-pub const WATCH_REVISION_BYTES_MAX: usize = 256 * MIB;
+/// Bytes that the watched events of one revision may always have, however small the node's memory is.
+pub const WATCH_REVISION_BYTES_MIN: usize = 16 * MIB;
 /// Bytes of keys in a segment, which is a cached run of past changes sorted by key. At the bound: the segment ends.
 pub const WATCH_SEGMENT_KEY_BYTES_MAX: usize = 256 * KIB;
 /// Cached history segments that a watch may search in one turn and still read the next one from the store. This keeps
@@ -33,14 +32,8 @@ pub const WATCH_CACHE_AGE_MAX: Duration = Duration::from_secs(60);
 /// The largest batch of events that counts against the ordinary memory pool, not the pool for large revisions. Only a
 /// large revision makes a batch larger.
 pub const WATCH_ORDINARY_BYTES_MAX: usize = 2 * MIB;
-/// Bytes of all ordinary batches and segments of a node. At the bound: the cache is dropped, stalled streams are ended,
-/// and a stream that is behind or relayed gets [`WATCH_FREE_BYTES_MAX`] at a time, or waits if its next revision is
-/// larger than that.
-pub const WATCH_ORDINARY_MEMORY_BYTES_MAX: usize = 128 * MIB;
-/// Bytes of all large batches of a node. The batch that reaches the bound may exceed it. At the bound: stalled streams
-/// are ended, and a stream that is behind or relayed waits before its next large revision.
-pub const WATCH_LARGE_MEMORY_BYTES_MAX: usize = 64 * MIB;
-/// Bytes of events that a stream may load even if the memory is exhausted, so that small events never wait.
+/// Bytes of events that a stream may load even if the memory is exhausted, so that small events never wait. In that
+/// state, the cache is dropped, stalled streams are ended, and a stream that is behind waits before a larger revision.
 pub const WATCH_FREE_BYTES_MAX: usize = 16 * KIB;
 /// Time after which a stream that waits for memory tries again.
 pub const WATCH_MEMORY_RETRY_AFTER: Duration = Duration::from_millis(200);

@@ -95,6 +95,12 @@ impl Awaited {
         Some(waiter.fate)
     }
 
+    /// Returns whether this node waits for the outcome of the command with this ticket.
+    pub(super) fn has(&self, ticket: Option<Ticket>) -> bool {
+        let own = ticket.filter(|ticket| ticket.issuer == self.issuer);
+        own.is_some_and(|ticket| self.attempts.lock().waiters.contains_key(&ticket.number))
+    }
+
     /// Records that the log is applied up to an entry of `term`. The remaining attempts of earlier terms are lost.
     pub(super) fn applied(&self, term: u64) {
         let mut attempts = self.attempts.lock();

@@ -14,7 +14,10 @@
 //! A command can be bound to a term: it is then appended in that term or not at all. It shares an entry only with
 //! commands of the same term.
 //!
-//! A single command becomes an entry unchanged. A batch needs a state that has been raised to [`mvcc::BATCHES`].
+//! A batch needs a state that has been raised to [`mvcc::BATCHES`]. From [`mvcc::TIMES`] on, each entry gets the time of
+//! the leader's clock, which backups use to date its revisions.
+
+use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
 use holdfast_mvcc as mvcc;
@@ -200,6 +203,12 @@ impl RaftGroup {
             // The caller only needs to know that nothing was appended. `leadership()` shows why the group has stopped.
             return Err(ProposeError::NotLeader(None));
         }
+        let entry = if self.shared.version() >= mvcc::TIMES {
+            let now = UNIX_EPOCH.elapsed().unwrap_or_default();
+            mvcc::dated(&entry, now.as_millis() as u64)
+        } else {
+            entry
+        };
         let (responder, answer) = ProgressResponder::complete_only();
         let mut write = self.raft.write(Proposal(entry)).responder(responder);
         if let Some(term) = term {

@@ -190,7 +190,7 @@ impl GroupStateMachine {
     }
 
     /// Runs one step of garbage collection, which examines at most `records_max` records. Returns whether more work is
-    /// left. The caller must wait for space in the memory tables between two steps.
+    /// left. Only an engine that cannot collect while it merges needs this. The caller must wait for space in the memory tables between two steps.
     pub fn gc_step(&mut self, records_max: usize) -> io::Result<bool> {
         let Some(applied) = self.applied else {
             return Ok(false);
@@ -209,6 +209,8 @@ impl GroupStateMachine {
             .take()
             .unwrap_or((mvcc::GcCursor::default(), target));
         let view = self.shared.store.view();
+        // The goal can be later than the floor that the store was told, and a plain view does not offer this cache.
+        view.known_counts().forget_history_before(goal);
         let (writes, next) =
             mvcc::collect_garbage(&view, cursor, goal, records_max).map_err(io::Error::other)?;
         if !writes.is_empty() {

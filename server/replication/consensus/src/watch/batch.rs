@@ -117,6 +117,7 @@ impl Batch {
         reader: &R,
         from: i64,
         to: i64,
+        revision_bytes_max: usize,
         mut interest: impl FnMut(&Change) -> Interest,
     ) -> Result<Batch, StateError<R::Error>> {
         let mut builder = Builder::default();
@@ -136,7 +137,7 @@ impl Batch {
                 continue;
             }
             builder.push(change.event(reader, interest == Interest::WithPrevious)?);
-            if builder.size() > limits::WATCH_REVISION_BYTES_MAX {
+            if builder.size() > revision_bytes_max {
                 builder.remove_revision(revision);
                 too_large = true;
             }

@@ -60,17 +60,16 @@ pub struct HistoryReads {
     expiring: Arc<Once>,
 }
 
-impl Default for HistoryReads {
-    fn default() -> Self {
+impl HistoryReads {
+    /// Creates the limits of a node whose watchers share `memory`.
+    pub fn within(memory: Memory) -> Self {
         HistoryReads {
             turns: Arc::new(Semaphore::new(limits::WATCH_HISTORY_READS_MAX)),
-            memory: Memory::default(),
+            memory,
             expiring: Arc::new(Once::new()),
         }
     }
-}
 
-impl HistoryReads {
     /// Returns the memory for events that all watchers of the node share.
     pub fn memory(&self) -> &Memory {
         &self.memory
@@ -265,7 +264,7 @@ impl Feed {
         if let Some((id, revision)) = read.too_large {
             let reason = format!(
                 "holdfast: the events of revision {revision} exceed {} MiB; read the keys again, and watch from there",
-                limits::WATCH_REVISION_BYTES_MAX >> 20
+                self.history_reads.memory.revision_bytes_max() >> 20
             );
             updates.push(self.end_watch(id, revision + 1, reason));
         }

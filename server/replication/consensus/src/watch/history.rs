@@ -228,7 +228,7 @@ impl<'a, R: Reader> Step<'a, R> {
                 }
                 builder.push(change.event(self.reader, wanted.interest == Interest::WithPrevious)?);
                 self.work += 1;
-                if builder.size() > limits::WATCH_REVISION_BYTES_MAX {
+                if builder.size() > self.memory.revision_bytes_max() {
                     too_large = true;
                     break 'read revision;
                 }

@@ -319,8 +319,13 @@ async fn follow(shared: Arc<SharedState>, state: Arc<Mutex<State>>, mut _pin: Pi
         let (now, view) = shared.read();
         let (to, marked) = (now.revisions.current, state.clone());
         let read = move || {
-            let batch = Batch::read(&view, from, to, |change| marked.lock().mark(change));
             let memory = marked.lock().memory.clone();
+            let bytes_max = memory
+                .as_ref()
+                .map_or(usize::MAX, Memory::revision_bytes_max);
+            let batch = Batch::read(&view, from, to, bytes_max, |change| {
+                marked.lock().mark(change)
+            });
             // The hub never waits for memory. Its ring is bounded, and stalled streams are ended.
             batch.map(|batch| match memory {
                 Some(memory) if !batch.events.is_empty() => batch.charged_to(&memory),

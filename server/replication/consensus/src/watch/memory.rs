@@ -77,16 +77,18 @@ impl Cache {
     }
 }
 
-impl Default for Memory {
-    fn default() -> Self {
-        Self::new(
-            limits::WATCH_ORDINARY_MEMORY_BYTES_MAX,
-            limits::WATCH_LARGE_MEMORY_BYTES_MAX,
-        )
-    }
-}
-
 impl Memory {
+    /// Creates a budget of `bytes`. A third of it is for large revisions.
+    pub fn of_bytes(bytes: usize) -> Self {
+        Self::new(bytes - bytes / 3, bytes / 3)
+    }
+
+    /// Returns the most bytes of the watched events of one revision, which must be in memory together. The watches that
+    /// match a larger revision end as if it was compacted.
+    pub fn revision_bytes_max(&self) -> usize {
+        limits::WATCH_REVISION_BYTES_MIN.max(4 * self.0.large.usage.bytes_max)
+    }
+
     /// Creates a budget with these bounds for ordinary batches and for large revisions.
     pub fn new(ordinary_bytes_max: usize, large_bytes_max: usize) -> Self {
         let pool = |bytes_max| Pool {

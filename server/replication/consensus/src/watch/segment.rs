@@ -46,7 +46,7 @@ impl Segment {
         let history = History::new(span.start.main, last).starting_at(span.start);
         let (mut keys, mut changes) = (Vec::new(), Vec::new());
         for change in history.changes(reader) {
-            let Change { revision, key } = change?;
+            let Change { revision, key, .. } = change?;
             if revision >= span.end
                 || changes.len() >= limits::WATCH_BATCH_CHANGES_MAX
                 || keys.len() >= limits::WATCH_SEGMENT_KEY_BYTES_MAX
@@ -121,6 +121,7 @@ impl Segment {
         found.into_iter().map(|at| Change {
             revision: self.revision(at),
             key: self.keys.slice(self.key_offsets(at)),
+            time_ms: None,
         })
     }
 }

@@ -2,7 +2,7 @@
 
 use holdfast_identity::Contradiction;
 use holdfast_proto::{
-    peer::{History, Presence, RosterNews},
+    peer::{HelloResponse, History, Presence, RosterNews},
     v1::{JoinRequest, Member, MemberRole},
 };
 
@@ -334,6 +334,21 @@ fn a_recovered_cluster_claims_an_empty_founder() {
     node.is_asked(&claim);
     assert!(node.outward().has_withdrawn() && node.has_applied());
     assert_eq!(node.outward().users, Users::Required);
+}
+
+#[test]
+fn founders_meet_again_if_one_of_them_has_restarted() {
+    let answer = |(node_id, process_id)| HelloResponse {
+        node_id,
+        presence: Some(Presence {
+            process_id,
+            ..Presence::default()
+        }),
+        ..HelloResponse::default()
+    };
+    let first = [(2, 20), (3, 30)].map(answer);
+    assert!(are_same_founders(&first, &[(3, 30), (2, 20)].map(answer)));
+    assert!(!are_same_founders(&first, &[(2, 20), (3, 31)].map(answer)));
 }
 
 #[test]

@@ -2,11 +2,11 @@
 
 use std::{ops::ControlFlow, sync::Arc};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use crate::{
     History, KeyCounts, Reader, StateError,
-    key::{self, Revision, Span},
+    key::{self, Span},
     live,
     reader::key_counts::Counted,
     record,
@@ -26,7 +26,7 @@ pub(super) fn count<R: Reader>(
 ) -> Result<i64, StateError<R::Error>> {
     let known = match cache.nearest(span, revision) {
         Some(known) if known.revision == revision => Some(known),
-        Some(known) => known.at(reader, revision)?.map(Arc::new),
+        Some(known) => known.at(cache, reader, revision)?.map(Arc::new),
         None => None,
     };
     if let Some(known) = known {
@@ -79,6 +79,7 @@ impl Counted {
     /// garbage-collected, or if a new scan is cheaper.
     fn at<R: Reader>(
         &self,
+        cache: &KeyCounts,
         reader: &R,
         revision: i64,
     ) -> Result<Option<Self>, StateError<R::Error>> {
@@ -100,22 +101,18 @@ impl Counted {
                 continue;
             };
             let key = key::version(prefix, change.revision);
-            let Some(stored) = reader.get(&key).map_err(StateError::Read)? else {
+            let found = reader.first(&key, &[&key[..], &[0]].concat());
+            let Some((_, head)) = found.map_err(StateError::Read)? else {
                 return Ok(None);
             };
-            *count += match record::decode(&key, change.revision, &stored)? {
-                Some(version) if version.counters.version == 1 => direction,
+            *count += match record::counters(&key, &head)? {
+                Some(counters) if counters.version == 1 => direction,
                 Some(_) => 0,
                 None => -direction,
             };
         }
-        // Garbage collection removes index entries oldest first. If the first one is still there, none was missed.
-        let first = Revision {
-            main: first,
-            sub: 0,
-        };
-        let first = reader.get(&key::index_in(&mut BytesMut::new(), first));
-        Ok(first.map_err(StateError::Read)?.map(|_| Counted {
+        // The check follows the scan, because garbage collection may have begun during it.
+        Ok(cache.has_history_from(first - 1).then(|| Counted {
             revision,
             boundaries: self.boundaries.clone(),
             counts,

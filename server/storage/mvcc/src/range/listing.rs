@@ -15,12 +15,7 @@ use holdfast_proto::{
 };
 
 use super::{Filter, bytes, resolve};
-use crate::{
-    ReadError, Reader, Revisions, StateError,
-    error::Fail,
-    key::{self, Span},
-    live,
-};
+use crate::{ReadError, Reader, Revisions, StateError, error::Fail, key::Span, live};
 
 /// A cursor that reads a range of keys in chunks.
 ///
@@ -140,13 +135,13 @@ impl Listing {
                 self.count += 1;
                 return Ok(ControlFlow::Continue(()));
             }
-            let (prefix, version) = live.read()?;
+            let (key, version) = live.without_value()?;
             if self.allowed == 0 && !self.counts {
                 return Ok(ControlFlow::Break(()));
             }
             if is_full && self.allowed > 0 {
                 // Copy the key, because a slice would keep the store's whole block in memory.
-                self.request.key = Bytes::copy_from_slice(&key::user_key(&prefix));
+                self.request.key = Bytes::copy_from_slice(&key);
                 self.done = false;
                 return Ok(ControlFlow::Break(()));
             }
@@ -162,12 +157,15 @@ impl Listing {
                     ControlFlow::Continue(())
                 });
             }
-            self.allowed -= 1;
-            let mut kv = version.into_key_value(key::user_key(&prefix));
+            let mut kv = version.into_key_value(key);
             if self.request.keys_only {
                 kv.key = Bytes::copy_from_slice(&kv.key);
-                kv.value = Bytes::new();
+            } else if let Some(value) = live.value(reader)? {
+                kv.value = value;
+            } else {
+                return Ok(ControlFlow::Continue(()));
             }
+            self.allowed -= 1;
             is_full = take(kv).map_err(StateError::Read)?;
             Ok(ControlFlow::Continue(()))
         })

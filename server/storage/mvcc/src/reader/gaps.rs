@@ -4,10 +4,16 @@
 //! prefix or of the head of a queue would walk over all of them.
 //!
 //! A gap records that no key of a span existed between two revisions. That stays true, so writes never update the
-//! cache. A read at a later revision first checks in the revision index that no key in the gap has changed since. The
-//! cache changes no answer.
+//! cache. A read at a later revision finds the keys that have changed since in the revision index, and splits the gap
+//! around them. The cache changes no answer.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicI64, Ordering},
+    },
+};
 
 use bytes::{Bytes, BytesMut};
 use holdfast_proto::etcdserverpb::DeleteRangeRequest;
@@ -23,6 +29,8 @@ use crate::{
 const KEYS_MIN: usize = 256;
 /// The most cached runs of deleted keys for one keyspace. At the bound, the least recently used one is evicted.
 const GAPS_MAX: usize = 64;
+/// The most changed keys around which a gap is split. At the bound, the gap is scanned again.
+const CHANGED_KEYS_MAX: usize = 32;
 /// The most bytes of the start and end keys of a cached run of deleted keys. A run with longer keys is not cached.
 const ENDS_BYTES_MAX: usize = 2048;
 
@@ -33,7 +41,7 @@ pub(crate) struct Gap {
     pub end: Bytes,
     since: i64,
     through: i64,
-    /// The number of deleted keys in the gap, which is the work that skipping it saves.
+    /// About the number of deleted keys in the gap, which is the work that skipping it saves.
     keys: usize,
 }
 
@@ -42,27 +50,39 @@ impl Gap {
         self.start < *end && *start < self.end
     }
 
-    /// Returns whether the gap is still empty at the revision `at`. Also returns `false` if scanning the gap is cheaper
-    /// than this check.
-    fn holds_at<R: Reader>(&self, reader: &R, at: i64) -> Result<bool, StateError<R::Error>> {
-        if at <= self.through {
-            return Ok(true);
-        }
+    /// Returns the parts of the gap that are still empty at the revision `at`: all but the keys that have changed since.
+    /// Returns nothing if scanning the gap is cheaper than this check.
+    fn parts_at<R: Reader>(&self, reader: &R, at: i64) -> Result<Vec<Gap>, StateError<R::Error>> {
         if at.abs_diff(self.through) > self.keys as u64 {
-            return Ok(false);
+            return Ok(Vec::new());
         }
         let index_key = |main| key::index_in(&mut BytesMut::new(), Revision { main, sub: 0 });
-        let first = index_key(self.through + 1);
-        for (seen, item) in reader.scan(&first, &index_key(at + 1)).enumerate() {
+        let (first, end) = (index_key(self.through + 1), index_key(at + 1));
+        let mut changed = BTreeSet::new();
+        for (seen, item) in reader.scan(&first, &end).enumerate() {
             let (entry, value) = item.map_err(StateError::Read)?;
             let prefix = key::prefix(record::indexed_key(&entry, &value)?).freeze();
-            if seen == self.keys || (&self.start..&self.end).contains(&&prefix) {
-                return Ok(false);
+            if (&self.start..&self.end).contains(&&prefix) {
+                changed.insert(prefix);
+            }
+            if seen == self.keys || changed.len() > CHANGED_KEYS_MAX {
+                return Ok(Vec::new());
             }
         }
-        // Garbage collection removes index entries oldest first. If the first one is still there,
-        // the scan missed none.
-        Ok(reader.get(&first).map_err(StateError::Read)?.is_some())
+        let after_changed = changed.iter().map(|it| Bytes::from(key::prefix_end(it)));
+        let starts = std::iter::once(self.start.clone()).chain(after_changed);
+        let ends = changed.iter().chain([&self.end]).cloned();
+        let parts = starts.zip(ends).filter(|(start, end)| start < end);
+        let parts: Vec<_> = parts.collect();
+        let keys = self.keys / parts.len().max(1);
+        let part = |(start, end)| Gap {
+            start,
+            end,
+            since: self.since,
+            through: at,
+            keys,
+        };
+        Ok(parts.into_iter().map(part).collect())
     }
 }
 
@@ -73,6 +93,8 @@ impl Gap {
 pub struct Gaps {
     known: Mutex<Vec<Gap>>,
     keys_min: usize,
+    /// Garbage collection may have removed versions and changes before this revision.
+    floor: AtomicI64,
 }
 
 impl Default for Gaps {
@@ -87,7 +109,13 @@ impl Gaps {
         Gaps {
             known: Mutex::default(),
             keys_min: keys_min.max(1),
+            floor: AtomicI64::new(-1),
         }
+    }
+
+    /// Must be called before garbage collection removes anything that is older than `revision`.
+    pub fn forget_history_before(&self, revision: i64) {
+        self.floor.fetch_max(revision, Ordering::SeqCst);
     }
 
     /// Records that `request`, the only operation of `revision`, deleted `keys` keys.
@@ -113,14 +141,20 @@ impl Gaps {
         let applies = |gap: &&Gap| gap.since <= at && gap.overlaps(&span.start, &span.end);
         let candidates: Vec<Gap> = self.lock().iter().filter(applies).cloned().collect();
         let mut valid = Vec::new();
-        for mut gap in candidates {
-            if gap.holds_at(reader, at)? {
-                gap.through = gap.through.max(at);
+        for gap in candidates {
+            let is_same = |known: &Gap| known.start == gap.start && known.since == gap.since;
+            if at <= gap.through {
                 self.insert(gap.clone());
                 valid.push(gap);
-            } else {
-                let is_same = |known: &Gap| known.start == gap.start && known.since == gap.since;
-                self.lock().retain(|known| !is_same(known));
+                continue;
+            }
+            let parts = gap.parts_at(reader, at)?;
+            self.lock().retain(|known| !is_same(known));
+            // The check follows the scan of the index, because garbage collection may have begun during it.
+            if self.floor.load(Ordering::SeqCst) <= gap.through {
+                parts.iter().for_each(|part| self.insert(part.clone()));
+                let within = |part: &Gap| part.overlaps(&span.start, &span.end);
+                valid.extend(parts.into_iter().filter(within));
             }
         }
         valid.sort_by(|a, b| a.start.cmp(&b.start));
@@ -164,6 +198,8 @@ pub(crate) struct GapFinder<'a> {
     /// The numbers of deleted keys in the current run that were scanned, and that were skipped as cached gaps.
     walked: usize,
     skipped: usize,
+    /// The number of cached gaps in the current run.
+    joined: usize,
 }
 
 impl<'a> GapFinder<'a> {
@@ -185,12 +221,14 @@ impl<'a> GapFinder<'a> {
     /// Extends the current run of deleted keys by a cached gap that the scan skipped.
     pub fn known_gap(&mut self, gap: &Gap) {
         self.extend(&gap.start, &gap.end);
-        self.skipped += gap.keys;
+        self.skipped += gap.keys.max(1);
+        self.joined += 1;
     }
 
-    /// Ends the current run of deleted keys, and caches it if it is long enough.
+    /// Ends the current run of deleted keys, and caches it if it is long enough or joins cached gaps.
     pub fn end_run(&mut self) {
-        if let Some(gaps) = self.gaps.filter(|gaps| self.walked >= gaps.keys_min) {
+        let is_news = |gaps: &&Gaps| self.walked >= gaps.keys_min || self.joined > 1;
+        if let Some(gaps) = self.gaps.filter(is_news) {
             gaps.insert(Gap {
                 start: Bytes::copy_from_slice(&self.start),
                 end: Bytes::copy_from_slice(&self.end),
@@ -199,7 +237,7 @@ impl<'a> GapFinder<'a> {
                 keys: self.walked + self.skipped,
             });
         }
-        (self.walked, self.skipped) = (0, 0);
+        (self.walked, self.skipped, self.joined) = (0, 0, 0);
     }
 
     fn extend(&mut self, start: &[u8], end: &[u8]) {

@@ -13,7 +13,10 @@
 //! and deletions in between, which it finds in the revision index. The cache changes no answer. `range/count.rs` fills
 //! and uses it.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{
+    Arc, Mutex, MutexGuard, PoisonError,
+    atomic::{AtomicI64, Ordering},
+};
 
 use bytes::Bytes;
 
@@ -63,6 +66,8 @@ impl Counted {
 pub struct KeyCounts {
     known: Mutex<Vec<Arc<Counted>>>,
     pub(crate) bucket_keys: i64,
+    /// Garbage collection may have removed versions and changes before this revision.
+    floor: AtomicI64,
 }
 
 impl Default for KeyCounts {
@@ -77,7 +82,18 @@ impl KeyCounts {
         KeyCounts {
             known: Mutex::default(),
             bucket_keys: bucket_keys.max(1),
+            floor: AtomicI64::new(-1),
         }
+    }
+
+    /// Must be called before garbage collection removes anything that is older than `revision`.
+    pub fn forget_history_before(&self, revision: i64) {
+        self.floor.fetch_max(revision, Ordering::SeqCst);
+    }
+
+    /// Returns whether the state at `revision` and all later changes are still stored.
+    pub(crate) fn has_history_from(&self, revision: i64) -> bool {
+        self.floor.load(Ordering::SeqCst) <= revision
     }
 
     /// Returns the cached range that contains `span` and whose revision is nearest to `revision`.

@@ -36,7 +36,7 @@ proptest! {
             let mut request = SizesRequest { prefix: prefix.clone(), ..Default::default() };
             let mut sums = BTreeMap::<Bytes, [u64; 3]>::new();
             loop {
-                let part = sizes(&state, &request, cost_max).unwrap();
+                let part = sizes(&state, -1, &request, cost_max).unwrap();
                 for size in part.prefixes {
                     let [keys, bytes, history] = sums.entry(size.prefix).or_default();
                     *keys += size.keys;

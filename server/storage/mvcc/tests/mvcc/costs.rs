@@ -4,13 +4,14 @@ use std::{cell::Cell, collections::BTreeMap, convert::Infallible};
 
 use bytes::Bytes;
 use holdfast_mvcc::{
-    Gaps, GcCursor, KeyCounts, Limits, Listing, Reader, StateMachine, Write, collect_garbage,
-    lease_is_within, range,
+    Asker, Gaps, GcCursor, KeyCounts, Limits, Listing, Reader, StateMachine, Write,
+    collect_garbage, lease_is_within, range,
 };
 use holdfast_proto::{
-    command::command::Op,
+    command::{answer::Result as Outcome, command::Op},
     etcdserverpb::{
-        CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest,
+        CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+        RangeRequest,
     },
 };
 
@@ -22,6 +23,7 @@ use crate::untracked;
 struct Store {
     records: BTreeMap<Bytes, Option<Bytes>>,
     scanned: Cell<usize>,
+    scans: Cell<usize>,
     gaps: Gaps,
     counts: KeyCounts,
 }
@@ -38,6 +40,7 @@ impl Reader for Store {
         start: &[u8],
         end: &[u8],
     ) -> impl Iterator<Item = Result<(Bytes, Bytes), Infallible>> + '_ {
+        self.scans.set(self.scans.get() + 1);
         let range = Bytes::copy_from_slice(start)..Bytes::copy_from_slice(end.max(start));
         self.records.range(range).filter_map(|(key, value)| {
             self.scanned.set(self.scanned.get() + 1);
@@ -271,4 +274,58 @@ fn the_check_of_a_lease_reads_no_key_within_the_ranges_and_misses_none_outside()
             }
         }
     }
+}
+
+#[test]
+fn a_lock_costs_the_same_after_any_number_of_holders() {
+    let mut store = Store::with_emptied_queue();
+    for holder in 0..50 {
+        let key = format!("q/{:04}-again", holder * 397 % 1000);
+        store.put(key.clone());
+        let (count, scanned) = store.read_queue();
+        assert!(
+            count == 1 && scanned < 600,
+            "{count} keys, {scanned} records"
+        );
+        store.delete(key);
+        store.read_queue();
+        assert_eq!(store.read_queue(), (0, 0));
+    }
+}
+
+#[test]
+fn a_revocation_looks_up_only_the_present_keys_of_its_lease() {
+    let mut store = Store::default();
+    store.apply(Op::LeaseGrant(LeaseGrantRequest { ttl: 60, id: 7 }));
+    for n in 0..500 {
+        store.apply(Op::Put(PutRequest {
+            key: format!("{n:03}").into(),
+            lease: 7,
+            ..Default::default()
+        }));
+    }
+    (1..500).for_each(|n| store.delete(format!("{n:03}")));
+    store.scans.set(0);
+    store.apply(Op::LeaseRevoke(LeaseRevokeRequest { id: 7 }));
+    assert!(store.scans.get() < 5, "{} scans", store.scans.get());
+}
+
+#[test]
+fn a_replica_that_does_not_answer_keeps_no_previous_values() {
+    let mut store = Store::default();
+    (0..100).for_each(|n| store.put(format!("q/{n}")));
+    let delete = untracked(Op::DeleteRange(DeleteRangeRequest {
+        key: "q/".into(),
+        range_end: "q0".into(),
+        prev_kv: true,
+    }));
+    let previous = |asker| {
+        let applied = store.machine().apply_in_steps(&store, 1, &delete, asker);
+        match applied.unwrap().1.answer.result {
+            Some(Outcome::DeleteRange(answer)) => (answer.deleted, answer.prev_kvs.len()),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(previous(Asker::Waiting), (100, 100));
+    assert_eq!(previous(Asker::Absent), (100, 1));
 }

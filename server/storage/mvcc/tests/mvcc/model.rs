@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use holdfast_mvcc::{
-    Applied, Gaps, GcCursor, KeyCounts, Limits, Newest, ReadError, StateMachine, Write,
-    collect_garbage, hash, is_read_only, lease_keys, leases, memory::MemoryState, range, read_txn,
-    snapshot_versions, unversioned, version_written,
+    Applied, Asker, Gaps, GcCursor, KeyCounts, Limits, ReadError, StateMachine, collect_garbage,
+    hash, is_read_only, lease_keys, leases, memory::MemoryState, range, read_txn,
+    snapshot_versions, unversioned,
 };
 use holdfast_proto::{
     command::{Answer, Command, answer::Result as Outcome, command::Op, error::Kind},
@@ -99,6 +99,8 @@ struct Replica {
     cursor: Option<GcCursor>,
     /// The cache of newest versions. `None` for a replica without one.
     remembered: Option<Remembered>,
+    gaps: Gaps,
+    counts: KeyCounts,
 }
 
 impl Replica {
@@ -110,6 +112,8 @@ impl Replica {
             machine,
             cursor: None,
             remembered: None,
+            gaps: Gaps::of_at_least(1),
+            counts: KeyCounts::in_buckets_of(1),
         }
     }
 
@@ -125,18 +129,25 @@ impl Replica {
             machine,
             state,
             remembered,
+            gaps,
+            counts,
             ..
         } = self;
         match remembered {
             Some(remembered) => {
                 let (mut interrupted, _) = machine
                     .clone()
-                    .apply_in_steps(state, index, command)
+                    .apply_in_steps(state, index, command, Asker::Waiting)
                     .unwrap();
                 state.write(interrupted.step(state, 50).unwrap());
 
-                let evaluated = machine.apply_in_steps(&remembered.over(state), index, command);
+                let unasked = machine
+                    .clone()
+                    .apply_in_steps(state, index, command, Asker::Absent);
+                let reader = remembered.over(state).with_caches(gaps, counts);
+                let evaluated = machine.apply_in_steps(&reader, index, command, Asker::Waiting);
                 let (mut deferred, mut applied) = evaluated.unwrap();
+                assert_eq!(unasked.unwrap().1.writes, applied.writes);
                 let mut steps = Vec::new();
                 while !deferred.is_done() {
                     steps.extend(deferred.step(state, 0).unwrap());
@@ -171,7 +182,11 @@ impl Replica {
     fn collect_garbage(&mut self, records_max: usize) {
         let compact = self.machine.revisions().compact;
         let cursor = self.cursor.take().unwrap_or_default();
-        let (writes, next) = collect_garbage(&self.state, cursor, compact, records_max).unwrap();
+        let nothing = Remembered::default();
+        let reader = nothing
+            .over(&self.state)
+            .with_caches(&self.gaps, &self.counts);
+        let (writes, next) = collect_garbage(&reader, cursor, compact, records_max).unwrap();
         self.state.write(writes);
         self.cursor = next;
     }
@@ -242,8 +257,7 @@ fn run(steps: &[Step], limits: Limits) {
     let mut model = Model::new(limits);
     let (mut plain, mut busy) = (Replica::new(limits), Replica::remembering(limits));
     let mut clients = Clients::default();
-    let (gaps, nothing) = (Gaps::of_at_least(1), Remembered::default());
-    let counts = KeyCounts::in_buckets_of(1);
+    let nothing = Remembered::default();
     let grants = [1, -1].map(|id| {
         let grant = Op::LeaseGrant(LeaseGrantRequest { id, ttl: 60 });
         Step::Apply(Sending::Untracked, Some(grant))
@@ -256,6 +270,7 @@ fn run(steps: &[Step], limits: Limits) {
                 };
                 let client_id = client.map(|client| vec![client]).unwrap_or_default().into();
                 let command = Command {
+                    time_ms: 0,
                     ticket: None,
                     client_id,
                     request_seq,
@@ -302,7 +317,9 @@ fn run(steps: &[Step], limits: Limits) {
                     let revisions = replica.machine.revisions();
                     let answer = range(&replica.state, revisions, request).map_err(kind);
                     assert_eq!(answer, expected);
-                    let cached = nothing.over(&replica.state).with_caches(&gaps, &counts);
+                    let cached = nothing
+                        .over(&replica.state)
+                        .with_caches(&replica.gaps, &replica.counts);
                     assert_eq!(range(&cached, revisions, request).map_err(kind), expected);
                 }
             }
@@ -318,6 +335,7 @@ fn run(steps: &[Step], limits: Limits) {
                 assert_eq!(plain.snapshot(), busy.snapshot());
                 busy.state = busy.snapshot();
                 busy.reload(limits);
+                (busy.gaps, busy.counts) = (Gaps::of_at_least(1), KeyCounts::in_buckets_of(1));
             }
         }
         assert_eq!(plain.machine, busy.machine);
@@ -340,7 +358,7 @@ fn run(steps: &[Step], limits: Limits) {
     }
     assert_eq!(plain.hash(0), busy.hash(0));
     assert_eq!(plain.snapshot(), busy.snapshot());
-    // After full garbage collection, the store holds only the snapshot's records, and their lease index entries.
+    // After full garbage collection, the store holds only the snapshot's records.
     busy.cursor = None;
     loop {
         busy.collect_garbage(50);
@@ -348,26 +366,19 @@ fn run(steps: &[Step], limits: Limits) {
             break;
         }
     }
-    let leased: BTreeSet<_> = busy.state.records().filter_map(attachment_of).collect();
-    let snapshot = busy.snapshot();
-    let live: BTreeSet<_> = snapshot.records().map(|(key, _)| key).collect();
-    let records = busy.state.records().filter(|(key, value)| {
-        key[0] != 0x60 || live.contains(key) || !leased.contains(&[&key[1..9], &value[..]].concat())
-    });
-    let rest: MemoryState = records.map(|(k, v)| (k.clone(), v.clone())).collect();
-    assert_eq!(rest, snapshot);
-    assert_eq!(plain.hash(0), busy.hash(0));
-}
-
-/// Returns the lease id and the revision of a version record, encoded as in the index of a lease's keys.
-fn attachment_of((key, value): (&Bytes, &Bytes)) -> Option<Vec<u8>> {
-    let write = Write {
-        key: key.clone(),
-        value: Some(value.clone()),
+    // A detachment stays until a compaction has passed it.
+    let compact = busy.machine.revisions().compact;
+    let is_recent_detachment = |key: &Bytes, value: &Bytes| {
+        key[0] == 0x60
+            && <[u8; 8]>::try_from(&value[..]).is_ok_and(|it| i64::from_be_bytes(it) > compact)
     };
-    let (_, Newest { revision, counters }) = version_written(&write)?;
-    let numbers = [counters?.lease, revision.main, revision.sub as i64];
-    Some(numbers.map(i64::to_be_bytes).concat())
+    let records = busy
+        .state
+        .records()
+        .filter(|(key, value)| !is_recent_detachment(key, value));
+    let rest: MemoryState = records.map(|(k, v)| (k.clone(), v.clone())).collect();
+    assert_eq!(rest, busy.snapshot());
+    assert_eq!(plain.hash(0), busy.hash(0));
 }
 
 fn is_error(answer: &Answer, kind: Kind) -> bool {

@@ -76,6 +76,38 @@ fn put(name: &'static str) -> Op {
 }
 
 #[test]
+fn a_sealed_keyspace_keeps_its_keys_and_leases_for_good() {
+    let keys = [key("a", 4)];
+    let mut replica = Replica::of(MemoryState::new());
+    let seal = Op::Restore(Restore {
+        seal: true,
+        ..Default::default()
+    });
+    for op in [load(&keys), finish(), seal.clone(), seal] {
+        assert!(replica.apply(op));
+    }
+    for op in [put("b"), Op::LeaseRevoke(LeaseRevokeRequest { id: 4 })] {
+        assert!(!replica.apply(op));
+    }
+    assert_eq!(replica.keys_at(0).unwrap(), keys);
+}
+
+#[test]
+fn each_revision_keeps_the_time_of_its_entry() {
+    let at = |time_ms| holdfast_proto::command::Command {
+        time_ms,
+        ..untracked(put("a"))
+    };
+    let (state, _) = crate::keyspace_after(Limits::default(), [at(0), at(70), at(60)]);
+    let history = mvcc::History::new(2, 4);
+    let times: Vec<_> = history
+        .changes(&state)
+        .map(|it| it.unwrap().time_ms)
+        .collect();
+    assert_eq!(times, [None, Some(70), Some(60)]);
+}
+
+#[test]
 fn keys_appear_together_and_behave_like_written_ones() {
     let keys = [key("a", 0), key("b", 4)];
     let mut replica = Replica::of(MemoryState::new());

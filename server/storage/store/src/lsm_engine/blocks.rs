@@ -8,7 +8,10 @@ use lsm_tree::{
     table::{Block, BlockHandle, IndexBlock, KeyedBlockHandle, block::decoder::ParsedItem},
 };
 
-use super::levels::{Levels, in_file, overlapping};
+use super::{
+    levels::Levels,
+    table::{first_key, in_file, last_key},
+};
 
 /// Visits the last key and the size of each block that ends in `[start, end)`.
 pub(super) fn visit(
@@ -17,13 +20,14 @@ pub(super) fn visit(
     end: &[u8],
     visit: &mut dyn FnMut(&[u8], u64),
 ) -> lsm_tree::Result<()> {
-    let mut tables = levels.runs().flat_map(|run| overlapping(run, start, end));
+    let overlaps = |table: &&Table| first_key(table) < end && start <= last_key(table);
+    let mut tables = levels.files().filter(overlaps);
     tables.try_for_each(|table| {
         visit_in(table, start, end, visit).map_err(|error| in_file(&table.path, error))
     })
 }
 
-fn visit_in(
+pub(super) fn visit_in(
     table: &Table,
     start: &[u8],
     end: &[u8],

@@ -1,18 +1,16 @@
 //! The background thread that merges LSM tables.
 //!
-//! The thread wakes after each batch and works until [`plan`] finds nothing more to do. A batch is delayed while too
+//! The thread wakes after each batch and works until its [`Schedule`] finds nothing more to do. A batch is delayed while too
 //! many runs are unmerged, because every read checks each of them. A merge that runs out of disk space is not a
 //! failure: its finished steps are kept, and it is retried later.
 
 use std::{io, sync::Arc, thread::JoinHandle, time::Instant};
 
-use holdfast_host::Cause;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{
-    failed, merge,
     pace::{self, Pace},
-    plan,
+    schedule::Schedule,
     tree::Tree,
 };
 use crate::{engine::EngineError, limits, panic_guard::guarded};
@@ -210,11 +208,7 @@ fn lower_priority() {
 fn run(shared: &Shared) {
     lower_priority();
     let Shared { tree, pace, .. } = shared;
-    let mut schedule = Schedule {
-        out_of_space: None,
-        cleanup_bytes: limits::LSM_CLEANUP_BURST_BYTES as f64,
-        refilled: Instant::now(),
-    };
+    let mut schedule = Schedule::new(tree);
     let mut poll = false;
     while shared.next(poll) {
         loop {
@@ -232,69 +226,11 @@ fn run(shared: &Shared) {
                 Err(error) => {
                     tracing::error!(path = %tree.dir.display(), %error, "compaction failed");
                     state.failure = Some(error.into());
+                    tree.garbage.lock().waiting.clear();
                     return;
                 }
             }
         }
-        poll = schedule.out_of_space.is_some() || tree.levels().tombstones() > 0;
-    }
-}
-
-/// Decides which kinds of merge may run now.
-struct Schedule {
-    /// When a merge last ran out of disk space, and the bytes that were available to merges at that time.
-    out_of_space: Option<(Instant, u64)>,
-    /// A token bucket that limits the bytes written by merges that only remove tombstones
-    /// ([`plan::by_tombstone_count`]).
-    cleanup_bytes: f64,
-    refilled: Instant,
-}
-
-impl Schedule {
-    /// Runs the next merge, or else builds a missing filter. Returns false if nothing more can be done now.
-    fn merge_once(&mut self, tree: &Tree, pace: &Pace) -> Result<bool, EngineError> {
-        let space = &tree.space;
-        self.out_of_space.take_if(|(at, bytes)| {
-            at.elapsed() >= limits::LSM_MERGE_RETRY_AFTER
-                || space.bytes() > bytes.saturating_add(space.table_bytes)
-        });
-        let elapsed = std::mem::replace(&mut self.refilled, Instant::now()).elapsed();
-        self.cleanup_bytes += elapsed.as_secs_f64() * limits::LSM_CLEANUP_BYTES_PER_SECOND as f64;
-        self.cleanup_bytes = self
-            .cleanup_bytes
-            .min(limits::LSM_CLEANUP_BURST_BYTES as f64);
-
-        let levels = tree.levels();
-        let only_gather = self.out_of_space.is_some() || levels.unmerged.len() > u8::MAX.into();
-        let mut job = if only_gather {
-            plan::gather(&levels, space)
-        } else {
-            plan::by_size(&levels, space)
-                .map_err(failed(&tree.dir))?
-                .or_else(|| plan::by_tombstone_share(&levels, space))
-        };
-        let is_cleanup = job.is_none() && !only_gather && self.cleanup_bytes > 0.0;
-        if is_cleanup {
-            job = plan::by_tombstone_count(&levels, space);
-        }
-        // Release this list of tables: it would keep the files on disk that each step of the merge should delete.
-        drop(levels);
-        let Some(job) = job else {
-            return Ok(tree.stem_filters.build_one(&tree.levels()));
-        };
-        match merge::run(tree, pace, job) {
-            Ok(written) if is_cleanup => self.cleanup_bytes -= written as f64,
-            Ok(_) => {}
-            Err(error) if Cause::from(&error) != Cause::NoSpace => return Err(error),
-            Err(_) if only_gather => return Ok(false),
-            Err(_) => {
-                tracing::warn!(
-                    path = %tree.dir.display(),
-                    "not enough disk space to merge the tables of the state; the merge will be retried"
-                );
-                self.out_of_space = Some((Instant::now(), space.bytes()));
-            }
-        }
-        Ok(true)
+        poll = schedule.has_postponed(tree);
     }
 }

@@ -105,12 +105,12 @@ fn a_flipped_bit_in_any_byte_of_a_table_is_damage_that_names_the_file() {
 fn a_newer_list_is_refused_with_both_formats() {
     let (dir, list) = small_tree();
     let mut bytes = fs::read(&list).unwrap();
-    bytes[0] += 1;
+    bytes[0] = 5;
     fs::write(&list, bytes).unwrap();
     fs::write(list::table_path(dir.path(), 99), "unlisted").unwrap();
     let error = refusal(dir.path(), &list);
     assert!(!error.is_damage());
-    assert_mentions(&error, "format 4, this version reads format 3");
+    assert_mentions(&error, "format 5, this version reads format 4");
 }
 
 fn open_with_the_crate(dir: &Path) -> AnyTree {

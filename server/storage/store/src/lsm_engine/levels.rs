@@ -3,19 +3,22 @@
 //! ```text
 //!   level 0      run, run, run ...     one run for each batch, newest first
 //!   level 1..6   one run each          filled from the bottom; each about ten times the one above
+//!   values       no levels             the large values of all runs, oldest first
 //! ```
 
 use std::collections::BTreeSet;
-use std::io;
 use std::ops::Bound;
-use std::path::Path;
 use std::sync::Arc;
 
 use lsm_tree::merge::Merger;
 use lsm_tree::table::filter::standard_bloom::Builder;
 use lsm_tree::{InternalValue, SeqNo, Slice, Table};
 
-use super::list::{Entry, LEVELS, List};
+use super::{
+    list::{Entry, LEVELS, List},
+    table::{first_key, in_file, last_key},
+    values::{self, ValueTable, ValueTables},
+};
 
 /// The number of the deepest LSM level.
 pub(super) const BOTTOM: usize = LEVELS - 1;
@@ -25,6 +28,13 @@ pub(super) type Run = Arc<[Table]>;
 pub(super) type Bounds = (Bound<Slice>, Bound<Slice>);
 /// A value or a tombstone, as read from a table.
 pub(super) type Record = lsm_tree::Result<InternalValue>;
+
+/// What a scan returns for a value that is stored apart.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Depth {
+    Whole,
+    Head,
+}
 
 /// All tables of a tree.
 ///
@@ -36,6 +46,7 @@ pub(super) struct Levels {
     pub(super) unmerged: Vec<Run>,
     /// The other levels, by their number. Index 0 stays empty.
     pub(super) merged: [Run; LEVELS],
+    pub(super) values: Arc<ValueTables>,
 }
 
 impl Levels {
@@ -46,8 +57,27 @@ impl Levels {
             .chain(self.merged.iter().filter(|run| !run.is_empty()))
     }
 
+    /// Returns the tables of keys.
     pub(super) fn tables(&self) -> impl Iterator<Item = &Table> {
         self.runs().flat_map(|run| run.iter())
+    }
+
+    /// Returns the tables of keys and of values.
+    pub(super) fn files(&self) -> impl Iterator<Item = &Table> {
+        self.tables().chain(self.values.iter().map(|it| &it.table))
+    }
+
+    pub(super) fn replace_values(
+        &mut self,
+        old: &[ValueTable],
+        new: impl IntoIterator<Item = ValueTable>,
+    ) {
+        let old: BTreeSet<u64> = old.iter().map(|it| it.table.id()).collect();
+        let kept = self
+            .values
+            .iter()
+            .filter(|it| !old.contains(&it.table.id()));
+        self.values = Arc::new(ValueTables::new(kept.cloned().chain(new).collect()));
     }
 
     pub(super) fn tombstones(&self) -> u64 {
@@ -87,10 +117,11 @@ impl Levels {
             let runs = runs.iter().filter(|run| !run.is_empty());
             runs.map(|run| run.iter().map(entry).collect()).collect()
         };
-        std::iter::once(&self.unmerged[..])
-            .chain(self.merged[1..].chunks(1))
-            .map(level)
-            .collect()
+        let levels = std::iter::once(&self.unmerged[..]).chain(self.merged[1..].chunks(1));
+        List {
+            levels: levels.map(level).collect(),
+            values: self.values.iter().map(|it| it.entry.clone()).collect(),
+        }
     }
 
     /// Returns the keys and values of `[start, end)` in ascending order.
@@ -98,35 +129,55 @@ impl Levels {
         &self,
         start: &[u8],
         end: &[u8],
+        depth: Depth,
         may_hold: &dyn Fn(&Table) -> bool,
     ) -> impl Iterator<Item = lsm_tree::Result<(Slice, Slice)>> + Send + use<> {
         let bounds = (Bound::Included(start.into()), Bound::Excluded(end.into()));
         let runs = self
             .runs()
             .filter(|run| overlapping(run, start, end).iter().any(may_hold));
+        let tables = (depth == Depth::Whole).then(|| self.values.clone());
         newest(runs.map(|run| read_range(run, &bounds)).collect())
             .filter(|record| !record.as_ref().is_ok_and(|record| record.is_tombstone()))
-            .map(|record| record.map(|record| (record.key.user_key, record.value)))
+            .map(move |record| {
+                let record = record?;
+                let value = match &tables {
+                    Some(tables) => values::resolve(tables, &record)?,
+                    None => record.value,
+                };
+                Ok((record.key.user_key, value))
+            })
     }
 
     pub(super) fn get(&self, key: &[u8]) -> lsm_tree::Result<Option<Slice>> {
-        let hash = Builder::get_hash(key);
-        for table in self.runs().filter_map(|run| covering(run, key)) {
-            let found = table.get(key, SeqNo::MAX, hash);
-            if let Some(record) = found.map_err(|error| in_file(&table.path, error))? {
-                return Ok((!record.is_tombstone()).then_some(record.value));
+        let newest = self.records_of(key).next().transpose()?;
+        let value = newest.filter(|record| !record.is_tombstone());
+        value
+            .map(|it| values::resolve(&self.values, &it))
+            .transpose()
+    }
+
+    /// Returns whether any table has a pointer to this value, even a hidden one.
+    pub(super) fn points_to(&self, key: &[u8], origin: u64) -> lsm_tree::Result<bool> {
+        for record in self.records_of(key) {
+            if values::origin_of(&record?) == Some(origin) {
+                return Ok(true);
             }
         }
-        Ok(None)
+        Ok(false)
     }
-}
 
-pub(super) fn first_key(table: &Table) -> &[u8] {
-    table.metadata.key_range.min()
-}
-
-pub(super) fn last_key(table: &Table) -> &[u8] {
-    table.metadata.key_range.max()
+    /// Returns the records with this key, newest first.
+    fn records_of(&self, key: &[u8]) -> impl Iterator<Item = Record> {
+        let hash = Builder::get_hash(key);
+        let tables = self.runs().filter_map(|run| covering(run, key));
+        tables.filter_map(move |table| {
+            let found = table.get(key, SeqNo::MAX, hash);
+            found
+                .map_err(|error| in_file(&table.path, error))
+                .transpose()
+        })
+    }
 }
 
 pub(super) fn bytes(tables: &[Table]) -> u64 {
@@ -197,16 +248,4 @@ pub(super) fn newest<I: Iterator<Item = Record>>(sources: Vec<I>) -> impl Iterat
             return Some(record);
         }
     })
-}
-
-/// Adds the file's name to an error that reports damage. Other errors keep their system code.
-pub(super) fn in_file(path: &Path, error: lsm_tree::Error) -> lsm_tree::Error {
-    match error {
-        lsm_tree::Error::Io(source) if !super::reports_damage(&source) => source.into(),
-        error => io::Error::new(
-            io::ErrorKind::InvalidData,
-            format!("{}: {error:?}", path.display()),
-        )
-        .into(),
-    }
 }

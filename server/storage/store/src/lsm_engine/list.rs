@@ -4,6 +4,8 @@
 //!   current     number N u64, xxh3-128 of the file vN, 0        replaced atomically
 //!   vN          an sfa archive. Its section "tables", little-endian:
 //!                 levels u8, each: runs u8, each: tables u32, each: id u64, 0, checksum u128, sequence u64
+//!               In format 4, also its section "values", for each table of values:
+//!                 id u64, checksum u128, first and last origin u64, bytes of its records u64
 //!   tables/ID   a table, also an sfa archive
 //! ```
 //!
@@ -12,6 +14,7 @@
 use std::{
     fs::{self, File},
     io::{self, Cursor, Write as _},
+    ops::RangeInclusive,
     os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
@@ -25,7 +28,10 @@ pub(super) const CURRENT: &str = "current";
 pub(super) const TABLES: &str = "tables";
 /// The number of levels, level 0 included.
 pub(super) const LEVELS: usize = 7;
-const FORMAT: u8 = 3;
+const FORMAT: u8 = 4;
+/// The format of a list without tables of values, which lsm-tree and older programs read.
+const FORMAT_WITHOUT_VALUES: u8 = 3;
+const VALUES: &str = "values";
 /// The release of lsm-tree that defines the file layout of the list of tables.
 const LAYOUT_OF: &str = "3.1.10";
 /// The size of an sfa archive's trailer: magic 4, versions 2, then checksum 16, offset 8 and length 8 of its contents.
@@ -40,8 +46,24 @@ pub(super) struct Entry {
     pub(super) sequence: u64,
 }
 
-/// The list of all tables of an LSM tree: by level, then by sorted run from newest to oldest.
-pub(super) type List = Vec<Vec<Vec<Entry>>>;
+/// The entry of a table of values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ValueEntry {
+    pub(super) table: Entry,
+    /// The ids of the tables that first held its values.
+    pub(super) origins: RangeInclusive<u64>,
+    /// The bytes of its keys and values before compression.
+    pub(super) record_bytes: u64,
+}
+
+/// The tables of keys: by level, then by sorted run from newest to oldest.
+pub(super) type Runs = Vec<Vec<Vec<Entry>>>;
+
+/// The list of all tables of an LSM tree.
+pub(super) struct List {
+    pub(super) levels: Runs,
+    pub(super) values: Vec<ValueEntry>,
+}
 
 pub(super) fn path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("v{number}"))
@@ -119,7 +141,9 @@ pub(super) fn read(dir: &Path) -> Result<Option<(u64, List)>, EngineError> {
             format!("it does not match the checksum in {current}"),
         ));
     }
-    let list = section(TABLES).and_then(decode);
+    let values = decode_values(section(VALUES).unwrap_or_default());
+    let list = section(TABLES).and_then(decode).zip(values);
+    let list = list.map(|(levels, values)| List { levels, values });
     let list = list.ok_or_else(|| damaged(&path, "the list of tables does not decode"))?;
     Ok(Some((number, list)))
 }
@@ -182,7 +206,7 @@ pub(super) fn write(dir: &Path, number: u64, list: &List) -> Result<(), EngineEr
 
 fn encode(list: &List) -> io::Result<Vec<u8>> {
     let mut tables = vec![LEVELS as u8];
-    for level in list {
+    for level in &list.levels {
         let runs = u8::try_from(level.len());
         tables.put_u8(runs.map_err(|_| io::Error::other("a level has more than 255 runs"))?);
         for run in level {
@@ -195,8 +219,18 @@ fn encode(list: &List) -> io::Result<Vec<u8>> {
             }
         }
     }
+    let mut values = Vec::new();
+    for entry in &list.values {
+        values.put_u64_le(entry.table.id);
+        values.put_u128_le(entry.table.checksum);
+        values.put_u64_le(*entry.origins.start());
+        values.put_u64_le(*entry.origins.end());
+        values.put_u64_le(entry.record_bytes);
+    }
+    let values = Some((VALUES, &values[..])).filter(|(_, bytes)| !bytes.is_empty());
+    let format = values.map_or(FORMAT_WITHOUT_VALUES, |_| FORMAT);
     let sections: [(&str, &[u8]); 8] = [
-        ("format_version", &[FORMAT]),
+        ("format_version", &[format]),
         ("crate_version", LAYOUT_OF.as_bytes()),
         ("tree_type", &[0]),
         ("level_count", &[LEVELS as u8]),
@@ -206,7 +240,7 @@ fn encode(list: &List) -> io::Result<Vec<u8>> {
         ("blob_gc_stats", &[0; 4]),
     ];
     let mut archive = sfa::Writer::from_writer(Cursor::new(Vec::new()));
-    for (name, bytes) in sections {
+    for (name, bytes) in sections.into_iter().chain(values) {
         archive.start(name)?;
         archive.write_all(bytes)?;
     }
@@ -215,13 +249,13 @@ fn encode(list: &List) -> io::Result<Vec<u8>> {
 
 /// Decodes the list of tables. lsm-tree stores the number of runs modulo 256, so this tries each candidate until one
 /// consumes the whole section.
-fn decode(bytes: &[u8]) -> Option<List> {
+fn decode(bytes: &[u8]) -> Option<Runs> {
     (0..bytes.len())
         .step_by(256)
         .find_map(|uncounted| decode_with(bytes, uncounted))
 }
 
-fn decode_with(mut bytes: &[u8], mut uncounted_runs: usize) -> Option<List> {
+fn decode_with(mut bytes: &[u8], mut uncounted_runs: usize) -> Option<Runs> {
     let mut list = vec![Vec::new(); bytes.try_get_u8().ok()?.into()];
     for level in &mut list {
         let runs = usize::from(bytes.try_get_u8().ok()?) + std::mem::take(&mut uncounted_runs);
@@ -240,6 +274,22 @@ fn decode_with(mut bytes: &[u8], mut uncounted_runs: usize) -> Option<List> {
         }
     }
     (bytes.is_empty() && list.len() == LEVELS).then_some(list)
+}
+
+fn decode_values(mut bytes: &[u8]) -> Option<Vec<ValueEntry>> {
+    let mut entries = Vec::new();
+    while !bytes.is_empty() {
+        entries.push(ValueEntry {
+            table: Entry {
+                id: bytes.try_get_u64_le().ok()?,
+                checksum: bytes.try_get_u128_le().ok()?,
+                sequence: 0,
+            },
+            origins: bytes.try_get_u64_le().ok()?..=bytes.try_get_u64_le().ok()?,
+            record_bytes: bytes.try_get_u64_le().ok()?,
+        });
+    }
+    Some(entries)
 }
 
 fn read_file(path: &Path) -> Result<Option<Vec<u8>>, EngineError> {

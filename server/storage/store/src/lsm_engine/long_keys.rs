@@ -67,6 +67,11 @@ fn decode(tree_key: &[u8], mut value: Bytes, dir: &Path) -> Result<(Bytes, Bytes
     ))
 }
 
+/// Returns the key and the value that the LSM record of a long key stands for. `None` for a bucket or a damaged record.
+pub(super) fn original(tree_key: &[u8], value: Bytes) -> Option<(Bytes, Bytes)> {
+    decode(tree_key, value, Path::new("")).ok()
+}
+
 /// Decodes a bucket into a map from key suffix to value. In an older format, a bucket is the one record that holds all
 /// keys with the same first 32 KiB.
 fn decode_bucket(mut bucket: Bytes, dir: &Path) -> Result<BTreeMap<Bytes, Bytes>, EngineError> {

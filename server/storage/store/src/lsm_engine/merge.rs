@@ -9,18 +9,26 @@
 //! Between two steps some upper records exist twice. Reads find the upper copy first, so a merge may stop
 //! after any step. A merge needs space for a copy of the upper tables and for one step, whatever the size of
 //! the tree.
+//!
+//! Every merge leaves out what the [`Sifter`] finds to be garbage.
 
-use std::{io, iter::Peekable, mem, ops::Bound::Unbounded, time::Instant};
+use std::{io, iter::Peekable, mem, ops::Bound::Unbounded};
 
+use holdfast_mvcc::{REVISION_BYTES, Verdict};
 use lsm_tree::{InternalValue, Slice, Table};
 
 use super::{
     failed,
-    levels::{self, Record, Run, covering, first_key, last_key, read_table},
-    output::{Output, record_bytes},
-    pace::Pace,
+    levels::{self, Levels, Record, Run, covering, overlapping, read_table},
+    output::{Output, Written},
+    pace::{Pace, Pauses},
     plan::Job,
+    sifter::Sifter,
+    stem_filters,
+    table::{first_key, last_key},
+    table_writer::record_bytes,
     tree::Tree,
+    value_merge,
 };
 use crate::{engine::EngineError, limits};
 
@@ -28,41 +36,110 @@ use crate::{engine::EngineError, limits};
 /// tables (`tree.removing`).
 pub(super) fn run(tree: &Tree, pace: &Pace, job: Job) -> Result<u64, EngineError> {
     match job {
-        Job::Merge { upper, level } => Merge::new(tree, pace, level).merge(&upper),
-        Job::Move { run, level } => Merge::new(tree, pace, level).move_in(&run),
+        Job::Merge { upper, level } => Merge::new(tree, pace, level, &upper).merge(&upper),
+        Job::Move { run, level } => {
+            Merge::new(tree, pace, level, std::slice::from_ref(&run)).move_in(&run)
+        }
+        Job::Values { tables } => value_merge::rewrite(tree, pace, &tables),
         Job::Gather { runs } => gather(tree, &runs),
     }
 }
 
 fn gather(tree: &Tree, runs: &[Run]) -> Result<u64, EngineError> {
-    let mut output = Output::new(tree);
+    let (mut output, mut sifter) = (Output::new(tree), tree.sifter());
+    let others = without(&tree.levels(), &runs.concat());
     // A merge may have many input runs. Reading them through the cache bounds the number of open files.
     let sources = runs
         .iter()
         .map(|run| levels::read_range(run, &(Unbounded, Unbounded)));
     for record in levels::newest(sources.collect()) {
-        output.write(record.map_err(failed(&tree.dir))?)?;
+        let record = record.map_err(failed(&tree.dir))?;
+        let others = others.iter();
+        if let Some(record) = sift(&mut sifter, record, |it| {
+            may_hold_older(tree, others, None, it)
+        }) {
+            output.write(record)?;
+        }
     }
-    let gathered = output.take_tables(0)?;
-    let written = levels::bytes(&gathered);
+    let Written { tables, values } = output.take_tables(0)?;
+    let written = levels::bytes(&tables);
     tree.commit(|levels| {
         let at = levels
             .unmerged
             .iter()
             .position(|run| run[0].id() == runs[0][0].id());
         let at = at.expect("nothing else removes tables during a merge");
-        levels
-            .unmerged
-            .splice(at..at + runs.len(), [gathered.into()]);
+        let gathered = Some(Run::from(tables)).filter(|run| !run.is_empty());
+        levels.unmerged.splice(at..at + runs.len(), gathered);
+        levels.replace_values(&[], values);
     })?;
     Ok(written)
+}
+
+/// Returns what a merge writes for a record: the record itself, a tombstone, or nothing. `hides_more` tells whether an
+/// older version of a key may outlast the merge.
+fn sift(
+    sifter: &mut Sifter,
+    record: InternalValue,
+    hides_more: impl FnOnce(&[u8]) -> bool,
+) -> Option<InternalValue> {
+    match sifter.judge(&record) {
+        Verdict::Keep => Some(record),
+        Verdict::Drop => None,
+        Verdict::DropLast => hides_more(&record.key.user_key).then_some(record),
+        Verdict::Delete => Some(InternalValue::new_tombstone(
+            record.key.user_key,
+            record.key.seqno,
+        )),
+    }
+}
+
+/// Returns the runs of a tree without some tables.
+fn without(levels: &Levels, tables: &[Table]) -> Vec<Run> {
+    let mut rest = levels.clone();
+    rest.remove(tables);
+    rest.runs().cloned().collect()
+}
+
+/// Returns whether a table of `runs`, other than the one with the id `except`, may hold this version or an older one.
+///
+/// Newer runs count too, because the batches of a snapshot and the steps of merges can split the versions of a key.
+fn may_hold_older<'a>(
+    tree: &Tree,
+    runs: impl Iterator<Item = &'a Run>,
+    except: Option<u64>,
+    version: &[u8],
+) -> bool {
+    let stem = &version[..version.len() - REVISION_BYTES];
+    let (oldest, hash) = (
+        [stem, &[0xff; REVISION_BYTES]].concat(),
+        stem_filters::hash(stem),
+    );
+    let mut tables = runs.flat_map(|run| overlapping(run, version, &oldest));
+    tables.any(|table| Some(table.id()) != except && tree.stem_filters.may_hold(table, hash))
+}
+
+/// Where a record of a merge comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    Upper,
+    Lower,
 }
 
 /// The state of one merge into one level of the LSM tree.
 struct Merge<'a> {
     tree: &'a Tree,
-    pace: &'a Pace,
+    pauses: Pauses<'a>,
     level: usize,
+    sifter: Sifter,
+    /// The incoming runs. They stay in the tree until the last step.
+    upper: Vec<Run>,
+    /// All other runs, as of the last step.
+    others: Vec<Run>,
+    /// The first keys of the tables that the merge has not reached, in descending order.
+    starts: Vec<Slice>,
+    /// The id of the table of the level that is being rewritten.
+    rewritten: Option<u64>,
     output: Output<'a>,
     /// The tables of the level that the current step replaces.
     replaced: Vec<Table>,
@@ -71,12 +148,12 @@ struct Merge<'a> {
     /// Keys at which a new output table starts, in descending order.
     cuts: Vec<Slice>,
     written_bytes: u64,
-    /// The work since the last pause: the number of records, their bytes, and the start time.
-    unpaused: (usize, u64, Instant),
+    /// The value of `written_bytes` when the free space was last checked.
+    checked_at_bytes: u64,
 }
 
 impl<'a> Merge<'a> {
-    fn new(tree: &'a Tree, pace: &'a Pace, level: usize) -> Self {
+    fn new(tree: &'a Tree, pace: &'a Pace, level: usize, upper: &[Run]) -> Self {
         let levels = tree.levels();
         let deeper = levels.merged[level + 1..].to_vec();
         // Each new table overlaps few tables of the next level. This bounds the size of its later merge into that
@@ -87,16 +164,27 @@ impl<'a> Merge<'a> {
             .step_by(limits::LSM_OVERLAPPED_TABLES_MAX)
             .skip(1)
             .rev();
+        let inputs = upper
+            .iter()
+            .chain([&levels.merged[level]])
+            .flat_map(|run| run.iter());
+        let mut starts: Vec<Slice> = inputs.map(|table| first_key(table).into()).collect();
+        starts.sort_by(|a, b| b.cmp(a));
         Merge {
             tree,
-            pace,
+            starts,
+            pauses: Pauses::new(pace),
             level,
+            sifter: tree.sifter(),
+            upper: upper.to_vec(),
+            others: without(&levels, &upper.concat()),
+            rewritten: None,
             output: Output::new(tree),
             replaced: Vec::new(),
             cuts: cuts.map(|table| first_key(table).into()).collect(),
             deeper,
             written_bytes: 0,
-            unpaused: (0, 0, Instant::now()),
+            checked_at_bytes: 0,
         }
     }
 
@@ -150,14 +238,16 @@ impl<'a> Merge<'a> {
         table: Table,
         upper: &mut Peekable<impl Iterator<Item = Record>>,
     ) -> Result<(), EngineError> {
+        self.rewritten = Some(table.id());
         for record in read_table(&table) {
             let record = record.map_err(failed(&self.tree.dir))?;
             let own = &record.key.user_key[..];
             self.copy_while(upper, |key| key < own)?;
             if !self.copy_while(upper, |key| key == own)? {
-                self.write(record)?;
+                self.write(record, Source::Lower)?;
             }
         }
+        self.rewritten = None;
         self.replaced.push(table);
         Ok(())
     }
@@ -172,60 +262,76 @@ impl<'a> Merge<'a> {
         while upper.peek().is_some_and(|next| has_key(next, &wanted))
             && let Some(record) = upper.next()
         {
-            self.write(record.map_err(failed(&self.tree.dir))?)?;
+            self.write(record.map_err(failed(&self.tree.dir))?, Source::Upper)?;
             copied = true;
         }
         Ok(copied)
     }
 
-    fn write(&mut self, record: InternalValue) -> Result<(), EngineError> {
+    fn write(&mut self, record: InternalValue, source: Source) -> Result<(), EngineError> {
         let key = &record.key.user_key;
-        let is_needed =
-            !record.is_tombstone() || self.deeper.iter().any(|run| covering(run, key).is_some());
-        self.unpaused.0 += 1;
-        if is_needed {
-            while self.cuts.pop_if(|cut| *cut <= *key).is_some() {
+        if self.starts.last().is_some_and(|start| start <= key) {
+            self.starts
+                .truncate(self.starts.partition_point(|start| start > key));
+            let looked = self.sifter.look_back(&self.tree.levels(), key);
+            looked.map_err(failed(&self.tree.dir))?;
+        }
+        // A tombstone of the upper runs hides their older versions until they all leave the tree. One of the lower table
+        // leaves earlier.
+        let upper = self.upper.iter().filter(|_| source == Source::Lower);
+        let lasting = self.others.iter().chain(upper);
+        let hides_more = |key: &[u8]| may_hold_older(self.tree, lasting, self.rewritten, key);
+        let is_needed = |record: &InternalValue| {
+            let covers = |run: &Run| covering(run, &record.key.user_key).is_some();
+            !record.is_tombstone() || self.deeper.iter().any(covers)
+        };
+        let mut bytes = 0;
+        if let Some(record) = sift(&mut self.sifter, record, hides_more).filter(is_needed) {
+            while self
+                .cuts
+                .pop_if(|cut| *cut <= record.key.user_key)
+                .is_some()
+            {
                 self.output.end_table()?;
             }
-            let bytes = record_bytes(&record);
+            bytes = record_bytes(&record);
             self.written_bytes += bytes;
-            self.unpaused.1 += bytes;
             self.output.write(record)?;
+            self.check_space()?;
         }
-        self.pause_if_due()
+        self.pauses.after_record(bytes, &self.tree.dir)
     }
 
-    /// Pauses the merge at intervals, to leave CPU time for requests. Fails if the tree is closing or the disk is full.
-    fn pause_if_due(&mut self) -> Result<(), EngineError> {
-        let (records, bytes, since) = self.unpaused;
+    /// Fails if the disk is full. It asks the system only at intervals.
+    fn check_space(&mut self) -> Result<(), EngineError> {
         let space = &self.tree.space;
-        if records < limits::LSM_MERGE_RECORDS_BETWEEN_PAUSES && bytes < space.table_bytes / 4 {
+        if self.written_bytes - self.checked_at_bytes < space.table_bytes / 4 {
             return Ok(());
         }
-        let stop = |kind: io::ErrorKind| Err(EngineError::io(&self.tree.dir, kind.into()));
-        if self.pace.is_stopped() {
-            return stop(io::ErrorKind::Interrupted);
+        self.checked_at_bytes = self.written_bytes;
+        match space.bytes() {
+            0 => Err(EngineError::io(
+                &self.tree.dir,
+                io::ErrorKind::StorageFull.into(),
+            )),
+            _ => Ok(()),
         }
-        if bytes > 0 && space.bytes() == 0 {
-            return stop(io::ErrorKind::StorageFull);
-        }
-        std::thread::sleep(self.pace.pause_after(since.elapsed()));
-        self.unpaused = (0, 0, Instant::now());
-        Ok(())
     }
 
     /// Commits one step of the merge. The same atomic change removes the tables `removed` and adds `added` to this
     /// level.
     fn commit(&mut self, removed: &[Table], added: &[Table]) -> Result<(), EngineError> {
-        let mut tables = self.output.take_tables(0)?;
+        let Written { mut tables, values } = self.output.take_tables(0)?;
         tables.extend_from_slice(added);
         let replaced = mem::take(&mut self.replaced);
         self.tree.commit(|levels| {
             levels.remove(replaced.iter().chain(removed));
             levels.insert(self.level, &tables);
+            levels.replace_values(&[], values);
         })?;
-        // The time spent waiting for the disk does not count as work when the next pause is computed.
-        self.unpaused.2 = Instant::now();
+        // The former runs would keep the replaced files on disk.
+        self.others = without(&self.tree.levels(), &self.upper.concat());
+        self.pauses.restart_clock();
         Ok(())
     }
 }

@@ -8,16 +8,16 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use super::{tests::noise, *};
 use crate::test_support::{delete, put};
 
-const KIB: u64 = 1024;
+pub(super) const KIB: u64 = 1024;
 
 /// Returns a temporary directory in RAM if possible, because thousands of tiny tables need thousands of syncs.
-fn memory_dir() -> tempfile::TempDir {
+pub(super) fn memory_dir() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm")
         .or_else(|_| tempfile::tempdir())
         .unwrap()
 }
 
-fn open(dir: &Path, table_bytes: u64) -> LsmEngine {
+pub(super) fn open(dir: &Path, table_bytes: u64) -> LsmEngine {
     LsmEngine::open(
         dir,
         &Lsm {
@@ -60,7 +60,7 @@ fn table_ids(engine: &LsmEngine) -> BTreeSet<u64> {
         .collect()
 }
 
-fn leave_free(engine: &LsmEngine, bytes: u64) {
+pub(super) fn leave_free(engine: &LsmEngine, bytes: u64) {
     *engine.tree.space.capacity.lock() = Some(engine.disk_bytes().unwrap() + bytes);
 }
 

@@ -1,133 +1,113 @@
-//! Writes sorted records into new tables of bounded size, for batches and merges.
-//!
-//! Blocks are compressed with LZ4, and their size follows the size of the records. Index and filter are written in
-//! small partitions: the block cache has a shard for each core, and refuses a block that is large for its shard.
+//! Turns the sorted records of a batch or a merge into new tables, and moves large values into tables of their own.
 
-use std::{fs, io, mem};
+use std::{io, mem};
 
-use lsm_tree::{CompressionType, InternalValue, Table, table::Writer};
+use lsm_tree::{InternalValue, Table, ValueType};
 
 use super::{
-    failed,
-    list::{self, Entry},
+    list::{Entry, ValueEntry},
     stem_filters::{Filter, Stems},
+    table_writer::{Misses, TableWriter, record_bytes},
     tree::Tree,
+    values::{self, ValueTable},
 };
-use crate::{clock, engine::EngineError, limits};
-
-/// The size of the write buffer of lsm-tree. A file lags behind its table by up to this much.
-const BUFFER_BYTES: u64 = 64 * 1024;
+use crate::{engine::EngineError, limits};
 
 /// A writer of new tables that are not in the list of tables yet. Dropping it deletes their files.
 pub(super) struct Output<'a> {
     tree: &'a Tree,
-    /// The id of each file and, once it is finished, its checksum and its filter.
-    files: Vec<(u64, u128, Filter)>,
-    /// The writer of the table that is being written, which is the last one in `files`.
-    writer: Option<Writer>,
-    /// An upper estimate of the size of the file that is being written.
-    table_bytes: u64,
+    keys: TableWriter<'a>,
     stems: Stems,
-    /// A moving average of the size of the records.
-    record_bytes: u64,
-    /// The block size that `writer` currently uses.
-    block_bytes: u64,
+    key_tables: Vec<(Entry, Filter)>,
+    values: TableWriter<'a>,
+    /// The bytes of the records in the open table of values.
+    value_bytes: u64,
+    value_tables: Vec<ValueEntry>,
+}
+
+/// New tables, which must enter the list together.
+pub(super) struct Written {
+    pub(super) tables: Vec<Table>,
+    pub(super) values: Vec<ValueTable>,
 }
 
 impl<'a> Output<'a> {
     pub(super) fn new(tree: &'a Tree) -> Self {
         Output {
             tree,
-            files: Vec::new(),
-            writer: None,
-            table_bytes: 0,
+            keys: TableWriter::new(tree, Misses::Usual),
             stems: Stems::default(),
-            record_bytes: 0,
-            block_bytes: 0,
+            key_tables: Vec::new(),
+            values: TableWriter::new(tree, Misses::Rare),
+            value_bytes: 0,
+            value_tables: Vec::new(),
         }
     }
 
     /// Adds a record. Its key must be greater than all keys before it.
-    pub(super) fn write(&mut self, record: InternalValue) -> Result<(), EngineError> {
-        let dir = &self.tree.dir;
-        let bytes = record_bytes(&record);
-        self.table_bytes += bytes;
-        self.record_bytes = (7 * self.record_bytes + bytes) / 8;
-        let block_bytes = (self.record_bytes * limits::LSM_BLOCK_RECORDS)
-            .next_power_of_two()
-            .clamp(limits::LSM_BLOCK_BYTES_MIN, limits::LSM_BLOCK_BYTES_MAX);
+    pub(super) fn write(&mut self, mut record: InternalValue) -> Result<(), EngineError> {
+        if let Some(head) = self.tree.head_to_keep(&record) {
+            let origin = self.values.table_id()?;
+            self.value_bytes += record_bytes(&record);
+            let value = mem::replace(&mut record.value, values::pointer(head, origin));
+            record.key.value_type = ValueType::Indirection;
+            let key = record.key.user_key.clone();
+            let apart = InternalValue::from_components(key, value, origin, ValueType::Value);
+            self.values.write(apart)?;
+            if self.values.is_full()? {
+                self.end_value_table()?;
+            }
+        }
         self.stems.add(&record.key.user_key);
-        let writer = match &mut self.writer {
-            Some(writer) if block_bytes == self.block_bytes => writer,
-            _ => {
-                let writer = self.writer.take().map_or_else(|| self.begin_table(), Ok)?;
-                self.block_bytes = block_bytes;
-                self.writer
-                    .insert(writer.use_data_block_size(block_bytes as u32))
-            }
-        };
-        writer.write(record).map_err(failed(dir))?;
-        let full = self.tree.space.table_bytes;
-        if self.table_bytes >= full {
-            // The file is compressed, so it may be much smaller than the estimate.
-            let path = list::table_path(dir, self.last_file().0);
-            self.table_bytes = fs::metadata(&path)
-                .map_err(|error| EngineError::io(&path, error))?
-                .len();
-            if self.table_bytes + BUFFER_BYTES >= full {
-                self.end_table()?;
-            }
+        self.keys.write(record)?;
+        if self.keys.is_full()? {
+            self.end_table()?;
         }
         Ok(())
     }
 
-    fn begin_table(&mut self) -> Result<Writer, EngineError> {
-        let (dir, id) = (&self.tree.dir, self.tree.new_table_id());
-        let writer = Writer::new(list::table_path(dir, id), id, 0).map_err(failed(dir))?;
-        self.files.push((id, 0, Filter::default()));
-        self.table_bytes = 0;
-        Ok(writer
-            .use_partitioned_index()
-            .use_partitioned_filter()
-            .use_data_block_compression(CompressionType::Lz4))
-    }
-
     /// Finishes and syncs the open table. The next record starts a new one.
     pub(super) fn end_table(&mut self) -> Result<(), EngineError> {
-        if let Some(writer) = self.writer.take() {
-            clock::check(&self.tree.dir)?;
-            let finished = writer.finish().map_err(failed(&self.tree.dir))?;
-            let (_, checksum) = finished.expect("a table starts with its first record");
-            self.last_file().1 = checksum.into_u128();
-            self.last_file().2 = mem::take(&mut self.stems).into_filter();
+        if let Some(entry) = self.keys.end_table()? {
+            let filter = mem::take(&mut self.stems).into_filter();
+            self.key_tables.push((entry, filter));
+        }
+        Ok(())
+    }
+
+    fn end_value_table(&mut self) -> Result<(), EngineError> {
+        if let Some(table) = self.values.end_table()? {
+            self.value_tables.push(ValueEntry {
+                table,
+                origins: table.id..=table.id,
+                record_bytes: mem::take(&mut self.value_bytes),
+            });
         }
         Ok(())
     }
 
     /// Opens the tables written so far. `sequence` is added to the sequence numbers of their records.
-    pub(super) fn take_tables(&mut self, sequence: u64) -> Result<Vec<Table>, EngineError> {
+    pub(super) fn take_tables(&mut self, sequence: u64) -> Result<Written, EngineError> {
         self.end_table()?;
-        let tables = self.files.iter().map(|&(id, checksum, _)| {
-            self.tree.open_table(
-                Entry {
-                    id,
-                    checksum,
-                    sequence,
-                },
-                false,
-            )
-        });
-        let tables = tables.collect::<Result<_, _>>()?;
-        for (id, _, filter) in self.files.drain(..) {
-            self.tree.stem_filters.insert(id, filter);
+        self.end_value_table()?;
+        let tree = self.tree;
+        let open = |&(entry, _): &(Entry, _)| tree.open_table(Entry { sequence, ..entry }, false);
+        let tables = self.key_tables.iter().map(open).collect::<Result<_, _>>()?;
+        let values = self.value_tables.drain(..).map(|it| tree.open_values(it));
+        let values = values.collect::<Result<_, _>>()?;
+        for (entry, filter) in self.key_tables.drain(..) {
+            tree.stem_filters.insert(entry.id, filter);
         }
-        Ok(tables)
+        self.keys.hand_over();
+        self.values.hand_over();
+        Ok(Written { tables, values })
     }
 
     /// Adds the tables of a batch to the tree as the newest run.
     pub(super) fn add_as_run(mut self) -> Result<(), EngineError> {
         let tree = self.tree;
         self.end_table()?;
+        self.end_value_table()?;
         let mut sequence = tree.sequence.lock();
         let runs = tree.unmerged_runs();
         if runs >= limits::LSM_RUNS_CEILING {
@@ -137,29 +117,14 @@ impl<'a> Output<'a> {
                 io::Error::new(io::ErrorKind::StorageFull, why),
             ));
         }
-        let run = self.take_tables(*sequence)?;
-        if run.is_empty() {
+        let Written { tables, values } = self.take_tables(*sequence)?;
+        if tables.is_empty() {
             return Ok(());
         }
         *sequence += 1;
-        tree.commit(|levels| levels.unmerged.insert(0, run.into()))
+        tree.commit(|levels| {
+            levels.unmerged.insert(0, tables.into());
+            levels.replace_values(&[], values);
+        })
     }
-
-    fn last_file(&mut self) -> &mut (u64, u128, Filter) {
-        self.files.last_mut().expect("a writer has a file")
-    }
-}
-
-impl Drop for Output<'_> {
-    fn drop(&mut self) {
-        self.writer = None;
-        for &(id, ..) in &self.files {
-            // If this fails, the next start removes the file.
-            let _ = fs::remove_file(list::table_path(&self.tree.dir, id));
-        }
-    }
-}
-
-pub(super) fn record_bytes(record: &InternalValue) -> u64 {
-    (record.key.user_key.len() + record.value.len()) as u64
 }

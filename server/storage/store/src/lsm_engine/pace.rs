@@ -9,13 +9,17 @@
 //! out, because a merge can take many seconds.
 
 use std::{
+    io,
+    path::Path,
     sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     time::{Duration, Instant},
 };
 
+use crate::engine::EngineError;
 use crate::limits::{
-    LSM_BATCH_DELAY_MAX, LSM_BATCH_DELAY_STEP, LSM_DELAYED_RUNS_MAX, LSM_MERGE_PAUSE_FACTOR_MAX,
-    LSM_MERGE_PAUSE_WINDOW, LSM_RUNS_MAX, LSM_TABLES_MERGED_AT,
+    LSM_BATCH_DELAY_MAX, LSM_BATCH_DELAY_STEP, LSM_DELAYED_RUNS_MAX,
+    LSM_MERGE_BYTES_BETWEEN_PAUSES, LSM_MERGE_PAUSE_FACTOR_MAX, LSM_MERGE_PAUSE_WINDOW,
+    LSM_MERGE_RECORDS_BETWEEN_PAUSES, LSM_RUNS_MAX, LSM_TABLES_MERGED_AT,
 };
 
 /// The state that decides how long a merge pauses. It is shared with the threads that write batches and close the tree.
@@ -59,6 +63,47 @@ impl Pace {
         let last_batch = Duration::from_millis(self.last_batch_ms.load(Ordering::Relaxed));
         let quiet = self.begun.elapsed().saturating_sub(last_batch);
         pause_duration(worked, self.runs.load(Ordering::Relaxed), quiet)
+    }
+}
+
+/// Counts the work of one merge, and pauses it at intervals to leave CPU time for requests.
+pub(super) struct Pauses<'a> {
+    pace: &'a Pace,
+    /// The work since the last pause: the number of records, their bytes, and the start time.
+    records: usize,
+    bytes: u64,
+    since: Instant,
+}
+
+impl<'a> Pauses<'a> {
+    pub(super) fn new(pace: &'a Pace) -> Self {
+        Pauses {
+            pace,
+            records: 0,
+            bytes: 0,
+            since: Instant::now(),
+        }
+    }
+
+    /// Counts a record of `bytes`, and pauses if that is due. Fails if the tree in `dir` is closing.
+    pub(super) fn after_record(&mut self, bytes: u64, dir: &Path) -> Result<(), EngineError> {
+        (self.records, self.bytes) = (self.records + 1, self.bytes + bytes);
+        if self.records < LSM_MERGE_RECORDS_BETWEEN_PAUSES
+            && self.bytes < LSM_MERGE_BYTES_BETWEEN_PAUSES
+        {
+            return Ok(());
+        }
+        if self.pace.is_stopped() {
+            return Err(EngineError::io(dir, io::ErrorKind::Interrupted.into()));
+        }
+        std::thread::sleep(self.pace.pause_after(self.since.elapsed()));
+        *self = Self::new(self.pace);
+        Ok(())
+    }
+
+    /// Leaves the time so far out of the next pause, because it was spent waiting for the disk.
+    pub(super) fn restart_clock(&mut self) {
+        self.since = Instant::now();
     }
 }
 

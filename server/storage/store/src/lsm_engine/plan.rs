@@ -1,7 +1,8 @@
 //! Chooses the next merge. The first rule that applies decides:
 //!
 //! 1. A large run in an unused key range, such as a snapshot, moves to the bottom level without a rewrite.
-//! 2. The level that is furthest over its size merges tables into the next level.
+//! 2. The level that is furthest over its size merges tables into the next level. If level 0 is small beside
+//!    that level, its runs only merge with each other, so that a few writes do not rewrite the tree.
 //! 3. Tables with many tombstones merge into the next level, until the tombstones meet their records.
 //!    Otherwise deleted records would take space and slow scans down until enough new data arrives.
 //!
@@ -12,8 +13,10 @@ use std::ops::Bound::Included;
 use lsm_tree::{Slice, Table};
 
 use super::{
-    levels::{self, BOTTOM, Levels, Run, bytes, first_key, last_key, overlapping},
+    levels::{self, BOTTOM, Levels, Run, bytes, overlapping},
     merge_space::MergeSpace,
+    table::{first_key, last_key},
+    values::ValueTable,
 };
 use crate::limits;
 
@@ -25,6 +28,8 @@ pub(super) enum Job {
     Move { run: Run, level: usize },
     /// Merges neighbouring runs of level 0 into one run of level 0.
     Gather { runs: Vec<Run> },
+    /// Rewrites neighbouring tables of values as one.
+    Values { tables: Vec<ValueTable> },
 }
 
 /// Returns the level into which level 0 is merged. It moves up as the bottom level grows.
@@ -77,7 +82,16 @@ pub(super) fn by_size(levels: &Levels, space: &MergeSpace) -> lsm_tree::Result<O
         .filter(|&level| fill(level) >= 1.0);
     Ok(match full.max_by(|&a, &b| fill(a).total_cmp(&fill(b))) {
         None => None,
-        Some(0) => Some(merge_oldest(levels, space)),
+        Some(0) => {
+            let unmerged: u64 = levels.unmerged.iter().map(|run| bytes(run)).sum();
+            let is_small = unmerged * limits::LSM_LEVEL_RATIO < bytes(&levels.merged[base])
+                && unmerged <= space.bytes();
+            Some(if is_small {
+                gather_similar(levels)
+            } else {
+                merge_oldest(levels, space)
+            })
+        }
         Some(level) => {
             let cost = |table: &Table| {
                 bytes(below(levels, level, table)) as f64 / table.metadata.file_size as f64
@@ -168,8 +182,20 @@ pub(super) fn gather(levels: &Levels, space: &MergeSpace) -> Option<Job> {
     })
 }
 
+/// Plans a merge of the newest runs, up to one that is much larger than those before it together.
+fn gather_similar(levels: &Levels) -> Job {
+    let mut taken = 0;
+    let similar = levels.unmerged.iter().enumerate().take_while(|(at, run)| {
+        let is_similar = *at < 2 || bytes(run) <= 2 * taken;
+        taken += bytes(run);
+        is_similar
+    });
+    let runs = similar.map(|(_, run)| run.clone()).collect();
+    Job::Gather { runs }
+}
+
 /// Plans a merge of the oldest tables of level 0. They exist twice until the merge ends, so the free space limits them.
-fn merge_oldest(levels: &Levels, space: &MergeSpace) -> Job {
+pub(super) fn merge_oldest(levels: &Levels, space: &MergeSpace) -> Job {
     let budget = (space.bytes() / 2).min(limits::LSM_MERGE_INPUT_BYTES_MAX);
     let mut taken = 0;
     let mut upper = Vec::new();
@@ -188,16 +214,19 @@ fn merge_oldest(levels: &Levels, space: &MergeSpace) -> Job {
 }
 
 fn push_down(levels: &Levels, level: usize, table: &Table) -> Job {
-    let run = Run::from([table.clone()]);
     if table.tombstone_count() == 0 && below(levels, level, table).is_empty() {
         return Job::Move {
-            run,
+            run: Run::from([table.clone()]),
             level: level + 1,
         };
     }
-    // A table of the bottom level is rewritten in place, without its tombstones.
+    rewrite_down(level, table)
+}
+
+/// Plans a merge of a table into the next level. A table of the bottom level is rewritten in place, without its garbage.
+pub(super) fn rewrite_down(level: usize, table: &Table) -> Job {
     Job::Merge {
-        upper: vec![run],
+        upper: vec![Run::from([table.clone()])],
         level: BOTTOM.min(level + 1),
     }
 }

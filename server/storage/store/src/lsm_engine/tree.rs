@@ -11,21 +11,41 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
-use lsm_tree::{Checksum, Slice, Table};
+use lsm_tree::{Checksum, InternalValue, Slice, Table};
 use parking_lot::{Mutex, RwLock};
+use tokio::sync::oneshot;
 
 use super::{
     Lsm, failed,
-    levels::{self, Levels, Run},
-    list::{self, CURRENT, Entry, TABLES},
+    levels::{Levels, Run},
+    list::{self, CURRENT, Entry, TABLES, ValueEntry},
+    long_keys,
     merge_space::MergeSpace,
+    sifter::{Floors, Sifter},
+    size::Sizes,
     stem_filters::StemFilters,
+    table::{first_key, last_key},
+    values::ValueTable,
 };
-use crate::engine::EngineError;
+use crate::{
+    engine::{EngineError, PREFIX_BYTES, Prefix},
+    limits,
+};
+
+/// What the store has asked of the cleanup since its last round began.
+#[derive(Default)]
+pub(super) struct GarbageRequests {
+    /// The keyspaces that may have new garbage.
+    pub(super) suspects: BTreeSet<Prefix>,
+    /// Whether values may be unused, however small the suspects are.
+    pub(super) is_survey_wanted: bool,
+    /// The callers that wait until all garbage is gone.
+    pub(super) waiting: Vec<oneshot::Sender<()>>,
+}
 
 /// An open tree. Locks are taken in the order of the fields.
 pub(super) struct Tree {
@@ -40,6 +60,11 @@ pub(super) struct Tree {
     /// The current tables. The lock is never held during I/O, so a stalled write does not stall readers.
     levels: RwLock<Arc<Levels>>,
     pub(super) stem_filters: StemFilters,
+    pub(super) sizes: Sizes,
+    pub(super) floors: Mutex<Floors>,
+    pub(super) garbage: Mutex<GarbageRequests>,
+    /// Whether new tables may keep large values apart, which older programs cannot read.
+    pub(super) separates_values: AtomicBool,
     next_table: AtomicU64,
     /// The id that distinguishes this tree from other trees in the shared caches.
     cache_id: u64,
@@ -72,14 +97,22 @@ impl Tree {
             lists: Mutex::new(vec![number]),
             levels: RwLock::default(),
             stem_filters: StemFilters::default(),
+            sizes: Sizes::default(),
+            floors: Mutex::default(),
+            garbage: Mutex::default(),
+            separates_values: AtomicBool::new(!list.values.is_empty()),
             next_table: AtomicU64::new(0),
             cache_id: options.trees.fetch_add(1, Ordering::Relaxed),
             options: options.clone(),
         };
         let mut levels = Levels::default();
         // The format allows several runs in any level. Such a level and all levels above it are treated as level 0.
-        let last_unmerged = list.iter().rposition(|runs| runs.len() > 1).unwrap_or(0);
-        for (level, runs) in list.iter().enumerate() {
+        let last_unmerged = list
+            .levels
+            .iter()
+            .rposition(|runs| runs.len() > 1)
+            .unwrap_or(0);
+        for (level, runs) in list.levels.iter().enumerate() {
             for run in runs {
                 let tables = run.iter().map(|entry| {
                     list::check_archive(&list::table_path(dir, entry.id))?;
@@ -93,9 +126,17 @@ impl Tree {
                 }
             }
         }
-        let next = |of: fn(&Table) -> u64| levels.tables().map(of).max().map_or(0, |last| last + 1);
-        *tree.sequence.lock() = next(Table::get_highest_seqno);
-        tree.next_table.store(next(Table::id), Ordering::Relaxed);
+        let values = list.values.into_iter().map(|entry| {
+            list::check_archive(&list::table_path(dir, entry.table.id))?;
+            tree.open_values(entry)
+        });
+        levels.replace_values(&[], values.collect::<Result<Vec<_>, _>>()?);
+        // The last process may have ended between the removal of a group and the survey that finds its values.
+        tree.garbage.lock().is_survey_wanted = !levels.values.is_empty();
+        let after = |last: Option<u64>| last.map_or(0, |last| last + 1);
+        *tree.sequence.lock() = after(levels.tables().map(Table::get_highest_seqno).max());
+        let next_table = after(levels.files().map(Table::id).max());
+        tree.next_table.store(next_table, Ordering::Relaxed);
         *tree.levels.write() = Arc::new(levels);
         Ok(tree)
     }
@@ -139,12 +180,33 @@ impl Tree {
         Ok(table)
     }
 
-    /// Removes the tables that lie wholly in `start..end`.
+    pub(super) fn open_values(&self, entry: ValueEntry) -> Result<ValueTable, EngineError> {
+        let table = self.open_table(entry.table, false)?;
+        Ok(ValueTable { table, entry })
+    }
+
+    /// If the value of a record belongs into a table of values, returns the head that stays with its key.
+    pub(super) fn head_to_keep(&self, record: &InternalValue) -> Option<Vec<u8>> {
+        let key = &record.key.user_key;
+        let is_large = record.value.len() >= limits::LSM_SEPARATE_VALUE_BYTES_MIN;
+        // The value of a long key holds a part of that key.
+        let may_move = is_large && key.len() < long_keys::HEAD_BYTES;
+        if !may_move || !self.separates_values.load(Ordering::Relaxed) {
+            return None;
+        }
+        holdfast_mvcc::head(key.get(PREFIX_BYTES..)?, &record.value)
+    }
+
+    /// Returns a sifter with the present floors.
+    pub(super) fn sifter(&self) -> Sifter {
+        Sifter::new(self.floors.lock().clone())
+    }
+
+    /// Removes the tables of keys that lie wholly in `start..end`. A cleanup then finds their values unused.
     pub(super) fn release(&self, start: &[u8], end: &[u8]) -> Result<(), EngineError> {
         let _removing = self.removing.lock();
         let before = self.levels();
-        let is_within =
-            |table: &&Table| start <= levels::first_key(table) && levels::last_key(table) < end;
+        let is_within = |table: &&Table| start <= first_key(table) && last_key(table) < end;
         let within: Vec<_> = before.tables().filter(is_within).collect();
         if within.is_empty() {
             return Ok(());
@@ -163,17 +225,15 @@ impl Tree {
         let number = lists.last().expect("a tree has a list") + 1;
         lists.push(number);
         list::write(&self.dir, number, &after.to_list())?;
-        let listed: BTreeSet<u64> = after.tables().map(Table::id).collect();
+        let listed: BTreeSet<u64> = after.files().map(Table::id).collect();
         let removed = before
             .tables()
             .map(Table::id)
             .filter(|id| !listed.contains(id));
         self.stem_filters.forget(removed, &after);
+        self.sizes.keep_only(|id| listed.contains(&id));
         *self.levels.write() = Arc::new(after);
-        for table in before
-            .tables()
-            .filter(|table| !listed.contains(&table.id()))
-        {
+        for table in before.files().filter(|table| !listed.contains(&table.id())) {
             table.is_deleted.store(true, Ordering::Release);
         }
         for old in lists.extract_if(.., |list| *list != number) {
@@ -198,7 +258,7 @@ impl Tree {
                     .try_lock()
                     .is_some_and(|lists| lists[0] == number)
         });
-        let tables = levels.tables().map(|table| table.path.to_path_buf());
+        let tables = levels.files().map(|table| table.path.to_path_buf());
         let lost = tables.chain([self.dir.join(CURRENT)]).find(is_lost);
         lost.or(list.map(|number| list::path(&self.dir, number)))
     }
@@ -212,7 +272,7 @@ fn remove_unlisted(dir: &Path, current: u64, levels: &Levels) -> Result<(), Engi
     File::open(dir)
         .and_then(|dir| dir.sync_all())
         .map_err(|error| EngineError::io(dir, error))?;
-    let listed: BTreeSet<u64> = levels.tables().map(Table::id).collect();
+    let listed: BTreeSet<u64> = levels.files().map(Table::id).collect();
     let tables = list::numbered(&tables, "")?
         .into_iter()
         .filter(|id| !listed.contains(id));

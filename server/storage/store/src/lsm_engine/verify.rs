@@ -21,7 +21,8 @@ pub(super) fn tables(dir: &Path, progress: Progress<'_>) -> Result<(), EngineErr
             reason: "the file is missing".into(),
         });
     };
-    let tables = list.iter().flatten().flatten();
+    let values = list.values.iter().map(|entry| &entry.table);
+    let tables = list.levels.iter().flatten().flatten().chain(values);
     let tables = tables.map(|table| (list::table_path(dir, table.id), table.checksum));
     let sizes = tables.clone().flat_map(|(path, _)| fs::metadata(path));
     let (mut done, total) = (0, sizes.map(|file| file.len()).sum());

@@ -233,6 +233,11 @@ impl Database {
         self.inner.shared.work.notify_one();
     }
 
+    /// Allows the engine to keep large values apart from their keys. Older programs cannot read that format.
+    pub fn separate_values(&self) {
+        self.inner.shared.engine.separate_values();
+    }
+
     /// Returns the path of a database file that was deleted or replaced since it was opened, if any. Blocks on I/O.
     pub fn lost_file(&self) -> Option<PathBuf> {
         let Inner {

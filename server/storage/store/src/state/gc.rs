@@ -19,10 +19,15 @@ pub(super) fn run(shared: &Shared) {
 }
 
 fn remove(shared: &Shared, group: u64, generation: u32) -> Result<(), StateError> {
-    let (start, end) = Prefix::new(group, generation).range();
+    let prefix = Prefix::new(group, generation);
+    let (start, end) = prefix.range();
     shared.call(|engine| engine.release(&start, &end))?;
     let mut batch = Batch::new();
-    for record in retry::scan(|start, end| shared.engine.scan(start, end), start, end) {
+    for record in retry::scan(
+        |start, end| shared.engine.scan_heads(start, end),
+        start,
+        end,
+    ) {
         let (key, _) = shared.call(|_| record)?;
         batch.push((key, None));
         if batch.len() >= limits::SWEPT_RECORDS_MAX {
@@ -37,5 +42,7 @@ fn remove(shared: &Shared, group: u64, generation: u32) -> Result<(), StateError
     batch.push(catalogue::no_garbage(group, generation));
     shared.change(batch, |catalogue| {
         catalogue.remove_garbage(group, generation);
-    })
+    })?;
+    shared.engine.removed(prefix.0);
+    Ok(())
 }

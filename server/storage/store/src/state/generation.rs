@@ -13,14 +13,14 @@ use std::sync::{
 };
 
 use bytes::Bytes;
-use holdfast_mvcc::{Gaps, KeyCounts};
+use holdfast_mvcc::{Floor, Gaps, KeyCounts};
 
 use super::{
     garbage::Garbage,
     value_cache::{LatestValues, ValueCache},
 };
 use crate::{
-    engine::{Engine, EngineError, Scan},
+    engine::{self, Engine, EngineError, PREFIX_BYTES, Scan},
     retry,
 };
 
@@ -30,11 +30,9 @@ pub(super) const FIRST: u32 = 1;
 /// A key that sorts after every key of the database.
 pub(super) const END_OF_ALL: &[u8] = &[0xff; 9];
 
-const PREFIX_BYTES: usize = 12;
-
 /// The key prefix of one generation (copy of a group's state): the group id and the generation number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Prefix([u8; PREFIX_BYTES]);
+pub(super) struct Prefix(pub(super) engine::Prefix);
 
 impl Prefix {
     /// Returns the prefix of a group's generation. Group 0 with generation 0 is the prefix of the catalogue.
@@ -56,13 +54,7 @@ impl Prefix {
 
     /// Returns the inclusive start and the exclusive end of the key range with this prefix.
     pub(super) fn range(&self) -> (Vec<u8>, Vec<u8>) {
-        let after = u128::from_be_bytes({
-            let mut number = [0; 16];
-            number[16 - PREFIX_BYTES..].copy_from_slice(&self.0);
-            number
-        }) + 1;
-        let after = after.to_be_bytes()[16 - PREFIX_BYTES..].to_vec();
-        (self.0.to_vec(), after)
+        engine::range_of(&self.0)
     }
 }
 
@@ -124,7 +116,24 @@ impl Generation {
         self.scan_with(start, end, |start, end| self.engine.scan(start, end))
     }
 
-    /// Like [`Self::scan`], for a range that holds only versions of the key with this prefix.
+    /// Like [`Self::scan`], without large values. See [`Engine::scan_heads`].
+    pub(super) fn scan_heads(&self, start: &[u8], end: &[u8]) -> Scan<'_> {
+        self.scan_with(start, end, |start, end| self.engine.scan_heads(start, end))
+    }
+
+    pub(super) fn whole(&self, key: &[u8], head: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        let key = self.prefix.key(key);
+        retry::read(|| self.engine.whole(&key, head))
+    }
+
+    /// See [`Engine::set_floor`].
+    pub(super) fn set_floor(&self, floor: Floor) -> bool {
+        self.gaps.forget_history_before(floor.compact);
+        self.counts.forget_history_before(floor.compact);
+        self.engine.set_floor(self.prefix.0, floor)
+    }
+
+    /// Like [`Self::scan_heads`], for a range that holds only versions of the key with this prefix.
     pub(super) fn scan_versions(&self, prefix: &[u8], start: &[u8], end: &[u8]) -> Scan<'_> {
         let stem = self.prefix.key(prefix);
         self.scan_with(start, end, move |start, end| {

@@ -9,7 +9,7 @@
 use std::{iter::Peekable, sync::Arc};
 
 use bytes::Bytes;
-use holdfast_mvcc::{Gaps, KeyCounts, Reader, version_prefix, versions_at};
+use holdfast_mvcc::{Floor, Gaps, KeyCounts, Reader, version_prefix, versions_at};
 
 use super::{
     StateError,
@@ -46,9 +46,10 @@ pub(super) struct Layers {
 pub struct View(pub(super) Arc<Layers>);
 
 impl View {
-    /// Returns the cache of deleted ranges. Only reads of clients use it, so replicated state never depends on it.
-    pub fn known_gaps(&self) -> &Gaps {
-        &self.0.base.gaps
+    /// Lets the engine remove the garbage below `floor` while it merges. The state that allows this floor must be
+    /// durable. Returns false if the engine cannot, and the caller must run `collect_garbage`.
+    pub fn set_floor(&self, floor: Floor) -> bool {
+        self.0.base.set_floor(floor)
     }
 
     /// Returns the cache of key counts. Only reads of clients use it.
@@ -85,6 +86,19 @@ impl View {
         error
     }
 
+    fn merged_with<'a>(&'a self, engine: Scan<'a>, start: &[u8], end: &[u8]) -> Merge<'a> {
+        let tables = self.tables().map(|table| {
+            let range = table.range(Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
+            (Box::new(range) as TableRange<'_>).peekable()
+        });
+        Merge {
+            view: self,
+            tables: tables.collect(),
+            engine: engine.peekable(),
+            ended: false,
+        }
+    }
+
     fn find(&self, key: &[u8]) -> Result<Option<Bytes>, StateError> {
         for table in self.tables() {
             if let Some(found) = table.get(key) {
@@ -117,7 +131,7 @@ impl View {
         let is_one_key = |prefix: &&[u8]| *end <= *versions_at(prefix, 0).1;
         let records = match version_prefix(start).filter(is_one_key) {
             Some(prefix) => self.0.base.scan_versions(prefix, start, end),
-            None => self.0.base.scan(start, end),
+            None => self.0.base.scan_heads(start, end),
         };
         for record in records {
             let (key, value) = record.map_err(|error| self.failed(error))?;
@@ -143,20 +157,26 @@ impl Reader for View {
         start: &[u8],
         end: &[u8],
     ) -> impl Iterator<Item = Result<(Bytes, Bytes), StateError>> + '_ {
-        let tables = self
-            .tables()
-            .map(|table| {
-                let range = table.range(Bytes::copy_from_slice(start), Bytes::copy_from_slice(end));
-                (Box::new(range) as TableRange<'_>).peekable()
-            })
-            .collect();
-        let engine = self.0.base.scan(start, end).peekable();
-        Merge {
-            view: self,
-            tables,
-            engine,
-            ended: false,
-        }
+        self.merged_with(self.0.base.scan(start, end), start, end)
+    }
+
+    fn scan_heads(
+        &self,
+        start: &[u8],
+        end: &[u8],
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), StateError>> + '_ {
+        self.merged_with(self.0.base.scan_heads(start, end), start, end)
+    }
+
+    fn whole(&self, key: &[u8], head: &[u8]) -> Result<Option<Bytes>, StateError> {
+        let found = self.0.base.whole(key, head);
+        let found = found.map_err(|error| self.failed(error))?;
+        self.0.health.check_open()?;
+        Ok(found)
+    }
+
+    fn gaps(&self) -> Option<&Gaps> {
+        Some(&self.0.base.gaps)
     }
 
     fn first(&self, start: &[u8], end: &[u8]) -> Result<Option<(Bytes, Bytes)>, StateError> {

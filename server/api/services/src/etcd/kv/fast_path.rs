@@ -13,7 +13,7 @@
 //!
 //! - A client sees the same result on both paths. The library reports every malformed request: it also receives the
 //!   bytes that the fast path has already read.
-//! - A read that may be large goes through the library, because its response is bounded there.
+//! - A request whose answer may be large goes through the library, because its response is bounded there.
 
 use std::{
     convert::Infallible,
@@ -24,7 +24,6 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
-use holdfast_mvcc as mvcc;
 use holdfast_proto::{
     etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, kv_server},
     framing::{PREFIX_BYTES, framed},
@@ -36,7 +35,7 @@ use prost::Message;
 use tonic::{Status, body::Body, codegen::StdError};
 use tower::Service;
 
-use super::{KvService, read_shape::ReadShape};
+use super::{KvService, large_writes, read_shape::ReadShape};
 use crate::limits;
 use crate::{
     context::{self, ServiceContext},
@@ -284,7 +283,7 @@ where
     }
 
     /// Decodes the message and calls the KV service. Returns the request as `Err` if tonic must handle it: the message
-    /// is malformed, or the read may be large.
+    /// is malformed, or the answer may be large.
     async fn served<B>(
         &self,
         call: Call,
@@ -300,7 +299,9 @@ where
                 }
             }
             Call::DeleteRange => {
-                if let Ok(delete) = DeleteRangeRequest::decode(message) {
+                if let Ok(delete) = DeleteRangeRequest::decode(message)
+                    && large_writes::of_delete(&delete).is_none()
+                {
                     return Ok(answer(
                         kv.answer_delete_range(asked(parts(request), delete)).await,
                     ));
@@ -315,7 +316,7 @@ where
             }
             Call::Txn => {
                 if let Ok(txn) = TxnRequest::decode(message)
-                    && (!mvcc::is_read_only(&txn) || ReadShape::of_txn(&txn).is_small())
+                    && large_writes::has_small_answer(&txn)
                 {
                     return Ok(answer(kv.answer_txn(asked(parts(request), txn)).await));
                 }

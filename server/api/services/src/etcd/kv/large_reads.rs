@@ -10,7 +10,7 @@
 //! Guarantees:
 //!
 //! - A cancelled read ends within [`limits::WALK_RECORDS_MAX`] records.
-//! - All responses together hold at most [`limits::READ_MEMORY_BYTES_MAX`], except that one response may exceed it. So
+//! - All responses together hold at most [`MemoryBudgets::read_answers`], except that one response may exceed it. So
 //!   even the largest read completes, and two reads never wait for each other.
 //! - A small response never waits for memory. Up to [`limits::READS_FOR_MEMORY_MAX`] reads that wait for memory release
 //!   their permits.
@@ -19,6 +19,7 @@
 //! - The memory of large responses returns to the operating system when none is left.
 
 mod memory;
+mod walked;
 
 use std::{
     cell::Cell,
@@ -31,9 +32,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use holdfast_config::MemoryBudgets;
 use holdfast_consensus::group::GroupError;
 use holdfast_mvcc as mvcc;
-use holdfast_mvcc::{ReadError, Reader};
+use holdfast_mvcc::ReadError;
 use holdfast_store::state::{StateError, View};
 use http::Response;
 use http_body::Frame;
@@ -42,6 +44,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{Status, body::Body};
 
 use self::memory::Memory;
+pub(crate) use self::walked::Walked;
 use crate::limits;
 use crate::status;
 
@@ -57,6 +60,9 @@ pub(crate) enum WalkError {
     /// Other responses did not release enough memory in time.
     #[error("responses in flight use all the memory for reads")]
     NoMemory,
+    /// The response would be larger than this many bytes, which no single one may.
+    #[error("the response is too large")]
+    TooLarge(usize),
     /// The read was tried as a small one, but needs too many records or too much memory.
     #[error("the read is not small")]
     NotSmall,
@@ -70,6 +76,9 @@ pub(crate) fn refused(error: &ReadError<WalkError>) -> Status {
         }
         ReadError::State(mvcc::StateError::Read(WalkError::NoMemory)) => {
             status::group(&GroupError::Overloaded)
+        }
+        ReadError::State(mvcc::StateError::Read(WalkError::TooLarge(bytes_max))) => {
+            status::answer_too_large(*bytes_max)
         }
         ReadError::State(mvcc::StateError::Read(WalkError::State(StateError::Closed))) => {
             status::group(&GroupError::Stopped("its state is closed".into()))
@@ -112,18 +121,23 @@ impl Lane {
     }
 }
 
-impl Default for LargeReads {
-    fn default() -> Self {
-        Self::bounded(limits::READS_WORKING_MAX, limits::READ_MEMORY_BYTES_MAX)
-    }
-}
-
 impl LargeReads {
+    /// Creates the limits of a node's reads.
+    pub fn new(budgets: &MemoryBudgets) -> Self {
+        let memory = Memory::new(budgets.read_answers, budgets.largest_answer);
+        Self::with(limits::READS_WORKING_MAX, memory)
+    }
+
+    #[cfg(test)]
     fn bounded(working_max: usize, bytes_max: usize) -> Self {
+        Self::with(working_max, Memory::new(bytes_max, usize::MAX))
+    }
+
+    fn with(working_max: usize, memory: Memory) -> Self {
         Self {
             large: Lane::new(working_max),
             trials: Lane::new(limits::READ_TRIALS_MAX),
-            memory: Arc::new(Memory::new(bytes_max)),
+            memory: Arc::new(memory),
         }
     }
 
@@ -281,13 +295,21 @@ impl Reading {
         self.held.memory.is_none()
     }
 
-    /// Reserves memory for `bytes` more bytes of the response. May block.
+    /// Reserves memory for one more record of `bytes` in the response. May block.
     fn keep(&self, bytes: usize) -> Result<(), WalkError> {
+        self.reserve(cost(bytes))
+    }
+
+    /// Reserves `bytes` more bytes of memory for the response. May block.
+    pub(super) fn reserve(&self, bytes: usize) -> Result<(), WalkError> {
         let Some(memory) = &self.held.memory else {
             return Ok(());
         };
-        let kept = self.kept.get() + cost(bytes);
+        let kept = self.kept.get() + bytes;
         self.kept.set(kept);
+        if kept > memory.answer_bytes_max {
+            return Err(WalkError::TooLarge(memory.answer_bytes_max));
+        }
         let reserved = self.held.bytes.get() + limits::READ_FREE_BYTES_MAX;
         if kept > reserved {
             // A read that is tried as a small one fails here, because it must not wait for memory.
@@ -320,66 +342,9 @@ impl Reading {
 
 /// Estimates the memory for a record of `bytes` in a response. The record exists twice, decoded and encoded, and its
 /// key and value are separate allocations.
-fn cost(bytes: usize) -> usize {
+pub(super) fn cost(bytes: usize) -> usize {
     const ALLOCATIONS_BYTES: usize = 96;
     2 * bytes + ALLOCATIONS_BYTES
-}
-
-/// A view of the store whose reads fail when the request is cancelled or no memory is available.
-pub(crate) struct Walked<'a> {
-    view: &'a View,
-    reading: &'a Reading,
-}
-
-impl Reader for Walked<'_> {
-    type Error = WalkError;
-
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, WalkError> {
-        self.reading.walk()?;
-        Ok(self.view.get(key)?)
-    }
-
-    fn scan(
-        &self,
-        start: &[u8],
-        end: &[u8],
-    ) -> impl Iterator<Item = Result<(Bytes, Bytes), WalkError>> + '_ {
-        self.view.scan(start, end).map(|record| {
-            self.reading.walk()?;
-            Ok(record?)
-        })
-    }
-
-    fn first(&self, start: &[u8], end: &[u8]) -> Result<Option<(Bytes, Bytes)>, WalkError> {
-        self.reading.walk()?;
-        Ok(self.view.first(start, end)?)
-    }
-
-    fn version_at(&self, prefix: &[u8], at: i64) -> Result<Option<(Bytes, Bytes)>, WalkError> {
-        self.reading.walk()?;
-        // A large read bypasses the value cache, because it would evict the keys that single-key reads use.
-        if self.reading.is_small() {
-            Ok(self.view.cached_version_at(prefix, at)?)
-        } else {
-            Ok(self.view.version_at(prefix, at)?)
-        }
-    }
-
-    fn key_counts(&self) -> Option<&mvcc::KeyCounts> {
-        Some(self.view.known_counts())
-    }
-
-    fn gaps(&self) -> Option<&mvcc::Gaps> {
-        Some(self.view.known_gaps())
-    }
-
-    fn keep(&self, bytes: usize) -> Result<(), WalkError> {
-        self.reading.keep(bytes)
-    }
-
-    fn release(&self, bytes: usize) {
-        self.reading.release(bytes);
-    }
 }
 
 /// The memory reservation of one response. Dropping it releases the memory.

@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use holdfast_config::MemoryBudgets;
 use holdfast_consensus::watch::{HistoryReads, Memory};
 use holdfast_gateway::Unsent;
 use parking_lot::Mutex;
@@ -39,19 +40,18 @@ pub(super) struct OpenStream {
     streams: Streams,
 }
 
-impl Default for WatchBudget {
-    fn default() -> Self {
+impl WatchBudget {
+    /// Creates the limits of a node without watches.
+    pub fn new(budgets: &MemoryBudgets) -> Self {
         WatchBudget {
             watches: Arc::new(Semaphore::new(limits::WATCHES_PER_NODE_MAX)),
-            history_reads: HistoryReads::default(),
-            unsent: Unsent::default(),
+            history_reads: HistoryReads::within(Memory::of_bytes(budgets.watch_events)),
+            unsent: Unsent::new(budgets.unsent_events),
             streams: Streams::default(),
             reclaiming: OnceLock::new(),
         }
     }
-}
 
-impl WatchBudget {
     /// Returns the number of permits that this node's watches hold.
     pub(crate) fn in_use(&self) -> usize {
         limits::WATCHES_PER_NODE_MAX - self.watches.available_permits()
@@ -140,7 +140,10 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_stalled_stream_whose_memory_is_needed_is_ended() {
-        let (budget, memory) = (WatchBudget::default(), Memory::new(1 << 20, 1));
+        let (budget, memory) = (
+            WatchBudget::new(&MemoryBudgets::within(1 << 30, 0)),
+            Memory::new(1 << 20, 1),
+        );
         let open = |value_bytes| {
             let kv = Some(KeyValue {
                 value: vec![7; value_bytes].into(),

@@ -255,7 +255,7 @@ mod tests {
             responses in prop::collection::vec(prop::collection::vec(0..300usize, 0..5), 1..5),
             bytes_max in 1..400usize,
         ) {
-            let (memory, mut expected, mut outgoing) = (Memory::default(), Vec::new(), Vec::new());
+            let (memory, mut expected, mut outgoing) = (Memory::of_bytes(192 << 20), Vec::new(), Vec::new());
             for (watch_id, values) in (0..).zip(responses) {
                 let kv = |bytes| KeyValue { value: vec![7; bytes].into(), ..Default::default() };
                 let events = values.into_iter().map(|bytes| Event { kv: Some(kv(bytes)), ..Default::default() });

@@ -51,11 +51,9 @@ pub(crate) async fn replica_lost(context: Arc<ServiceContext>, group: Arc<Group>
     }
 }
 
-/// Returns the local replica if it serves clients and is not degraded.
-fn healthy_replica(context: &ServiceContext, id: GroupId) -> Option<Arc<Group>> {
-    let group = context
-        .keyspaces
-        .by_name(context.keyspaces.by_id(id)?.keyspace())?;
+/// Returns the local replica if it is not degraded, and still serves under this name. A restore renames its group.
+fn healthy_replica(context: &ServiceContext, name: &str, id: GroupId) -> Option<Arc<Group>> {
+    let group = context.keyspaces.by_name(name)?;
     let runs = group.id() == id && group.leadership().borrow().stopped.is_none();
     (runs && !group.is_degraded()).then_some(group)
 }
@@ -97,7 +95,7 @@ impl Target {
             if context.port.phase() >= Phase::Out {
                 return Err(status::not_served("this node is stopping or stays out"));
             }
-            if let Some(group) = healthy_replica(context, self.group_id) {
+            if let Some(group) = healthy_replica(context, &self.keyspace, self.group_id) {
                 let feed = Feed::new(group.watch_hub(), context.watches.history_reads.clone());
                 return Ok(Source::Local { feed, group });
             }
@@ -141,6 +139,7 @@ impl Source {
     /// Returns a future that completes when the stream must switch to another source of events, or the node stops.
     pub fn lost(&self, target: &Target) -> BoxFuture<'static, ()> {
         let (context, id) = (target.context.clone(), target.group_id);
+        let name = target.keyspace.clone();
         let node = match self {
             Source::Local { group, .. } => {
                 let group = group.clone();
@@ -155,7 +154,7 @@ impl Source {
         };
         Box::pin(async move {
             let replica_is_back = async {
-                while healthy_replica(&context, id).is_none() {
+                while healthy_replica(&context, &name, id).is_none() {
                     tokio::time::sleep(limits::watch::WATCH_LEADER_CHECK_INTERVAL).await;
                 }
             };

@@ -122,6 +122,8 @@ async fn a_transfer_may_take_longer_than_a_small_request() {
     let read = store.get_range(&path, 0..LARGE_BYTES as u64).await;
     assert_eq!(read.unwrap().len(), LARGE_BYTES);
     assert!(store.put(&path, vec![0; 1000].into()).await.is_err());
+    let note = store.get(&path).await.unwrap_err();
+    assert!(format!("{note:?}").contains("Timeout"), "{note:?}");
 }
 
 #[test]

@@ -5,7 +5,11 @@ use holdfast_proto::{
     v1::Keyspace,
 };
 
-use super::{Contents, create, delete, drop, key_of, put, record, unchanged};
+use super::{
+    Contents, alarms_of, create, delete, deletion_of, drop, ending, key_of, none_dropped_after,
+    put, record, unchanged,
+};
+use crate::replacement::Switch;
 
 const BACKUP_ID: &str = "registry/backup-id";
 
@@ -22,24 +26,43 @@ pub(in crate::registry) fn put_in_place(contents: &Contents, keyspace: &Keyspace
     change
 }
 
-/// Returns the transaction that drops the keyspace `present`, and gives its name to the restored group that was loaded
-/// as `staged`. `switched` is the new record.
-pub(in crate::registry) fn switch(
-    contents: &Contents,
-    present: &Keyspace,
-    staged: &Keyspace,
-    switched: &Keyspace,
-) -> TxnRequest {
+/// Returns the transaction that gives the name of a keyspace to the group that was staged for it.
+pub(in crate::registry) fn switch(contents: &Contents, switch: &Switch<'_>) -> TxnRequest {
+    let Switch {
+        present, staged, ..
+    } = switch;
     let (key, staged_key) = (key_of(&present.name), key_of(&staged.name));
-    let mut change = drop(contents, present);
+    let mut change = match &switch.kept {
+        Some(kept) => keep(contents, present, kept),
+        None => drop(contents, present),
+    };
     change
         .compare
         .push(unchanged(staged_key.clone(), staged.mod_revision));
     change.success.retain(|op| *op != delete(key.clone()));
     change
         .success
-        .extend([delete(staged_key), put(key, record(switched))]);
+        .extend([delete(staged_key), put(key, record(&switch.switched))]);
     change
+}
+
+/// Returns the transaction that moves the group of `present` to the record `kept`.
+fn keep(contents: &Contents, present: &Keyspace, kept: &Keyspace) -> TxnRequest {
+    TxnRequest {
+        compare: vec![
+            unchanged(key_of(&present.name), present.mod_revision),
+            none_dropped_after(contents.revision),
+            unchanged(key_of(&kept.name), 0),
+            unchanged(deletion_of(&kept.name), 0),
+        ],
+        success: vec![
+            put(key_of(&kept.name), record(kept)),
+            // An alarm could refuse the command that seals the group.
+            delete(alarms_of(present.group_id)),
+            ending(present),
+        ],
+        failure: Vec::new(),
+    }
 }
 
 /// Returns the transaction that writes the backup id if there is none, and reads it otherwise.

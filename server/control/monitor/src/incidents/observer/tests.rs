@@ -28,7 +28,7 @@ fn only_a_long_stall_is_a_fault() {
 #[test]
 fn a_silence_begins_between_two_heartbeats_and_an_exit_when_it_is_reported() {
     let silent = State::Suspected(Evidence::Silent);
-    assert_eq!(fault(silent, 5, Some(300)), Some((Cause::Silent, 280)));
+    assert_eq!(fault(silent, 5, Some(300)), Some((Cause::Silent, 276)));
     let gone = State::Suspected(Evidence::Gone);
     assert_eq!(fault(gone, 5, Some(300)), Some((Cause::Gone, 5)));
 }

@@ -21,7 +21,9 @@ use holdfast_proto::{
     peer::lease_times::Time,
 };
 
-use crate::limits::lease::{CHECKPOINT_INTERVAL, CLOCK_STEP_MAX, EXPIRY_BATCH_MAX, TICK};
+use crate::limits::lease::{
+    CHECKPOINT_INTERVAL, CHECKPOINT_PAUSE_PER_LEASE, CLOCK_STEP_MAX, EXPIRY_BATCH_MAX, TICK,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -37,6 +39,8 @@ struct Entry {
     granted_at: u64,
     state: State,
     deadline: Duration,
+    /// When the lease was last renewed, or got a checkpoint.
+    idle_since: Duration,
     checkpoint_at: Duration,
     /// The time under which the lease is stored in `Deadlines::queue`.
     queued_at: Duration,
@@ -98,6 +102,11 @@ impl Deadlines {
         self.leases.len()
     }
 
+    /// Returns how long a lease may be idle before its next checkpoint. So the rate of checkpoints has a bound.
+    fn checkpoint_interval(&self) -> Duration {
+        CHECKPOINT_INTERVAL.max(CHECKPOINT_PAUSE_PER_LEASE * self.len() as u32)
+    }
+
     fn clock(&self, now: Instant) -> Duration {
         let (at, time) = self.confirmed;
         time + now.saturating_duration_since(at).min(CLOCK_STEP_MAX)
@@ -149,7 +158,8 @@ impl Deadlines {
             granted_at: lease.granted_at,
             state,
             deadline: time + Duration::from_secs(seconds),
-            checkpoint_at: time + CHECKPOINT_INTERVAL,
+            idle_since: time,
+            checkpoint_at: time + self.checkpoint_interval(),
             queued_at: time,
         };
         entry.queued_at = entry.due();
@@ -161,7 +171,7 @@ impl Deadlines {
     /// Restarts the TTL of these leases.
     pub fn renew(&mut self, ids: &[i64], now: Instant) -> Renewed {
         let time = self.clock(now);
-        let mut renewed = Renewed::default();
+        let (mut renewed, interval) = (Renewed::default(), self.checkpoint_interval());
         for &id in ids {
             let Some(entry) = self.leases.get_mut(&id) else {
                 holdfast_planted::planted!(LeaseRevived => if crate::planted::elections::has_inherited() {
@@ -192,7 +202,7 @@ impl Deadlines {
                 }
             }
             entry.deadline = time + Duration::from_secs(entry.ttl_seconds);
-            entry.checkpoint_at = time + CHECKPOINT_INTERVAL;
+            (entry.idle_since, entry.checkpoint_at) = (time, time + interval);
             if entry.due() < entry.queued_at {
                 self.queue.remove(&(entry.queued_at, id));
                 entry.queued_at = entry.due();
@@ -232,7 +242,7 @@ impl Deadlines {
     pub fn tick(&mut self, now: Instant) -> Due {
         let time = self.clock(now);
         self.confirmed = (now, time);
-        let mut due = Due::default();
+        let (mut due, interval) = (Due::default(), self.checkpoint_interval());
         for _ in 0..EXPIRY_BATCH_MAX {
             let Some(&(at, id)) = self.queue.first().filter(|(at, _)| *at <= time) else {
                 break;
@@ -246,12 +256,14 @@ impl Deadlines {
                 entry.due()
             );
             let granted_at = entry.granted_at;
+            // The interval grows with the leases that were granted after this one.
+            entry.checkpoint_at = entry.checkpoint_at.max(entry.idle_since + interval);
             if entry.deadline <= time {
                 entry.state = State::Expiring;
                 due.expired.push(LeaseExpire { id, granted_at });
             } else if entry.due() <= time {
                 entry.state = State::Checkpointed;
-                entry.checkpoint_at = time + CHECKPOINT_INTERVAL;
+                (entry.idle_since, entry.checkpoint_at) = (time, time + interval);
                 due.checkpoints.push(Remaining {
                     id,
                     granted_at,

@@ -88,6 +88,10 @@ async fn lead(group: &Weak<Group>, term: u64) -> Option<()> {
     let current = Some(leases.clone());
     group.upgrade()?.leases.term.send_replace(current);
     loop {
+        if published.now().is_sealed {
+            // A sealed keyspace keeps the keys of its leases, so that a restore can be undone.
+            return std::future::pending().await;
+        }
         let next_due = leases.deadlines.lock().next_due(Instant::now());
         match next_due {
             None => leases.granted.notified().await,

@@ -1,9 +1,9 @@
 //! Applies a chunk of committed entries: writes their records and the applied position, publishes the revision, and
 //! answers the proposers.
 
-use std::{io, vec};
+use std::{io, sync::atomic::Ordering, vec};
 
-use holdfast_mvcc as mvcc;
+use holdfast_mvcc::{self as mvcc, Asker};
 use holdfast_proto::command::{Answer, Command};
 use holdfast_store::state::StateError;
 use openraft::{EntryPayload, storage::EntryResponder};
@@ -55,7 +55,15 @@ impl GroupStateMachine {
                     None => {
                         // A large command takes long on every replica, so the stall monitor must not count it.
                         drop(applying);
-                        let answer = self.apply_large(id.index, command, position == 0).await;
+                        let is_awaited = responder.is_some() || self.shared.awaited.has(ticket);
+                        let asker = if is_awaited {
+                            Asker::Waiting
+                        } else {
+                            Asker::Absent
+                        };
+                        let answer = self
+                            .apply_large(id.index, command, position == 0, asker)
+                            .await;
                         applying = stall_monitor.applies();
                         answer.map_err(|e| self.stops(id, e))?
                     }
@@ -139,6 +147,10 @@ impl GroupStateMachine {
         if let Some(at) = writes.iter().position(is_revisions) {
             self.revisions = Some(writes.remove(at));
         }
+        let detached = writes.iter().filter(|it| mvcc::is_detachment(it)).count();
+        self.shared
+            .detachments
+            .fetch_add(detached, Ordering::Relaxed);
         let store = &self.shared.store;
         self.shared.leases.around(writes, |all| store.write(all))
     }

@@ -16,7 +16,7 @@ use std::{cell::Cell, io};
 use bytes::Bytes;
 use holdfast_host::task::spawn_blocking;
 use holdfast_mvcc as mvcc;
-use holdfast_mvcc::{Newest, Reader};
+use holdfast_mvcc::{Asker, Gaps, Newest, Reader};
 use holdfast_proto::command::{Answer, Command, answer::Result as Outcome, command::Op};
 use holdfast_store::state::StateError;
 
@@ -46,6 +46,21 @@ impl<R> Bounded<R> {
         let bytes_left = Cell::new(limits::APPLY_SCAN_BYTES_MAX);
         Bounded { reader, bytes_left }
     }
+
+    fn count(&self, bytes: usize) -> Result<(), BoundedError> {
+        let left = self.bytes_left.get().checked_sub(bytes);
+        self.bytes_left.set(left.ok_or(BoundedError::TooLarge)?);
+        Ok(())
+    }
+
+    fn counted(
+        &self,
+        record: Result<(Bytes, Bytes), StateError>,
+    ) -> Result<(Bytes, Bytes), BoundedError> {
+        let (key, value) = record?;
+        self.count(key.len() + value.len() + RECORD_OVERHEAD_BYTES)?;
+        Ok((key, value))
+    }
 }
 
 impl<R: Reader<Error = StateError>> Reader for Bounded<R> {
@@ -60,13 +75,28 @@ impl<R: Reader<Error = StateError>> Reader for Bounded<R> {
         start: &[u8],
         end: &[u8],
     ) -> impl Iterator<Item = Result<(Bytes, Bytes), BoundedError>> + '_ {
-        self.reader.scan(start, end).map(|record| {
-            let (key, value) = record?;
-            let cost = key.len() + value.len() + RECORD_OVERHEAD_BYTES;
-            let left = self.bytes_left.get().checked_sub(cost);
-            self.bytes_left.set(left.ok_or(BoundedError::TooLarge)?);
-            Ok((key, value))
-        })
+        self.reader
+            .scan(start, end)
+            .map(|record| self.counted(record))
+    }
+
+    fn scan_heads(
+        &self,
+        start: &[u8],
+        end: &[u8],
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), BoundedError>> + '_ {
+        self.reader
+            .scan_heads(start, end)
+            .map(|record| self.counted(record))
+    }
+
+    fn whole(&self, key: &[u8], head: &[u8]) -> Result<Option<Bytes>, BoundedError> {
+        self.count(mvcc::whole_bytes(key, head))?;
+        Ok(self.reader.whole(key, head)?)
+    }
+
+    fn gaps(&self) -> Option<&Gaps> {
+        self.reader.gaps()
     }
 
     fn first(&self, start: &[u8], end: &[u8]) -> Result<Option<(Bytes, Bytes)>, BoundedError> {
@@ -89,12 +119,13 @@ impl GroupStateMachine {
         index: u64,
         command: Command,
         is_first: bool,
+        asker: Asker,
     ) -> io::Result<Answer> {
         let store = self.shared.store.clone();
         let (mut machine, view) = (self.machine.clone(), store.view());
         let (evaluated, machine, command) = spawn_blocking(move || {
             (
-                machine.apply_in_steps(&view, index, &command),
+                machine.apply_in_steps(&view, index, &command, asker),
                 machine,
                 command,
             )
@@ -126,9 +157,9 @@ impl GroupStateMachine {
             && let Some(Outcome::DeleteRange(response)) = &answer.result
             // A retried request gets its original answer and deletes nothing.
             && revision > self.machine.revisions().current
+            && let Some(gaps) = store.view().gaps()
         {
-            let keys = response.deleted as usize;
-            store.view().known_gaps().deleted(request, revision, keys);
+            gaps.deleted(request, revision, response.deleted as usize);
         }
         self.machine = machine;
         Ok(answer)

@@ -8,7 +8,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicI64, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering},
     },
 };
 
@@ -32,6 +32,8 @@ pub struct Published {
     pub version: u32,
     /// A restore has begun and is not finished.
     pub is_restoring: bool,
+    /// A restore has replaced the keyspace, so its keys and leases never change again.
+    pub is_sealed: bool,
 }
 
 impl Published {
@@ -42,6 +44,7 @@ impl Published {
             revisions: machine.revisions(),
             version: machine.version(),
             is_restoring: machine.is_restoring(),
+            is_sealed: machine.is_sealed(),
         }
     }
 }
@@ -81,12 +84,16 @@ pub struct SharedState {
     /// pinned revision.
     pins: Mutex<BTreeMap<i64, usize>>,
     pub(super) snapshots_installed: AtomicU64,
+    /// The number of keys that have left a lease since garbage collection last looked.
+    pub(crate) detachments: AtomicUsize,
     /// Reports granted and ended leases to the lease table while this node is the leader.
     pub leases: LeaseObserver,
     /// The commands whose outcome this node learns from its own replica.
     pub(crate) awaited: Awaited,
     /// The revision at which a restore from a backup ends. Clients may not read the state before it. 0 once reached.
     restored_revision: AtomicI64,
+    /// The group runs under the name that it got when a restore replaced it.
+    is_kept: AtomicBool,
 }
 
 impl SharedState {
@@ -97,9 +104,11 @@ impl SharedState {
             published: watch::Sender::new(published),
             pins: Mutex::default(),
             snapshots_installed: AtomicU64::new(0),
+            detachments: AtomicUsize::new(0),
             leases: LeaseObserver::default(),
             awaited: Awaited::new(),
             restored_revision: AtomicI64::new(0),
+            is_kept: AtomicBool::new(false),
         }
     }
 
@@ -145,6 +154,21 @@ impl SharedState {
         awaits
     }
 
+    /// Records that the group runs under the name that it got when a restore replaced it.
+    pub fn mark_as_kept(&self) {
+        self.is_kept.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns whether the group runs under the name that it got when a restore replaced it. It is then read-only.
+    pub fn is_kept(&self) -> bool {
+        self.is_kept.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether another group has taken over the name under which this one runs. Clients must not read it.
+    pub fn has_lost_its_name(&self) -> bool {
+        self.published.borrow().is_sealed && !self.is_kept()
+    }
+
     /// Returns the state machine version of the applied state.
     pub fn version(&self) -> u32 {
         self.published.borrow().version
@@ -179,6 +203,15 @@ impl SharedState {
         }
     }
 
+    /// Returns how far garbage collection may go in the state `published`, which must be read before this call.
+    pub(crate) fn floor(&self, published: Published) -> mvcc::Floor {
+        let pin = self.lowest_pin().unwrap_or(i64::MAX);
+        mvcc::Floor {
+            compact: published.revisions.compact.min(pin),
+            settled: published.revisions.current.min(pin),
+        }
+    }
+
     pub(super) fn lowest_pin(&self) -> Option<i64> {
         self.pins.lock().keys().next().copied()
     }
@@ -205,7 +238,7 @@ impl Drop for Pin {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{atomic::AtomicBool, mpsc};
+    use std::sync::mpsc;
 
     use super::*;
     use crate::raft::scripted;
@@ -221,6 +254,7 @@ mod tests {
             revisions: mvcc::Revisions::default(),
             version: 1,
             is_restoring: false,
+            is_sealed: false,
         };
         let shared = Arc::new(SharedState::new(scripted::open_state(dir.path()), at(0)));
         let read = Arc::new(AtomicBool::new(false));

@@ -507,7 +507,7 @@ async fn a_command_that_this_node_does_not_know_stops_the_group_and_is_never_ski
     // `future` has field 100, an operation that does not exist yet. `torn` is not a valid message.
     let (future, torn) = (&[0xa2, 0x06, 0x00][..], &[0x52, 0x7f, 0x00][..]);
     for (command, what) in [
-        (later.encode_to_vec(), "needs version 6"),
+        (later.encode_to_vec(), "a command needs version"),
         (future.to_vec(), "no operation"),
         (torn.to_vec(), "does not decode"),
     ] {

@@ -26,7 +26,7 @@ mod versions;
 use std::{cell::OnceCell, sync::Arc};
 
 use bytes::Bytes;
-use holdfast_mvcc::{Newest, Reader, Write, version_written};
+use holdfast_mvcc::{Gaps, Newest, Reader, Write, version_written};
 use holdfast_store::state::{StateError, StateStore, View};
 
 pub use self::versions::VersionCache;
@@ -130,6 +130,22 @@ impl Reader for CachedReader<'_> {
         end: &[u8],
     ) -> impl Iterator<Item = Result<(Bytes, Bytes), StateError>> + '_ {
         self.view().scan(start, end)
+    }
+
+    fn scan_heads(
+        &self,
+        start: &[u8],
+        end: &[u8],
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), StateError>> + '_ {
+        self.view().scan_heads(start, end)
+    }
+
+    fn whole(&self, key: &[u8], head: &[u8]) -> Result<Option<Bytes>, StateError> {
+        self.view().whole(key, head)
+    }
+
+    fn gaps(&self) -> Option<&Gaps> {
+        self.view().gaps()
     }
 
     fn first(&self, start: &[u8], end: &[u8]) -> Result<Option<(Bytes, Bytes)>, StateError> {

@@ -146,7 +146,7 @@ fn each_watch_gets_whole_revisions_in_order_whatever_is_cached() {
     }
     let current = store.delete("3");
     // The second budget is so small that the cache loses entries all the time.
-    for memory in [Memory::default(), Memory::new(300_000, 1)] {
+    for memory in [Memory::of_bytes(192 << 20), Memory::new(300_000, 1)] {
         let watches = (0..12).map(|n| {
             let mut watch = prefix(["", "3", "3/3"][n % 3], rng.random_range(1..=current + 2));
             watch.prev_kv = rng.random();
@@ -182,7 +182,7 @@ fn many_watches_read_the_store_about_as_much_as_one() {
     for n in 0..3 * limits::WATCH_BATCH_CHANGES_MAX {
         store.put(format!("{:02}/{n}", n % 100), 100);
     }
-    let reads = |streams: &mut [Watches]| store.catch_up(&Memory::default(), streams);
+    let reads = |streams: &mut [Watches]| store.catch_up(&Memory::of_bytes(192 << 20), streams);
     let one = reads(&mut [stream([prefix("", 1)])]);
     let start = |n: i64| 1 + n * 37 % 100 * 50;
     let apart = (0..100).map(|n| prefix(&format!("{n:02}"), start(n)));
@@ -247,7 +247,7 @@ fn the_cache_keeps_no_range_that_is_larger_than_its_events() {
     let mut store = Store::new();
     let mut watch = prefix("a", store.put("a".into(), 1));
     watch.range.end = vec![b'b'; 1000].into();
-    let (mut loaded, memory) = (Loaded::default(), Memory::default());
+    let (mut loaded, memory) = (Loaded::default(), Memory::of_bytes(192 << 20));
     let (selected, _) = store.step(&mut loaded, &memory, &mut stream([watch]));
     assert_eq!(selected[0].2.messages().count(), 1);
     assert!(loaded.batches.is_empty());

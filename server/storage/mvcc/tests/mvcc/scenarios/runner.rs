@@ -71,6 +71,7 @@ impl Runner {
     ) -> Result<String> {
         let client = args.take_key("client").unwrap_or_default();
         let command = command::Command {
+            time_ms: 0,
             ticket: None,
             client_id: client.as_bytes().to_vec().into(),
             request_seq: requests::number(args, "seq")?.try_into()?,

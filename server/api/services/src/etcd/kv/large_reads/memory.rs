@@ -16,6 +16,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The memory budget that the responses of all large reads share.
 pub(super) struct Memory {
     bytes_max: usize,
+    /// The most bytes of one response, also of the one that may exceed the budget.
+    pub(super) answer_bytes_max: usize,
     pub(super) used: Mutex<Used>,
     pub(super) freed: Condvar,
 }
@@ -56,9 +58,10 @@ impl Used {
 }
 
 impl Memory {
-    pub(super) fn new(bytes_max: usize) -> Self {
+    pub(super) fn new(bytes_max: usize, answer_bytes_max: usize) -> Self {
         Self {
             bytes_max,
+            answer_bytes_max,
             used: Mutex::default(),
             freed: Condvar::new(),
         }

@@ -109,6 +109,16 @@ fn a_long_lease_gets_checkpoints_and_a_keep_alive_must_remove_them() {
 }
 
 #[test]
+fn many_idle_leases_get_their_checkpoints_later() {
+    let count = 3 * (CHECKPOINT_INTERVAL.as_millis() / CHECKPOINT_PAUSE_PER_LEASE.as_millis());
+    let mut leader = Leader::with((1..=count as i64).map(|id| (id, lease(3_600, 0))));
+    leader.serve(3 * CHECKPOINT_INTERVAL - SECOND);
+    assert_eq!(leader.checkpoints.len(), 0);
+    leader.serve(CHECKPOINT_INTERVAL);
+    assert_eq!(leader.checkpoints.len() as u128, count);
+}
+
+#[test]
 fn a_new_leader_continues_from_the_checkpoint() {
     let mut leader = Leader::with([(1, lease(3600, 70)), (2, lease(3600, 70))]);
     assert_eq!(leader.renew(2).outdated.len(), 1);

@@ -9,34 +9,48 @@ const BLOCK_BITS: u32 = 64 * WORDS as u32;
 /// The number of bits that each key sets in the Bloom filter.
 const PROBES: u32 = 6;
 
+/// The blocks that are allocated together.
+const PAGE_BLOCKS: usize = 64;
+
+type Page = [[u64; WORDS]; PAGE_BLOCKS];
+
 /// A Bloom filter of key hashes. It has false positives, but no false negatives.
 pub(super) struct KeyFilter {
-    /// The bits of the filter. Zeroed pages take no physical memory until a bit in them is set.
-    blocks: Vec<[u64; WORDS]>,
+    /// The bits of the filter. A page takes no memory until a bit in it is set, so a node with few keys stays small.
+    pages: Vec<Option<Box<Page>>>,
+    blocks: usize,
 }
 
 impl KeyFilter {
     pub(super) fn of_bytes(bytes: usize) -> Self {
+        let blocks = (bytes / size_of::<[u64; WORDS]>()).max(1);
         KeyFilter {
-            blocks: vec![[0; WORDS]; (bytes / size_of::<[u64; WORDS]>()).max(1)],
+            pages: vec![None; blocks.div_ceil(PAGE_BLOCKS)],
+            blocks,
         }
     }
 
     pub(super) fn insert(&mut self, hash: u64) {
         let block = self.block(hash);
+        let empty = || Box::new([[0; WORDS]; PAGE_BLOCKS]);
+        let page = self.pages[block / PAGE_BLOCKS].get_or_insert_with(empty);
         for (word, bit) in bits(hash) {
-            self.blocks[block][word] |= bit;
+            page[block % PAGE_BLOCKS][word] |= bit;
         }
     }
 
     pub(super) fn may_hold(&self, hash: u64) -> bool {
-        let block = &self.blocks[self.block(hash)];
-        bits(hash).all(|(word, bit)| block[word] & bit != 0)
+        let block = self.block(hash);
+        let has_all =
+            |page: &Page| bits(hash).all(|(word, bit)| page[block % PAGE_BLOCKS][word] & bit != 0);
+        self.pages[block / PAGE_BLOCKS]
+            .as_deref()
+            .is_some_and(has_all)
     }
 
     fn block(&self, hash: u64) -> usize {
         // Scale the lower 32 bits of the hash to the number of blocks.
-        (((hash & u64::from(u32::MAX)) * self.blocks.len() as u64) >> 32) as usize
+        (((hash & u64::from(u32::MAX)) * self.blocks as u64) >> 32) as usize
     }
 }
 

@@ -102,7 +102,7 @@ pub(super) fn note_piece(
     records_max: usize,
 ) -> Result<Option<Bytes>, StateError> {
     let mut last = Bytes::new();
-    for (records, record) in view.scan(&from, versions_span().1).enumerate() {
+    for (records, record) in view.scan_heads(&from, versions_span().1).enumerate() {
         let (key, _) = record?;
         if records == records_max {
             return Ok(Some(key));

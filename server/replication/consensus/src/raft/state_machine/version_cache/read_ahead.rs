@@ -4,7 +4,7 @@
 //! on a thread that serves requests.
 
 use bytes::Bytes;
-use holdfast_mvcc::{Newest, Reader, Write, likely_written, version_written};
+use holdfast_mvcc::{Newest, Reader, Write, likely_written, version_written, versions_at};
 use holdfast_proto::command::Command;
 use holdfast_store::state::{StateStore, View};
 
@@ -44,7 +44,8 @@ impl GroupVersionCache {
 /// Reads the newest version of a key from the store. Returns `None` after an error: the write then reads again and
 /// reports it.
 fn newest(view: &View, prefix: &[u8]) -> Option<Newest> {
-    let Some((key, record)) = view.version_at(prefix, i64::MAX).ok()? else {
+    let (start, end) = versions_at(prefix, i64::MAX);
+    let Some((key, record)) = view.first(&start, &end).ok()? else {
         return Some(Newest::NEVER_WRITTEN);
     };
     let value = Some(record);

@@ -39,12 +39,7 @@ const CHUNK_BYTES: usize = 16 * 1024;
 /// The most bytes of a record, without its key.
 const RECORD_OVERHEAD_BYTES: usize = 1 + 10 + 10 + LONG_BYTES;
 
-const _: () = {
-    assert!(limits::CACHED_KEY_BYTES_MAX + RECORD_OVERHEAD_BYTES <= CHUNK_BYTES);
-    assert!(limits::VERSION_CACHE_BYTES_MAX / SHARDS >= 8 * CHUNK_BYTES);
-    // The index stores the position of a record in 32 bits.
-    assert!(limits::VERSION_CACHE_BYTES_MAX < 1 << 32);
-};
+const _: () = assert!(limits::CACHED_KEY_BYTES_MAX + RECORD_OVERHEAD_BYTES <= CHUNK_BYTES);
 
 /// The result of a look-up in the version cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,12 +61,28 @@ pub struct VersionCache {
 }
 
 impl Default for VersionCache {
+    /// Creates a small cache, for groups that run without a node.
     fn default() -> Self {
-        Self::of_bytes(limits::VERSION_CACHE_BYTES_MAX)
+        Self::new(4 << 20)
     }
 }
 
 impl VersionCache {
+    /// Creates a cache of `bytes` for all groups of a node. A quarter of it is the filter of written keys, whose false
+    /// positives cause more seeks as it fills. In the rest, a key of 16 bytes takes about 48 bytes. When that is full,
+    /// some keys are evicted, and their next write seeks in the store.
+    pub fn new(bytes: usize) -> Self {
+        assert!(
+            bytes / SHARDS >= 8 * CHUNK_BYTES,
+            "an eviction takes a small part of a shard"
+        );
+        assert!(
+            u32::try_from(bytes).is_ok(),
+            "the index stores a place in 32 bits"
+        );
+        Self::of_bytes(bytes - bytes / 4)
+    }
+
     pub(super) fn of_bytes(bytes_max: usize) -> Self {
         let hasher = RandomState::new();
         let shard = |number| Mutex::new(Shard::new(bytes_max / SHARDS, hasher.hash_one(number)));
@@ -317,7 +328,7 @@ impl Shard {
             held: 0,
             filling: 0,
             random: seed | 1,
-            written: KeyFilter::of_bytes(limits::WRITTEN_KEYS_BYTES / SHARDS),
+            written: KeyFilter::of_bytes(bytes_max / 3),
         }
     }
 

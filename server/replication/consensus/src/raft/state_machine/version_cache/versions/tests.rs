@@ -124,7 +124,7 @@ fn key(number: usize) -> Vec<u8> {
 #[test]
 fn a_million_keys_of_sixteen_bytes_fit_and_more_stay_within_the_memory() {
     // Test at half scale. At a smaller scale, one chunk is so large a part of a shard that the result would be random.
-    let bytes_max = limits::VERSION_CACHE_BYTES_MAX / 2;
+    let bytes_max = 24 << 20;
     let keys = 1_000_000 / 2;
     let versions = VersionCache::of_bytes(bytes_max);
     for number in 0..keys {

@@ -1,0 +1,60 @@
+//! Notices a source that has gone back, as etcd does when it is restored from a snapshot.
+//!
+//! Such a source uses revisions again for other writes. A watch would wait for them to pass its position, and then go on
+//! as if nothing had happened.
+
+use holdfast_client::ErrorKind;
+
+use super::Mirror;
+use crate::exit::{Code, Failure, warn};
+
+/// The largest value that the mirror reads again every second. Of a larger one, only the revisions are compared.
+const COMPARED_BYTES_MAX: usize = 16 << 10;
+
+impl Mirror<'_> {
+    /// Reads the revision of the source. If the source has gone back, starts a new copy, or fails without `--prune`.
+    pub(super) async fn check_source(&mut self) -> Result<(), Failure> {
+        self.latest_revision = self.source_revision().await?;
+        if self.latest_revision >= self.revision && self.source_has_witness().await? {
+            return Ok(());
+        }
+        let what = format!(
+            "the source has gone back: it is at revision {}, and lacks writes that were mirrored up to revision {}",
+            self.latest_revision, self.revision
+        );
+        if !self.args.prune {
+            let remedy = "delete the state key if there is one, and run the mirror with --prune to compare all keys again";
+            return Err(Failure::Stopped(Code::Failed, format!("{what}; {remedy}")));
+        }
+        warn(format_args!("{what}; comparing all keys again"));
+        self.witness = None;
+        self.leases.clear();
+        self.copy_at(0);
+        Ok(())
+    }
+
+    /// Returns false if the source has another version at the revision of the witness. That shows a source which has
+    /// gone back and has already passed the mirror's position again.
+    async fn source_has_witness(&mut self) -> Result<bool, Failure> {
+        let Some(mut witness) = self.witness.clone() else {
+            return Ok(true);
+        };
+        let mut read = self
+            .source
+            .get(witness.key.clone())
+            .revision(witness.mod_revision);
+        if witness.value.len() > COMPARED_BYTES_MAX {
+            read = read.keys_only();
+            witness.value.clear();
+        }
+        match read.await {
+            Ok(found) => Ok(found.kvs == [witness]),
+            Err(error) if matches!(error.kind(), ErrorKind::FutureRevision) => Ok(false),
+            Err(error) if matches!(error.kind(), ErrorKind::Compacted) => {
+                self.witness = None;
+                Ok(true)
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,212 @@
+//! Prints the plan of a restore, runs it, and reports what it has done.
+
+use std::{fmt::Display, io};
+
+use holdfast_backup::{archive::cluster_of, time};
+use holdfast_restore::{
+    Error, Live, Plan, Request, Step,
+    load::{self, Event},
+    survey::Survey,
+};
+use serde_json::{Value, json};
+
+use super::{
+    accounts,
+    progress::Progress,
+    remote::{self, Remote},
+};
+use crate::{
+    exit::{Code, Failure, warn},
+    output::{Format, Screen},
+};
+
+/// Converts the refusal of a restore from the backup at `from`.
+pub fn refused(from: &str, error: Error) -> Failure {
+    match error {
+        Error::Usage(why) => Failure::usage(why),
+        Error::Refused(why) | Error::NotYet(why) => Failure::Stopped(Code::Failed, why),
+        Error::Unreadable(holdfast_backup::Error::Location(why)) => {
+            Failure::usage(format!("{from}: {why}"))
+        }
+        Error::Unreadable(error) => Failure::Io(io::Error::other(format!("{from}: {error}"))),
+    }
+}
+
+/// Prints a plan. With JSON, standard output is kept for the one document at the end.
+pub fn show(plan: &impl Display, screen: &mut Screen) -> Result<(), Failure> {
+    for line in plan.to_string().lines() {
+        if screen.format == Format::Json {
+            warn(line);
+        } else {
+            screen.line(line)?;
+        }
+    }
+    screen.flush()
+}
+
+pub async fn apply(
+    remote: &Remote,
+    survey: Survey,
+    live: &Live,
+    request: &Request,
+    is_dry_run: bool,
+    screen: &mut Screen,
+) -> Result<Code, Failure> {
+    let plan = holdfast_restore::decide(&survey.backup, live, request);
+    let mut plan = plan.map_err(|it| refused("the backup", it))?;
+    if let Err((keyspace, error)) = load::check(&mut plan, remote).await {
+        return Err(remote::explain(&remote.client, &keyspace, error).await);
+    }
+    show(&plan, screen)?;
+    for warning in &plan.warnings {
+        warn(format_args!("warning: {warning}"));
+    }
+    let mut report = Report::default();
+    if is_dry_run {
+        return report.finish(&plan, "this was a dry run; nothing was changed", screen);
+    }
+    let mut progress = Progress::default();
+    let mut on_event = |event: Event<'_>| match event {
+        Event::Loading(step, keys) => progress.show(|| {
+            let (name, all) = (&step.saved.target, step.saved.contents.keys);
+            format!(
+                "restoring {name}: {keys} of {all} keys ({} %)",
+                100 * keys / all.max(1)
+            )
+        }),
+        Event::Restored { step, revision } => report.add(step, revision, screen),
+    };
+    if let Err(failure) = load::run(&plan, &survey.sources, remote, &mut on_event).await {
+        warn(failure);
+        return report.stop("the restore is unfinished; run it again", &plan);
+    }
+    if let Err(failure) = accounts::add(&remote.client, &plan.import.additions).await {
+        warn(failure);
+        return report.stop(
+            "the users and roles are incomplete; run the command again with --users-only",
+            &plan,
+        );
+    }
+    let imported = plan.import.accounts.as_ref().map(|it| {
+        let state = if it.is_enabled {
+            "; authentication is on"
+        } else {
+            ""
+        };
+        format!(
+            "{} users and {} roles were imported{state}",
+            it.users.len(),
+            it.roles.len()
+        )
+    });
+    let mut last_lines = Vec::from_iter(imported);
+    last_lines.extend(
+        report
+            .undo()
+            .map(|it| format!("to undo this within a day, run: {it}")),
+    );
+    report.finish(&plan, &last_lines.join("\n"), screen)
+}
+
+/// What a restore has done so far.
+#[derive(Default)]
+struct Report {
+    restored: Vec<Value>,
+    kept: Vec<String>,
+}
+
+impl Report {
+    fn add(&mut self, step: &Step, revision: i64, screen: &mut Screen) {
+        let mut restored = json_of(step);
+        restored["revision"] = revision.into();
+        self.restored.push(restored);
+        self.kept.extend(kept_as(step).map(str::to_owned));
+        if screen.format != Format::Json {
+            let (name, contents) = (&step.saved.target, &step.saved.contents);
+            let time = backup_time(step)
+                .map(|time| format!(" ({time})"))
+                .unwrap_or_default();
+            // A closed pipe must not stop the remaining keyspaces.
+            let _ = screen.line(format!(
+                "restored {name}: {} keys and {} leases of revision {}{time}; it continues at revision {revision}",
+                contents.keys, contents.leases, contents.header.revision
+            ));
+            let _ = screen.flush();
+        }
+    }
+
+    fn undo(&self) -> Option<String> {
+        let command = format!("holdfastctl restore --undo {}", self.kept.join(","));
+        (!self.kept.is_empty()).then_some(command)
+    }
+
+    fn stop(&self, why: &str, plan: &Plan) -> Result<Code, Failure> {
+        if plan
+            .import
+            .additions
+            .contains(&holdfast_restore::Addition::Enable)
+        {
+            warn(
+                "warning: authentication is still off, so every client can read and change the restored keys",
+            );
+        }
+        if let Some(undo) = self.undo() {
+            warn(format_args!("to undo the finished part, run: {undo}"));
+        }
+        Err(Failure::Stopped(Code::EffectUnknown, why.to_owned()))
+    }
+
+    fn finish(self, plan: &Plan, text: &str, screen: &mut Screen) -> Result<Code, Failure> {
+        show(&text, screen)?;
+        if screen.format != Format::Json {
+            return Ok(Code::Ok);
+        }
+        let names = |all: &[(String, String)]| all.iter().map(|it| it.0.clone()).collect::<Value>();
+        let mut document = json!({
+            "plan": {
+                "keyspaces": plan.steps.iter().map(json_of).collect::<Value>(),
+                "users": plan.import.additions.iter().map(ToString::to_string).collect::<Value>(),
+                "warnings": plan.warnings,
+            },
+            "already_restored": names(&plan.already_restored),
+            "left_out": names(&plan.left_out),
+            "undo": self.undo(),
+            "keyspaces": self.restored,
+        });
+        if let Some(accounts) = &plan.import.accounts {
+            document["users"] = accounts.users.len().into();
+            document["roles"] = accounts.roles.len().into();
+            document["enabled"] = accounts.is_enabled.into();
+        }
+        screen.json(&document).map(|()| Code::Ok)
+    }
+}
+
+fn kept_as(step: &Step) -> Option<&str> {
+    step.replaced.as_ref()?.kept_as.as_deref()
+}
+
+fn backup_time(step: &Step) -> Option<String> {
+    let time_ms = step.saved.contents.header.time_ms;
+    (time_ms > 0).then(|| time::show(time_ms))
+}
+
+fn json_of(step: &Step) -> Value {
+    let (saved, contents) = (&step.saved, &step.saved.contents);
+    let changes = step.changes.iter();
+    let changes = changes.map(|it| json!({ "name": it.name, "from": it.from, "to": it.to }));
+    json!({
+        "keyspace": saved.target,
+        "backup_keyspace": contents.header.name,
+        "cluster": saved.history.as_deref().map(cluster_of),
+        "history": saved.history,
+        "keys": contents.keys,
+        "leases": contents.leases,
+        "backup_revision": contents.header.revision,
+        "backup_time": backup_time(step),
+        "note": saved.remark,
+        "replaced_revision": step.replaced.as_ref().and_then(|it| it.revision),
+        "kept_as": kept_as(step),
+        "settings": changes.collect::<Value>(),
+    })
+}

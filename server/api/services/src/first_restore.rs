@@ -1,0 +1,340 @@
+//! Restores a backup into a new cluster before it serves, for the setting `restore.from`.
+//!
+//! ```text
+//!   no record ─┬─ the cluster has data ─────────────────────────────────┬─▶ over: each node serves
+//!              └─ it is empty ─▶ one node runs the restore ─▶ it works ─┘
+//!                                   ▲        └─ it fails, or the node does ─┐
+//!                                   └───────────────────────────────────────┘
+//! ```
+//!
+//! - A node with the setting serves no keyspace until its replica of `system` says that the restore is over. So a
+//!   client never sees a store that is empty, partly restored, or without its users.
+//! - A node without the setting waits too, once it sees the record. So only the attempts change the cluster.
+//! - The record is replicated, so the restore happens once, although the setting stays.
+//! - An attempt goes on where an earlier one has stopped. A cluster that cannot restore waits, and says why.
+
+mod own_cluster;
+
+use std::{sync::Arc, time::Instant};
+
+use futures_util::future::BoxFuture;
+use holdfast_backup::{
+    Location, Source,
+    archive::{Archive, At},
+    encryption::Identities,
+    time,
+};
+use holdfast_config::RestoreConfig;
+use holdfast_detector::State;
+use holdfast_keyspace::{SYSTEM, events::Kind};
+use holdfast_proto::registry::FirstRestoreRecord;
+use holdfast_restore::{
+    Backup, Live, LiveKeyspace, Plan, Request, Users,
+    load::{self, Event},
+    survey::{self, Survey},
+};
+use tokio::time::sleep;
+
+use self::own_cluster::OwnCluster;
+use crate::{context::ServiceContext, limits};
+
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+const NO_USERS: &str = "authentication was on where this backup was made, but it has no users, so every client could read \
+    its keys. Use a snapshot that was saved with --all, or restore by hand into another new cluster";
+
+/// The restore that the settings of a node ask for.
+pub struct FirstRestore {
+    config: RestoreConfig,
+    location: Location,
+    request: Request,
+}
+
+impl FirstRestore {
+    /// Checks the settings. Returns `None` if they ask for no restore. The backup and the key need not exist, because a
+    /// cluster that has data never reads them.
+    pub fn of(config: &RestoreConfig) -> Result<Option<Self>, String> {
+        let from = config.from.trim();
+        if from.is_empty() {
+            return Ok(None);
+        }
+        let wrong_time = "restore.at: must be a time with its zone, such as 2026-03-01T12:00:00Z";
+        let at = match config.at.trim() {
+            "" => At::Latest,
+            at => At::Time(time::parse(at).ok_or(wrong_time)?),
+        };
+        Ok(Some(Self {
+            location: from.parse().map_err(|why| format!("restore.from: {why}"))?,
+            request: Request {
+                at,
+                history: config.history.clone(),
+                allow_earlier: config.allow_earlier,
+                skip_dropped: true,
+                default_settings: config.default_settings,
+                lift_zones: config.lift_zones,
+                // Only an earlier attempt can have added users.
+                grant_existing: true,
+                ..Request::default()
+            },
+            config: config.clone(),
+        }))
+    }
+
+    /// Keeps clients away while the cluster waits for its first restore: from now on if this node `asks` for one, and
+    /// otherwise from when it sees the record. The returned future does this node's part, and ends with the restore.
+    pub fn hold_clients(
+        asks: Option<Self>,
+        context: Arc<ServiceContext>,
+    ) -> BoxFuture<'static, ()> {
+        let cluster = OwnCluster(context);
+        if asks.is_some() {
+            cluster.hold(Some(waiting_text("")));
+        }
+        Box::pin(async move {
+            loop {
+                let changed = cluster.0.access.policies.next_change_of_system();
+                match Self::advance(asks.as_ref(), &cluster).await {
+                    Ok(true) => return cluster.hold(None),
+                    Err(error) if cluster.0.port.is_held() => {
+                        cluster.hold(Some(waiting_text(&error.to_string())))
+                    }
+                    Ok(false) | Err(_) => {}
+                }
+                if cluster.0.port.is_held() {
+                    sleep(limits::FIRST_RESTORE_POLL_INTERVAL).await;
+                } else {
+                    changed.await;
+                }
+            }
+        })
+    }
+
+    /// Follows the record. Returns whether the restore is over.
+    async fn advance(asks: Option<&Self>, cluster: &OwnCluster) -> Result<bool, Failure> {
+        let (record, written_at) = cluster.0.registry.first_restore()?;
+        if record.is_over {
+            // The users were written before the record, so they are in force before the first request.
+            cluster.0.access.policies.refresh_from_replica()?;
+            return Ok(!cluster.runs_dropped_keyspace()?);
+        }
+        if written_at > 0 {
+            cluster.hold(Some(waiting_text(&record.problem)));
+        }
+        match asks {
+            Some(restore) => restore.take_turn(cluster, record, written_at).await?,
+            // This node has lost the setting in a restart.
+            None if cluster.own_claim().is_some() => cluster.record(|it| it.runner = 0).await?,
+            None => {}
+        }
+        Ok(false)
+    }
+
+    /// Makes an attempt, unless another node does or the cluster is in use.
+    async fn take_turn(
+        &self,
+        cluster: &OwnCluster,
+        record: FirstRestoreRecord,
+        written_at: i64,
+    ) -> Result<(), Failure> {
+        let (context, registry) = (&cluster.0, &cluster.0.registry);
+        if written_at == 0 && !cluster.is_empty().await? {
+            let over = FirstRestoreRecord {
+                is_over: true,
+                ..record
+            };
+            if registry.write_first_restore(&over, 0, deadline()).await? {
+                tracing::warn!("restore.from is ignored, because this cluster has data");
+            }
+            return Ok(());
+        }
+        let me = context.config.node.id;
+        let is_running = |it: &holdfast_detector::Report| {
+            it.node == record.runner && !matches!(it.state, State::Suspected(_))
+        };
+        if record.runner != me && context.reporter.report().iter().any(is_running) {
+            return Ok(());
+        }
+        let claim = FirstRestoreRecord {
+            runner: me,
+            ..record
+        };
+        if registry
+            .write_first_restore(&claim, written_at, deadline())
+            .await?
+        {
+            self.attempt(cluster, &claim.problem).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs the restore until it ends or another node takes it over, and records the outcome.
+    async fn attempt(&self, cluster: &OwnCluster, last_problem: &str) -> Result<(), Failure> {
+        let registry = &cluster.0.registry;
+        registry.read(deadline()).await?;
+        let taken_over = async {
+            while cluster.own_claim().is_some() {
+                sleep(limits::FIRST_RESTORE_POLL_INTERVAL).await;
+            }
+        };
+        let problem = tokio::select! {
+            biased;
+            () = taken_over => return Ok(()),
+            restored = self.restore(cluster) => restored.err().map(|error| with_flags_of_start(&error.to_string())),
+        };
+        let outcome = |record: &mut FirstRestoreRecord| {
+            record.runner = 0;
+            record.is_over = problem.is_none();
+            record.problem = problem.clone().unwrap_or_default();
+        };
+        cluster.record(outcome).await?;
+        let Some(problem) = problem else {
+            let text = "the cluster is restored from its backup, and serves";
+            registry.events.record(Kind::Backup, SYSTEM, text);
+            return Ok(());
+        };
+        if problem != last_problem {
+            tracing::error!(
+                problem,
+                "the backup is not restored, so no client is served; trying again"
+            );
+        }
+        // Another node may try meanwhile. It may have the credentials or the mount that this one lacks.
+        sleep(limits::FIRST_RESTORE_RETRY_AFTER).await;
+        Ok(())
+    }
+
+    async fn restore(&self, cluster: &OwnCluster) -> Result<(), Failure> {
+        let live = cluster.live().await?;
+        let Survey { backup, sources } = self
+            .survey(&live)
+            .await
+            .map_err(|error| format!("{}: {error}", self.config.from))?;
+        let mut plan = plan(backup, &live, &self.request)?;
+        let checked = load::check(&mut plan, cluster).await;
+        checked.map_err(|(keyspace, why)| format!("keyspace {keyspace:?}: {why}"))?;
+        plan.to_string()
+            .lines()
+            .for_each(|line| tracing::info!("restore: {line}"));
+        plan.warnings
+            .iter()
+            .for_each(|warning| tracing::warn!("restore: {warning}"));
+        load::run(&plan, &sources, cluster, &mut |_: Event<'_>| {}).await?;
+        Ok(cluster.add_users(plan.import.additions).await?)
+    }
+
+    async fn survey(&self, live: &Live) -> Result<Survey, Failure> {
+        let identity = Some(&self.config.identity).filter(|it| !it.as_os_str().is_empty());
+        let identities = identity
+            .map(|file| Identities::read(file))
+            .transpose()?
+            .unwrap_or_default();
+        let path = self.location.directory().unwrap_or_default();
+        if !tokio::fs::metadata(&path)
+            .await
+            .is_ok_and(|it| it.is_file())
+        {
+            let archive = Archive::open(&self.location, false)
+                .await?
+                .with_identities(identities);
+            return Ok(survey::of_archive(&archive, live, &self.request, &mut |_| {}).await?);
+        }
+        if self.request.at != At::Latest || !self.request.history.is_empty() {
+            return Err(
+                "it is a snapshot, and restore.at and restore.history need an archive".into(),
+            );
+        }
+        let source = Source::open(&path, false, identities).await?;
+        let contents = source.check(|_| {}).await?;
+        Ok(survey::of_file(source, contents, &self.request)?)
+    }
+}
+
+/// Plans one attempt. It leaves out what earlier attempts have loaded, even if the archive has a later state by now.
+fn plan(mut backup: Backup, live: &Live, request: &Request) -> Result<Plan, Failure> {
+    let users = match (&backup.accounts, backup.was_protected) {
+        (Some(_), _) => Users::Also,
+        (None, Some(true)) => return Err(NO_USERS.into()),
+        (None, _) => Users::IfNew,
+    };
+    let is_loaded =
+        |it: &LiveKeyspace| it.revision != Some(1) && !it.record.restored_from.is_empty();
+    backup
+        .keyspaces
+        .retain(|it| !live.keyspaces.get(&it.target).is_some_and(is_loaded));
+    let request = Request {
+        users,
+        ..request.clone()
+    };
+    Ok(holdfast_restore::decide(&backup, live, &request)?)
+}
+
+/// Rewrites a refusal of `holdfastctl restore` as one line for the log of a node.
+fn with_flags_of_start(refusal: &str) -> String {
+    let flags = [
+        "history",
+        "identity",
+        "allow-earlier",
+        "default-settings",
+        "lift-zones",
+    ];
+    let renamed =
+        |text: String, flag: &str| text.replace(&format!("--{flag}"), &format!("--restore-{flag}"));
+    flags
+        .into_iter()
+        .fold(refusal.replace("\n ", " |"), renamed)
+}
+
+fn deadline() -> Instant {
+    Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT
+}
+
+fn waiting_text(problem: &str) -> String {
+    match problem {
+        "" => "the cluster serves when it has restored its backup (restore.from)".to_owned(),
+        _ => format!(
+            "the cluster serves when it has restored its backup (restore.from), which fails: {problem}"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_restore::Saved;
+
+    use super::*;
+
+    #[test]
+    fn a_later_attempt_keeps_what_is_loaded_although_the_archive_has_grown() {
+        let saved = |target: &str| Saved {
+            target: target.into(),
+            source: Some(0),
+            origin: "revision 9".into(),
+            ..Saved::default()
+        };
+        let backup = Backup {
+            keyspaces: vec![saved("loaded"), saved("unfinished")],
+            ..Backup::default()
+        };
+        let mut live = Live::default();
+        for (name, revision) in [("loaded", None), ("unfinished", Some(1))] {
+            let keyspace = live.keyspaces.entry(name.into()).or_default();
+            keyspace.revision = revision;
+            keyspace.record.restored_from = "revision 5".into();
+        }
+        let steps = plan(backup, &live, &Request::default()).unwrap().steps;
+        assert_eq!(
+            Vec::from_iter(steps.iter().map(|it| &it.saved.target)),
+            ["unfinished"]
+        );
+    }
+
+    #[test]
+    fn the_keys_of_a_protected_cluster_do_not_come_back_without_its_users() {
+        let backup = Backup {
+            was_protected: Some(true),
+            ..Backup::default()
+        };
+        let refusal = plan(backup, &Live::default(), &Request::default());
+        assert_eq!(refusal.unwrap_err().to_string(), NO_USERS);
+    }
+}

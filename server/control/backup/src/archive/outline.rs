@@ -1,0 +1,154 @@
+//! The outline of a history: all that its file names and notes tell, without a private key. A restore chooses by it.
+
+use super::{Complete, History, Object, chain};
+use crate::{Error, time};
+
+/// The point in time that a restore asks for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum At {
+    /// The newest state in the archive.
+    #[default]
+    Latest,
+    /// Exactly this revision.
+    Revision(i64),
+    /// The newest state that was written at or before this time, in milliseconds since 1970.
+    Time(u64),
+}
+
+impl At {
+    pub(super) fn includes(self, revision: i64, time_ms: u64) -> bool {
+        match self {
+            At::Latest => true,
+            At::Revision(last) => revision <= last,
+            At::Time(last) => time_ms <= last,
+        }
+    }
+
+    /// Says that a keyspace has no backup of this point.
+    pub fn is_missing_in(self, keyspace: &str) -> String {
+        let wanted = match self {
+            At::Latest => String::new(),
+            At::Revision(revision) => format!(" with revision {revision}"),
+            At::Time(time_ms) => format!(" from {} or before", time::show(time_ms)),
+        };
+        format!(
+            "there is no backup of keyspace {keyspace:?}{wanted}; `holdfastctl restore --list` lists the backups"
+        )
+    }
+}
+
+/// What a history has of one point in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Coverage {
+    /// The history never had that point.
+    Absent,
+    /// The history had begun by then, but the base for that point is gone.
+    Pruned,
+    /// The history has exactly that point.
+    Exact,
+    /// The history proves only this earlier state. The keyspace may have had further writes before the point.
+    Until(Complete),
+}
+
+/// A history that is not empty, as seen for one point in time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outline {
+    /// The id of the history.
+    pub id: String,
+    /// When the history began, in milliseconds since 1970.
+    pub began_ms: u64,
+    /// When a leader last wrote or checked the history.
+    pub active_ms: u64,
+    /// The object with the highest revision.
+    pub newest: Object,
+    /// What the history has of the point.
+    pub coverage: Coverage,
+    /// The time of the point. For a revision, it is that of the object that has it.
+    pub time_ms: u64,
+}
+
+/// Returns the id of the cluster that wrote a history. The id of a history is `CLUSTER-GROUP`, or that and a suffix.
+pub fn cluster_of(history: &str) -> &str {
+    history.split('-').next().unwrap_or_default()
+}
+
+/// Returns the group that wrote a history, or 0 if the id names none.
+pub fn group_of(history: &str) -> u64 {
+    let group = history.split('-').nth(1);
+    group.and_then(|it| it.parse().ok()).unwrap_or(0)
+}
+
+/// Returns what the `objects`, a base and the changes that continue it, have of a point at or after that base.
+fn coverage(objects: &[Object], complete: Complete, at: At) -> Coverage {
+    let end = objects.last().expect("a base is first");
+    match at {
+        At::Latest => Coverage::Exact,
+        At::Revision(revision) if revision <= end.through => Coverage::Exact,
+        At::Revision(_) => Coverage::Absent,
+        // A later write proves that none is missing before it.
+        At::Time(time_ms) if objects.iter().any(|it| it.time_ms >= time_ms) => Coverage::Exact,
+        At::Time(time_ms) => {
+            let noted_ms = (complete.revision == end.through).then_some(complete.time_ms);
+            let known = Complete {
+                revision: end.through,
+                time_ms: end.time_ms.max(noted_ms.unwrap_or(0)),
+            };
+            if known.time_ms >= time_ms {
+                return Coverage::Exact;
+            }
+            Coverage::Until(known)
+        }
+    }
+}
+
+impl History {
+    /// Returns the object with the highest revision.
+    pub async fn newest_object(&self) -> Result<Option<Object>, Error> {
+        let base = self.bases().await?.pop();
+        let after = base.as_ref().map_or(0, |base| base.through);
+        Ok(self.changes_after(after).await?.pop().or(base))
+    }
+
+    /// Lists the history for a restore of `at`. Returns `None` if it is empty.
+    pub async fn outline(&self, at: At) -> Result<Option<Outline>, Error> {
+        let (complete, bases) = (self.complete().await?, self.bases().await?);
+        let base = bases.iter().rfind(|it| at.includes(it.through, it.time_ms));
+        let listed_after = base.or(bases.last()).map_or(0, |it| it.through);
+        let changes = self.changes_after(listed_after).await?;
+        let all = || bases.iter().chain(&changes);
+        let Some(newest) = all().max_by_key(|it| it.through).cloned() else {
+            return Ok(None);
+        };
+        let times = || all().map(|it| it.time_ms);
+        let began_ms = times().chain(self.began_ms().await?).min().unwrap_or(0);
+        let checked_ms = complete.time_ms.max(self.verified().await?.time_ms);
+        let route = base.map(|base| {
+            let mut route = [vec![base.clone()], chain(base.through, &changes)].concat();
+            // A later base of the same revision proves that nothing was written until then.
+            let end = route.last().map(|it| it.through);
+            route.extend(bases.iter().rfind(|it| Some(it.through) == end).cloned());
+            route
+        });
+        let time_ms = match at {
+            At::Latest => u64::MAX,
+            At::Time(time_ms) => time_ms,
+            At::Revision(revision) => {
+                let having = route.iter().flatten().find(|it| it.through >= revision);
+                having.map_or(0, |it| it.time_ms)
+            }
+        };
+        let coverage = match (&route, at) {
+            (Some(route), _) => coverage(route, complete, at),
+            (None, At::Latest | At::Time(_)) if began_ms <= time_ms => Coverage::Pruned,
+            (None, _) => Coverage::Absent,
+        };
+        Ok(Some(Outline {
+            id: self.id().to_owned(),
+            began_ms,
+            active_ms: times().fold(checked_ms, u64::max),
+            newest,
+            coverage,
+            time_ms,
+        }))
+    }
+}

@@ -1,0 +1,174 @@
+//! Divides `limits.memory_bytes` among the caches and budgets of a node.
+//!
+//! Each has its full size from a limit of [`FULL_FROM_BYTES`] on, and a proportional part below that. Together they take
+//! about half of the limit. The rest is for connections, keyspaces, merges, the allocator, and one large answer.
+
+mod machine;
+
+pub(crate) use self::machine::Machine;
+use crate::{Config, limits};
+
+const MIB: u64 = 1024 * 1024;
+/// The smallest limit at which every budget has its full size. More memory serves a node best as the system's file cache.
+const FULL_FROM_BYTES: u64 = 2048 * MIB;
+
+/// The sizes of a node's caches and budgets, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryBudgets {
+    /// One of the two memory tables.
+    pub write_buffer: usize,
+    /// Blocks and latest values.
+    pub read_cache: usize,
+    /// The newest versions of written keys, with the filter of those keys.
+    pub version_cache: usize,
+    /// The most recent entries of the log.
+    pub log_cache: usize,
+    /// The pending writes of one keyspace.
+    pub pending_writes: usize,
+    /// The bodies of large requests, from their arrival to their answer.
+    pub request_bodies: usize,
+    /// The requests that this node has forwarded.
+    pub forwarded_requests: usize,
+    /// The unsent answers to large reads.
+    pub read_answers: usize,
+    /// The one answer that may exceed `read_answers`. It also bounds the answer to a write.
+    pub largest_answer: usize,
+    /// The events that are loaded for watchers.
+    pub watch_events: usize,
+    /// The copies of events that connections have not sent.
+    pub unsent_events: usize,
+    /// The unsent answers to scrapes of the metrics.
+    pub scrapes: usize,
+}
+
+impl MemoryBudgets {
+    /// Returns the budgets that follow from a limit. Each holds at least what the largest request needs.
+    pub fn within(limit: u64, request_bytes_max: usize) -> Self {
+        let part = |full_mib: u64| {
+            (full_mib * MIB * limit.min(FULL_FROM_BYTES) / FULL_FROM_BYTES) as usize
+        };
+        let request = request_bytes_max.saturating_add(limits::REQUEST_OVERHEAD_BYTES_MAX as usize);
+        let requests = |count| request.saturating_mul(count);
+        Self {
+            write_buffer: part(32)
+                .max(limits::TABLE_BYTES_MIN as usize)
+                .max(request_bytes_max.saturating_mul(2)),
+            read_cache: part(64).max(limits::CACHE_BYTES_MIN as usize),
+            version_cache: part(64),
+            log_cache: part(64),
+            pending_writes: part(64).max(request),
+            // A user gets half, and JSON is up to twice as large as its request.
+            request_bodies: part(128).max(requests(4)),
+            forwarded_requests: part(64).max(request),
+            read_answers: part(256),
+            largest_answer: usize::try_from(limit / 4).unwrap_or(usize::MAX),
+            watch_events: part(192),
+            unsent_events: part(64),
+            scrapes: part(32),
+        }
+    }
+
+    /// Returns the name and the size of each budget, for operators.
+    pub fn named(&self) -> [(&'static str, usize); 12] {
+        [
+            ("write buffers", self.write_buffer.saturating_mul(2)),
+            ("read cache", self.read_cache),
+            ("version cache", self.version_cache),
+            ("log cache", self.log_cache),
+            ("pending writes of a keyspace", self.pending_writes),
+            ("request bodies", self.request_bodies),
+            ("forwarded requests", self.forwarded_requests),
+            ("answers to reads", self.read_answers),
+            ("largest answer", self.largest_answer),
+            ("watch events", self.watch_events),
+            ("unsent events", self.unsent_events),
+            ("scrapes", self.scrapes),
+        ]
+    }
+}
+
+impl Config {
+    /// Returns the sizes of the caches and budgets of a resolved configuration.
+    pub fn memory(&self) -> MemoryBudgets {
+        let size = |bytes| usize::try_from(bytes).unwrap_or(usize::MAX);
+        MemoryBudgets {
+            write_buffer: size(self.storage.table_bytes_max),
+            read_cache: size(self.storage.cache_bytes),
+            pending_writes: self.limits.proposals_in_flight_bytes_max,
+            ..MemoryBudgets::within(self.limits.memory_bytes, self.limits.request_bytes_max)
+        }
+    }
+}
+
+/// Fills in the limit, and the settings that follow from it unless they are given.
+pub(crate) fn complete(config: &mut Config, machine: Machine) {
+    let given = &mut config.limits;
+    if given.memory_bytes == 0 {
+        let share = machine
+            .container_bytes
+            .or(machine.total_bytes.map(|total| total / 2));
+        given.memory_bytes = share
+            .map_or(FULL_FROM_BYTES, |bytes| bytes / MIB * MIB)
+            .max(limits::MEMORY_BYTES_MIN);
+    }
+    let derived = MemoryBudgets::within(given.memory_bytes, given.request_bytes_max);
+    if given.proposals_in_flight_bytes_max == 0 {
+        given.proposals_in_flight_bytes_max = derived.pending_writes;
+    }
+    let storage = &mut config.storage;
+    if storage.table_bytes_max == 0 {
+        storage.table_bytes_max = derived.write_buffer as u64;
+    }
+    if storage.cache_bytes == 0 {
+        storage.cache_bytes = derived.read_cache as u64;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn completed(total_mib: u64, container_mib: Option<u64>) -> Config {
+        let machine = Machine {
+            total_bytes: Some(total_mib * MIB),
+            container_bytes: container_mib.map(|it| it * MIB),
+        };
+        let mut config = Config::default();
+        complete(&mut config, machine);
+        config
+    }
+
+    #[test]
+    fn the_limit_is_that_of_the_container_or_half_of_the_machine() {
+        let limit = |total, container| completed(total, container).limits.memory_bytes / MIB;
+        assert_eq!(
+            [
+                limit(8192, Some(512)),
+                limit(8192, None),
+                limit(8192, Some(10))
+            ],
+            [512, 4096, 128]
+        );
+    }
+
+    #[test]
+    fn all_budgets_together_leave_room_below_any_limit() {
+        for mib in [128, 256, 512, 2048, 65_536] {
+            let budgets = completed(1 << 20, Some(mib)).memory();
+            let all: usize = budgets.named().iter().map(|(_, bytes)| bytes).sum();
+            assert!(all as u64 <= mib * MIB * 5 / 6, "{budgets:?}");
+        }
+    }
+
+    #[test]
+    fn a_given_size_wins() {
+        let mut config = Config::default();
+        (config.limits.memory_bytes, config.storage.cache_bytes) = (512 * MIB, 100 * MIB);
+        complete(&mut config, Machine::default());
+        let budgets = config.memory();
+        assert_eq!(
+            (budgets.read_cache, budgets.write_buffer),
+            (100 << 20, 8 << 20)
+        );
+    }
+}

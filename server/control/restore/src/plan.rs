@@ -1,0 +1,163 @@
+//! Decides all that a restore does to the cluster. It is pure.
+
+use holdfast_backup::archive::At;
+use holdfast_proto::v1::{BeginRestoreRequest, KeyspaceSettings, PlannedKeyspace, RestoreRequest};
+
+use crate::{
+    Backup, Change, Error, Import, Live, LiveKeyspace, Request, Saved, Users, settings, users,
+};
+
+/// All that a restore will do. `Display` gives its text.
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    /// The keyspaces that are restored.
+    pub steps: Vec<Step>,
+    /// The keyspaces that an earlier run has restored, each with its origin.
+    pub already_restored: Vec<(String, String)>,
+    /// The other keyspaces of the backup that are not restored, each with the reason.
+    pub left_out: Vec<(String, String)>,
+    /// The users and roles that are added.
+    pub import: Import,
+    /// What an operator may not expect.
+    pub warnings: Vec<String>,
+}
+
+/// The restore of one keyspace.
+#[derive(Clone, Debug)]
+pub struct Step {
+    /// What is restored, and under which name.
+    pub saved: Saved,
+    /// Whether the cluster itself has written that backup.
+    pub is_own: bool,
+    /// The present data of the keyspace, if it has any.
+    pub replaced: Option<Replaced>,
+    /// The settings that change.
+    pub changes: Vec<Change>,
+    /// The request that begins the restore.
+    pub request: RestoreRequest,
+    /// Whether clients may renew the restored leases.
+    pub keep_leases: bool,
+}
+
+/// The data that a restore replaces.
+#[derive(Clone, Debug)]
+pub struct Replaced {
+    /// The revision of the keyspace when the plan was made, if it is known.
+    pub revision: Option<i64>,
+    /// Whether the restored state is an earlier one of this very keyspace, so that only the writes since are lost.
+    pub is_rolled_back: bool,
+    /// The name under which the data is kept, unless it is deleted.
+    pub kept_as: Option<String>,
+}
+
+/// Returns the plan of a restore, or refuses it.
+pub fn decide(backup: &Backup, live: &Live, request: &Request) -> Result<Plan, Error> {
+    let mut warnings = backup.warnings.clone();
+    let mut plan = Plan {
+        import: users::decide(backup, live, request, &mut warnings)?,
+        ..Plan::default()
+    };
+    if request.users != Users::Only {
+        plan.left_out.clone_from(&backup.left_out);
+        let may_resume = request.is_whole() && !request.replace;
+        for saved in &backup.keyspaces {
+            let (name, present) = (saved.target.clone(), live.keyspaces.get(&saved.target));
+            match present {
+                Some(it) if may_resume && is_restored(saved, it, live, request) => {
+                    plan.already_restored
+                        .push((name, it.record.restored_from.clone()));
+                }
+                Some(it) if saved.source.is_none() && it.may_have_data() => {
+                    plan.left_out
+                        .push((name, "the backup has only its settings".into()));
+                }
+                Some(it) if saved.source.is_none() && has_settings_of(saved, it) => {}
+                _ => plan.steps.push(step(saved, present, live, request)?),
+            }
+        }
+    }
+    let replaces = plan.steps.iter().any(|it| it.replaced.is_some());
+    if replaces && !request.no_undo && !live.can_keep_replaced {
+        warnings.push(
+            "this restore cannot be undone, because the feature `undo` is not enabled".into(),
+        );
+    }
+    Ok(Plan { warnings, ..plan })
+}
+
+/// Returns whether an interrupted run of the same command has restored a keyspace.
+fn is_restored(saved: &Saved, present: &LiveKeyspace, live: &Live, request: &Request) -> bool {
+    let origin = &present.record.restored_from;
+    // A restored keyspace starts a history of its own, which a second run then finds.
+    let history = saved
+        .history
+        .as_deref()
+        .filter(|_| request.at == At::Latest);
+    let is_own_newest = history.is_some_and(|it| live.writer_of(&saved.target, it).is_some());
+    present.may_have_data() && !origin.is_empty() && (*origin == saved.origin || is_own_newest)
+}
+
+/// Returns whether an empty keyspace needs nothing from a backup that has only its settings.
+fn has_settings_of(saved: &Saved, present: &LiveKeyspace) -> bool {
+    let (is_unfinished, own) = (present.record.restored_revision > 0, present.settings());
+    !is_unfinished && (own == saved.settings || own != KeyspaceSettings::default())
+}
+
+fn step(
+    saved: &Saved,
+    present: Option<&LiveKeyspace>,
+    live: &Live,
+    request: &Request,
+) -> Result<Step, Error> {
+    let name = &saved.target;
+    // Without a known revision, the cluster refuses the first request if the keyspace has data.
+    if let Some(revision @ 2..) = present.and_then(|it| it.revision)
+        && !request.replace
+    {
+        return Err(Error::Refused(format!(
+            "keyspace {name:?} exists and is at revision {revision}; restore it under another name with --as, or replace \
+             its data with --replace"
+        )));
+    }
+    let settings = settings::decide(saved, live, request)?;
+    let keep_replaced = request.replace && !request.no_undo && live.can_keep_replaced;
+    let replaced = present
+        .filter(|it| request.replace && it.may_have_data())
+        .map(|it| Replaced {
+            revision: it.revision,
+            is_rolled_back: saved.history.as_ref().is_some_and(|id| it.writes(id)),
+            kept_as: keep_replaced.then(|| it.record.name_when_kept()),
+        });
+    let header = &saved.contents.header;
+    let (revision_seen, seen_at_ms) = saved.seen.max((header.revision, header.time_ms));
+    Ok(Step {
+        saved: saved.clone(),
+        is_own: saved.history.as_ref().is_some_and(|id| live.is_own(id)),
+        replaced,
+        changes: settings::changes(
+            &present.map(LiveKeyspace::settings).unwrap_or_default(),
+            &settings,
+        ),
+        keep_leases: request.keep_leases,
+        request: RestoreRequest {
+            begin: Some(BeginRestoreRequest {
+                settings: Some(settings),
+                backup_revision: header.revision,
+                revision_bump: request.revision_bump,
+                replace: request.replace,
+                record_bytes_max: saved.contents.record_bytes_max,
+                check_only: false,
+            }),
+            revision_seen,
+            seen_at_ms,
+            origin: saved.origin.clone(),
+            stage: true,
+            staged_group_id: 0,
+            planned: Some(PlannedKeyspace {
+                group_id: present.map_or(0, |it| it.record.group_id),
+                settings: present.and_then(|it| it.record.settings.clone()),
+            }),
+            keep_replaced,
+        },
+    })
+}

@@ -1,0 +1,68 @@
+//! What a backup holds, after it was read and checked.
+
+use holdfast_backup::Contents;
+use holdfast_proto::v1::{BackupAccounts, KeyspaceSettings};
+
+/// The contents of a backup, whatever its kind.
+#[derive(Clone, Debug, Default)]
+pub struct Backup {
+    /// The keyspaces to restore.
+    pub keyspaces: Vec<Saved>,
+    /// The keyspaces of an archive that are not restored, each with the reason.
+    pub left_out: Vec<(String, String)>,
+    /// The users and roles, if it has any.
+    pub accounts: Option<BackupAccounts>,
+    /// Whether authentication was on. Backups of older versions do not record that.
+    pub was_protected: Option<bool>,
+    /// Whether it is a snapshot of etcd, whose users are added only on request.
+    pub is_of_etcd: bool,
+    /// What went wrong while it was read.
+    pub warnings: Vec<String>,
+}
+
+/// One keyspace in a backup.
+#[derive(Clone, Debug, Default)]
+pub struct Saved {
+    /// The name that it gets in the cluster.
+    pub target: String,
+    /// Its name in the backup, its revision and its size.
+    pub contents: Contents,
+    /// The position of the source that has its records. `None` if it was never written.
+    pub source: Option<usize>,
+    /// The history, if the backup is an archive.
+    pub history: Option<String>,
+    /// The last revision of that history.
+    pub archived_through: i64,
+    /// Names the restored state. The cluster records this text, and a repeated command has the same.
+    pub origin: String,
+    /// The highest revision that the target is known to have had, and its time.
+    pub seen: (i64, u64),
+    /// Its settings at the restored time.
+    pub settings: KeyspaceSettings,
+    /// Its last known settings, the newest last. Their zones still limit the data.
+    pub later_settings: Vec<KeyspaceSettings>,
+    /// Whether it is the keyspace that an earlier restore has replaced.
+    pub is_kept: bool,
+    /// Why it is not the state of the wanted time.
+    pub remark: Option<String>,
+}
+
+impl Backup {
+    pub(crate) fn set_accounts(&mut self, accounts: BackupAccounts) {
+        let is_empty = accounts.users.is_empty() && accounts.roles.is_empty();
+        self.was_protected = Some(accounts.is_enabled);
+        self.accounts = (!is_empty).then_some(accounts);
+    }
+
+    /// Takes the users, or at least whether authentication was on, from the headers of keyspaces.
+    pub(crate) fn set_accounts_of<'a>(
+        &mut self,
+        contents: impl Iterator<Item = &'a Contents> + Clone,
+    ) {
+        let mut headers = contents.map(|it| &it.header);
+        self.was_protected = headers.clone().filter_map(|it| it.was_protected).max();
+        if let Some(accounts) = headers.find_map(|it| it.accounts.clone()) {
+            self.set_accounts(accounts);
+        }
+    }
+}

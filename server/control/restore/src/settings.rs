@@ -1,0 +1,194 @@
+//! Decides the settings of a restored keyspace. It is pure.
+
+use holdfast_proto::v1::{KeyspaceSettings, SurvivalGoal};
+
+use crate::{Error, Live, LiveKeyspace, Request, Saved};
+
+/// A setting that a restore changes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The name of the setting.
+    pub name: &'static str,
+    /// Its present value.
+    pub from: String,
+    /// Its value after the restore.
+    pub to: String,
+}
+
+/// Returns the settings of a restored keyspace, or refuses to lift a limit on its zones.
+pub(crate) fn decide(
+    saved: &Saved,
+    live: &Live,
+    request: &Request,
+) -> Result<KeyspaceSettings, Error> {
+    let of = |name: &str| live.keyspaces.get(name).map(LiveKeyspace::settings);
+    // An undo also undoes what the restore did to the settings.
+    let own = of(&saved.target).filter(|it| *it != KeyspaceSettings::default() && !saved.is_kept);
+    let mut settings = match &own {
+        Some(own) => own.clone(),
+        None if request.default_settings => KeyspaceSettings::default(),
+        None => saved.settings.clone(),
+    };
+    if request.lift_zones {
+        return Ok(settings);
+    }
+    // A limit also covers data from before it was set, and a copy under another name.
+    let present = [of(&saved.contents.header.name), of(&saved.target)];
+    let limits = saved.later_settings.iter().chain(present.iter().flatten());
+    let limits: Vec<_> = limits.filter(|it| !it.zones.is_empty()).collect();
+    if let Some(newest) = limits.last()
+        && own.is_none()
+        && !is_within(&settings, newest)
+    {
+        settings = confined(settings, newest);
+    }
+    match limits.iter().find(|limit| !is_within(&settings, limit)) {
+        None => Ok(settings),
+        Some(limit) => Err(Error::Refused(format!(
+            "the data of keyspace {:?} is limited to the zones {:?}, but {:?} would not be. Give it that limit first, \
+             or pass --lift-zones",
+            saved.contents.header.name, limit.zones, saved.target
+        ))),
+    }
+}
+
+fn is_within(settings: &KeyspaceSettings, limit: &KeyspaceSettings) -> bool {
+    !settings.zones.is_empty() && settings.zones.iter().all(|it| limit.zones.contains(it))
+}
+
+/// Returns the settings with the zones of `limit`, and with a placement that these zones can have.
+fn confined(mut settings: KeyspaceSettings, limit: &KeyspaceSettings) -> KeyspaceSettings {
+    settings.failover.retain(|zone| limit.zones.contains(zone));
+    if !limit.zones.contains(&settings.home) {
+        settings.home.clear();
+    }
+    KeyspaceSettings {
+        zones: limit.zones.clone(),
+        survive: limit.survive,
+        replicas: limit.replicas,
+        ..settings
+    }
+}
+
+/// Returns each setting that differs.
+pub(crate) fn changes(from: &KeyspaceSettings, to: &KeyspaceSettings) -> Vec<Change> {
+    let pairs = values(from).into_iter().zip(values(to));
+    let changed = pairs.filter(|((_, from), (_, to))| from != to);
+    let shown = |value: String| match value.as_str() {
+        "" | "0" => "none".to_owned(),
+        value => value.escape_debug().to_string(),
+    };
+    let changes = changed.map(|((name, from), (_, to))| Change {
+        name,
+        from: shown(from),
+        to: shown(to),
+    });
+    changes.collect()
+}
+
+fn values(settings: &KeyspaceSettings) -> [(&'static str, String); 13] {
+    // This pattern has no `..`, so a new setting cannot be forgotten here.
+    let KeyspaceSettings {
+        home,
+        failover,
+        survive: _,
+        replicas,
+        owner,
+        rto_ms,
+        bytes_max,
+        requests_per_second_max,
+        rpo_ms,
+        auto_compaction,
+        availability_ppm,
+        latency,
+        zones,
+    } = settings;
+    let survive = match settings.survive() {
+        SurvivalGoal::Unspecified => "",
+        SurvivalGoal::Node => "node",
+        SurvivalGoal::Zone => "zone",
+    };
+    let compaction = auto_compaction.map(|it| match (it.revisions, it.period_ms) {
+        (0, 0) => "off".to_owned(),
+        (0, period_ms) => format!("{period_ms} ms"),
+        (revisions, _) => format!("{revisions} revisions"),
+    });
+    let latency = latency.map(|it| format!("{} ppm within {} ms", it.target_ppm, it.within_ms));
+    [
+        ("home", home.clone()),
+        ("failover", failover.join(",")),
+        ("zones", zones.join(",")),
+        ("survive", survive.to_owned()),
+        ("replicas", replicas.to_string()),
+        ("owner", owner.clone()),
+        ("rto_ms", rto_ms.to_string()),
+        (
+            "rpo",
+            rpo_ms.map(|it| format!("{it} ms")).unwrap_or_default(),
+        ),
+        ("bytes_max", bytes_max.to_string()),
+        (
+            "requests_per_second_max",
+            requests_per_second_max.to_string(),
+        ),
+        ("auto_compaction", compaction.unwrap_or_default()),
+        ("availability_ppm", availability_ppm.to_string()),
+        ("latency", latency.unwrap_or_default()),
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limited(zones: &str) -> KeyspaceSettings {
+        KeyspaceSettings {
+            zones: zones.split_terminator(',').map(Into::into).collect(),
+            owner: "shop".into(),
+            ..Default::default()
+        }
+    }
+
+    /// Restores data that had no limit when it was saved. Returns the zones that it gets, or `None` for a refusal.
+    fn zones(last: &str, target: Option<&str>, request: Request) -> Option<String> {
+        let saved = Saved {
+            target: "copy".into(),
+            settings: KeyspaceSettings {
+                home: "x".into(),
+                ..limited("")
+            },
+            later_settings: vec![limited(last)],
+            ..Saved::default()
+        };
+        let mut live = Live::default();
+        if let Some(zones) = target {
+            let keyspace = live.keyspaces.entry("copy".into()).or_default();
+            keyspace.record.settings = Some(limited(zones));
+        }
+        let settings = decide(&saved, &live, &request).ok()?;
+        assert!(
+            settings.zones.is_empty() || settings.home.is_empty(),
+            "{settings:?}"
+        );
+        Some(settings.zones.join(","))
+    }
+
+    #[test]
+    fn a_later_limit_on_zones_holds_unless_a_flag_lifts_it() {
+        let defaults = Request {
+            default_settings: true,
+            ..Request::default()
+        };
+        let lifted = Request {
+            lift_zones: true,
+            ..Request::default()
+        };
+        assert_eq!(zones("a,b", None, Request::default()).unwrap(), "a,b");
+        assert_eq!(zones("a,b", None, defaults).unwrap(), "a,b");
+        assert_eq!(zones("a,b", Some("a"), Request::default()).unwrap(), "a");
+        assert_eq!(zones("a,b", Some(""), Request::default()), None);
+        assert_eq!(zones("a,b", Some("a,c"), Request::default()), None);
+        assert_eq!(zones("a,b", Some("a,c"), lifted.clone()).unwrap(), "a,c");
+        assert_eq!(zones("a,b", None, lifted).unwrap(), "");
+    }
+}

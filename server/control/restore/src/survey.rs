@@ -1,0 +1,375 @@
+//! Reads and checks a backup for a plan. It changes nothing, and leaves every choice to `choice.rs`.
+
+mod later_settings;
+
+use holdfast_backup::{
+    Contents, Source,
+    archive::{Archive, At, Outline, cluster_of, group_of},
+    time,
+};
+use holdfast_proto::v1::{BackupHeader, Keyspace};
+
+use self::later_settings::LaterSettings;
+use crate::{
+    Backup, Error, Live, Request, Saved, Users,
+    choice::{self, Chosen, Dated, Listing},
+    live, users,
+};
+
+/// A backup, and the sources that have its records.
+#[derive(Default)]
+pub struct Survey {
+    /// What the backup holds.
+    pub backup: Backup,
+    /// The sources, by [`Saved::source`].
+    pub sources: Vec<Source>,
+}
+
+/// Is told how many keys have been checked.
+pub type Progress<'a> = &'a mut (dyn FnMut(u64) + Send);
+
+/// Selects the keyspaces of a snapshot file. `contents` is the result of its check.
+pub fn of_file(
+    source: Source,
+    mut contents: Vec<Contents>,
+    request: &Request,
+) -> Result<Survey, Error> {
+    let mut backup = Backup {
+        is_of_etcd: source.is_of_etcd(),
+        ..Backup::default()
+    };
+    let renamed = request.name.as_ref().or(request.keyspace.as_ref());
+    match source.accounts() {
+        Some(etcd) => backup.set_accounts(users::of_etcd(
+            etcd,
+            renamed.map_or("default", String::as_str),
+        )),
+        None => backup.set_accounts_of(contents.iter()),
+    }
+    let names: Vec<String> = contents.iter().map(|it| it.header.name.clone()).collect();
+    // An etcd snapshot has no keyspaces, so the selected one is only the destination of its keys.
+    if let Some(selected) = request.keyspace.as_ref().filter(|_| !backup.is_of_etcd) {
+        contents.retain(|it| it.header.name == *selected);
+    }
+    let is_clear = contents.len() == 1 || (contents.len() > 1 && request.name.is_none());
+    if !is_clear && request.users != Users::Only {
+        return Err(Error::Usage(format!(
+            "the backup has the keyspaces {names:?}; choose one with --keyspace, and give it a new name with --as"
+        )));
+    }
+    for contents in contents {
+        let header = &contents.header;
+        let (revision, time) = (header.revision, time::show(header.time_ms));
+        let settings = header.settings.clone().unwrap_or_default();
+        backup.keyspaces.push(Saved {
+            target: renamed.unwrap_or(&header.name).clone(),
+            source: Some(0),
+            origin: format!("a snapshot of revision {revision} from {time}"),
+            later_settings: vec![settings.clone()],
+            settings,
+            contents,
+            ..Saved::default()
+        });
+    }
+    Ok(Survey {
+        backup,
+        sources: vec![source],
+    })
+}
+
+/// Checks keyspaces that a restore has kept, to undo that restore. `open` returns the snapshot of one.
+pub async fn of_kept(
+    names: &[String],
+    live: &Live,
+    open: impl Fn(&str) -> Source,
+    progress: Progress<'_>,
+) -> Result<Survey, Error> {
+    let mut survey = Survey::default();
+    for name in names {
+        let record = kept(name, live)?;
+        if survey
+            .backup
+            .keyspaces
+            .iter()
+            .any(|it| it.target == record.kept_from)
+        {
+            return Err(Error::Usage(format!(
+                "two of these keyspaces were both {:?}",
+                record.kept_from
+            )));
+        }
+        let source = open(name);
+        let mut contents = source
+            .check(&mut *progress)
+            .await?
+            .pop()
+            .unwrap_or_default();
+        // The header has the time of this snapshot, and not that of the data.
+        contents.header.time_ms = 0;
+        survey.backup.keyspaces.push(Saved {
+            target: record.kept_from.clone(),
+            contents,
+            source: Some(survey.sources.len()),
+            origin: "this cluster, as a restore has kept it".to_owned(),
+            settings: record.settings.clone().unwrap_or_default(),
+            is_kept: true,
+            ..Saved::default()
+        });
+        survey.sources.push(source);
+    }
+    survey.backup.was_protected = Some(live.accounts.is_enabled);
+    Ok(survey)
+}
+
+fn kept<'a>(name: &str, live: &'a Live) -> Result<&'a Keyspace, Error> {
+    let kept = || {
+        live.keyspaces
+            .values()
+            .map(|it| &it.record)
+            .filter(|it| it.is_kept())
+    };
+    kept().find(|it| it.name == name).ok_or_else(|| {
+        let names: Vec<_> = kept().map(|it| &it.name).collect();
+        Error::Refused(format!(
+            "no restore has kept a keyspace {name:?}; those that are still kept are {names:?}"
+        ))
+    })
+}
+
+/// Lists an archive for a request.
+pub(crate) async fn list(archive: &Archive, request: &Request) -> Result<Listing, Error> {
+    let names = match &request.keyspace {
+        Some(name) => vec![name.clone()],
+        None => archive.keyspaces().await?,
+    };
+    let mut listing = Listing::default();
+    for name in names {
+        let mut outlines = Vec::new();
+        for history in archive.histories(&name).await? {
+            outlines.extend(history.outline(request.at).await?);
+        }
+        listing.histories.insert(name, outlines);
+    }
+    for cluster in archive.clusters_with_catalogs().await? {
+        let of_cluster = listing
+            .histories
+            .values()
+            .flatten()
+            .filter(|it| cluster_of(&it.id) == cluster);
+        let time_ms = match request.at {
+            At::Latest => u64::MAX,
+            At::Time(time_ms) => time_ms,
+            At::Revision(_) => of_cluster.map(|it| it.time_ms).max().unwrap_or(0),
+        };
+        let catalogs = archive.catalogs(&cluster);
+        let dated = match catalogs.version_at(time_ms).await? {
+            None => Ok(None),
+            Some(version) => match catalogs.read(&version).await {
+                Ok(catalog) => Ok(Some(Dated {
+                    time_ms: version.time_ms,
+                    catalog,
+                })),
+                Err(error) => Err(error.to_string()),
+            },
+        };
+        listing.catalogs.insert(cluster, dated);
+    }
+    Ok(listing)
+}
+
+/// Returns the history that a request selects for its one keyspace, and the point to read from it.
+pub async fn history(
+    archive: &Archive,
+    live: &Live,
+    request: &Request,
+) -> Result<(Outline, At), Error> {
+    let listing = list(archive, request).await?;
+    let chosen = choice::choose(&listing, live, request)?.keyspaces.pop();
+    let chosen = chosen.expect("a request for one keyspace gets it, or is refused");
+    Ok((chosen.outline.clone(), chosen.at))
+}
+
+/// Chooses what to restore from an archive, and reads and checks it.
+pub async fn of_archive(
+    archive: &Archive,
+    live: &Live,
+    request: &Request,
+    progress: Progress<'_>,
+) -> Result<Survey, Error> {
+    let listing = list(archive, request).await?;
+    let choice = choice::choose(&listing, live, request)?;
+    let mut reader = Reader {
+        archive,
+        listing: &listing,
+        live,
+        later: LaterSettings::new(archive),
+        survey: Survey::default(),
+    };
+    reader.check_catalog(choice.cluster, request)?;
+    if request.users != Users::Only {
+        for chosen in &choice.keyspaces {
+            let target = request.name.as_deref().unwrap_or(chosen.keyspace);
+            reader.read(chosen, target, &mut *progress).await?;
+        }
+    }
+    let backup = &mut reader.survey.backup;
+    backup.left_out = choice.left_out;
+    match choice
+        .cluster
+        .and_then(|it| Some((it, listing.catalog_of(it)?)))
+    {
+        Some((cluster, dated)) => {
+            backup.set_accounts(dated.catalog.accounts.clone());
+            if request.is_whole() {
+                reader.add_unwritten(cluster, dated).await?;
+            }
+        }
+        None if choice.keyspaces.is_empty() => {
+            return Err(Error::Refused("there is no backup".into()));
+        }
+        None => {
+            let contents: Vec<_> = backup
+                .keyspaces
+                .iter()
+                .map(|it| it.contents.clone())
+                .collect();
+            backup.set_accounts_of(contents.iter());
+        }
+    }
+    Ok(reader.survey)
+}
+
+struct Reader<'a> {
+    archive: &'a Archive,
+    listing: &'a Listing,
+    live: &'a Live,
+    later: LaterSettings<'a>,
+    survey: Survey,
+}
+
+impl Reader<'_> {
+    /// Fails if the restore needs the users of a catalog that cannot be read.
+    fn check_catalog(&mut self, cluster: Option<&str>, request: &Request) -> Result<(), Error> {
+        let Some(Err(error)) = cluster.and_then(|it| self.listing.catalogs.get(it)) else {
+            return Ok(());
+        };
+        if request.users.are_required() || (request.is_whole() && request.users != Users::No) {
+            return Err(Error::Refused(format!(
+                "{error}; --no-users restores the keys alone, and --users-only with --at restores earlier users"
+            )));
+        }
+        let warning = format!("{error}; the settings come from another catalog, or from the base");
+        self.survey.backup.warnings.push(warning);
+        Ok(())
+    }
+
+    async fn read(
+        &mut self,
+        chosen: &Chosen<'_>,
+        target: &str,
+        progress: Progress<'_>,
+    ) -> Result<(), Error> {
+        let (name, id) = (chosen.keyspace, &chosen.outline.id);
+        let (cluster, group) = (cluster_of(id), group_of(id));
+        let checked = self
+            .archive
+            .history(name, id)
+            .checked(chosen.at, progress)
+            .await?;
+        let passed_over = checked.passed_over.iter();
+        let warnings =
+            passed_over.map(|error| format!("{error}; the same state was read from other objects"));
+        self.survey.backup.warnings.extend(warnings);
+        let contents = checked.contents.into_iter().next().unwrap_or_default();
+        let in_base = contents.header.settings.clone().unwrap_or_default();
+        let later_settings = match self.live.writer_of(name, id) {
+            Some(keyspace) => vec![keyspace.settings()],
+            None => {
+                let found = self
+                    .later
+                    .of(cluster, name, group, chosen.outline.began_ms)
+                    .await?;
+                found.or_in_base(in_base)
+            }
+        };
+        let then = self
+            .listing
+            .catalog_of(cluster)
+            .and_then(|it| it.catalog.keyspaces.get(name));
+        let then = then.filter(|it| it.may_be_of(group)).map(|it| &it.settings);
+        self.survey.backup.keyspaces.push(Saved {
+            target: target.to_owned(),
+            source: Some(self.survey.sources.len()),
+            history: Some(id.clone()),
+            archived_through: chosen.outline.newest.through,
+            origin: live::origin(id, contents.header.revision),
+            seen: highest(self.archive, target, cluster, self.live).await?,
+            settings: then.unwrap_or(&later_settings[0]).clone(),
+            later_settings,
+            is_kept: false,
+            remark: chosen.remark.clone(),
+            contents,
+        });
+        self.survey.sources.push(checked.source);
+        Ok(())
+    }
+
+    /// Adds the keyspaces that a catalog has, and that its cluster has never backed up because they were empty.
+    async fn add_unwritten(&mut self, cluster: &str, dated: &Dated) -> Result<(), Error> {
+        for (name, entry) in &dated.catalog.keyspaces {
+            let mut histories = self.listing.histories.get(name).into_iter().flatten();
+            let is_written = histories.any(|it| cluster_of(&it.id) == cluster);
+            if is_written
+                || self
+                    .survey
+                    .backup
+                    .keyspaces
+                    .iter()
+                    .any(|it| it.target == *name)
+            {
+                continue;
+            }
+            let later = self
+                .later
+                .of(cluster, name, entry.group_id, dated.time_ms)
+                .await?;
+            let header = BackupHeader {
+                name: name.clone(),
+                revision: 1,
+                ..Default::default()
+            };
+            let backup = &mut self.survey.backup;
+            backup.left_out.retain(|(left, _)| left != name);
+            backup.keyspaces.push(Saved {
+                target: name.clone(),
+                contents: Contents {
+                    header,
+                    ..Default::default()
+                },
+                origin: format!("the settings of cluster {cluster}"),
+                settings: entry.settings.clone(),
+                later_settings: later.or_in_base(entry.settings.clone()),
+                ..Saved::default()
+            });
+        }
+        Ok(())
+    }
+}
+
+/// Returns the highest revision that the source or this cluster has archived for a name, and the time of that revision.
+async fn highest(
+    archive: &Archive,
+    keyspace: &str,
+    source: &str,
+    live: &Live,
+) -> Result<(i64, u64), Error> {
+    let mut highest = (0, 0);
+    for history in archive.histories(keyspace).await? {
+        if (cluster_of(history.id()) == source || live.is_own(history.id()))
+            && let Some(object) = history.newest_object().await?
+        {
+            highest = highest.max((object.through, object.time_ms));
+        }
+    }
+    Ok(highest)
+}

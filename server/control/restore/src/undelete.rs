@@ -1,0 +1,182 @@
+//! Plans `restore --undelete`: which keys a span of time has deleted under a prefix, and which values they get back.
+
+use std::fmt;
+
+use futures_util::TryStreamExt;
+use holdfast_backup::{
+    archive::{Archive, At, Outline},
+    format::Part,
+};
+use holdfast_proto::mvccpb::KeyValue;
+
+use crate::{
+    Error, Live, Request,
+    survey::{self, Progress},
+};
+
+/// The deletions to undo.
+pub struct Span<'a> {
+    /// The keyspace, and the beginning of the span in `at`.
+    pub request: &'a Request,
+    /// The prefix of the keys.
+    pub prefix: &'a [u8],
+    /// The end of the span. [`At::Latest`] is the present.
+    pub until: At,
+    /// The keys get the values that they had when the span began, and not their last ones.
+    pub old_values: bool,
+}
+
+/// What `--undelete` will do. `Display` gives its text.
+pub struct Undeletion {
+    /// The keyspace.
+    pub keyspace: String,
+    /// The history that has the deletions.
+    pub history: String,
+    /// The revision just before the span, and its last one.
+    pub revisions: [i64; 2],
+    /// The revision of the first deletion.
+    pub first_revision: i64,
+    /// How many keys were deleted.
+    pub deleted: u64,
+    /// How many of them are left out because they are younger than the span, with [`Span::old_values`].
+    pub created_since: u64,
+    /// The keys to write if they are still missing, in the order of their creation. An owner is then back before what
+    /// it owns.
+    pub keys: Vec<KeyValue>,
+}
+
+/// Finds the deletions of a span. Refuses unless the archive has all of it.
+pub async fn plan(
+    archive: &Archive,
+    live: &Live,
+    span: &Span<'_>,
+    progress: Progress<'_>,
+) -> Result<Undeletion, Error> {
+    let mut request = span.request.clone();
+    let keyspace = request
+        .keyspace
+        .clone()
+        .expect("an undeletion is of one keyspace");
+    if request.history.is_empty() {
+        // Only this history goes on to the present.
+        request.history.extend(
+            live.keyspaces
+                .get(&keyspace)
+                .and_then(|it| it.history.clone()),
+        );
+    }
+    let (outline, at) = survey::history(archive, live, &request).await?;
+    let is_foreign = live.cluster.is_some() && live.writer_of(&keyspace, &outline.id).is_none();
+    if is_foreign && span.request.history.is_empty() {
+        return Err(Error::Refused(format!(
+            "keyspace {keyspace:?} has no backup of its own from that time. History {} is of another cluster, or of an \
+             earlier keyspace; to undo its deletions here, name it with --history",
+            outline.id
+        )));
+    }
+    let history = archive.history(&keyspace, &outline.id);
+    let through = match span.until {
+        At::Latest => present(&keyspace, &outline, live, &request)?,
+        at => {
+            let request = Request {
+                at,
+                history: vec![outline.id.clone()],
+                ..request
+            };
+            let (_, at) = survey::history(archive, live, &request).await?;
+            history.point(at).await?.revision()
+        }
+    };
+    let checked = history.checked(at, progress).await?;
+    let after = checked.contents.first().map_or(0, |it| it.header.revision);
+    let mut deletions = history.deletions(span.prefix, after, through).await?;
+    let Some(first_revision) = deletions.values().map(|it| it.revision).min() else {
+        return Err(Error::Refused(format!(
+            "the backup has no deletion under '{}' after revision {after} and up to {through}; give an earlier --at",
+            span.prefix.escape_ascii()
+        )));
+    };
+    let deleted = deletions.len() as u64;
+    deletions.retain(|_, it| !it.is_superseded);
+    let (missing, mut keys) = (deletions.len(), Vec::new());
+    if !span.old_values {
+        deletions.retain(|_, it| it.written.take().map(|kv| keys.push(kv)).is_none());
+    }
+    let mut parts = checked.source.parts();
+    while let Some(part) = parts.try_next().await? {
+        if let Part::Records(records) = part {
+            let wanted = records
+                .keys
+                .into_iter()
+                .filter(|kv| deletions.contains_key(&kv.key));
+            // Copy them, because slices would keep their whole frames in memory.
+            keys.extend(wanted.map(|kv| KeyValue {
+                key: kv.key.to_vec().into(),
+                value: kv.value.to_vec().into(),
+                ..kv
+            }));
+        }
+    }
+    keys.sort_by_key(|kv| kv.create_revision);
+    Ok(Undeletion {
+        keyspace,
+        history: outline.id,
+        revisions: [after, through],
+        first_revision,
+        deleted,
+        created_since: (missing - keys.len()) as u64,
+        keys,
+    })
+}
+
+/// Returns the last revision of a history, once that has all that its keyspace had when the command began.
+fn present(
+    keyspace: &str,
+    outline: &Outline,
+    live: &Live,
+    request: &Request,
+) -> Result<i64, Error> {
+    let end = outline.newest.through;
+    match live
+        .writer_of(keyspace, &outline.id)
+        .and_then(|it| it.revision)
+    {
+        Some(revision) if revision > end && !request.allow_earlier => Err(Error::NotYet(format!(
+            "the backup ends at revision {end}, and keyspace {keyspace:?} is at {revision}, so deletions may be missing; \
+             --until {end} undoes those that it has"
+        ))),
+        _ => Ok(end),
+    }
+}
+
+impl fmt::Display for Undeletion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            keyspace,
+            history,
+            revisions: [after, through],
+            deleted,
+            created_since,
+            ..
+        } = self;
+        writeln!(f, "keyspace {keyspace:?}:")?;
+        writeln!(f, "  from      history {}", history.escape_debug())?;
+        writeln!(
+            f,
+            "  undoes    the deletion of {deleted} keys in the revisions {} to {through}",
+            after + 1
+        )?;
+        writeln!(
+            f,
+            "  writes    {} of them, if they are still missing and their leases live",
+            self.keys.len()
+        )?;
+        if *created_since > 0 {
+            writeln!(
+                f,
+                "  note      {created_since} are left out, because they did not exist at revision {after}"
+            )?;
+        }
+        Ok(())
+    }
+}

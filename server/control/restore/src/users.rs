@@ -1,0 +1,391 @@
+//! Decides which users, roles and permissions a restore adds. It is pure.
+//!
+//! A restore only adds. An existing user keeps its password, and an existing role its permissions.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use holdfast_backup::Accounts;
+use holdfast_proto::{
+    authpb::{Permission, permission::Type},
+    etcdserverpb::KeyspacePermission,
+    v1::{
+        BackupAccounts,
+        backup_accounts::{Role, User},
+    },
+};
+
+use crate::{Backup, Error, Live, Request, Users, live::ROOT};
+
+/// One change of the users and roles.
+#[derive(Clone, Debug, PartialEq)]
+#[allow(missing_docs, reason = "each is named like its call")]
+pub enum Addition {
+    Role {
+        role: String,
+    },
+    Permission {
+        role: String,
+        keyspace: String,
+        permission: Permission,
+    },
+    /// The hash is empty for a user without a password.
+    User {
+        user: String,
+        password_hash: Bytes,
+    },
+    DefaultKeyspace {
+        user: String,
+        keyspace: String,
+    },
+    Grant {
+        user: String,
+        role: String,
+    },
+    Enable,
+}
+
+/// The part of a plan that concerns users. It runs after the keys are loaded, because the restore may have no
+/// credentials to go on with once authentication is on.
+#[derive(Clone, Debug, Default)]
+pub struct Import {
+    /// The users and roles of the backup, if they are restored.
+    pub accounts: Option<BackupAccounts>,
+    /// Those of them that the cluster lacks, in the order in which they can be added.
+    pub additions: Vec<Addition>,
+}
+
+/// Decides the import, and adds to `warnings` what an operator may not expect of it.
+pub(crate) fn decide(
+    backup: &Backup,
+    live: &Live,
+    request: &Request,
+    warnings: &mut Vec<String>,
+) -> Result<Import, Error> {
+    let mut import = Import::default();
+    if let Some(accounts) = wanted(backup, live, request, warnings)? {
+        import.additions = additions(accounts, &live.accounts, warnings);
+        import.accounts = Some(accounts.clone());
+        let is_widened = |user: &&User| {
+            gains(user, &import.additions) && !is_half_imported(user, accounts, live)
+        };
+        let widened: Vec<&str> = live
+            .accounts
+            .users
+            .iter()
+            .filter(is_widened)
+            .map(|it| &*it.name)
+            .collect();
+        if !widened.is_empty() && !request.grant_existing {
+            return Err(Error::Refused(format!(
+                "the existing users {widened:?} would gain roles or permissions that they have in the backup. \
+                 --grant-existing allows that, and --dry-run then lists them; --no-users leaves all users out"
+            )));
+        }
+    }
+    let enables = import.additions.contains(&Addition::Enable);
+    let warning = match backup.was_protected {
+        _ if live.accounts.is_enabled || enables => None,
+        Some(true) => Some(
+            "authentication was on where this backup was made, and it is off here, so every client can read and change \
+             the restored keys; restore the users with --users-only, or add users and run `auth enable`",
+        ),
+        None => Some(
+            "this backup of an older version has no users, and authentication is off here; if it was on, add the users \
+             again and run `auth enable`",
+        ),
+        Some(false) => None,
+    };
+    warnings.extend(warning.map(str::to_owned));
+    Ok(import)
+}
+
+/// Returns the users and roles of the backup, if the restore adds them.
+fn wanted<'a>(
+    backup: &'a Backup,
+    live: &Live,
+    request: &Request,
+    warnings: &mut Vec<String>,
+) -> Result<Option<&'a BackupAccounts>, Error> {
+    let Some(accounts) = &backup.accounts else {
+        if request.users.are_required() {
+            let why = "this backup has no users or roles; a snapshot of Holdfast has them only if it was saved with --all";
+            return Err(Error::Usage(why.into()));
+        }
+        return Ok(None);
+    };
+    let why_not = match request.users {
+        Users::Also | Users::Only => return Ok(Some(accounts)),
+        Users::No => None,
+        Users::IfNew if backup.is_of_etcd => {
+            Some("the users and roles of this snapshot are left out; pass --users to import them")
+        }
+        Users::IfNew if !request.is_whole() => None,
+        // A cluster in use must not get back a user that was deleted since the backup.
+        Users::IfNew if live.has_own_users() => Some(
+            "this cluster has its own users, so those of the backup are left out; pass --users to add them",
+        ),
+        Users::IfNew => return Ok(Some(accounts)),
+    };
+    warnings.extend(why_not.map(str::to_owned));
+    Ok(None)
+}
+
+/// Returns whether an existing user gets a right. One with the role `root` has them all.
+fn gains(user: &User, additions: &[Addition]) -> bool {
+    let is_gain = |addition: &Addition| match addition {
+        Addition::Grant { user: name, .. } => *name == user.name,
+        Addition::Permission { role, .. } => user.roles.contains(role),
+        _ => false,
+    };
+    !user.roles.iter().any(|it| it == ROOT) && additions.iter().any(is_gain)
+}
+
+/// Returns whether an interrupted import has created a user. Hashes are salted, so an equal one is a copy.
+fn is_half_imported(user: &User, saved: &BackupAccounts, live: &Live) -> bool {
+    let is_same = |it: &User| it.name == user.name && it.password_hash == user.password_hash;
+    live.has_always_been_open && saved.is_enabled && saved.users.iter().any(is_same)
+}
+
+fn additions(
+    saved: &BackupAccounts,
+    live: &BackupAccounts,
+    warnings: &mut Vec<String>,
+) -> Vec<Addition> {
+    let mut roles: BTreeMap<&str, &[KeyspacePermission]> = live
+        .roles
+        .iter()
+        .map(|it| (&*it.name, &it.permissions[..]))
+        .collect();
+    let users: BTreeMap<&str, &User> = live.users.iter().map(|it| (&*it.name, it)).collect();
+    let mut additions = Vec::new();
+    for Role { name, permissions } in &saved.roles {
+        let role = || name.clone();
+        let present = *roles.entry(name).or_insert_with(|| {
+            additions.push(Addition::Role { role: role() });
+            &[]
+        });
+        let held = rights(present);
+        for (range, access) in rights(present.iter().chain(permissions)) {
+            if held.get(&range) != Some(&access) {
+                let (keyspace, key, range_end) = range;
+                let permission = Permission {
+                    perm_type: access.into(),
+                    key,
+                    range_end,
+                };
+                additions.push(Addition::Permission {
+                    role: role(),
+                    keyspace,
+                    permission,
+                });
+            }
+        }
+    }
+    for User {
+        name,
+        password_hash,
+        roles: granted,
+        default_keyspace,
+    } in &saved.users
+    {
+        let (user, present) = (|| name.clone(), users.get(name.as_str()));
+        match present {
+            None => additions.push(Addition::User {
+                user: user(),
+                password_hash: password_hash.clone(),
+            }),
+            Some(it) if it.password_hash == *password_hash => {}
+            Some(_) => warnings.push(format!("user {name:?} exists, and keeps its password")),
+        }
+        let held = present.map_or(&[][..], |it| &it.roles);
+        if !default_keyspace.is_empty()
+            && present.is_none_or(|it| it.default_keyspace != *default_keyspace)
+        {
+            // A user without roles has no working client that would move to another keyspace.
+            if held.is_empty() {
+                additions.push(Addition::DefaultKeyspace {
+                    user: user(),
+                    keyspace: default_keyspace.clone(),
+                });
+            } else {
+                warnings.push(format!(
+                    "user {name:?} does not get the default keyspace {default_keyspace:?} that it has in the backup"
+                ));
+            }
+        }
+        // A role that does not exist allows nothing. Only the role `root` works without being created.
+        let exists = |role: &&String| *role == ROOT || roles.contains_key(role.as_str());
+        for role in granted
+            .iter()
+            .filter(exists)
+            .filter(|it| !held.contains(it))
+        {
+            additions.push(Addition::Grant {
+                user: user(),
+                role: role.clone(),
+            });
+        }
+    }
+    additions.extend((saved.is_enabled && !live.is_enabled).then_some(Addition::Enable));
+    additions
+}
+
+/// The permissions of a role: the access type for each keyspace, start key and range end.
+type Rights = BTreeMap<(String, Bytes, Bytes), Type>;
+
+/// Merges the permissions that cover the same range. etcd can store several of them and allows what any of them allows,
+/// but a grant replaces the permission for its range.
+fn rights<'a>(permissions: impl IntoIterator<Item = &'a KeyspacePermission>) -> Rights {
+    let mut rights = Rights::new();
+    for KeyspacePermission { keyspace, perm } in permissions {
+        let Some(perm) = perm else { continue };
+        let (mut key, end) = (perm.key.clone(), perm.range_end.clone());
+        // Older versions of etcd stored the range of all keys with an empty start key.
+        if key.is_empty() && !end.is_empty() {
+            key = Bytes::from_static(b"\0");
+        }
+        // Older versions of etcd also stored permissions for empty ranges. Skip these, because a grant would refuse
+        // them.
+        let has_keys = !key.is_empty() && (end.is_empty() || end == "\0" || end > key);
+        let (true, Ok(access)) = (has_keys, Type::try_from(perm.perm_type)) else {
+            continue;
+        };
+        let held = rights.entry((keyspace.clone(), key, end)).or_insert(access);
+        if *held != access {
+            *held = Type::Readwrite;
+        }
+    }
+    rights
+}
+
+/// Converts the users and roles of an etcd snapshot. Their permissions are granted in `keyspace`.
+pub(crate) fn of_etcd(etcd: &Accounts, keyspace: &str) -> BackupAccounts {
+    let text = |name: &[u8]| String::from_utf8_lossy(name).into_owned();
+    let users = etcd.users.iter().map(|user| {
+        let has_password = !user.options.is_some_and(|options| options.no_password);
+        let password_hash = has_password.then(|| user.password.clone());
+        User {
+            name: text(&user.name),
+            password_hash: password_hash.unwrap_or_default(),
+            roles: user.roles.clone(),
+            default_keyspace: String::new(),
+        }
+    });
+    let in_keyspace = |permission: &Permission| KeyspacePermission {
+        keyspace: keyspace.to_owned(),
+        perm: Some(permission.clone()),
+    };
+    let roles = etcd.roles.iter().map(|role| Role {
+        name: text(&role.name),
+        permissions: role.key_permission.iter().map(in_keyspace).collect(),
+    });
+    BackupAccounts {
+        is_enabled: etcd.is_enabled,
+        users: users.collect(),
+        roles: roles.collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the accounts of a cluster in which `ann` has these roles, and the role `cards` may read these keys.
+    fn accounts(roles: &[&str], keys: &[&'static str]) -> BackupAccounts {
+        let permission = |key: &&'static str| KeyspacePermission {
+            keyspace: "shop".into(),
+            perm: Some(Permission {
+                key: (*key).into(),
+                ..Default::default()
+            }),
+        };
+        let ann = User {
+            name: "ann".into(),
+            roles: roles.iter().map(ToString::to_string).collect(),
+            ..Default::default()
+        };
+        let cards = Role {
+            name: "cards".into(),
+            permissions: keys.iter().map(permission).collect(),
+        };
+        BackupAccounts {
+            is_enabled: true,
+            users: vec![ann],
+            roles: vec![cards],
+        }
+    }
+
+    #[test]
+    fn an_existing_user_gains_nothing_without_the_flag() {
+        let added = |saved, present, grant_existing| {
+            let backup = Backup {
+                accounts: Some(saved),
+                ..Backup::default()
+            };
+            let live = Live {
+                accounts: present,
+                ..Live::default()
+            };
+            let request = Request {
+                users: Users::Only,
+                grant_existing,
+                ..Request::default()
+            };
+            Some(
+                decide(&backup, &live, &request, &mut Vec::new())
+                    .ok()?
+                    .additions
+                    .len(),
+            )
+        };
+        assert_eq!(
+            added(accounts(&[ROOT], &[]), accounts(&[], &[]), false),
+            None
+        );
+        assert_eq!(
+            added(accounts(&[ROOT], &[]), accounts(&[], &[]), true),
+            Some(1)
+        );
+        assert_eq!(
+            added(accounts(&[], &["a"]), accounts(&["cards"], &[]), false),
+            None
+        );
+        assert_eq!(
+            added(accounts(&[], &["a"]), accounts(&[], &[]), false),
+            Some(1)
+        );
+        assert_eq!(
+            added(accounts(&["cards"], &[]), accounts(&[ROOT], &[]), false),
+            Some(1)
+        );
+    }
+
+    #[test]
+    fn a_role_of_etcd_keeps_all_that_its_permissions_allow() {
+        let permission = |access: Type, key: &'static str, end: &'static str| KeyspacePermission {
+            keyspace: "shop".into(),
+            perm: Some(Permission {
+                perm_type: access.into(),
+                key: key.into(),
+                range_end: end.into(),
+            }),
+        };
+        let of_etcd = [
+            permission(Type::Read, "app", ""),
+            permission(Type::Read, "app", "apq"),
+            permission(Type::Write, "app", "apq"),
+            permission(Type::Read, "app", ""),
+            permission(Type::Write, "", "\0"),
+            permission(Type::Read, "", ""),
+            permission(Type::Read, "z", "a"),
+        ];
+        let expected = [
+            ("\0", "\0", Type::Write),
+            ("app", "", Type::Read),
+            ("app", "apq", Type::Readwrite),
+        ];
+        let expected = expected.map(|(key, end, it)| (("shop".into(), key.into(), end.into()), it));
+        assert_eq!(rights(&of_etcd), Rights::from(expected));
+    }
+}

@@ -1,0 +1,95 @@
+//! Decides which records no reader needs any more. Garbage collection, merges, snapshots and hashes all use this rule.
+//!
+//! ```text
+//!   a@12  a@8  a@3 │ b@9(deleted)  b@5 │ index 3 5 8 9 12          compact revision 10
+//!   keep  keep drop  drop last     drop        drop ··· keep
+//! ```
+//!
+//! Everything written at the compact revision itself stays, including index entries and tombstones, because a watch may
+//! start there, as in etcd.
+//!
+//! A sieve may see only a part of the records, as in a merge of some files. It then keeps more, and never too little.
+
+use crate::{Corrupt, attachment, key, planted, record};
+
+/// The revisions before which nothing reads a keyspace any more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Floor {
+    /// No version and no change before this revision is read.
+    pub compact: i64,
+    /// The keys of leases are not read before this revision.
+    pub settled: i64,
+}
+
+impl Floor {
+    /// The floor of a keyspace from which nothing may be removed.
+    pub const NONE: Floor = Floor::at(-1);
+
+    /// Returns the floor that a compaction at `compact` allows.
+    pub const fn at(compact: i64) -> Self {
+        Floor {
+            compact,
+            settled: compact,
+        }
+    }
+}
+
+/// What may happen to a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// A reader may need it.
+    Keep,
+    /// It may go at any time.
+    Drop,
+    /// It is a tombstone, and may go once no older version of its key is left.
+    DropLast,
+    /// It may go, together with what was stored earlier under the same key.
+    Delete,
+}
+
+/// Judges the records of one keyspace, which it must see in key order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sieve {
+    floor: Floor,
+    /// The prefix of the last key whose version at the compact revision was seen. That version hides the older ones.
+    decided: Vec<u8>,
+}
+
+impl Sieve {
+    /// Creates a sieve that has seen no record.
+    pub fn new(floor: Floor) -> Self {
+        Sieve {
+            floor,
+            decided: Vec::new(),
+        }
+    }
+
+    /// Judges the next record. A version may lack its value.
+    pub fn judge(&mut self, key: &[u8], record: &[u8]) -> Result<Verdict, Corrupt> {
+        Ok(match key.first() {
+            Some(&key::VERSIONS) => self.judge_version(key, record)?,
+            Some(&key::INDEX) if key::split_index(key)?.main < self.floor.compact => Verdict::Drop,
+            Some(&key::ATTACHMENTS) if attachment::has_ended(record, self.floor.settled) => {
+                Verdict::Delete
+            }
+            _ => Verdict::Keep,
+        })
+    }
+
+    fn judge_version(&mut self, key: &[u8], record: &[u8]) -> Result<Verdict, Corrupt> {
+        let (length, revision) = key::split_version(key)?;
+        let (prefix, compact) = (&key[..length], self.floor.compact);
+        if revision.main > compact {
+            return Ok(Verdict::Keep);
+        }
+        if revision.main < compact && prefix == self.decided {
+            return Ok(Verdict::Drop);
+        }
+        prefix.clone_into(&mut self.decided);
+        let is_gone = revision.main < compact && record::is_tombstone(key, record)?;
+        if is_gone || (planted::splits_transactions() && revision.sub > 0) {
+            return Ok(Verdict::DropLast);
+        }
+        Ok(Verdict::Keep)
+    }
+}

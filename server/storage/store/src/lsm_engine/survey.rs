@@ -1,0 +1,153 @@
+//! Measures the garbage of a tree. It reads the tables of keys, and no large value.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use holdfast_mvcc::Verdict;
+use lsm_tree::{Slice, merge::Merger};
+
+use super::{
+    levels::{BOTTOM, Record, Run, read_table},
+    sifter::Sifter,
+    table::last_key,
+    tree::Tree,
+    values::{self, ValueTable, ValueTables},
+};
+use crate::limits;
+
+/// Records, and their bytes with their values.
+#[derive(Clone, Copy, Default)]
+struct Amount {
+    records: u64,
+    bytes: u64,
+}
+
+/// The records in a range of keys, and those of them that a rewrite would remove.
+#[derive(Clone, Copy, Default)]
+struct Tally {
+    all: Amount,
+    garbage: Amount,
+    /// The marks of keys that have left a lease. A revocation walks all of its lease's, whatever else the tree holds.
+    detachments: u64,
+}
+
+impl Tally {
+    fn add(&mut self, bytes: u64, is_garbage: bool, is_detachment: bool) {
+        self.detachments += u64::from(is_detachment);
+        let garbage = is_garbage.then_some(&mut self.garbage);
+        for amount in [&mut self.all].into_iter().chain(garbage) {
+            amount.records += 1;
+            amount.bytes += bytes;
+        }
+    }
+
+    /// Garbage costs space by its bytes, and slows scans by its records.
+    fn has_garbage(&self, one_in: u64) -> bool {
+        is_share(self.garbage.bytes, self.all.bytes, one_in)
+            || is_share(self.garbage.records, self.all.records, one_in)
+            || is_share(
+                self.detachments * limits::LSM_DETACHMENT_WEIGHT,
+                self.all.records,
+                one_in,
+            )
+    }
+}
+
+/// Returns whether `part` is something, and at least one in `one_in` of `all`.
+fn is_share(part: u64, all: u64, one_in: u64) -> bool {
+    part > 0 && part.saturating_mul(one_in) >= all
+}
+
+/// A pass over the tables that a tree had at one moment. They stay on disk until it is dropped.
+pub(super) struct Survey {
+    records: Box<dyn Iterator<Item = Record>>,
+    previous: Option<Slice>,
+    sifter: Sifter,
+    whole: Tally,
+    bottom: Run,
+    /// The tally of the key range of each table of `bottom` that the pass has reached, with the upper levels' records.
+    ranges: Vec<Tally>,
+    values: Arc<ValueTables>,
+    /// For each table of `values`, the bytes of it to which a record may point.
+    needed: Vec<u64>,
+}
+
+impl Survey {
+    pub(super) fn of(tree: &Tree) -> Self {
+        let levels = tree.levels();
+        let read = |run: &Run| {
+            let run = run.clone();
+            (0..run.len()).flat_map(move |at| read_table(&run[at]))
+        };
+        Survey {
+            records: Box::new(Merger::new(levels.runs().map(read).collect())),
+            previous: None,
+            sifter: tree.sifter(),
+            whole: Tally::default(),
+            bottom: levels.merged[BOTTOM].clone(),
+            ranges: vec![Tally::default()],
+            values: levels.values.clone(),
+            needed: vec![0; levels.values.len()],
+        }
+    }
+
+    /// Reads up to `records_max` more records. Returns false at the end.
+    pub(super) fn advance(&mut self, tree: &Tree, records_max: usize) -> lsm_tree::Result<bool> {
+        for _ in 0..records_max {
+            let Some(record) = self.records.next().transpose()? else {
+                return Ok(false);
+            };
+            let (key, bytes) = (&record.key.user_key, values::whole_bytes(&record));
+            let is_hidden = self.previous.as_ref() == Some(key) || record.is_tombstone();
+            let verdict = (!is_hidden).then(|| self.sifter.judge(&record));
+            // A merge also moves a large value out, which an older version of the program did not do.
+            let is_garbage = verdict != Some(Verdict::Keep) || tree.head_to_keep(&record).is_some();
+            let is_detachment = verdict == Some(Verdict::Delete);
+            self.whole.add(bytes, is_garbage, is_detachment);
+            let is_passed = |table| last_key(table) < &key[..];
+            while self
+                .bottom
+                .get(self.ranges.len() - 1)
+                .is_some_and(is_passed)
+            {
+                self.ranges.push(Tally::default());
+            }
+            let range = self.ranges.last_mut().expect("there is a first range");
+            range.add(bytes, is_garbage, is_detachment);
+            if let Some(origin) = values::origin_of(&record) {
+                self.values
+                    .holders(key, origin)
+                    .for_each(|at| self.needed[at] += bytes);
+            }
+            self.previous = Some(record.key.user_key);
+        }
+        Ok(true)
+    }
+
+    /// If one part in `one_in` of the tree is garbage, returns the ids of the bottom tables that are worth a rewrite.
+    pub(super) fn dirty_keys(&self, one_in: u64) -> Option<BTreeSet<u64>> {
+        let tables = self.bottom.iter().zip(&self.ranges);
+        // The bar for a table is lower, so that the rewrites take the whole tree well below its own.
+        let dirty = tables.filter(|(_, range)| range.has_garbage(one_in.saturating_mul(2)));
+        let ids = dirty.map(|(table, _)| table.id());
+        self.whole.has_garbage(one_in).then(|| ids.collect())
+    }
+
+    /// Returns the tables of values to which nothing points.
+    pub(super) fn unused_values(&self) -> Vec<ValueTable> {
+        let unused = self
+            .values
+            .iter()
+            .zip(&self.needed)
+            .filter(|(_, needed)| **needed == 0);
+        unused.map(|(it, _)| it.clone()).collect()
+    }
+
+    /// Returns the ids of the tables of values of which one part in `one_in` is garbage.
+    pub(super) fn dirty_values(&self, one_in: u64) -> BTreeSet<u64> {
+        let dirty = self.values.iter().zip(&self.needed).filter(|(it, needed)| {
+            let all = it.entry.record_bytes;
+            is_share(all.saturating_sub(**needed), all, one_in)
+        });
+        dirty.map(|(it, _)| it.table.id()).collect()
+    }
+}
