@@ -263,7 +263,7 @@ impl Backups {
 
     /// Returns the cluster's backup location, or `None` if it makes no backups.
     pub fn location(&self) -> Option<String> {
-        Some(self.targets.current()?.location().to_owned())
+        self.targets.location()
     }
 
     /// Returns whether this node leads `system` and cannot back up users and settings.

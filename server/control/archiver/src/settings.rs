@@ -57,6 +57,17 @@ pub(super) fn place_of_node<'a>(
     place.filter(|_| !own.place.as_ref().is_some_and(is_off))
 }
 
+/// Returns where a restore or a check finds the backups. Until the members have decided, that is the node's own setting,
+/// because a new cluster is often restored just after its start.
+pub(super) fn location<'a>(
+    record: &'a BackupSettingsRecord,
+    own: &'a NodeBackupSettings,
+) -> Option<&'a str> {
+    let undecided = own.place.as_ref().filter(|_| !record.is_decided);
+    let place = place_of_node(record, own).or(undecided)?;
+    Some(place.to.as_str()).filter(|to| !to.is_empty())
+}
+
 fn next_place(record: &BackupSettingsRecord, members: usize) -> Option<&BackupPlace> {
     let places: Vec<_> = record.nodes.iter().flat_map(|it| &it.place).collect();
     let present = record.place.as_ref();
@@ -192,6 +203,17 @@ mod tests {
         assert_eq!(warnings(record, &node(2, "/b", "l")).len(), 2);
         assert_eq!(enter(record, 3, "/b", "l"), "/b l");
         assert!(warnings(record, &node(2, "/b", "l")).is_empty());
+    }
+
+    #[test]
+    fn a_restore_finds_the_backups_while_the_members_decide() {
+        let (mut record, own) = (BackupSettingsRecord::default(), node(1, "/a", ""));
+        for id in MEMBERS {
+            enter(&mut record, id, "/a", "");
+            assert_eq!(location(&record, &own), Some("/a"), "after node {id}");
+        }
+        assert_eq!(location(&agreed("/b", ""), &own), Some("/b"));
+        assert_eq!(location(&agreed("none", ""), &own), None);
     }
 
     #[test]

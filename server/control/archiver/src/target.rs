@@ -149,6 +149,7 @@ pub(super) struct Targets {
 #[derive(Default)]
 struct State {
     target: Option<Arc<Target>>,
+    location: Option<String>,
     warnings: Vec<String>,
     /// Why this node cannot open the backup location.
     unreachable: Option<String>,
@@ -175,6 +176,11 @@ impl Targets {
     /// Returns the current target, or `None` if the cluster makes no backups.
     pub fn current(&self) -> Option<Arc<Target>> {
         self.state.lock().target.clone()
+    }
+
+    /// Returns where a restore finds the backups.
+    pub fn location(&self) -> Option<String> {
+        self.state.lock().location.clone()
     }
 
     pub fn warnings(&self) -> Vec<String> {
@@ -251,6 +257,7 @@ impl Targets {
             is_decided,
         });
         let mut state = self.state.lock();
+        state.location = settings::location(record, own).map(str::to_owned);
         state.warnings = settings::warnings(record, own);
         if state.target.as_ref().map(|it| &it.settings) != next.as_ref() {
             let bucket = OnceCell::new();
