@@ -132,6 +132,10 @@ pub enum Command {
     /// Either side can be etcd or Holdfast. Keys that exist on both sides are overwritten. Each revision is applied
     /// atomically if it fits into one transaction. If the source compacts revisions that are not mirrored yet, the
     /// command fails; with --prune it compares all keys again.
+    ///
+    /// With --keep-revisions, each revision of the source becomes the same revision of the destination, and any other
+    /// write to the destination stops the command. To fill an empty keyspace, it first puts and deletes the key
+    /// `holdfastctl/mirror` in the source.
     #[command(after_help = examples::MIRROR, alias = "make-mirror")]
     Mirror(MirrorArgs),
     /// Verify the continuous or scheduled backups

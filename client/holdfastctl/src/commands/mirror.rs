@@ -8,12 +8,16 @@
 //! ```
 //!
 //! Every write sets keys to their values at a source revision, so any step can be repeated after a failure.
+//!
+//! With `--keep-revisions`, [`lockstep`] runs instead.
 
 mod batch;
 mod copy;
 mod destination;
 mod follow;
 mod leases;
+mod lockstep;
+mod progress;
 mod revisions;
 mod rollback;
 
@@ -22,23 +26,35 @@ use std::{ffi::OsString, path::PathBuf, time::Duration};
 use clap::Args;
 use holdfast_client::{Bytes, Client, DEFAULT_KEYSPACE, ErrorKind, KeyValue, ServerKind};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use self::{
     batch::Change,
     copy::Copying,
     destination::Destination,
     leases::{LeaseMode, Leases},
+    progress::Progress,
     revisions::RaiseMode,
 };
 use crate::{
-    args::{Global, name_and_password, tls_files},
+    args::{Global, duration, name_and_password, tls_files},
     exit::{Code, Failure, warn},
-    output::{Format, Screen},
+    output::Screen,
 };
 
 /// The minimum time between two progress lines, and the pause after a failure.
 const TICK: Duration = Duration::from_secs(1);
+
+/// The flags with which the destination cannot have the revisions of the source.
+const PARTIAL_COPY_FLAGS: [&str; 7] = [
+    "prefix",
+    "dest_prefix",
+    "no_dest_prefix",
+    "prune",
+    "leases",
+    "raise_revision",
+    "state_key",
+];
 
 #[derive(Debug, Args)]
 pub struct MirrorArgs {
@@ -89,6 +105,16 @@ pub struct MirrorArgs {
     /// Store the position in this key of the destination, and resume from it
     #[arg(long, value_name = "KEY")]
     state_key: Option<OsString>,
+    /// Give the destination the same revisions, versions and leases. It must be an empty Holdfast keyspace, or equal to
+    /// the source at some revision
+    #[arg(long, conflicts_with_all = PARTIAL_COPY_FLAGS)]
+    keep_revisions: bool,
+    /// Take over from the running mirror, wait until the source is quiet, compare both stores, and exit
+    #[arg(long, requires = "keep_revisions", conflicts_with = "once", conflicts_with_all = PARTIAL_COPY_FLAGS)]
+    switch: bool,
+    /// How long the source must take no write before the switch
+    #[arg(long, requires = "switch", default_value = "3s", value_parser = duration, value_name = "TIME")]
+    quiet_for: Duration,
     /// Exit when the destination has caught up
     #[arg(long)]
     once: bool,
@@ -99,7 +125,7 @@ pub struct MirrorArgs {
 
 struct Mirror<'a> {
     args: &'a MirrorArgs,
-    screen: &'a mut Screen,
+    progress: Progress<'a>,
     source: Client,
     prefix: Bytes,
     dest_prefix: Bytes,
@@ -116,8 +142,6 @@ struct Mirror<'a> {
     witness: Option<KeyValue>,
     /// The number of keys that were written or deleted.
     changes: u64,
-    /// The last progress line, and when it was printed.
-    reported: Option<(String, Instant)>,
 }
 
 pub async fn run(
@@ -126,6 +150,10 @@ pub async fn run(
     args: &MirrorArgs,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
+    if args.keep_revisions {
+        let target = connect(source, &source.keyspace_name().await?, global, args).await?;
+        return lockstep::run(source.clone(), target, args, Progress::new(screen)).await;
+    }
     let mut mirror = Mirror::start(source, global, args, screen).await?;
     loop {
         let error = match mirror.advance().await {
@@ -178,7 +206,6 @@ impl<'a> Mirror<'a> {
         };
         let keyspace = &source.keyspace_name().await?;
         let target = connect(source, keyspace, global, args).await?;
-        super::restore::accounts::warn_if_mirror_opens(source, &target, global).await;
         let origin = format!(
             "cluster {:x}, keyspace {keyspace}, prefix '{}' to '{}'",
             source.cluster_id().unwrap_or_default(),
@@ -192,7 +219,7 @@ impl<'a> Mirror<'a> {
         };
         let mut mirror = Self {
             args,
-            screen,
+            progress: Progress::new(screen),
             source: source.clone(),
             prefix,
             dest_prefix,
@@ -204,7 +231,6 @@ impl<'a> Mirror<'a> {
             copying: None,
             witness: None,
             changes: 0,
-            reported: None,
         };
         if revision > mirror.source_revision().await? {
             return Err(Failure::usage(format!(
@@ -280,28 +306,15 @@ impl<'a> Mirror<'a> {
         Ok(())
     }
 
-    /// Prints a progress line if it differs from the last one. Unless `urgent` is set, prints at most one line per
-    /// `TICK`.
     fn report(
         &mut self,
         text: String,
         mut fields: serde_json::Value,
         urgent: bool,
     ) -> Result<(), Failure> {
-        if let Some((last, at)) = &self.reported
-            && (*last == text || !urgent && at.elapsed() < TICK)
-        {
-            return Ok(());
-        }
-        if self.screen.format == Format::Json {
-            fields["revision"] = json!(self.revision);
-            fields["changes"] = json!(self.changes);
-            self.screen.json(&fields)?;
-        } else {
-            self.screen.line(&text)?;
-        }
-        self.reported = Some((text, Instant::now()));
-        self.screen.flush()
+        fields["revision"] = json!(self.revision);
+        fields["changes"] = json!(self.changes);
+        self.progress.report(text, fields, urgent)
     }
 }
 
@@ -351,5 +364,6 @@ async fn connect(
             "the source and the destination are the same keyspace",
         ));
     }
+    super::restore::accounts::warn_if_mirror_opens(source, &target, global).await;
     Ok(target)
 }

@@ -1,5 +1,7 @@
 //! `holdfastctl mirror`. Each check takes a source and a destination, so `needs_etcd` also runs them from and to etcd.
 
+pub mod lockstep;
+
 use holdfast_launcher::Process;
 
 use crate::cluster::{Cluster, THREE_ZONES};

@@ -3,7 +3,11 @@
 use holdfast_launcher::Process;
 use holdfast_testing::ports::free_address;
 
-use crate::{cluster::Cluster, library, mirror::Pair};
+use crate::{
+    cluster::Cluster,
+    library,
+    mirror::{Pair, lockstep::Move},
+};
 
 /// Starts a Holdfast node and an etcd, and returns both with the endpoint of etcd. Drop etcd first, because it uses
 /// the cluster's directory.
@@ -48,6 +52,38 @@ fn etcd_is_mirrored_to_holdfast() {
 fn holdfast_is_mirrored_to_etcd() {
     let (cluster, _etcd, etcd) = start();
     check_mirror(&cluster, &cluster.endpoint(1), &etcd);
+}
+
+/// Runs a check from etcd to an empty Holdfast, and from Holdfast to an empty etcd, which replays the whole history.
+fn in_both_directions(check: impl Fn(&Move)) {
+    for is_from_etcd in [true, false] {
+        let (cluster, _etcd, etcd) = start();
+        let mut ends = [cluster.endpoint(1), etcd];
+        if is_from_etcd {
+            ends.reverse();
+        }
+        check(&Move::new(&cluster, &ends[0], &ends[1]));
+    }
+}
+
+#[test]
+#[ignore = "needs etcd in PATH"]
+fn a_mirror_keeps_the_revisions_of_random_histories() {
+    in_both_directions(|stores| stores.goes_there_and_back());
+}
+
+#[test]
+#[ignore = "needs etcd in PATH"]
+fn a_mirror_keeps_leases_until_the_switch() {
+    in_both_directions(|stores| stores.keeps_leases_until_the_switch());
+}
+
+#[test]
+#[ignore = "needs etcd in PATH"]
+fn a_mirror_stops_where_it_cannot_keep_the_revisions() {
+    in_both_directions(|stores| stores.stops_at_a_foreign_write());
+    in_both_directions(|stores| stores.never_splits_a_revision());
+    in_both_directions(|stores| stores.follows_compaction_and_stops_behind_it());
 }
 
 #[test]

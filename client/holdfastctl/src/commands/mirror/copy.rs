@@ -10,7 +10,7 @@ use crate::exit::{Failure, warn};
 
 /// The target size of one page of keys. The key limit of each page is computed from the size of the previous page.
 const PAGE_BYTES: usize = 4 << 20;
-const PAGE_KEYS_FIRST: i64 = 32;
+pub(super) const PAGE_KEYS_FIRST: i64 = 32;
 const PAGE_KEYS_MAX: i64 = 4096;
 
 /// The progress of the copy phase.
@@ -152,13 +152,13 @@ impl Mirror<'_> {
 }
 
 /// Returns the key limit for the next page. It grows at most fourfold, because the next values may be much larger.
-fn next_page_keys(page: &[KeyValue]) -> i64 {
+pub(super) fn next_page_keys(page: &[KeyValue]) -> i64 {
     let bytes: usize = page.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
     let keys = (page.len() * PAGE_BYTES / bytes.max(1)).min(4 * page.len());
     (keys as i64).clamp(1, PAGE_KEYS_MAX)
 }
 
-fn successor(key: &[u8]) -> Bytes {
+pub(super) fn successor(key: &[u8]) -> Bytes {
     [key, b"\0"].concat().into()
 }
 

@@ -6,7 +6,6 @@ use std::{pin::pin, time::Duration};
 
 use holdfast_client::{Bytes, Event, EventType, ServerKind, WatchStream};
 use prost::Message;
-use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Mirror, TICK};
@@ -134,12 +133,9 @@ impl Mirror<'_> {
     }
 
     fn report_position(&mut self, urgent: bool) -> Result<(), Failure> {
-        let (revision, changes) = (self.revision, self.changes);
-        let behind = (self.latest_revision - revision).max(0);
-        let text = format!(
-            "at revision {revision}, {behind} behind the source, {changes} changes written"
-        );
-        self.report(text, json!({ "phase": "follow", "behind": behind }), urgent)
+        let (revision, latest) = (self.revision, self.latest_revision);
+        self.progress
+            .position(revision, latest, self.changes, urgent)
     }
 
     /// Returns whether the source answers a watch progress request only after it has sent all earlier events.

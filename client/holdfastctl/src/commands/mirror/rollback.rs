@@ -3,7 +3,7 @@
 //! Such a source uses revisions again for other writes. A watch would wait for them to pass its position, and then go on
 //! as if nothing had happened.
 
-use holdfast_client::ErrorKind;
+use holdfast_client::{Client, ErrorKind, KeyValue};
 
 use super::Mirror;
 use crate::exit::{Code, Failure, warn};
@@ -15,7 +15,9 @@ impl Mirror<'_> {
     /// Reads the revision of the source. If the source has gone back, starts a new copy, or fails without `--prune`.
     pub(super) async fn check_source(&mut self) -> Result<(), Failure> {
         self.latest_revision = self.source_revision().await?;
-        if self.latest_revision >= self.revision && self.source_has_witness().await? {
+        if self.latest_revision >= self.revision
+            && has_witness(&self.source, &mut self.witness).await?
+        {
             return Ok(());
         }
         let what = format!(
@@ -32,29 +34,31 @@ impl Mirror<'_> {
         self.copy_at(0);
         Ok(())
     }
+}
 
-    /// Returns false if the source has another version at the revision of the witness. That shows a source which has
-    /// gone back and has already passed the mirror's position again.
-    async fn source_has_witness(&mut self) -> Result<bool, Failure> {
-        let Some(mut witness) = self.witness.clone() else {
-            return Ok(true);
-        };
-        let mut read = self
-            .source
-            .get(witness.key.clone())
-            .revision(witness.mod_revision);
-        if witness.value.len() > COMPARED_BYTES_MAX {
-            read = read.keys_only();
-            witness.value.clear();
+/// Returns false if the source has another version at the revision of the witness. That shows a source which has
+/// gone back and has already passed the mirror's position again.
+pub(super) async fn has_witness(
+    source: &Client,
+    kept: &mut Option<KeyValue>,
+) -> Result<bool, Failure> {
+    let Some(mut witness) = kept.clone() else {
+        return Ok(true);
+    };
+    let mut read = source
+        .get(witness.key.clone())
+        .revision(witness.mod_revision);
+    if witness.value.len() > COMPARED_BYTES_MAX {
+        read = read.keys_only();
+        witness.value.clear();
+    }
+    match read.await {
+        Ok(found) => Ok(found.kvs == [witness]),
+        Err(error) if matches!(error.kind(), ErrorKind::FutureRevision) => Ok(false),
+        Err(error) if matches!(error.kind(), ErrorKind::Compacted) => {
+            *kept = None;
+            Ok(true)
         }
-        match read.await {
-            Ok(found) => Ok(found.kvs == [witness]),
-            Err(error) if matches!(error.kind(), ErrorKind::FutureRevision) => Ok(false),
-            Err(error) if matches!(error.kind(), ErrorKind::Compacted) => {
-                self.witness = None;
-                Ok(true)
-            }
-            Err(error) => Err(error.into()),
-        }
+        Err(error) => Err(error.into()),
     }
 }

@@ -1,0 +1,131 @@
+//! Reads a store with flat memory: its keys in pages, and its history one revision at a time.
+
+use std::{collections::VecDeque, io};
+
+use holdfast_client::{
+    Bytes, Client, DEFAULT_TIMEOUT, ErrorKind, Event, KeyValue, Result, WatchStream,
+};
+
+use super::super::copy::{PAGE_KEYS_FIRST, next_page_keys, successor};
+use crate::exit::Failure;
+
+/// The first possible key. As the end of a range, it means that the range has no end.
+const FIRST: Bytes = Bytes::from_static(b"\0");
+
+pub(super) async fn current_revision(store: &Client) -> Result<i64> {
+    let read = store.get(FIRST).count_only().await?;
+    Ok(read.header.map_or(0, |header| header.revision))
+}
+
+/// Returns the revision up to which a store is compacted, if that is above `known`.
+pub(super) async fn compaction_above(store: &Client, known: i64) -> Result<Option<i64>> {
+    match store.get(FIRST).count_only().revision(known).await {
+        Err(error) if matches!(error.kind(), ErrorKind::Compacted) => {}
+        read => return read.map(|_| None),
+    }
+    // Only the error of a watch names the revision.
+    let watch = async {
+        let mut watch = store.watch(FIRST).start_revision(known).await?;
+        watch.message().await
+    };
+    // A node that lags has not compacted yet, and stays silent. The caller asks again.
+    match tokio::time::timeout(DEFAULT_TIMEOUT, watch).await {
+        Ok(Err(error)) => match error.kind() {
+            ErrorKind::WatchCompacted {
+                compact_revision, ..
+            } => Ok(Some(*compact_revision)),
+            _ => Err(error),
+        },
+        _ => Ok(None),
+    }
+}
+
+/// The keys of a range at one revision. The size of a page depends only on the pages before it.
+pub(super) struct Pages {
+    store: Client,
+    revision: i64,
+    /// The first key that is not read yet. `None` after the last page.
+    cursor: Option<Bytes>,
+    end: Bytes,
+    has_values: bool,
+    page_keys: i64,
+}
+
+impl Pages {
+    pub(super) fn all(store: &Client, revision: i64) -> Self {
+        Self {
+            store: store.clone(),
+            revision,
+            cursor: Some(FIRST),
+            end: FIRST,
+            has_values: true,
+            page_keys: PAGE_KEYS_FIRST,
+        }
+    }
+
+    /// Reads the keys from `first` through `last`, without their values.
+    pub(super) fn keys(store: &Client, revision: i64, first: &Bytes, last: &Bytes) -> Self {
+        Self {
+            cursor: Some(first.clone()),
+            end: successor(last),
+            has_values: false,
+            ..Self::all(store, revision)
+        }
+    }
+
+    /// Returns the next page, which is empty at the end.
+    pub(super) async fn next(&mut self) -> Result<Vec<KeyValue>> {
+        let Some(cursor) = self.cursor.clone() else {
+            return Ok(Vec::new());
+        };
+        let mut range = self.store.range(cursor, self.end.clone());
+        if !self.has_values {
+            range = range.keys_only();
+        }
+        let page = range.revision(self.revision).limit(self.page_keys).await?;
+        let last = page.kvs.last().filter(|_| page.more);
+        self.cursor = last.map(|kv| successor(&kv.key));
+        self.page_keys = next_page_keys(&page.kvs);
+        Ok(page.kvs)
+    }
+}
+
+/// All changes of one revision, in their order.
+pub(super) struct Revision {
+    pub(super) number: i64,
+    pub(super) events: Vec<Event>,
+}
+
+/// The revisions of a store, in order. It holds one response of a watch.
+pub(super) struct History {
+    watch: WatchStream,
+    received: VecDeque<Event>,
+}
+
+impl History {
+    pub(super) async fn after(store: &Client, revision: i64) -> Result<Self> {
+        let watch = store.watch("").prefix().start_revision(revision + 1);
+        Ok(Self {
+            watch: watch.await?,
+            received: VecDeque::new(),
+        })
+    }
+
+    /// Waits for the next revision. Cancelling the future loses nothing.
+    pub(super) async fn next(&mut self) -> Result<Revision, Failure> {
+        let number_of = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+        loop {
+            if let Some(number) = self.received.front().map(number_of) {
+                // A response has all events of its revisions.
+                let count = self
+                    .received
+                    .partition_point(|event| number_of(event) == number);
+                let events = self.received.drain(..count).collect();
+                return Ok(Revision { number, events });
+            }
+            let response = self.watch.message().await?;
+            let response = response.ok_or_else(|| io::Error::other("the watch has ended"))?;
+            self.received = response.events.into();
+        }
+    }
+}
