@@ -5,13 +5,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use holdfast_proto::{
     etcdserverpb::{SnapshotRequest, SnapshotResponse, maintenance_client::MaintenanceClient},
-    metadata::TIMEOUT,
+    metadata::{SNAPSHOT_FORMAT, TIMEOUT},
     v1::{
         ArchiveIdRequest, ArchiveIdResponse, BackupLocationRequest, BeginRestoreRequest,
         BeginRestoreResponse, LoadRequest, RaiseRevisionRequest, RestoreRequest, RestoreResponse,
     },
 };
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue};
 
 use crate::{
     channel::Channel,
@@ -55,6 +55,8 @@ impl Rpc for SnapshotRequest {
     ) -> Result<Response<Self::Response>, Status> {
         // Remove the gRPC timeout, because it would limit the whole stream.
         request.metadata_mut().remove(TIMEOUT);
+        let own_format = MetadataValue::from_static("holdfast");
+        request.metadata_mut().insert(SNAPSHOT_FORMAT, own_format);
         let mut service = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
         service.snapshot(request).await
     }

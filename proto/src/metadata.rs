@@ -4,6 +4,7 @@
 //!
 //! ```text
 //!   client ──▶ node   KEYSPACE  CLIENT_ID  REQUEST_SEQ  RETRY  HAS_LEADER  TIMEOUT  MAX_STALENESS  TOKEN  TRACEPARENT
+//!                     SNAPSHOT_FORMAT
 //!   client ◀── node   OUTCOME  REASON  STALENESS_MS
 //!   node   ──▶ node   CLUSTER_ID  NODE_ID  INCARNATION  PROCESS_ID  TO_NODE  CALLER  CALLER_ADDRESS
 //! ```
@@ -29,6 +30,8 @@ pub const TRACEPARENT: &str = "traceparent";
 
 /// The maximum staleness that a serializable read accepts, in the format of [`staleness::parse`].
 pub const MAX_STALENESS: &str = "holdfast-max-staleness";
+/// With the value `holdfast`: the snapshot must have Holdfast's format, whatever the node gives to etcd's clients.
+pub const SNAPSHOT_FORMAT: &str = "holdfast-snapshot-format";
 /// In the response to a serializable read: an upper bound on its staleness in milliseconds, if the node knows one.
 pub const STALENESS_MS: &str = "holdfast-staleness-ms";
 

@@ -96,6 +96,12 @@ impl Member {
         !self.client_url.is_empty()
     }
 
+    /// Returns the client URL, once the member has reported it. Until then, a founder has its peer URL in that place.
+    pub fn reported_client_url(&self) -> Option<&str> {
+        let is_reported = self.has_started() && !self.is_at(&self.client_url);
+        is_reported.then_some(&self.client_url)
+    }
+
     /// Returns whether the member has this peer URL. The scheme is ignored, because it changes when a node gets a
     /// certificate.
     pub fn is_at(&self, peer_url: &str) -> bool {

@@ -4,6 +4,7 @@
 //! the TOML file. This module has no side effects: [`parse`] returns an [`Invocation`], and `main` runs it.
 
 mod etcd;
+mod etcd_tips;
 mod help;
 
 use std::collections::BTreeMap;
@@ -15,9 +16,10 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args as _, Command, FromArgMatches as _};
 
 use holdfast_dev::DevArgs;
+use holdfast_server::Node;
 use holdfast_server::build::Commit;
 use holdfast_server::config::settings::{Kind, SETTINGS, Setting};
-use holdfast_server::config::{self, Config, Given};
+use holdfast_server::config::{self, Config, ConfigError, Given, etcd::CommandLine};
 
 use crate::init::InitArgs;
 use crate::proxy::ProxyArgs;
@@ -29,9 +31,8 @@ use crate::verify::{AlterKeyArgs, VerifyArgs};
 pub enum Invocation {
     /// Run a node.
     Start {
-        /// The flags, environment variables and file from which [`holdfast_server::config::load`] builds the
-        /// configuration.
-        given: Given,
+        /// Where the configuration comes from.
+        source: Source,
         /// Only check the configuration and print it.
         check: bool,
     },
@@ -49,6 +50,29 @@ pub enum Invocation {
     AlterKey(AlterKeyArgs),
     /// Write the completions of a shell to standard output.
     Completions(clap_complete::Shell),
+    /// Write this text to standard output.
+    Print(String),
+}
+
+/// The flags, environment variables and file that configure a node.
+#[derive(Debug)]
+pub enum Source {
+    /// Those of `holdfast start`.
+    Own(Given),
+    /// Those of etcd.
+    Etcd(CommandLine, BTreeMap<String, String>),
+}
+
+impl Source {
+    /// Builds the configuration, and adds probable mistakes to `warnings`.
+    pub fn load(&self, warnings: &mut Vec<String>) -> Result<Config, ConfigError> {
+        match self {
+            Self::Own(given) => config::load_with_warnings(given, warnings),
+            Self::Etcd(line, environment) => {
+                config::etcd::load(line, environment, Node::is_member, warnings)
+            }
+        }
+    }
 }
 
 /// Returns the definition of all commands and flags.
@@ -60,6 +84,7 @@ pub fn command() -> Command {
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(start_command())
+        .subcommand(etcd::command())
         .subcommand(dev_command())
         .subcommand(help::with_samples(
             InitArgs::augment_args(Command::new("init")),
@@ -104,12 +129,15 @@ pub fn parse(
     environment: BTreeMap<String, String>,
 ) -> Result<Invocation, clap::Error> {
     let args: Vec<OsString> = args.into_iter().collect();
+    if let Some(args) = etcd::arguments(&args) {
+        return etcd::parse(args, environment);
+    }
     let matches = command()
         .try_get_matches_from(&args)
-        .map_err(|error| etcd::add_tips(error, &args))?;
+        .map_err(|error| etcd_tips::add_tips(error, &args))?;
     match matches.subcommand() {
         Some(("start", start)) => Ok(Invocation::Start {
-            given: given(start, environment),
+            source: Source::Own(given(start, environment)),
             check: start.get_flag("check"),
         }),
         Some(("dev", dev)) => {
@@ -172,7 +200,7 @@ fn start_command() -> Command {
     let mut command = help::with_samples(Command::new("start"), help::START_SAMPLES)
         .about("Run a node")
         .long_about(help::START)
-        .arg(etcd::cluster_state())
+        .arg(etcd_tips::cluster_state())
         .arg(
             Arg::new("config")
                 .long("config")
@@ -218,6 +246,7 @@ fn heading(section: &'static str) -> &'static str {
         "placement" => "Replica placement [placement]",
         "backup" => "Backups [backup]",
         "restore" => "A new cluster from a backup [restore]",
+        "etcd" => "The tools of etcd [etcd]",
         "log" => "Log output [log]",
         other => other,
     }
@@ -311,7 +340,7 @@ mod tests {
             let flags = ["--log-entries-max".to_owned(), "500".to_owned()];
             let args = std::iter::once("holdfast".into()).chain(start_args(node, &nodes, &flags));
             let Invocation::Start {
-                given,
+                source: Source::Own(given),
                 check: false,
             } = parse(args, BTreeMap::new()).unwrap()
             else {

@@ -1,15 +1,16 @@
 //! The `holdfast` program: `start` runs a node, `proxy` runs beside an application, `dev` runs three zones on this machine.
 
+use std::convert::Infallible;
 use std::io::Write;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
 
 use holdfast_dev::{self as dev, DevArgs, DevCommand, kill};
-use holdfast_server::config::{self, Config, Given};
+use holdfast_server::config::Config;
 use holdfast_server::exit::{Cause, EXIT_FAILED, EXIT_REFUSED, exit_code};
 use holdfast_server::{Node, NodeFailure, StartError};
 
-use cli::Invocation;
+use cli::{Invocation, Source};
 use hangup::Hangups;
 use init::{InitArgs, InitError};
 use proxy::ProxyArgs;
@@ -22,6 +23,7 @@ mod logging;
 mod proxy;
 mod recover;
 mod stop;
+mod systemd;
 #[cfg(target_os = "linux")]
 mod teardown;
 mod verify;
@@ -47,7 +49,8 @@ fn main() -> ExitCode {
         former_hangup.restore();
     }
     match invocation {
-        Invocation::Start { given, check } => start(&given, check),
+        Invocation::Start { source, check } => start(&source, check),
+        Invocation::Print(text) => print(text.as_bytes()),
         Invocation::Dev(DevArgs {
             command: Some(DevCommand::Kill { name }),
             data_dir,
@@ -122,14 +125,14 @@ fn without_huge_pages() {
     let _ = refused;
 }
 
-fn start(given: &Given, check: bool) -> ExitCode {
+fn start(source: &Source, check: bool) -> ExitCode {
     #[cfg(feature = "planted-bugs")]
-    let planted = match holdfast_server::planted::plant(&given.environment) {
+    let planted = match holdfast_server::planted::plant(&cli::environment()) {
         Ok(planted) => planted,
         Err(error) => return fail(EXIT_REFUSED, error),
     };
     let mut warnings = Vec::new();
-    let loaded = config::load_with_warnings(given, &mut warnings);
+    let loaded = source.load(&mut warnings);
     // A node that starts writes the warnings to its log instead.
     if check || loaded.is_err() {
         warnings.iter().for_each(warn);
@@ -219,8 +222,14 @@ async fn serve(config: Config) -> anyhow::Result<()> {
             return Ok(());
         }
     };
+    let report_ready = async {
+        node.serving().await;
+        systemd::notify(systemd::READY);
+        std::future::pending::<Infallible>().await
+    };
     let name = tokio::select! {
         name = stop.asked() => name,
+        never = report_ready => match never {},
         never = hangups.serve(Some(&node)) => match never {},
         failure = node.failed() => {
             // Dropping the node would wait for the disk that failed.
@@ -228,6 +237,7 @@ async fn serve(config: Config) -> anyhow::Result<()> {
             return Err(failure.into());
         }
     };
+    systemd::notify(systemd::STOPPING);
     tracing::info!("{name}: the node hands its leaderships over and stops");
     logging::groups_are_stopping();
     node.shutdown(stop.step()).await;

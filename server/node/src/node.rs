@@ -12,6 +12,7 @@
 
 use std::{
     collections::BTreeMap,
+    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -53,6 +54,7 @@ use holdfast_api::{
 };
 
 mod admission;
+mod announce;
 mod assigned;
 mod client_port;
 mod disk_space;
@@ -138,6 +140,11 @@ impl Node {
         Ok(())
     }
 
+    /// Returns whether a data directory belongs to a member that knows its cluster, so that it needs no list of founders.
+    pub fn is_member(data_dir: &Path) -> bool {
+        holdfast_identity::DataDir::knows_members(data_dir)
+    }
+
     async fn assemble(mut config: Config) -> Result<Self, StartError> {
         let tls = Arc::new(NodeTls::load(&config)?);
         let first_restore = FirstRestore::of(&config.restore).map_err(StartError::Restore)?;
@@ -145,8 +152,9 @@ impl Node {
         let data = Arc::new(admission::open_data_dir(&config, &tls, &metrics).await?);
         let members = Arc::new(Members::new(founding::roster_at_start(&config, &data)?));
         let identity = data.identity();
-        // The cluster may have assigned an id that differs from the configured one.
+        // The cluster may have assigned an id that differs from the configured one, and has told a joiner its name.
         config.node.id = identity.node_id;
+        config.cluster.name.clone_from(&identity.cluster_name);
         let roster = members.now();
         let outward = watch::Sender::default();
         let sender = Sender {
@@ -293,7 +301,7 @@ impl Node {
             .await?;
         let clients = serve_clients(context.clone(), shares.clients_max).await?;
         metrics.report_on(&context);
-        announce(&context);
+        announce::announce(&context);
         let beating = holdfast_host::task::spawn(beat(stall_monitor.clone()));
         let watching = holdfast_host::task::spawn({
             let (transport, keyspaces) = (transport.clone(), context.keyspaces.clone());
@@ -350,6 +358,11 @@ impl Node {
     /// Reads the certificates and revocation lists again, and returns what is wrong with them.
     pub fn reload_tls(&self) -> BoxFuture<'static, Vec<String>> {
         Box::pin(self.context.tls.clone().reload_now())
+    }
+
+    /// Waits until the node takes clients.
+    pub async fn serving(&self) {
+        self.context.port.until_serving().await;
     }
 
     /// Waits until the node has a fatal error, and returns that error.
@@ -464,28 +477,4 @@ impl Inner {
             first
         });
     }
-}
-
-/// Logs the node's identity and addresses, so that an operator can compare them with those of other nodes.
-fn announce(context: &ServiceContext) {
-    let config = &context.config;
-    let identity = context.data.identity();
-    tracing::info!(
-        node = identity.node_id,
-        zone = config.node.zone,
-        cluster = config.cluster.name,
-        cluster_id = format_args!("{:016x}", context.registry.members.cluster_id()),
-        incarnation = format_args!("{:016x}", identity.incarnation),
-        data_dir = %context.data.path().display(),
-        version = env!("CARGO_PKG_VERSION"),
-        memory_limit = holdfast_config::quantity::format_bytes(config.limits.memory_bytes),
-        "this node"
-    );
-    tracing::info!(
-        clients = %config.node.client_addr,
-        peers = %config.node.peer_addr,
-        known_to_clients_as = config.node.advertise_client_url,
-        known_to_peers_as = config.node.advertise_peer_url,
-        "listening"
-    );
 }

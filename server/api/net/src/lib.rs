@@ -7,6 +7,7 @@ pub mod listener;
 mod serving;
 pub mod timeout;
 pub mod tls;
+pub mod unix;
 mod writes;
 
 pub use self::serving::{ServeError, Serving, bind, run};

@@ -35,7 +35,7 @@ use std::{
 
 use futures_util::{
     StreamExt,
-    stream::{BoxStream, SelectAll},
+    stream::{self, BoxStream, SelectAll},
 };
 use holdfast_detector::ConnectionSender;
 use holdfast_tls::{Certificate, Either, Revocable, Revocation};
@@ -43,7 +43,7 @@ use parking_lot::Mutex;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, ReadBuf},
-    net::TcpListener,
+    net::{TcpListener, UnixStream},
     sync::oneshot,
     task::JoinSet,
     time::Sleep,
@@ -52,7 +52,7 @@ use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::server::Connected;
 
 pub use self::handshake::Handshake;
-use super::tls::PortTls;
+use super::{tls::PortTls, unix::UnixSocket};
 use crate::limits;
 
 mod handshake;
@@ -91,11 +91,36 @@ pub fn accept(
         detector,
         opening: JoinSet::new(),
     };
-    futures_util::stream::unfold(acceptor, async move |mut acceptor| {
+    stream::unfold(acceptor, async move |mut acceptor| {
         let connection = acceptor.next().await;
         Some((Ok(connection), acceptor))
     })
     .boxed()
+}
+
+/// Works like [`accept`], for Unix sockets. Their connections have no TLS.
+pub fn accept_unix(
+    sockets: Vec<UnixSocket>,
+    name: &'static str,
+    connections_max: usize,
+) -> BoxStream<'static, Connection<UnixStream>> {
+    let limiter = ConnectionLimiter::new(name, connections_max, VerifiedBy::ByHandshake);
+    let limiter = Arc::new(limiter);
+    let accept_all = |socket: UnixSocket| {
+        let accepted = stream::unfold(socket, async move |socket| {
+            let accepted = socket.accept().await;
+            if let Err(error) = &accepted {
+                tracing::warn!(server = name, %error, "a connection was not accepted");
+                tokio::time::sleep(ACCEPT_PAUSE).await;
+            }
+            Some((accepted.ok(), socket))
+        });
+        accepted.boxed()
+    };
+    let all = stream::select_all(sockets.into_iter().map(accept_all));
+    let admit =
+        move |stream: Option<_>| std::future::ready(stream.and_then(|it| limiter.enter(it)));
+    all.filter_map(admit).boxed()
 }
 
 /// Accepts the connections of one port.

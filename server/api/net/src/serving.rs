@@ -1,6 +1,6 @@
 //! Binds a port, runs its server as a task, and stops it.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
 
@@ -14,6 +14,14 @@ pub enum ServeError {
         field: &'static str,
         /// The IP address and port that could not be bound.
         address: SocketAddr,
+        /// The error from the operating system.
+        source: std::io::Error,
+    },
+    /// A Unix socket cannot be created.
+    #[error("node.client_addr unix://{}: {source}", path.display())]
+    Socket {
+        /// The path of the socket.
+        path: PathBuf,
         /// The error from the operating system.
         source: std::io::Error,
     },

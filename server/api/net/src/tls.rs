@@ -147,6 +147,7 @@ impl NodeTls {
         }));
         let open_ports = [
             open_port("client", &clients, &node.client_addrs()),
+            open_port("client", &PortTls::default(), &node.plain_client_addrs()),
             open_port("peer", &peers, &[node.peer_addr]),
         ];
         let this = Self {

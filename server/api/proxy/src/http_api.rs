@@ -11,7 +11,7 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use holdfast_gateway::{Bounds, Conversion, Gateway, JSON, TEXT, whole};
 use holdfast_proto::{FILE_DESCRIPTOR_SET, metadata::KEYSPACE};
-use http::{HeaderMap, Method, Request, Response, StatusCode, header, request::Parts};
+use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, header, request::Parts};
 use http_body_util::{BodyExt, Limited};
 use prost_reflect::DescriptorPool;
 use tonic::{Status, body::Body};
@@ -50,11 +50,15 @@ impl HttpApi {
             return self.gateway.answer(&route, request).await;
         }
         // HTTP/1 can reuse a connection only after the body was read. Patroni sends one with `GET /version`.
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        // HAProxy's default check is `OPTIONS /`.
+        if head.method == Method::OPTIONS && head.uri.path() == "/" {
+            head.uri = Uri::from_static("/health");
+        }
         let body = Limited::new(body, limits::HEAD_BYTES_MAX as usize).collect();
         let _ = tokio::time::timeout(limits::JSON_ARRIVAL_MAX, body).await;
         let first_segment = head.uri.path().split('/').nth(1);
-        let is_read = head.method == Method::GET || head.method == Method::HEAD;
+        let is_read = [Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method);
         match first_segment {
             Some("livez") if is_read => whole(StatusCode::OK, TEXT, "ok\n"),
             Some("version" | "health" | "readyz") if is_read => self.ask_nodes(&head).await,

@@ -24,8 +24,6 @@ pub(crate) const STOP_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Connections of applications. At the bound: a new one is closed.
 pub(crate) const CONNECTIONS_MAX: usize = 16 * 1024;
-/// The pause after `accept` has failed on a Unix socket. The usual cause is a lack of file descriptors.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Time between two requests on an HTTP/1 connection. At the bound: closed.
 pub(crate) const HTTP_IDLE_MAX: Duration = Duration::from_secs(120);
 /// Bytes of a request's headers. It is above the limit of a node, so that the caller gets the node's error. At the

@@ -19,6 +19,7 @@ use std::sync::Arc;
 
 use std::net::IpAddr;
 
+use holdfast_config::EtcdVersion;
 use holdfast_gateway::{Gateway, JSON, TEXT, whole};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header, request::Parts};
 use serde_json::json;
@@ -84,7 +85,7 @@ impl HttpApi {
 pub(super) enum Observed<'a> {
     Running(&'a ServiceContext, &'a Exporter),
     /// The parts of the node do not exist yet. The text says what it waits for.
-    Waiting(String),
+    Waiting(String, EtcdVersion),
 }
 
 /// Answers a request for a probe, the metrics or the version.
@@ -93,21 +94,29 @@ pub(super) async fn observe(
     head: &Parts,
     from: Option<IpAddr>,
 ) -> Response<Body> {
-    let path = head.uri.path();
+    // HAProxy's default check is `OPTIONS /`. It must succeed only on a node that can serve.
+    let is_options = head.method == Method::OPTIONS;
+    let path = match head.uri.path() {
+        "/" if is_options => "/readyz/linearizable_read",
+        path => path,
+    };
     let probe = probes::Probe::of(path);
     if probe.is_none() && !matches!(path, "/version" | "/metrics") {
         return whole(StatusCode::NOT_FOUND, TEXT, "404 page not found\n");
     }
     // Load balancers often probe with HEAD.
-    if head.method != Method::GET && head.method != Method::HEAD {
+    if head.method != Method::GET && head.method != Method::HEAD && !is_options {
         let mut response = whole(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
         let allowed = HeaderValue::from_static("GET");
         response.headers_mut().insert(header::ALLOW, allowed);
         return response;
     }
     match (node, probe) {
-        _ if path == "/version" => versions(),
-        (Observed::Waiting(what), _) => waiting(path, &what),
+        (Observed::Running(context, _), _) if path == "/version" => {
+            versions(context.config.etcd.reported())
+        }
+        (Observed::Waiting(_, reported), _) if path == "/version" => versions(reported),
+        (Observed::Waiting(what, _), _) => waiting(path, &what),
         (Observed::Running(context, _), Some(probe)) => probe.answer(context, head).await,
         (Observed::Running(_, exporter), None) => match exporter.scrape(from).await {
             Ok(text) => whole(StatusCode::OK, prometheus::TEXT_FORMAT, text),
@@ -139,10 +148,16 @@ fn waiting(path: &str, what: &str) -> Response<Body> {
     }
 }
 
-fn versions() -> Response<Body> {
+fn versions(server: EtcdVersion) -> Response<Body> {
     // `json!` would sort the names. Scripts match on etcd's order.
-    let (server, cluster) = (version::ETCD_SERVER, version::ETCD_CLUSTER);
+    let cluster = server.of_cluster();
+    let storage = server
+        .of_storage()
+        .map(|it| format!(r#""storage":"{it}","#));
+    let storage = storage.unwrap_or_default();
     let own = json!(version::HOLDFAST);
-    let body = format!(r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}","holdfast":{own}}}"#);
+    let body = format!(
+        r#"{{"etcdserver":"{server}","etcdcluster":"{cluster}",{storage}"holdfast":{own}}}"#
+    );
     whole(StatusCode::OK, JSON, body)
 }

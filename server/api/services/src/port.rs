@@ -1,7 +1,7 @@
 //! The client port: what happens to a connection and its requests before a service sees them.
 //!
 //! ```text
-//!   socket ─▶ authority_fixup ─▶ connections ─▶ dispatch ─┬─ gRPC ─▶ protocol, deadline, bodies ─▶ services
+//!   listen ─▶ authority_fixup ─▶ connections ─▶ dispatch ─┬─ gRPC ─▶ protocol, deadline, bodies ─▶ services
 //!                                                         └─ other requests ─▶ http_api
 //! ```
 //!
@@ -13,6 +13,7 @@ pub(crate) mod connections;
 pub(crate) mod deadline;
 pub(crate) mod dispatch;
 mod held;
+pub(crate) mod listen;
 pub(crate) mod metrics_port;
 pub(crate) mod phase;
 pub(crate) mod protocol;

@@ -9,13 +9,7 @@ use std::{
 
 use futures_util::{FutureExt, future::BoxFuture};
 use holdfast_access::Identity;
-use holdfast_net::{
-    ServeError, Serving,
-    authority_fixup::AuthorityStream,
-    bind,
-    listener::{self, Opened, VerifiedBy},
-    run,
-};
+use holdfast_net::{ServeError, Serving, authority_fixup::AuthorityStream, run};
 use holdfast_proto::{
     FILE_DESCRIPTOR_SET,
     etcdserverpb::{
@@ -76,6 +70,7 @@ use crate::{
     port::{
         connections,
         dispatch::ClientPort,
+        listen::{self, Accepted},
         phase::Phase,
         protocol::{Protocol, Served},
         socket::ClientSocket,
@@ -126,18 +121,17 @@ fn message_max(context: &ServiceContext) -> usize {
 }
 
 /// Identifies and registers a new client connection. Fails if its IP address has too many connections.
-fn origin(context: &ServiceContext, connection: &Opened) -> io::Result<Arc<Origin>> {
-    if let Some(certificate) = connection.certificate() {
+fn origin(context: &ServiceContext, connection: &Accepted) -> io::Result<Arc<Origin>> {
+    let (address, certificate) = listen::caller(connection)?;
+    if let Some(certificate) = certificate {
         context.gossip.transport.trust.note_client(certificate);
     }
-    let certificate = connection
-        .certificate()
-        .filter(|_| context.config.tls.client_cert_auth);
+    let certificate = certificate.filter(|_| context.config.tls.client_cert_auth);
     let identity = certificate.map_or(Identity::Anonymous, |it| {
         Identity::of_certificate(&it.common_name)
     });
     let (quotas, clients) = (&context.access.quotas, &context.monitor.clients);
-    Origin::new(connection.address()?, identity, quotas, clients).map_err(|exceeded| {
+    Origin::new(address, identity, quotas, clients).map_err(|exceeded| {
         tracing::warn!(server = "clients", why = %exceeded, "a connection was refused");
         io::Error::other(exceeded)
     })
@@ -236,18 +230,7 @@ async fn start_serving(
     context: Arc<ServiceContext>,
     connections_max: usize,
 ) -> Result<Serving, ServeError> {
-    let mut sockets = Vec::new();
-    for address in context.config.node.client_addrs() {
-        sockets.push(bind("node.client_addr", address).await?);
-    }
-    let incoming = listener::accept(
-        sockets,
-        "clients",
-        connections_max,
-        VerifiedBy::ByHandshake,
-        context.tls.clients.clone(),
-        None,
-    );
+    let incoming = listen::for_clients(&context, connections_max).await?;
     let message_max = message_max(&context);
     let (reporter, health_service) = tonic_health::server::health_reporter();
     let reporting = holdfast_host::task::spawn(health::report(reporter, context.clone()));

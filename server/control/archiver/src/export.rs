@@ -119,7 +119,7 @@ impl Export {
 
     /// Returns the next encoded chunk, and the rest of the export unless this chunk is the last.
     pub async fn next(mut self) -> Result<(Bytes, Option<Self>), BackupError> {
-        if self.listing.is_done() {
+        if self.is_done() {
             return Ok((self.encoder.finish(), None));
         }
         let pace = self.pace.clone();
@@ -130,7 +130,12 @@ impl Export {
         paced(&pace, read).await
     }
 
-    fn next_part(&mut self) -> Result<Part, BackupError> {
+    pub fn is_done(&self) -> bool {
+        self.listing.is_done()
+    }
+
+    /// Reads the next part without encoding it. It blocks.
+    pub fn next_part(&mut self) -> Result<Part, BackupError> {
         if !std::mem::replace(&mut self.is_begun, true) {
             return Ok(Part::Keyspace(self.header.clone()));
         }

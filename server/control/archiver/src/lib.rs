@@ -1,7 +1,7 @@
 //! Backups in a running node: snapshots for clients, the continuous archive in `backup.to`, and restores.
 //!
 //! ```text
-//!   replica ── export ──▶ snapshot for a client
+//!   replica ── export ── for_client ──▶ snapshot for a client
 //!   settings of all nodes ─▶ target
 //!   leader ─── archiver ─┬─ timeline: may it continue? ◀──────────┐
 //!                        ├─ writer ─┬─ export ──▶ base ─────┐     │
@@ -20,6 +20,7 @@ mod catalog;
 mod changes;
 mod digests;
 mod export;
+mod for_client;
 mod kept;
 pub mod limits;
 mod pinned;
@@ -60,10 +61,12 @@ use tokio::{
 pub use holdfast_backup::encryption::Recipients;
 
 pub use self::catalog::accounts_of;
+pub use self::for_client::ForEtcd;
 pub use self::restore::{Begun, RestoreError};
 use self::{
     archiver::Archiver,
     export::Export,
+    for_client::Chunks,
     progress::Progress,
     target::{Target, Targets},
 };
@@ -207,6 +210,7 @@ impl Backups {
     pub async fn snapshot(
         &self,
         group: &Arc<Group>,
+        for_etcd: Option<ForEtcd>,
     ) -> Result<
         (
             i64,
@@ -218,13 +222,15 @@ impl Backups {
         let place = place.map_err(|_| GroupError::Overloaded)?;
         let export = Export::begin(group, &self.registry, self.pace.clone()).await?;
         let revision = export.header().revision;
+        let chunks = blocking(move || Chunks::new(export, for_etcd)).await?;
+        let pace = self.pace.clone();
         // A separate task owns the export, so that the pin is released even if the client stops reading.
         let (sender, pieces) = mpsc::channel(1);
         let (registry, keyspace) = (self.registry.clone(), group.keyspace().to_owned());
         holdfast_host::task::spawn(async move {
-            let (_place, mut next) = (place, Some(export));
-            while let Some(export) = next.take() {
-                let piece = export.next().await.map(|(bytes, rest)| {
+            let (_place, mut next) = (place, Some(chunks));
+            while let Some(chunks) = next.take() {
+                let piece = chunks.next(&pace).await.map(|(bytes, rest)| {
                     next = rest;
                     (bytes, next.is_none())
                 });

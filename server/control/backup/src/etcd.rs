@@ -1,4 +1,4 @@
-//! Reads the live keys, the leases and the users from a snapshot of etcd.
+//! Reads the live keys, the leases and the users from a snapshot of etcd. [`EtcdWriter`] writes one.
 //!
 //! | bucket | key | value |
 //! | --- | --- | --- |
@@ -12,6 +12,8 @@
 //! their values are read again in the order of the keys.
 
 pub(crate) mod bbolt;
+mod by_revision;
+mod writer;
 
 use std::collections::BTreeMap;
 
@@ -25,6 +27,7 @@ use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
 use self::bbolt::{Database, ReadAt};
+pub use self::writer::{EtcdBytes, EtcdWriter};
 use crate::{Error, format::BLOCK_BYTES, limits};
 
 const REVISION_BYTES: usize = 17;

@@ -13,6 +13,8 @@ pub const CHUNK_BYTES: usize = MIB / 4;
 pub const CHUNK_LEASES_MAX: usize = 8192;
 /// Bytes of one page of an etcd snapshot, with its overflow. Beyond: the snapshot is refused.
 pub const ETCD_PAGE_BYTES_MAX: u64 = 256 * MIB as u64;
+/// Bytes of keys and values that are sorted in memory for a snapshot of etcd. At the bound: they go to a file.
+pub const SORTED_RUN_BYTES: usize = 4 * MIB;
 /// Bytes that one request reads from an archive. Larger objects take several requests.
 pub const READ_BYTES_MAX: u64 = 4 * MIB as u64;
 /// Objects with changes that a restore downloads at the same time. At the bound: the next one waits.

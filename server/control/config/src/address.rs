@@ -1,17 +1,29 @@
-//! Listen addresses: `IP:PORT`, `HOST:PORT`, or etcd's `http://HOST:PORT` and `https://HOST:PORT`.
+//! Listen addresses: `IP:PORT`, `HOST:PORT`, or etcd's `http://HOST:PORT` and `https://HOST:PORT`. Clients can also use
+//! `unix://PATH`.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::{
+    net::{SocketAddr, ToSocketAddrs},
+    path::PathBuf,
+};
 
 use holdfast_settings::value;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 
 const FORM: &str = "must be a host and a port, such as 127.0.0.1:2379, localhost:2379 or [::]:2379";
 
+/// The start of the URL of a Unix socket. The path follows it.
+pub(super) const UNIX: &str = "unix://";
+
 /// Parses one address and resolves its host name. The error describes the accepted form.
 pub(super) fn parse(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim().to_lowercase();
     if text.contains(',') {
         return Err("must be one address; 0.0.0.0:PORT listens on all interfaces".to_owned());
+    }
+    if text.starts_with("unixs://") || text.starts_with(UNIX) {
+        return Err(
+            "only clients can use a Unix socket, as unix://PATH and without TLS".to_owned(),
+        );
     }
     let text = text.trim_start_matches("https://");
     let text = text.trim_start_matches("http://").trim_end_matches('/');
@@ -38,25 +50,39 @@ pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<SocketAd
 }
 
 /// One or more different addresses.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Addresses {
-    pub(super) first: SocketAddr,
-    pub(super) rest: Vec<SocketAddr>,
+    pub(super) tcp: Vec<SocketAddr>,
+    pub(super) sockets: Vec<PathBuf>,
 }
 
 impl Addresses {
     /// Parses a comma-separated list.
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let mut items = value::split(text);
-        let first = parse(items.next().ok_or(FORM)?)?;
-        let mut rest = Vec::new();
-        for item in items {
-            let address = parse(item)?;
-            if address != first && !rest.contains(&address) {
-                rest.push(address);
+        fn add_once<T: PartialEq>(list: &mut Vec<T>, item: T) {
+            if !list.contains(&item) {
+                list.push(item);
             }
         }
-        Ok(Self { first, rest })
+        let mut all = Self::default();
+        for item in value::split(text) {
+            match item.strip_prefix(UNIX).filter(|path| !path.is_empty()) {
+                Some(path) => add_once(&mut all.sockets, path.into()),
+                None => add_once(&mut all.tcp, parse(item)?),
+            }
+        }
+        if all == Self::default() {
+            return Err(FORM.to_owned());
+        }
+        Ok(all)
+    }
+
+    /// Returns the addresses as they are written.
+    pub(super) fn texts(&self) -> Vec<String> {
+        let sockets = self.sockets.iter();
+        let sockets = sockets.map(|path| format!("{UNIX}{}", path.display()));
+        let tcp = self.tcp.iter().map(ToString::to_string);
+        tcp.chain(sockets).collect()
     }
 }
 
@@ -68,10 +94,9 @@ impl<'de> Deserialize<'de> for Addresses {
 
 impl Serialize for Addresses {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
-        if self.rest.is_empty() {
-            self.first.serialize(to)
-        } else {
-            to.collect_seq(std::iter::once(&self.first).chain(&self.rest))
+        match &self.texts()[..] {
+            [only] => only.serialize(to),
+            all => all.serialize(to),
         }
     }
 }

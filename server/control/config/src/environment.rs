@@ -58,8 +58,9 @@ fn advice(name: &str) -> Option<String> {
     let meant = SETTINGS.iter().find(|setting| {
         setting.flag == flag || etcd::alias(setting.flag) == Some(&flag) || setting.name == field
     });
-    let tip = etcd::tip(&flag).map(str::to_owned);
-    tip.or_else(|| meant.map(|setting| format!("use {}", setting.variable())))
+    let tip = || etcd::tip(&flag).map(str::to_owned);
+    let advice = meant.map(|setting| format!("use {}", setting.variable()));
+    advice.or_else(tip)
 }
 
 /// Returns the variables that start with the name of a section but match no setting.

@@ -23,6 +23,7 @@ mod compaction;
 mod environment;
 mod error;
 pub mod etcd;
+mod etcd_api;
 mod kind;
 pub mod limits;
 mod load;
@@ -44,12 +45,13 @@ pub use auth::{AuthConfig, ClientsConfig, JwtOptions, TokenKind};
 pub use backup::{BackupConfig, BackupKeep, BackupMode};
 pub use compaction::{CompactionConfig, CompactionMode};
 pub use error::{ConfigError, Origin, Problem};
+pub use etcd_api::{EtcdConfig, EtcdVersion, SnapshotFormat};
 pub use load::{Given, load, load_with_warnings};
 pub use memory::MemoryBudgets;
 pub use monitoring::{ConsoleConfig, TracesConfig};
 pub use node_section::{NodeConfig, PeerRoute, Rejoin, Role};
 pub use restore::RestoreConfig;
-pub use rules::{log_level_problem, name_problem, url_problem};
+pub use rules::{client_url_problem, log_level_problem, name_problem, url_problem};
 pub use sections::{
     ClusterConfig, Config, EngineName, LimitsConfig, LogConfig, LogFormat, Member, PlacementConfig,
     RaftConfig, StorageConfig,

@@ -98,6 +98,9 @@ pub const CACHE_BYTES_MIN: u64 = 4 * MIB;
 /// refused. Acknowledged data is still flushed, and deletions and compactions are accepted.
 pub const RESERVE_BYTES_DEFAULT: u64 = 256 * MIB;
 
+/// Size of etcd's configuration file. Beyond: the file is refused.
+pub const ETCD_FILE_BYTES_MAX: u64 = MIB;
+
 // ---- backup -------------------------------------------------------------------------------------
 
 /// Smallest value that `backup.interval_ms` accepts.

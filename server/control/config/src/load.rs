@@ -155,7 +155,7 @@ fn raise_dependent_defaults(config: &mut Config, is_given: impl Fn(&str) -> bool
     );
     let two_segments = storage.log_segment_bytes.saturating_mul(2);
     raise("raft.log_bytes_max", &mut raft.log_bytes_max, two_segments);
-    // etcd's `--election-timeout` is not accepted, so a long heartbeat interval must raise the default timeouts.
+    // `holdfast start` refuses etcd's `--election-timeout`, so a long heartbeat interval must raise the default timeouts.
     let heartbeat_ms = raft.heartbeat_interval_ms;
     if heartbeat_ms.saturating_mul(2) >= raft.election_timeout_min_ms
         && !is_given("raft.election_timeout_min_ms")

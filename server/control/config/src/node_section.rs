@@ -1,9 +1,10 @@
 //! The section `[node]`: its values, and their form in the file.
 //!
-//! In the file, `client_addr` holds all client addresses. [`NodeConfig`] separates the first from the others.
+//! In the file, `client_addr` holds all client addresses. [`NodeConfig`] separates the first from the others, and
+//! from the Unix sockets.
 
 use std::{
-    net::{Ipv4Addr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
 };
 
@@ -11,9 +12,12 @@ use holdfast_settings::value;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    address::{Addresses, MetricsAddr},
+    address::{self, Addresses, MetricsAddr},
     setting::section,
 };
+
+/// The client address of a node that has only Unix sockets.
+const NO_ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 /// The identity of this node and its addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,10 +35,14 @@ pub struct NodeConfig {
     pub zone: String,
     /// Directory for all data of the node. Empty if not set.
     pub data_dir: PathBuf,
-    /// The address on which the node listens for clients.
+    /// The address on which the node listens for clients. It has the port 0 if the node has only Unix sockets.
     pub client_addr: SocketAddr,
     /// The other client addresses, if the setting `client_addr` has several.
     pub extra_client_addrs: Vec<SocketAddr>,
+    /// The Unix sockets in the setting `client_addr`.
+    pub client_sockets: Vec<PathBuf>,
+    /// URLs at which the node serves clients without TLS. [`Self::plain_client_addrs`] parses them.
+    pub plain_client_urls: Vec<String>,
     /// How clients reach this node. Empty before `resolve` means `http://client_addr`.
     pub advertise_client_url: String,
     /// URLs at which the node serves probes and metrics. [`Self::metrics_addrs`] parses them.
@@ -93,9 +101,27 @@ pub struct PeerRoute {
 }
 
 impl NodeConfig {
-    /// Returns every address on which the node listens for clients.
+    /// Returns the TCP addresses in the setting `client_addr`.
     pub fn client_addrs(&self) -> Vec<SocketAddr> {
+        if self.client_addr == NO_ADDRESS && !self.client_sockets.is_empty() {
+            return Vec::new();
+        }
         [&[self.client_addr], &self.extra_client_addrs[..]].concat()
+    }
+
+    /// Returns all addresses on which the node listens for clients, as text.
+    pub fn client_listeners(&self) -> Vec<String> {
+        let all = Addresses {
+            tcp: [self.client_addrs(), self.plain_client_addrs()].concat(),
+            sockets: self.client_sockets.clone(),
+        };
+        all.texts()
+    }
+
+    /// Returns the addresses in `plain_client_urls`. A URL that `resolve` refuses is left out.
+    pub fn plain_client_addrs(&self) -> Vec<SocketAddr> {
+        let urls = self.plain_client_urls.iter();
+        urls.filter_map(|url| address::parse(url).ok()).collect()
     }
 
     /// Returns the different addresses in `listen_metrics_urls`. A URL that `resolve` refuses is left out.
@@ -131,8 +157,12 @@ section! {
         zone: String = String::new(), Text, "zone", "";
         /// Directory for all data of this node. Each node needs its own.
         data_dir: PathBuf = PathBuf::new(), Text, "data-dir", "";
-        /// Addresses to listen on for clients. May be repeated.
-        client_addr: Addresses = Addresses { first: localhost(2379), rest: Vec::new() }, Addresses, "client-addr";
+        /// Addresses to listen on for clients. unix://PATH is a Unix socket without TLS, for the node's user and group.
+        /// May be repeated.
+        client_addr: Addresses = Addresses { tcp: vec![localhost(2379)], sockets: Vec::new() }, Addresses, "client-addr";
+        /// Further URLs to listen on for clients, without TLS and without a client certificate, such as
+        /// http://127.0.0.1:4001. May be repeated.
+        plain_client_urls: Vec<String> = Vec::new(), Urls, "plain-client-urls", "none";
         /// URL at which clients reach this node. Required if the client address is a wildcard such as 0.0.0.0.
         advertise_client_url: String = String::new(), Text, "advertise-client-url", "the client address";
         /// Further URLs to listen on for /metrics, /health, /livez, /readyz and /version. They need no client
@@ -159,6 +189,7 @@ fn localhost(port: u16) -> SocketAddr {
 
 impl From<NodeConfig> for NodeSection {
     fn from(node: NodeConfig) -> Self {
+        let tcp = node.client_addrs();
         Self {
             id: node.id,
             name: node.name,
@@ -167,9 +198,10 @@ impl From<NodeConfig> for NodeSection {
             zone: node.zone,
             data_dir: node.data_dir,
             client_addr: Addresses {
-                first: node.client_addr,
-                rest: node.extra_client_addrs,
+                tcp,
+                sockets: node.client_sockets,
             },
+            plain_client_urls: node.plain_client_urls,
             advertise_client_url: node.advertise_client_url,
             listen_metrics_urls: node.listen_metrics_urls,
             peer_addr: node.peer_addr,
@@ -183,6 +215,7 @@ impl From<NodeConfig> for NodeSection {
 
 impl From<NodeSection> for NodeConfig {
     fn from(node: NodeSection) -> Self {
+        let mut tcp = node.client_addr.tcp.into_iter();
         Self {
             id: node.id,
             name: node.name,
@@ -190,8 +223,10 @@ impl From<NodeSection> for NodeConfig {
             role: node.role,
             zone: node.zone,
             data_dir: node.data_dir,
-            client_addr: node.client_addr.first,
-            extra_client_addrs: node.client_addr.rest,
+            client_addr: tcp.next().unwrap_or(NO_ADDRESS),
+            extra_client_addrs: tcp.collect(),
+            client_sockets: node.client_addr.sockets,
+            plain_client_urls: node.plain_client_urls,
             advertise_client_url: node.advertise_client_url,
             listen_metrics_urls: node.listen_metrics_urls,
             peer_addr: node.peer_addr,

@@ -3,24 +3,21 @@
 //! A broken rule reports the field, its value and what would be correct, so the operator need not read the source.
 //! Checking continues after the first problem.
 
+mod derived;
 mod initial_cluster;
 
-use std::num::NonZero;
-
-pub use self::initial_cluster::{name_problem, url_problem};
+pub use self::initial_cluster::{client_url_problem, name_problem, url_problem};
 use super::{
-    address::default_url,
     error::{ConfigError, Problem},
     quantity::{format_bytes, format_ms},
-    sections::{Config, Member},
-    tls::use_https,
+    sections::Config,
 };
 use crate::limits;
 
 impl Config {
     /// Fills in derived values, then checks every rule. All problems are reported together.
     pub fn resolve(mut self) -> Result<Config, ConfigError> {
-        complete(&mut self);
+        derived::complete(&mut self);
         let problems = problems(&self);
         if problems.is_empty() {
             Ok(self)
@@ -28,88 +25,6 @@ impl Config {
             Err(ConfigError::Invalid(problems))
         }
     }
-}
-
-/// Fills in the values that are derived from other values.
-fn complete(config: &mut Config) {
-    crate::memory::complete(config, crate::memory::Machine::read());
-    let listed = config
-        .this_member()
-        .map(|member| (member.client_url.clone(), member.peer_url.clone()));
-    let (listed_client_url, listed_peer_url) = listed.unzip();
-    let node = &mut config.node;
-    for (addresses, url, listed) in [
-        (
-            node.client_addrs(),
-            &mut node.advertise_client_url,
-            listed_client_url,
-        ),
-        (
-            vec![node.peer_addr],
-            &mut node.advertise_peer_url,
-            listed_peer_url,
-        ),
-    ] {
-        // A URL without a default stays empty. The check of URLs then reports it as missing.
-        if url.is_empty() {
-            *url = default_url(&addresses, listed.as_deref()).unwrap_or_default();
-        }
-        trim_slash(url);
-    }
-    for route in &mut node.peer_routes {
-        trim_slash(&mut route.url);
-    }
-    for member in &mut config.cluster.members {
-        trim_slash(&mut member.peer_url);
-        trim_slash(&mut member.client_url);
-    }
-    if node.worker_threads == 0 {
-        node.worker_threads = std::thread::available_parallelism().map_or(1, NonZero::get);
-    }
-    for url in &mut config.cluster.join {
-        if !url.contains("://") {
-            url.insert_str(0, "http://");
-        }
-        trim_slash(url);
-    }
-    use_https_where_required(config);
-    if config.cluster.members.is_empty() && config.cluster.join.is_empty() {
-        config.cluster.members.push(Member {
-            id: config.node.id,
-            zone: config.node.zone.clone(),
-            peer_url: config.node.advertise_peer_url.clone(),
-            client_url: config.node.advertise_client_url.clone(),
-        });
-    }
-    if config.raft.quorum_loss_probe_interval_ms == 0 {
-        config.raft.quorum_loss_probe_interval_ms =
-            config.raft.election_timeout_max_ms.saturating_mul(2);
-    }
-    if config.storage.log_bytes_max == 0 {
-        let slack = limits::LOG_BUDGET_SLACK_SEGMENTS;
-        let slack = config.storage.log_segment_bytes.saturating_mul(slack);
-        config.storage.log_bytes_max = config.raft.log_bytes_max.saturating_mul(2);
-        config.storage.log_bytes_max = config.storage.log_bytes_max.saturating_add(slack);
-    }
-}
-
-/// Changes URLs to `https` for ports that require TLS, so that an operator only has to add a certificate.
-fn use_https_where_required(config: &mut Config) {
-    let (node, cluster) = (&mut config.node, &mut config.cluster);
-    if config.tls.is_required_of_clients() {
-        let members = cluster.members.iter_mut().map(|m| &mut m.client_url);
-        members.chain(&mut cluster.join).for_each(use_https);
-        use_https(&mut node.advertise_client_url);
-    }
-    if config.tls.is_required_of_peers() {
-        let members = cluster.members.iter_mut().map(|m| &mut m.peer_url);
-        members.for_each(use_https);
-        use_https(&mut node.advertise_peer_url);
-    }
-}
-
-fn trim_slash(url: &mut String) {
-    url.truncate(url.trim_end_matches('/').len());
 }
 
 /// Checks every rule on a completed configuration.
@@ -131,6 +46,7 @@ fn problems(config: &Config) -> Vec<Problem> {
         config.audit.problems(),
         config.backup.problems(),
         config.restore.problems(),
+        config.etcd.problems(),
         config.console.problems(),
         config.traces.problems(),
         config.tls.problems(),

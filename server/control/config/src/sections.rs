@@ -9,14 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     AuditConfig, AuthConfig, BackupConfig, ClientsConfig, CompactionConfig, ConsoleConfig,
-    RestoreConfig, TlsConfig, TracesConfig, node_section::NodeConfig,
+    EtcdConfig, RestoreConfig, TlsConfig, TracesConfig, node_section::NodeConfig,
 };
 use crate::{limits, setting::section};
 
 /// The configuration of a node. After [`Config::resolve`]:
 ///
 /// - every rule of [`Config::resolve`] holds;
-/// - either `cluster.join` is set, or `cluster.members` contains this node;
+/// - either the node joins a cluster, or `cluster.members` contains this node;
 /// - no advertised URL is empty, and none ends with a slash.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -47,6 +47,8 @@ pub struct Config {
     pub backup: BackupConfig,
     /// The backup with which a new cluster begins.
     pub restore: RestoreConfig,
+    /// How the node appears to the tools of etcd.
+    pub etcd: EtcdConfig,
     /// The web console.
     pub console: ConsoleConfig,
     /// OpenTelemetry traces.
@@ -59,13 +61,23 @@ section! {
     /// The initial cluster. All initial members must have the same values.
     pub struct ClusterConfig in "cluster" {
         /// Name of the cluster. Nodes with a different cluster name or different initial members cannot connect.
+        /// A node that joins may have an empty name if the cluster has added its peer URL before.
         name: String = "holdfast".to_owned(), Text, "cluster-name";
         /// Client URLs of nodes of a running cluster that this node joins. Keep the flag when you restart the node. May
         /// be repeated.
         join: Vec<String> = Vec::new(), Urls, "join", "none: this node founds a cluster";
+        /// Like --join, with peer URLs. The list may include this node. May be repeated.
+        join_peers: Vec<String> = Vec::new(), Urls, "join-peers", "none";
         /// The nodes that found the cluster, including this one. Use the same list on each of them. Later nodes use
-        /// --join. May be repeated.
+        /// --join. A founder with an empty client URL reports that and its zone when it has started. May be repeated.
         members: Vec<Member> = Vec::new(), Members, "initial-cluster", "this node alone";
+    }
+}
+
+impl ClusterConfig {
+    /// Returns whether the node joins a running cluster, instead of founding one.
+    pub fn joins(&self) -> bool {
+        !(self.join.is_empty() && self.join_peers.is_empty())
     }
 }
 
@@ -80,7 +92,7 @@ pub struct Member {
     pub zone: String,
     /// The URL at which other nodes reach the member.
     pub peer_url: String,
-    /// The URL at which clients reach the member.
+    /// The URL at which clients reach the member. If it is empty, the member reports it later.
     pub client_url: String,
 }
 

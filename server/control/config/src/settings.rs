@@ -5,7 +5,7 @@
 
 use super::{
     AuditConfig, AuthConfig, BackupConfig, ClientsConfig, ClusterConfig, CompactionConfig,
-    ConsoleConfig, LimitsConfig, LogConfig, PlacementConfig, RaftConfig, RestoreConfig,
+    ConsoleConfig, EtcdConfig, LimitsConfig, LogConfig, PlacementConfig, RaftConfig, RestoreConfig,
     StorageConfig, TlsConfig, TracesConfig, node_section::NodeSection,
 };
 pub use super::{kind::Kind, setting::Setting};
@@ -24,6 +24,7 @@ const SECTIONS: &[&[Setting]] = &[
     CompactionConfig::SETTINGS,
     BackupConfig::SETTINGS,
     RestoreConfig::SETTINGS,
+    EtcdConfig::SETTINGS,
     ConsoleConfig::SETTINGS,
     TracesConfig::SETTINGS,
     LogConfig::SETTINGS,

@@ -102,6 +102,16 @@ struct Draft {
     read: (Roster, i64),
 }
 
+/// Checks that a member has the peer URL of a joining node. If the node names no cluster, only that shows that it has
+/// reached the right one.
+fn check_expected(roster: &Roster, request: &JoinRequest) -> Result<(), MembershipError> {
+    let url = request.member.as_ref().map_or("", |node| &node.peer_url);
+    if roster.members.iter().any(|member| member.is_at(url)) {
+        return Ok(());
+    }
+    Err(MembershipError::NotAdded(url.to_owned()))
+}
+
 impl Membership {
     /// Assigns a member id to a joining node. `answers_for` returns whether that node answers at a member's peer URL.
     ///
@@ -113,13 +123,15 @@ impl Membership {
         answers_for: &(dyn Fn(NodeId) -> bool + Sync),
         deadline: Instant,
     ) -> Result<JoinResponse, MembershipError> {
-        if request.cluster_name != self.cluster_name {
+        let knows_name = !request.cluster_name.is_empty();
+        if knows_name && request.cluster_name != self.cluster_name {
             return Err(MembershipError::OtherCluster(self.cluster_name.clone()));
         }
         let answer = |member_id, roster| JoinResponse {
             member_id,
             founding_id: self.founding_id,
             roster: Some(roster),
+            cluster_name: self.cluster_name.clone(),
             ..JoinResponse::default()
         };
         // An existing member that is only waiting for its peers is answered from the local member list, without a
@@ -135,6 +147,9 @@ impl Membership {
             let admission = changes::admit(&mut draft.roster, request, self.founding_id)?;
             if !may_join(admission, &draft.read.0) {
                 return Err(MembershipError::NoProof);
+            }
+            if !knows_name && admission != Admission::NotNeeded {
+                check_expected(&draft.read.0, request)?;
             }
             let (id, text) = match admission {
                 Admission::NotNeeded => return Ok(answer(0, draft.roster)),

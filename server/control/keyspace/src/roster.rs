@@ -118,7 +118,10 @@ pub fn initial_roster(config: &Config, cluster_id: u64) -> Roster {
         name: changes::default_name(member.id),
         zone: member.zone.clone(),
         peer_url: member.peer_url.clone(),
-        client_url: member.client_url.clone(),
+        client_url: match member.client_url.as_str() {
+            "" => member.peer_url.clone(),
+            listed => listed.to_owned(),
+        },
         first_id: member.id,
         ..Member::default()
     });

@@ -1,59 +1,70 @@
-//! Helps with a command line that was written for etcd.
+//! The command line under the name `etcd`, and of `holdfast etcd`. `holdfast_config::etcd` translates its flags.
 
-use std::ffi::OsString;
+use std::{collections::BTreeMap, env::consts, ffi::OsString, path::Path};
 
-use clap::Arg;
-use clap::error::{ContextKind, ContextValue, ErrorKind};
-use holdfast_server::config::{etcd, settings::SETTINGS};
+use clap::{Arg, Command, error::ErrorKind};
+use holdfast_server::config::{EtcdVersion, etcd::CommandLine};
 
-/// Defines etcd's flag `--initial-cluster-state`. It accepts only `new`, which has no effect.
-pub fn cluster_state() -> Arg {
-    let only_new = |state: &str| match state {
-        "new" => Ok(()),
-        _ => Err(
-            "to add a node to a running cluster, use --join with a client URL of it; to restart a member, leave this flag out",
-        ),
-    };
-    Arg::new("initial-cluster-state")
-        .long("initial-cluster-state")
-        .value_name("STATE")
-        .value_parser(only_new)
-        .hide(true)
+use super::{Invocation, Source, help};
+
+/// Defines the command for `--help` and the completions. Its flags have Go's syntax, which clap does not parse.
+pub fn command() -> Command {
+    let flags = Arg::new("flags").value_name("FLAG").num_args(0..);
+    help::with_samples(Command::new("etcd"), help::ETCD_SAMPLES)
+        .about("Run a node with the flags of etcd")
+        .long_about(help::ETCD)
+        .arg(flags.help("Any flag of etcd 3.5 to 3.7 or of `holdfast start`"))
 }
 
-/// Adds a tip for each of etcd's flags to an error about an unknown flag, so that one attempt shows them all.
-pub fn add_tips(mut error: clap::Error, args: &[OsString]) -> clap::Error {
-    let first = args.get(1).and_then(|arg| arg.to_str()).unwrap_or_default();
-    let lacks_command = first.starts_with('-');
-    if error.kind() != ErrorKind::UnknownArgument || !(lacks_command || first == "start") {
-        return error;
+/// Returns the arguments that are meant for etcd, or `None` if this is another command.
+pub fn arguments(args: &[OsString]) -> Option<&[OsString]> {
+    let (program, rest) = args.split_first()?;
+    if Path::new(program).file_name()? == "etcd" {
+        return Some(rest);
     }
-    let mut flags = args.iter().filter_map(|arg| {
-        // etcd also accepts a single dash.
-        let flag = arg.to_str()?.strip_prefix('-')?.trim_start_matches('-');
-        flag.split('=').next()
-    });
-    let mut tips: Vec<String> = flags
-        .clone()
-        .filter_map(|flag| Some(format!("--{flag} is etcd's flag: {}", etcd::tip(flag)?)))
-        .collect();
-    let is_setting = |flag| {
-        SETTINGS
-            .iter()
-            .any(|setting| setting.flag == flag || etcd::alias(setting.flag) == Some(flag))
+    let (command, rest) = rest.split_first()?;
+    (command == "etcd").then_some(rest)
+}
+
+pub fn parse(
+    args: &[OsString],
+    environment: BTreeMap<String, String>,
+) -> Result<Invocation, clap::Error> {
+    let refused = |why: String| clap::Error::raw(ErrorKind::UnknownArgument, why + "\n");
+    let as_text = |arg: &OsString| {
+        let text = arg.to_str().map(str::to_owned);
+        text.ok_or_else(|| refused(format!("{arg:?} is not UTF-8")))
     };
-    if lacks_command && (!tips.is_empty() || flags.any(is_setting)) {
-        tips.insert(
-            0,
-            "to run a node, use `holdfast start` with its flags".to_owned(),
-        );
+    let args: Vec<String> = args.iter().map(as_text).collect::<Result<_, _>>()?;
+    let line = CommandLine::parse(args).map_err(refused)?;
+    if line.asks_help {
+        let help = command().bin_name("holdfast etcd").render_long_help();
+        return Ok(Invocation::Print(help.to_string()));
     }
-    if !tips.is_empty() {
-        // clap suggests a flag with a similar spelling, which would mislead here.
-        error.remove(ContextKind::SuggestedArg);
-        error.remove(ContextKind::Usage);
-        let tips = tips.into_iter().map(Into::into).collect();
-        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
+    if line.asks_version {
+        let asked = environment.get("HOLDFAST_ETCD_VERSION");
+        let reported = asked.and_then(|text| text.parse().ok());
+        return Ok(Invocation::Print(versions(
+            reported.unwrap_or(EtcdVersion::NEWEST),
+        )));
     }
-    error
+    Ok(Invocation::Start {
+        check: line.asks_check,
+        source: Source::Etcd(line, environment),
+    })
+}
+
+/// Returns the lines of `etcd --version`, which installers parse, and one that names this program.
+fn versions(reported: EtcdVersion) -> String {
+    let commit = super::commit().map(|it| it.hash.to_string());
+    let commit = commit.as_deref().unwrap_or("Not provided");
+    let system = consts::OS.replace("macos", "darwin");
+    let machine = consts::ARCH
+        .replace("x86_64", "amd64")
+        .replace("aarch64", "arm64");
+    format!(
+        "etcd Version: {reported}\nGit SHA: {commit}\nGo Version: none\nGo OS/Arch: {system}/{machine}\n\
+         Holdfast Version: {}\n",
+        super::version()
+    )
 }

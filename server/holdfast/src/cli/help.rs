@@ -20,6 +20,17 @@ a unit: 64KiB, 1.5MiB, 1GiB. Times are milliseconds, or have a unit: 50ms, 1.5s,
 On SIGTERM or SIGINT, the node transfers leadership and stops. After a second signal or 10 seconds, it \
 exits at once with code 5.";
 
+pub const ETCD: &str = "\
+Run a node with the flags of etcd.
+
+The program does the same under the name etcd. It takes the flags of etcd 3.5 to 3.7, their ETCD_* variables and \
+--config-file. Each flag is translated, ignored with a warning, or refused; docs/reference.md has the table. --check \
+prints the resulting settings.";
+
+pub const ETCD_SAMPLES: &str = "Examples:
+  holdfast etcd --name db-1 --data-dir db-1 --check
+  holdfast etcd --version";
+
 pub const START_SAMPLES: &str = r#"Examples:
   holdfast start --id 1 --zone zone-a --data-dir node-1
   holdfast start --config holdfast.toml --check

@@ -114,10 +114,11 @@ EnvironmentFile=-/etc/holdfast/s3.env
 END
 chmod 644 $dropins/init.conf
 systemctl daemon-reload
-systemctl enable --now holdfast
+# The start ends only when the node serves, and a founder waits for the other founders.
+systemctl enable --now --no-block holdfast
 # The unit restarts a failed node after 5 s, so the check comes before that.
 sleep 3
-if ! systemctl is-active --quiet holdfast; then
+if [ "$(systemctl show --property MainPID --value holdfast)" = 0 ]; then
   echo "error: the node has stopped after its start; see journalctl -u holdfast" >&2
   exit 1
 fi

@@ -149,6 +149,7 @@ pub fn other_sections(backup_to: Option<&str>, restore_from: Option<&str>) -> St
     [
         TLS,
         &peers,
+        "\n[etcd]\nversion = \"newest\"\n",
         &backup.unwrap_or_default(),
         &restore.unwrap_or_default(),
     ]

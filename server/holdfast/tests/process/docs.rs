@@ -94,11 +94,12 @@ fn run_command(mut line: String, terminal: &mut Terminal) -> String {
         terminal.export(&line);
     } else if line == "holdfast dev" || line.starts_with("holdfast dev --") {
         terminal.start_cluster(&line);
-    } else if line.starts_with("holdfast start") && !line.contains("--check") {
+    } else if ["holdfast start", "holdfast etcd"].iter().any(|start| line.starts_with(start)) && !line.contains("--check") {
         // The addresses of the samples belong to other machines.
         terminal.run(&format!("{line} --check"));
-    } else if line.contains(" mirror ") && !line.contains("--once") {
-        terminal.spawn(&line);
+    } else if line.contains(" mirror ") && !line.contains("--once") && !line.contains("--switch") {
+        terminal.spawn(&format!("{line} >mirror.log"));
+        terminal.repeat_until_success("grep ' 0 behind' mirror.log && rm mirror.log");
     } else {
         if line.starts_with("holdfastctl") {
             terminal.ensure_cluster();
@@ -108,7 +109,6 @@ fn run_command(mut line: String, terminal: &mut Terminal) -> String {
             "--check",
             "upgrade check",
             "placement explain",
-            "cmp ",
             "move-leader",
         ];
         if polls.iter().any(|word| line.contains(word)) {
@@ -131,8 +131,8 @@ fn check_without_running(line: &str, terminal: &Terminal) {
     // The programs refuse a wrong flag that comes before `--help`.
     if line.starts_with("holdfast") {
         terminal.run(&format!("{line} --help"));
-    } else if let Some((_, flags)) = line.split_once(" holdfast start ") {
-        terminal.run(&format!("holdfast start {flags} --help"));
+    } else if let Some(at) = line.find(" holdfast start ").or(line.find(" holdfast proxy ")) {
+        terminal.run(&format!("{} --help", &line[at..]));
     }
 }
 

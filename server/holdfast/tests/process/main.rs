@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used, reason = "all of this program is a test")]
 
 mod abuse;
+mod as_etcd;
 mod auto_compaction;
 mod backup;
 mod catch_up;

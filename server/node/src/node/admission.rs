@@ -40,7 +40,7 @@ pub(super) async fn open_data_dir(
     };
     let applicant = Applicant::new(config, tls);
     let is_empty = Contents::read(path) == Contents::Nothing;
-    if !config.cluster.join.is_empty() && !DataDir::has_identity(path) && is_empty {
+    if config.cluster.joins() && !DataDir::has_identity(path) && is_empty {
         let _lock = DataDir::lock(path)?;
         let identity = applicant
             .until_admitted(None, None, probes)
@@ -224,7 +224,11 @@ impl<'a> Applicant<'a> {
                 continue;
             }
             let (founding_id, id) = (answer.founding_id, answer.member_id);
-            match Identity::admitted(cluster_name, founding_id, id, roster.clone()) {
+            let name = match cluster_name.as_str() {
+                "" => &answer.cluster_name,
+                configured => configured,
+            };
+            match Identity::admitted(name, founding_id, id, roster.clone()) {
                 Some(mut identity) => {
                     let sessions = answer.sessions.iter().map(|it| {
                         let (number, nonce) = (it.number, it.nonce);
@@ -247,9 +251,15 @@ impl<'a> Applicant<'a> {
     }
 }
 
-/// Returns the configured peer URLs of the other founders.
+/// Returns the configured peer URLs of the other founders, or of the nodes to join.
 pub(super) fn configured_peer_urls(config: &Config) -> impl Iterator<Item = String> {
-    let members = config.cluster.members.iter();
-    let others = members.filter(|member| member.peer_url != config.node.advertise_peer_url);
-    others.map(|member| config.node.route(member.id, &member.peer_url).to_owned())
+    let founders = config
+        .cluster
+        .members
+        .iter()
+        .map(|it| (it.id, &it.peer_url));
+    let to_join = config.cluster.join_peers.iter().map(|url| (0, url));
+    let all = founders.chain(to_join);
+    let others = all.filter(|(_, url)| **url != config.node.advertise_peer_url);
+    others.map(|(id, url)| config.node.route(id, url).to_owned())
 }

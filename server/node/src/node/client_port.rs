@@ -62,6 +62,12 @@ impl Inner {
         if self.context.registry.read(deadline).await.is_err() {
             return false;
         }
+        // Installers read the list of members as soon as a node serves, and look for its name there.
+        let roster = self.context.registry.members.now();
+        let own = roster.member(self.context.config.node.id);
+        if own.is_some_and(|it| it.reported_client_url().is_none()) {
+            return false;
+        }
         match self.context.keyspaces.by_name(DEFAULT) {
             Some(group) => group.linearizable(deadline).await.is_ok() || group.is_degraded(),
             None => true,

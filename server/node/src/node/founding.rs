@@ -19,7 +19,7 @@ use holdfast_identity::DataDir;
 /// yet.
 pub(super) fn roster_at_start(config: &Config, data: &DataDir) -> Result<Roster, StartError> {
     let identity = data.identity();
-    let is_founder = identity.first_id == 0 && config.cluster.join.is_empty();
+    let is_founder = identity.first_id == 0 && !config.cluster.joins();
     if is_founder && identity.founding_id != founding_id(config) && acked_nothing(config, data)? {
         tracing::info!(
             "the configured members differ from those at the first start, and this node has \

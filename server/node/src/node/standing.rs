@@ -30,7 +30,7 @@ pub(super) fn own(config: &Config, sender: Sender, data: &DataDir) -> Own {
         cluster_name: config.cluster.name.clone(),
         name: config.node.name.clone(),
         peer_url: config.node.advertise_peer_url.clone(),
-        has_configured_id: config.cluster.join.is_empty(),
+        has_configured_id: !config.cluster.joins(),
         may_rejoin: config.node.rejoin == Rejoin::Auto,
         has_data: Contents::read(data.path()) != Contents::Nothing,
     }
@@ -144,7 +144,7 @@ impl Inner {
             return;
         }
         let mut urls: Vec<String> = configured_peer_urls(config).collect();
-        if !config.cluster.join.is_empty() {
+        if config.cluster.joins() {
             let applicant = Applicant::new(config, &self.context.tls);
             urls.extend(applicant.find_peers(&self.context.data.identity()).await);
         }

@@ -114,6 +114,12 @@ impl DataDir {
         path.join(IDENTITY).exists()
     }
 
+    /// Returns whether the directory has an intact identity that lists the members of its cluster.
+    pub fn knows_members(path: &Path) -> bool {
+        let identity = read_json::<Identity>(&path.join(IDENTITY), FORMAT);
+        identity.is_ok_and(|found| found.is_some_and(|it| it.roster.is_some()))
+    }
+
     /// Opens or creates the data directory of a node. `node_id` is the configured id, or 0 for a node that joined.
     pub fn open(
         path: &Path,
@@ -153,7 +159,7 @@ impl DataDir {
             identity.roster = None;
             identity.write(path)?;
         }
-        if identity.cluster_name != cluster_name {
+        if !cluster_name.is_empty() && identity.cluster_name != cluster_name {
             return Err(IdentityError::OtherCluster {
                 path: path.to_path_buf(),
                 found: identity.cluster_name,

@@ -3,16 +3,18 @@
 use std::{sync::Arc, time::Instant};
 
 use futures_util::{StreamExt, TryStreamExt};
-use holdfast_archiver::{BackupError, Begun, RestoreError, accounts_of};
+use holdfast_archiver::{BackupError, Begun, ForEtcd, RestoreError, accounts_of};
+use holdfast_config::SnapshotFormat;
 use holdfast_consensus::group::Group;
 use holdfast_keyspace::{ChangeError, roster::features};
 use holdfast_proto::{
     etcdserverpb::{SnapshotRequest, SnapshotResponse},
-    metadata::MAX_STALENESS,
+    metadata::{MAX_STALENESS, SNAPSHOT_FORMAT},
     v1::{
-        ArchiveIdRequest, ArchiveIdResponse, BackupLocationRequest, BackupLocationResponse,
-        BeginRestoreRequest, BeginRestoreResponse, LoadRequest, LoadResponse, RaiseRevisionRequest,
-        RaiseRevisionResponse, RestoreRequest, RestoreResponse, backups_server::Backups,
+        ArchiveIdRequest, ArchiveIdResponse, BackupAccounts, BackupAccountsRequest,
+        BackupLocationRequest, BackupLocationResponse, BeginRestoreRequest, BeginRestoreResponse,
+        LoadRequest, LoadResponse, RaiseRevisionRequest, RaiseRevisionResponse, RestoreRequest,
+        RestoreResponse, backups_server::Backups,
     },
 };
 use tonic::{Request, Response, Status, codegen::BoxStream};
@@ -22,7 +24,6 @@ use crate::limits;
 use crate::{
     access::Caller,
     context::{self, ServiceContext},
-    etcd::version,
     status::{self, Reply},
 };
 
@@ -132,6 +133,27 @@ async fn settle(group: &Group, needs_quorum: bool, deadline: Instant) -> Result<
     Ok(())
 }
 
+/// Returns all users and roles, with the hashes of their passwords.
+async fn accounts_for<T: Sync>(
+    context: &ServiceContext,
+    request: &Request<T>,
+) -> Result<BackupAccounts, Status> {
+    let policies = &context.access.policies;
+    if needs_quorum(request) {
+        let deadline = context::deadline(request.metadata());
+        policies.catch_up(deadline).await?;
+    } else {
+        policies.newest_or_known().await?;
+    }
+    // The access check used a possibly stale policy. The caller must be root in the policy version whose password
+    // hashes it receives.
+    let (policy, caller) = (policies.known(), Caller::of(request.extensions()));
+    policy
+        .check_root(&caller.identity)
+        .map_err(status::refused)?;
+    Ok(accounts_of(policy.record()))
+}
+
 /// Answers `Maintenance.Snapshot`.
 pub(crate) async fn snapshot(
     context: &ServiceContext,
@@ -140,38 +162,32 @@ pub(crate) async fn snapshot(
     let group = context.group(&request).await?;
     let deadline = context::deadline(request.metadata());
     settle(&group, needs_quorum(&request), deadline).await?;
-    let snapshot = context.backups.snapshot(&group).await;
+    let wants_own_format = request.metadata().contains_key(SNAPSHOT_FORMAT);
+    let for_etcd = match context.config.etcd.snapshot_format {
+        SnapshotFormat::Etcd if !wants_own_format => Some(ForEtcd {
+            accounts: accounts_for(context, &request).await?,
+            dir: context.data.path().to_owned(),
+            reserve_bytes: context.config.storage.reserve_bytes,
+        }),
+        _ => None,
+    };
+    let snapshot = context.backups.snapshot(&group, for_etcd).await;
     let (revision, pieces) = snapshot.map_err(not_saved)?;
     let header = Some(context.header(revision, group.leadership().borrow().term));
+    let version = context.config.etcd.reported().to_string();
     let responses = pieces.map_ok(move |(blob, is_last)| SnapshotResponse {
         header,
         remaining_bytes: u64::from(!is_last),
         blob,
-        version: version::ETCD_SERVER.to_owned(),
+        version: version.clone(),
     });
     Ok(Response::new(responses.map_err(not_saved).fuse().boxed()))
 }
 
 #[tonic::async_trait]
 impl Backups for BackupsService {
-    async fn accounts(
-        &self,
-        request: Request<holdfast_proto::v1::BackupAccountsRequest>,
-    ) -> Reply<holdfast_proto::v1::BackupAccounts> {
-        let policies = &self.0.access.policies;
-        if needs_quorum(&request) {
-            let deadline = context::deadline(request.metadata());
-            policies.catch_up(deadline).await?;
-        } else {
-            policies.newest_or_known().await?;
-        }
-        // The access check used a possibly stale policy. The caller must be root in the policy version whose password
-        // hashes it receives.
-        let (policy, caller) = (policies.known(), Caller::of(request.extensions()));
-        policy
-            .check_root(&caller.identity)
-            .map_err(status::refused)?;
-        Ok(Response::new(accounts_of(policy.record())))
+    async fn accounts(&self, request: Request<BackupAccountsRequest>) -> Reply<BackupAccounts> {
+        accounts_for(&self.0, &request).await.map(Response::new)
     }
 
     async fn begin_restore(

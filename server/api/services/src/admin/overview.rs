@@ -176,7 +176,7 @@ impl Admin for AdminService {
                 .map(|member| v1::Node {
                     id: member.id,
                     zone: member.zone.clone(),
-                    client_url: member.client_url.clone(),
+                    client_url: member.reported_client_url().unwrap_or_default().to_owned(),
                     peer_url: member.peer_url.clone(),
                     role: member.role,
                     answering: member.id == self.context.config.node.id,

@@ -224,7 +224,7 @@ impl Cluster for ClusterService {
 }
 
 fn as_in_etcd(member: &v1::Member) -> Member {
-    let client_url = member.has_started().then(|| member.client_url.clone());
+    let client_url = member.reported_client_url().map(str::to_owned);
     Member {
         id: member.id,
         // etcd clients treat a member without a name as not started.

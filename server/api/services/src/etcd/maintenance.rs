@@ -5,9 +5,10 @@
 use std::{sync::Arc, time::Instant};
 
 use holdfast_consensus::group::{Group, HandOverError};
+use holdfast_keyspace::DEFAULT;
 use holdfast_mvcc as mvcc;
 use holdfast_proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse,
+    AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo,
     DowngradeRequest, DowngradeResponse, HashKvRequest, HashKvResponse, HashRequest, HashResponse,
     MoveLeaderRequest, MoveLeaderResponse, ResponseHeader, SnapshotRequest, SnapshotResponse,
     StatusRequest, StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
@@ -90,17 +91,27 @@ impl MaintenanceService {
             leader: leader.unwrap_or(0),
             raft_term: header.raft_term,
             errors: [vec![why.to_owned()], self.alarm_lines(keyspace)].concat(),
-            ..versions()
+            ..self.versions(keyspace)
         }
     }
-}
 
-/// Returns a status response with only the version fields set.
-fn versions() -> StatusResponse {
-    StatusResponse {
-        version: version::ETCD_SERVER.to_owned(),
-        holdfast_version: version::HOLDFAST.to_owned(),
-        ..StatusResponse::default()
+    /// Returns a status with only the versions, and the fields that depend on the reported one.
+    fn versions(&self, keyspace: &str) -> StatusResponse {
+        let reported = self.context.config.etcd.reported();
+        let mut status = StatusResponse {
+            version: reported.to_string(),
+            holdfast_version: version::HOLDFAST.to_owned(),
+            ..StatusResponse::default()
+        };
+        if let Some(storage) = reported.of_storage() {
+            let registry = self.context.registry.known();
+            let quota = registry
+                .and_then(|it| Some(it.keyspaces.get(keyspace)?.settings.as_ref()?.bytes_max));
+            status.storage_version = storage.to_string();
+            status.db_size_quota = i64::try_from(quota.unwrap_or(0)).unwrap_or(i64::MAX);
+            status.downgrade_info = Some(DowngradeInfo::default());
+        }
+        status
     }
 }
 
@@ -168,7 +179,7 @@ impl Maintenance for MaintenanceService {
             return Ok(Response::new(StatusResponse {
                 header: Some(self.context.header(0, 0)),
                 errors: vec![format!("holdfast: this node stays out: {why}")],
-                ..versions()
+                ..self.versions(DEFAULT)
             }));
         }
         let group = match self.context.group(&request).await {
@@ -212,7 +223,7 @@ impl Maintenance for MaintenanceService {
             raft_applied_index: published.index.unwrap_or(0),
             errors,
             is_learner: !state.voters.contains(&self.context.config.node.id),
-            ..versions()
+            ..self.versions(group.keyspace())
         }))
     }
 

@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, future::BoxFuture, stream::select_all};
-use holdfast_config::Config;
+use holdfast_config::{Config, EtcdVersion};
 use holdfast_net::{
     ServeError, Serving, bind,
     listener::{self, VerifiedBy},
@@ -43,6 +43,7 @@ struct Subject {
     running: OnceLock<(Arc<ServiceContext>, Exporter)>,
     /// What the starting node waits for. Probes report it until the node runs.
     waits_for: Mutex<String>,
+    version: EtcdVersion,
 }
 
 impl MetricsPort {
@@ -52,6 +53,7 @@ impl MetricsPort {
             let subject = Arc::new(Subject {
                 running: OnceLock::new(),
                 waits_for: Mutex::new("its data directory".to_owned()),
+                version: config.etcd.reported(),
             });
             let mut ports = Vec::new();
             for it in config.node.metrics_addrs() {
@@ -118,7 +120,7 @@ impl Subject {
         let (head, _) = request.into_parts();
         let node = match self.running.get() {
             Some((context, exporter)) => Observed::Running(context, exporter),
-            None => Observed::Waiting(self.waits_for.lock().clone()),
+            None => Observed::Waiting(self.waits_for.lock().clone(), self.version),
         };
         let mut response = http_api::observe(node, &head, Some(from)).await;
         if head.version < Version::HTTP_2 {

@@ -82,6 +82,11 @@ impl PortState {
         }
     }
 
+    /// Waits until the node takes clients.
+    pub async fn until_serving(&self) {
+        self.until(|phase| phase == Phase::Serving).await;
+    }
+
     /// Waits until the start has ended, for at most `time_max`. Returns whether the node serves.
     pub(crate) async fn serves_within(&self, time_max: Duration) -> bool {
         let started = self.until(|phase| phase != Phase::Starting);

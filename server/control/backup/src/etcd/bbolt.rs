@@ -1,4 +1,4 @@
-//! Reads the buckets of a bbolt database, the storage of etcd.
+//! Reads the buckets of a bbolt database, the storage of etcd. [`Builder`] writes one.
 //!
 //! ```text
 //!   page:    id (8) │ flags (2) │ count (2) │ further pages (4) │ elements of 16 bytes │ keys and values
@@ -12,10 +12,13 @@
 //! Numbers are little-endian. An offset is relative to its element. Pages 0 and 1 are meta pages, and the newer one is
 //! used. The file is not trusted. A walk reads no more bytes than the file has, so it ends even if pages form a cycle.
 
+mod builder;
+
 use std::{fs::File, io, os::unix::fs::FileExt};
 
 use bytes::Bytes;
 
+pub(crate) use self::builder::Builder;
 use crate::{Error, limits};
 
 const MAGIC: u64 = 0xED0C_DAED;

@@ -1,6 +1,14 @@
 use std::io;
 
+use holdfast_proto::{
+    authpb::Permission,
+    etcdserverpb::KeyspacePermission,
+    v1::{BackupAccounts, BackupHeader, BackupRecords, backup_accounts},
+};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+
 use super::*;
+use crate::format::Part;
 
 /// Written by etcd 3.5 with `testdata/record-etcd-snapshot`.
 const SNAPSHOT: &[u8] = include_bytes!("../../testdata/etcd-3.5.db");
@@ -96,4 +104,114 @@ fn no_changed_header_of_a_page_panics() {
         refused += usize::from(Snapshot::open(&bytes[..], bytes.len() as u64).is_err());
     }
     assert!(refused > 100, "{refused}");
+}
+
+/// Returns a keyspace with `count` keys, of which many share a revision and some need several pages.
+fn random_keyspace(rng: &mut StdRng, count: i64) -> (BackupHeader, BackupRecords) {
+    let revision = 2 + count / 3 + rng.random_range(0..3);
+    let leases = [i64::MIN, -1, 7].map(|id| LeaseRecord {
+        id,
+        ttl_seconds: 60,
+        remaining_seconds: 0,
+    });
+    let keys = (0..count).map(|number| {
+        let mod_revision = rng.random_range(2..=revision);
+        let length = [0, 30, 2500, 9000][rng.random_range(0..4)];
+        KeyValue {
+            key: format!("key-{number:06}").into(),
+            value: vec![number as u8; rng.random_range(0..=length)].into(),
+            create_revision: rng.random_range(2..=mod_revision),
+            mod_revision,
+            version: 1,
+            lease: [0, 7, -1][rng.random_range(0..3)],
+        }
+    });
+    let header = BackupHeader {
+        name: "shop".to_owned(),
+        revision,
+        ..BackupHeader::default()
+    };
+    let (keys, leases) = (keys.collect(), leases.to_vec());
+    (header, BackupRecords { keys, leases })
+}
+
+fn written(header: &BackupHeader, records: &BackupRecords, accounts: &BackupAccounts) -> Vec<u8> {
+    let mut writer = EtcdWriter::with_runs_of(&std::env::temp_dir(), 50_000).unwrap();
+    writer.add(Part::Keyspace(header.clone())).unwrap();
+    writer.add(Part::Records(records.clone())).unwrap();
+    let (mut chunks, mut bytes) = (writer.finish(accounts).unwrap(), Vec::new());
+    while !chunks.is_done() {
+        bytes.extend_from_slice(&chunks.next_chunk().unwrap());
+    }
+    check_hash(&&bytes[..], bytes.len() as u64).unwrap();
+    bytes
+}
+
+#[test]
+fn a_written_snapshot_has_every_key_once_in_the_order_of_revisions() {
+    let mut rng = StdRng::seed_from_u64(1);
+    // These cross the sizes at which a tree gets its second branch, and its third level.
+    for count in [0, 1, 2, 40_000].into_iter().chain((180..400).step_by(3)) {
+        let (header, records) = random_keyspace(&mut rng, count);
+        let bytes = written(&header, &records, &BackupAccounts::default());
+        let (file, length) = (&bytes[..], bytes.len() as u64);
+        let snapshot = Snapshot::open(file, length).unwrap();
+        assert_eq!(snapshot.revision, header.revision);
+        assert_eq!(
+            Vec::from_iter(snapshot.leases.iter().map(|it| it.id)),
+            [7, i64::MIN, -1]
+        );
+        let mut keys = Vec::new();
+        while keys.len() < records.keys.len() {
+            keys.extend(snapshot.keys(keys.len()).unwrap());
+        }
+        assert!(keys == records.keys, "with {count} keys");
+
+        let mut last = Bytes::new();
+        let database = Database::open(&file, length).unwrap();
+        let walked = database.walk_bucket("key", |entry| {
+            assert!(last < entry.key, "{last:?} is before {:?}", entry.key);
+            last = entry.key;
+            Ok(())
+        });
+        assert!(walked.unwrap());
+        assert_eq!(main_revision(&last).unwrap(), header.revision);
+    }
+}
+
+#[test]
+fn a_role_keeps_only_its_permissions_in_the_saved_keyspace() {
+    let permission = |keyspace: &str, key: &'static str| KeyspacePermission {
+        keyspace: keyspace.to_owned(),
+        perm: Some(Permission {
+            key: key.into(),
+            ..Permission::default()
+        }),
+    };
+    let accounts = BackupAccounts {
+        is_enabled: true,
+        users: vec![backup_accounts::User {
+            name: "ann".to_owned(),
+            roles: vec!["z".to_owned(), "a".to_owned()],
+            ..Default::default()
+        }],
+        roles: vec![backup_accounts::Role {
+            name: "a".to_owned(),
+            permissions: vec![
+                permission("shop", "y"),
+                permission("other", "secret"),
+                permission("shop", "x"),
+            ],
+        }],
+    };
+    let (header, records) = random_keyspace(&mut StdRng::seed_from_u64(1), 1);
+    let bytes = written(&header, &records, &accounts);
+    let read = Snapshot::open(&bytes[..], bytes.len() as u64)
+        .unwrap()
+        .accounts;
+    assert!(read.is_enabled);
+    assert_eq!(read.users[0].roles, ["a", "z"]);
+    assert!(read.users[0].options.unwrap().no_password);
+    let keys = read.roles[0].key_permission.iter().map(|it| &it.key);
+    assert_eq!(Vec::from_iter(keys), ["x", "y"]);
 }

@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use super::Rules;
 use crate::{
     Config,
-    address::{MetricsAddr, overlap},
-    limits,
+    address::{MetricsAddr, UNIX, overlap},
+    etcd, limits,
 };
+
+const PORT_TAKEN: &str = "is also node.client_addr or node.peer_addr: give it a port of its own";
 
 impl Rules {
     fn url(&mut self, field: &str, url: &str, addr_field: &str) {
@@ -25,14 +27,14 @@ impl Rules {
 
     pub(super) fn node(&mut self, config: &Config) {
         let node = &config.node;
-        if node.id == 0 && config.cluster.join.is_empty() {
+        if node.id == 0 && !config.cluster.joins() {
             self.refuse(
                 "node.id",
                 "",
                 "a node that founds a cluster needs a number of 1 or more: --id 1; to join a cluster, use --join",
             );
         }
-        if node.role == crate::Role::Reader && config.cluster.join.is_empty() {
+        if node.role == crate::Role::Reader && !config.cluster.joins() {
             self.refuse(
                 "node.role",
                 "reader",
@@ -57,6 +59,12 @@ impl Rules {
                 "",
                 "name the directory for the data of this node: --data-dir DIR",
             );
+        }
+        // A directory that this program has used may still hold the files of an earlier etcd.
+        if !node.data_dir.join("identity.json").exists()
+            && let Some(remedy) = etcd::directory_problem(&node.data_dir)
+        {
+            self.refuse("node.data_dir", node.data_dir.display(), remedy);
         }
         self.within(
             "node.worker_threads",
@@ -86,7 +94,8 @@ impl Rules {
                 );
             }
         }
-        if node.client_addr.port() != 0 {
+        let has_port = node.client_addrs().iter().all(|addr| addr.port() != 0);
+        if has_port && client_url_problem(&node.advertise_client_url).is_some() {
             self.url(
                 "node.advertise_client_url",
                 &node.advertise_client_url,
@@ -94,6 +103,7 @@ impl Rules {
             );
         }
         self.keyspace_domains(&node.keyspace_domains);
+        self.plain_client_urls(config);
         self.metrics_urls(config);
         self.peer_routes(config);
         if node.peer_addr.port() != 0 {
@@ -128,9 +138,26 @@ impl Rules {
         }
     }
 
-    fn metrics_urls(&mut self, config: &Config) {
+    fn plain_client_urls(&mut self, config: &Config) {
         let node = &config.node;
         let taken = [node.client_addrs(), vec![node.peer_addr]].concat();
+        for url in &node.plain_client_urls {
+            let remedy = match MetricsAddr::parse(url) {
+                Err(remedy) => remedy,
+                Ok(it) if it.has_tls => "must start with http://".to_owned(),
+                Ok(it) if taken.iter().any(|other| overlap(it.addr, *other)) => {
+                    PORT_TAKEN.to_owned()
+                }
+                Ok(_) => continue,
+            };
+            self.refuse("node.plain_client_urls", url, remedy);
+        }
+    }
+
+    fn metrics_urls(&mut self, config: &Config) {
+        let node = &config.node;
+        let clients = [node.client_addrs(), node.plain_client_addrs()].concat();
+        let taken = [clients, vec![node.peer_addr]].concat();
         for url in &node.listen_metrics_urls {
             let remedy = match MetricsAddr::parse(url) {
                 Err(remedy) => remedy,
@@ -138,8 +165,7 @@ impl Rules {
                     "asks for TLS, which needs --cert-file".to_owned()
                 }
                 Ok(it) if taken.iter().any(|other| overlap(it.addr, *other)) => {
-                    "is also node.client_addr or node.peer_addr: give it a port of its own"
-                        .to_owned()
+                    PORT_TAKEN.to_owned()
                 }
                 Ok(_) => continue,
             };
@@ -192,6 +218,9 @@ impl Rules {
         for url in &config.cluster.join {
             self.url("cluster.join", url, "");
         }
+        for url in &config.cluster.join_peers {
+            self.url("cluster.join_peers", url, "");
+        }
         if config.node.id != 0 {
             let remedy = "leave it out: the cluster gives a number to a node that joins";
             self.refuse("node.id", config.node.id, remedy);
@@ -204,8 +233,10 @@ impl Rules {
 
     pub(super) fn cluster(&mut self, config: &Config) {
         let (node, cluster) = (&config.node, &config.cluster);
-        self.name("cluster.name", &cluster.name, "holdfast");
-        if !cluster.join.is_empty() {
+        if !(cluster.joins() && cluster.name.is_empty()) {
+            self.name("cluster.name", &cluster.name, "holdfast");
+        }
+        if cluster.joins() {
             return self.join(config);
         }
         let mut seen: BTreeMap<String, (u64, &str)> = BTreeMap::new();
@@ -219,6 +250,8 @@ impl Rules {
             if !this {
                 self.name(&field("zone"), &member.zone, "zone-a");
                 self.url(&field("peer_url"), &member.peer_url, "");
+            }
+            if !this && !member.client_url.is_empty() {
                 self.url(&field("client_url"), &member.client_url, "");
             }
             if cluster.members[..at]
@@ -272,8 +305,15 @@ impl Rules {
         if node.data_dir.join("identity.json").exists() {
             return;
         }
+        // A founder that is listed without a client URL reports it and its zone when it has started.
+        let is_complete = !member.client_url.is_empty();
+        let listed_zone = if is_complete {
+            &member.zone
+        } else {
+            &node.zone
+        };
         for (field, own, listed_as, listed) in [
-            ("node.zone", &node.zone, "zone", &member.zone),
+            ("node.zone", &node.zone, "zone", listed_zone),
             (
                 "node.advertise_peer_url",
                 &node.advertise_peer_url,
@@ -287,7 +327,7 @@ impl Rules {
                 &member.client_url,
             ),
         ] {
-            if !own.is_empty() && own != listed {
+            if !own.is_empty() && !listed.is_empty() && own != listed {
                 self.refuse(
                     field,
                     own,
@@ -306,6 +346,12 @@ pub fn name_problem(name: &str) -> Option<&'static str> {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     let is_valid = (1..=64).contains(&name.len()) && name.chars().all(allowed);
     (!is_valid).then_some("must be 1 to 64 letters, digits, '-', '_' or '.'")
+}
+
+/// Returns why the URL that a node advertises to clients is invalid, or `None` if it is valid.
+pub fn client_url_problem(url: &str) -> Option<&'static str> {
+    let is_socket = url.strip_prefix(UNIX).is_some_and(|path| !path.is_empty());
+    url_problem(url).filter(|_| !is_socket)
 }
 
 /// Returns why the URL of a listener is invalid, or `None` if it is valid.

@@ -22,6 +22,9 @@ pub enum MembershipError {
     /// The joining node expects another cluster name. The value is this cluster's name.
     #[error("this cluster is named {0:?}; check --cluster-name and the addresses")]
     OtherCluster(String),
+    /// The joining node names no cluster, and no member has its peer URL.
+    #[error("no member has the peer URL {0}; first run `etcdctl member add NAME --peer-urls {0}`")]
+    NotAdded(String),
     /// The joining node has no right to become a member.
     #[error("this node has no right to join")]
     NoProof,

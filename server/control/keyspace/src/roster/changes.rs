@@ -12,7 +12,7 @@
 //! - A change of a role leaves a member that may lead. A voter becomes a reader only if three others may vote.
 //! - Members that are not departing have different names and different peer URLs.
 
-use holdfast_config::{name_problem, url_problem};
+use holdfast_config::{client_url_problem, name_problem, url_problem};
 use holdfast_consensus::raft::NodeId;
 use holdfast_proto::v1::{FormerMember, JoinRequest, Member, MemberRole, MemberState, Roster};
 
@@ -451,12 +451,11 @@ fn check_started(member: &Member) -> Result<(), RuleError> {
 }
 
 fn check_values(member: &Member) -> Result<(), RuleError> {
-    let url_problem = |url: &str| {
-        let is_long = url.len() > limits::MEMBER_URL_CHARACTERS_MAX;
-        is_long
-            .then_some("is too long")
-            .or_else(|| url_problem(url))
-    };
+    let too_long =
+        |url: &str| (url.len() > limits::MEMBER_URL_CHARACTERS_MAX).then_some("is too long");
+    let peer_url = too_long(&member.peer_url).or_else(|| url_problem(&member.peer_url));
+    let client_url =
+        too_long(&member.client_url).or_else(|| client_url_problem(&member.client_url));
     let is_started = member.has_started();
     let problems = [
         (
@@ -464,11 +463,8 @@ fn check_values(member: &Member) -> Result<(), RuleError> {
             name_problem(&member.name).filter(|_| !member.name.is_empty()),
         ),
         ("zone", name_problem(&member.zone).filter(|_| is_started)),
-        ("peer URL", url_problem(&member.peer_url)),
-        (
-            "client URL",
-            url_problem(&member.client_url).filter(|_| is_started),
-        ),
+        ("peer URL", peer_url),
+        ("client URL", client_url.filter(|_| is_started)),
     ];
     let mut problems = problems.into_iter();
     let first = problems.find_map(|(field, problem)| Some(RuleError::Invalid(field, problem?)));

@@ -15,7 +15,7 @@ id() { echo 0; }
 sleep() { :; }
 setpriv() { shift 5; [ "$2" != -w ] || [ ! -e "$ROOT/read-only" ] || return 1; "$@"; }
 stat() { [ "$3" = "$ROOT/share" ] && [ -e "$ROOT/mounted" ] && echo 1 || echo 2; }
-systemctl() { echo "$*" >>"$ROOT/calls"; [ "$1" != is-active ] || [ ! -e "$ROOT/dies" ]; }
+systemctl() { echo "$*" >>"$ROOT/calls"; [ "$1" != show ] || { [ -e "$ROOT/dies" ] && echo 0 || echo 7; }; }
 "#;
 
 /// The machine of `node-1`.

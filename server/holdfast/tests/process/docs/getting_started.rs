@@ -49,7 +49,7 @@ const SCRIPTS: [(&str, &str); 6] = [
     ),
     (
         "systemctl",
-        r#"[ "$*" != "enable --now holdfast" ] || : >/etc/enabled"#,
+        r#"[ "$*" != "enable --now --no-block holdfast" ] || : >/etc/enabled"#,
     ),
 ];
 

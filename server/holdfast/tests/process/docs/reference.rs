@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use holdfast_server::config::{self, Config, settings::SETTINGS};
+use holdfast_server::config::{self, Config, etcd::Effect, settings::SETTINGS};
 use holdfast_testing::program;
 
 use crate::harness::{MACHINE, repository};
@@ -172,17 +172,37 @@ fn settings() -> String {
     text
 }
 
+fn flags_of_etcd() -> String {
+    let mut text = "\n## Flags of etcd\n\n\
+        These apply [under the name `etcd`](run-as-etcd.md). Each is also accepted with the prefix `experimental-`. A \
+        refused flag is accepted while it is empty, `false`, `off` or `*`.\n\n\
+        | flags | effect | |\n| --- | --- | --- |\n"
+        .to_owned();
+    for row in config::etcd::ROWS {
+        let names = Vec::from_iter(row.names().map(|name| format!("`--{name}`")));
+        let (effect, detail) = match row.effect {
+            Effect::Same => ("translated", "the setting with the same flag".to_owned()),
+            Effect::Renamed(flag) => ("translated", format!("`--{flag}`")),
+            Effect::Derived(how) => ("translated", prose(how)),
+            Effect::Ignored(why) => ("ignored", prose(why)),
+            Effect::Refused(why) => ("refused", prose(why)),
+        };
+        text += &format!("| {} | {effect} | {detail} |\n", names.join(", "));
+    }
+    text
+}
+
 fn reference() -> String {
     let links = PROGRAMS.map(|name| format!("[`{name}`](#{name})"));
     let head = format!(
         "# Reference\n\n\
-         The commands of {}, and the [settings](#settings) of a node.\n\
+         The commands of {}, the [settings](#settings) of a node, and the [flags of etcd](#flags-of-etcd).\n\
          The options of a program also apply to its commands.\n\n\
          This page is generated from the programs. Do not edit it, but run\n`{REGENERATE}`.\n",
         links.join(", ")
     );
     let programs = PROGRAMS.map(|name| describe(&[name], &BTreeSet::new()));
-    [head, programs.concat(), settings()].concat()
+    [head, programs.concat(), settings(), flags_of_etcd()].concat()
 }
 
 #[test]

@@ -384,17 +384,15 @@ fn backups(families: &mut Families, context: &ServiceContext) {
 fn node(families: &mut Families, context: &ServiceContext) {
     let node = &context.config.node;
     let id = format!("{:x}", node.id);
+    let reported = context.config.etcd.reported();
+    let (server, cluster) = (reported.to_string(), reported.of_cluster().to_string());
     for (name, label, value) in [
         ("etcd_server_id", "server_id", id.as_str()),
-        (
-            "etcd_server_version",
-            "server_version",
-            version::ETCD_SERVER,
-        ),
+        ("etcd_server_version", "server_version", &server),
         (
             "etcd_cluster_version",
             "cluster_version",
-            version::ETCD_CLUSTER.trim_end_matches(".0"),
+            cluster.trim_end_matches(".0"),
         ),
     ] {
         let help = "Always 1. The label has the value.";

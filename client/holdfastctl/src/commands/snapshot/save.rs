@@ -1,0 +1,291 @@
+//! `snapshot save`: copies a snapshot to a file, which appears only when it is complete, or to standard output.
+
+use std::{
+    ffi::OsStr,
+    fs::{self, File},
+    io::{self, IsTerminal, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::{Path, PathBuf},
+};
+
+use clap::{Args, ValueEnum};
+use holdfast_backup::{
+    Contents, Error, EtcdWriter,
+    encryption::Recipients,
+    format::{Decoder, Encoder, Part},
+};
+use holdfast_client::{Bytes, Client, SnapshotStream};
+
+use super::{of_file, open};
+use crate::{
+    commands::restore::{accounts, progress::Progress},
+    exit::{Failure, warn},
+    output,
+};
+
+#[derive(Debug, Args)]
+pub struct SaveArgs {
+    /// The file to write, or - for standard output
+    file: PathBuf,
+    /// Save all keyspaces, each at its own revision, and the users with their password hashes
+    #[arg(long)]
+    all: bool,
+    /// Encrypt the file for this age public key. May be repeated
+    #[arg(long, value_name = "KEY", value_delimiter = ',')]
+    encrypt_to: Vec<String>,
+    /// The format of the file
+    #[arg(long, value_enum, default_value_t = FileFormat::Holdfast)]
+    format: FileFormat,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum FileFormat {
+    /// For `holdfastctl snapshot restore`
+    Holdfast,
+    /// Also for `etcdutl snapshot restore`: one keyspace with its leases, and the users with their password hashes
+    Etcd,
+}
+
+impl SaveArgs {
+    pub fn is_to_output(&self) -> bool {
+        self.file == Path::new("-")
+    }
+
+    /// Refuses flags that do not fit together.
+    pub fn check(&self) -> Result<(), Failure> {
+        self.recipients()?;
+        let why = if self.format == FileFormat::Etcd && self.all {
+            "a snapshot of etcd has one keyspace; select it with --keyspace in place of --all"
+        } else if self.format == FileFormat::Etcd && !self.encrypt_to.is_empty() {
+            "etcdutl reads no encrypted file; save it to - and pipe it to `age`"
+        } else if self.is_to_output() && io::stdout().is_terminal() {
+            "standard output is a terminal; redirect it, and give `kubectl exec` no -t"
+        } else {
+            return Ok(());
+        };
+        Err(Failure::usage(why))
+    }
+
+    fn recipients(&self) -> Result<Recipients, Failure> {
+        Recipients::parse(&self.encrypt_to).map_err(|error| Failure::usage(error.to_string()))
+    }
+}
+
+/// A temporary file that is removed on drop, unless it was renamed.
+struct Partial(PathBuf);
+
+impl Drop for Partial {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+pub(super) fn create_private(path: &OsStr) -> io::Result<File> {
+    File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+}
+
+/// Sends the requests of `snapshot save`. They require a quorum until one fails for lack of it. From then on, the
+/// answer of a single node is accepted.
+#[derive(Default)]
+struct Quorum {
+    is_lost: bool,
+}
+
+impl Quorum {
+    /// Sends a request, and falls back to one node's answer if there is no quorum. The argument of the closure says
+    /// whether the answer needs a quorum.
+    async fn ask<T, F>(&mut self, ask: impl Fn(bool) -> F) -> Result<T, Failure>
+    where
+        F: Future<Output = holdfast_client::Result<T>>,
+    {
+        if self.is_lost {
+            return Ok(ask(false).await?);
+        }
+        match ask(true).await {
+            Err(error) if error.is_retryable() => {
+                let answer = ask(false).await?;
+                self.is_lost = true;
+                warn(format_args!(
+                    "warning: no quorum has answered ({error}), so the snapshot may lack acknowledged writes"
+                ));
+                Ok(answer)
+            }
+            answer => Ok(answer?),
+        }
+    }
+
+    async fn snapshot(&mut self, client: &Client) -> Result<SnapshotStream, Failure> {
+        let ask = |needs_quorum| async move {
+            if needs_quorum {
+                client.snapshot().await
+            } else {
+                client.snapshot_without_quorum().await
+            }
+        };
+        self.ask(ask).await
+    }
+}
+
+/// Returns the names of the keyspaces that serve clients.
+async fn names(client: &Client, needs_quorum: bool) -> holdfast_client::Result<Vec<String>> {
+    if !needs_quorum {
+        let known = client.activity().await?.keyspaces.into_iter();
+        return Ok(known
+            .filter(|it| it.kept_until_ms == 0)
+            .map(|it| it.name)
+            .collect());
+    }
+    let all = client.keyspaces().await?.into_iter();
+    Ok(all
+        .filter(|it| it.is_backed_up())
+        .map(|it| it.name)
+        .collect())
+}
+
+/// Saves a snapshot, and returns what it holds.
+pub(super) async fn save(client: &Client, args: &SaveArgs) -> Result<Vec<Contents>, Failure> {
+    let mut recipients = args.recipients()?;
+    let path = &args.file;
+    let failed = |error: io::Error| of_file(path, error);
+    // Refuse a path that is not a regular file, because the final rename would replace a device or a pipe.
+    if !args.is_to_output() && fs::metadata(path).is_ok_and(|present| !present.is_file()) {
+        return Err(Failure::usage(format!(
+            "{} is not a regular file; use - for standard output",
+            path.display()
+        )));
+    }
+    let directory = path.parent().filter(|it| !it.as_os_str().is_empty());
+    let directory = directory.unwrap_or(Path::new("."));
+    if args.is_to_output() {
+        let mut output = io::stdout();
+        let contents = copy(
+            client,
+            args,
+            &recipients,
+            &std::env::temp_dir(),
+            &mut output,
+        )
+        .await?;
+        output.flush().map_err(failed)?;
+        return Ok(Vec::from_iter(contents));
+    }
+    let mut name = path.as_os_str().to_owned();
+    name.push(format!(".{}.part", std::process::id()));
+    let mut file = create_private(&name).map_err(failed)?;
+    let partial = Partial(name.into());
+    let identities = recipients.add_own_key();
+    let converted = copy(client, args, &recipients, directory, &mut file).await?;
+    file.sync_all().map_err(failed)?;
+    let contents = match converted {
+        Some(contents) => vec![contents],
+        None => open(&partial.0, false, identities).await?.1,
+    };
+    fs::rename(&partial.0, path).map_err(failed)?;
+    File::open(directory)
+        .and_then(|it| it.sync_all())
+        .map_err(failed)?;
+    Ok(contents)
+}
+
+/// Writes the snapshot to `output`. Returns its contents if it was converted, because that checks it too. `scratch` is
+/// a directory for temporary files.
+async fn copy(
+    client: &Client,
+    args: &SaveArgs,
+    recipients: &Recipients,
+    scratch: &Path,
+    output: &mut impl Write,
+) -> Result<Option<Contents>, Failure> {
+    let failed = |error: io::Error| of_file(&args.file, error);
+    let (mut sealer, mut progress, mut saved) = (recipients.sealer(), Progress::default(), 0);
+    let mut write = |bytes: &[u8]| {
+        saved += bytes.len() as i64;
+        progress.show(|| format!("saved {}", output::size(saved)));
+        let sealed = sealer.seal(Bytes::copy_from_slice(bytes));
+        output.write_all(&sealed).map_err(failed)
+    };
+    let mut converted = None;
+    if args.format == FileFormat::Etcd {
+        converted = Some(copy_for_etcd(client, scratch, &mut write).await?);
+    } else if args.all {
+        copy_all(client, &mut write).await?;
+    } else {
+        // The bytes are not decoded here, so this also saves a snapshot of etcd.
+        let mut stream = Quorum::default().snapshot(client).await?;
+        while let Some(bytes) = stream.message().await? {
+            write(&bytes)?;
+        }
+    }
+    output.write_all(&sealer.finish()).map_err(failed)?;
+    Ok(converted)
+}
+
+/// Converts a snapshot of the client's keyspace to etcd's format. So this works with nodes of any version.
+async fn copy_for_etcd(
+    client: &Client,
+    scratch: &Path,
+    write: &mut impl FnMut(&[u8]) -> Result<(), Failure>,
+) -> Result<Contents, Failure> {
+    let failed = |error| match error {
+        Error::NotABackup => {
+            Failure::usage("the server is not Holdfast; a snapshot of etcd needs no --format")
+        }
+        Error::Io(error) => of_file(scratch, error),
+        error => io::Error::other(format!("the snapshot: {error}")).into(),
+    };
+    let (mut quorum, mut decoder) = (Quorum::default(), Decoder::default());
+    let mut writer = EtcdWriter::new(scratch).map_err(failed)?;
+    let mut stream = quorum.snapshot(client).await?;
+    while let Some(bytes) = stream.message().await? {
+        decoder.push(&bytes);
+        while let Some(part) = decoder.next_part().map_err(failed)? {
+            writer.add(part).map_err(failed)?;
+        }
+    }
+    decoder.finish().map_err(failed)?;
+    let accounts = quorum.ask(|needs_quorum| accounts::for_snapshot(client, needs_quorum));
+    let (accounts, contents) = (accounts.await?, writer.contents().clone());
+    let mut bytes = writer
+        .finish(&accounts.unwrap_or_default())
+        .map_err(failed)?;
+    while !bytes.is_done() {
+        write(&bytes.next_chunk().map_err(failed)?)?;
+        // Let a signal interrupt the command.
+        tokio::task::yield_now().await;
+    }
+    Ok(contents)
+}
+
+/// Writes the snapshots of all keyspaces as one stream with one checksum, so that a missing keyspace is detected.
+async fn copy_all(
+    client: &Client,
+    write: &mut impl FnMut(&[u8]) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let (mut encoder, mut quorum) = (Encoder::default(), Quorum::default());
+    let mut accounts = quorum
+        .ask(|needs_quorum| accounts::for_snapshot(client, needs_quorum))
+        .await?;
+    for name in quorum
+        .ask(|needs_quorum| names(client, needs_quorum))
+        .await?
+    {
+        let broken = |error| io::Error::other(format!("the snapshot of {name:?}: {error}"));
+        let mut stream = quorum.snapshot(&client.keyspace(&name)?).await?;
+        let mut decoder = Decoder::default();
+        while let Some(bytes) = stream.message().await? {
+            decoder.push(&bytes);
+            while let Some(mut part) = decoder.next_part().map_err(broken)? {
+                if let Part::Keyspace(header) = &mut part {
+                    header.accounts = accounts.take();
+                }
+                write(&encoder.encode(part))?;
+            }
+        }
+        decoder.finish().map_err(broken)?;
+    }
+    write(&encoder.finish())
+}

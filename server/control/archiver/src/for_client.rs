@@ -1,0 +1,86 @@
+//! Produces the chunks of a snapshot for a client, in Holdfast's format or in etcd's.
+//!
+//! etcd's format needs all keys before its first byte. Meanwhile the chunks are empty, so the client sees progress.
+
+use std::{path::PathBuf, sync::Arc};
+
+use bytes::Bytes;
+use holdfast_backup::{EtcdBytes, EtcdWriter};
+use holdfast_host::disk_space::{DiskSpace, Space};
+use holdfast_proto::v1::BackupAccounts;
+use tokio::sync::Mutex;
+
+use super::{BackupError, export::Export, paced};
+
+/// What a snapshot in etcd's format needs.
+pub struct ForEtcd {
+    /// The users and roles, which that format holds beside the keys.
+    pub accounts: BackupAccounts,
+    /// The directory in which the keys are sorted.
+    pub dir: PathBuf,
+    /// The setting `storage.reserve_bytes`.
+    pub reserve_bytes: u64,
+}
+
+impl ForEtcd {
+    /// Fails long before the node would refuse writes for lack of space.
+    fn check_space(&self) -> Result<(), BackupError> {
+        let space = Space::of(&self.dir).map_err(holdfast_backup::Error::from)?;
+        let reserve = DiskSpace::new(self.reserve_bytes).reserve(space.total);
+        if space.free < reserve.saturating_mul(2) {
+            return Err(BackupError::Interrupted(
+                "the node's disk has no space to sort the keys for etcd's format; use `holdfastctl snapshot save`",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// A snapshot that is not complete yet.
+pub(super) enum Chunks {
+    Own(Box<Export>),
+    Sorting(Box<(Export, EtcdWriter, ForEtcd)>),
+    Sorted(Box<EtcdBytes>),
+}
+
+impl Chunks {
+    pub fn new(export: Export, for_etcd: Option<ForEtcd>) -> Result<Self, BackupError> {
+        let Some(needs) = for_etcd else {
+            return Ok(Self::Own(Box::new(export)));
+        };
+        let writer = EtcdWriter::new(&needs.dir)?;
+        Ok(Self::Sorting(Box::new((export, writer, needs))))
+    }
+
+    /// Returns the next chunk, and the rest of the snapshot unless this chunk is the last.
+    pub async fn next(self, pace: &Arc<Mutex<()>>) -> Result<(Bytes, Option<Self>), BackupError> {
+        match self {
+            Self::Own(export) => {
+                let (chunk, rest) = export.next().await?;
+                Ok((chunk, rest.map(|export| Self::Own(Box::new(export)))))
+            }
+            Self::Sorting(sorting) => {
+                let rest = paced(pace, move || Self::sort_more(sorting)).await?;
+                Ok((Bytes::new(), Some(rest)))
+            }
+            Self::Sorted(mut bytes) => {
+                let write = move || {
+                    let chunk = bytes.next_chunk()?;
+                    Ok((chunk, (!bytes.is_done()).then_some(Self::Sorted(bytes))))
+                };
+                paced(pace, write).await
+            }
+        }
+    }
+
+    fn sort_more(mut sorting: Box<(Export, EtcdWriter, ForEtcd)>) -> Result<Self, BackupError> {
+        let (export, writer, needs) = &mut *sorting;
+        if export.is_done() {
+            let (_, writer, needs) = *sorting;
+            return Ok(Self::Sorted(Box::new(writer.finish(&needs.accounts)?)));
+        }
+        needs.check_space()?;
+        writer.add(export.next_part()?)?;
+        Ok(Self::Sorting(sorting))
+    }
+}

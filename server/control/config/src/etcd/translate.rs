@@ -1,0 +1,282 @@
+//! Turns the values of etcd's flags into flags of `holdfast start`, and loads those.
+
+use std::{collections::BTreeMap, path::Path};
+
+use holdfast_settings::value::split;
+
+use super::{
+    CommandLine, directory_problem,
+    flags::Effect,
+    sources::{Value, Values},
+    urls,
+};
+use crate::{
+    Config, ConfigError, Given, LogConfig, Origin, Problem, load_with_warnings, name_problem,
+    settings::{SETTINGS, Setting},
+};
+
+/// Loads the configuration of a node that runs as `etcd`. `is_member` says whether a data directory knows its cluster.
+/// Each ignored flag adds one warning.
+pub fn load(
+    line: &CommandLine,
+    environment: &BTreeMap<String, String>,
+    is_member: impl Fn(&Path) -> bool,
+    warnings: &mut Vec<String>,
+) -> Result<Config, ConfigError> {
+    let values = line.values(environment, warnings)?;
+    let mut own_variables = environment.clone();
+    own_variables.retain(|name, text| !name.starts_with("ETCD_") && !text.trim().is_empty());
+    let mut translation = Translation {
+        values: &values,
+        given: Given {
+            file: None,
+            environment: own_variables,
+            flags: line.own.clone(),
+        },
+        origins: BTreeMap::new(),
+        problems: Vec::new(),
+        warnings,
+    };
+    translation.by_table();
+    translation.units_and_words();
+    translation.client_urls();
+    translation.identity(is_member);
+    translation.finish()
+}
+
+fn setting(flag: &str) -> &'static Setting {
+    let found = SETTINGS.iter().find(|setting| setting.flag == flag);
+    found.expect("a translation names only flags of `holdfast start`")
+}
+
+struct Translation<'a> {
+    values: &'a Values,
+    given: Given,
+    /// Where the value of each translated setting came from, by its field. Errors name that, not the translation.
+    origins: BTreeMap<String, Origin>,
+    problems: Vec<Problem>,
+    warnings: &'a mut Vec<String>,
+}
+
+impl<'a> Translation<'a> {
+    fn value(&self, name: &str) -> Option<&'a Value> {
+        self.values.get(name)
+    }
+
+    /// Returns what a setting is so far.
+    fn current(&self, flag: &str) -> Option<String> {
+        let of_variable = self.given.environment.get(&setting(flag).variable());
+        self.given.flags.get(flag).or(of_variable).cloned()
+    }
+
+    /// Sets a flag of `holdfast start` to what follows from `source`. Without a source, `text` is etcd's default, which
+    /// Holdfast's variable overrides too.
+    fn set(&mut self, flag: &str, text: impl Into<String>, source: Option<&Value>) {
+        if self.given.flags.contains_key(flag) || (source.is_none() && self.current(flag).is_some())
+        {
+            return;
+        }
+        self.given.flags.insert(flag.to_owned(), text.into());
+        let origin = source.map_or(Origin::Default, |value| value.origin.clone());
+        self.origins.insert(setting(flag).field(), origin);
+    }
+
+    fn by_table(&mut self) {
+        for (name, value) in self.values {
+            match value.flag.row.effect {
+                Effect::Same => self.set(name, &value.text, Some(value)),
+                Effect::Renamed(flag) => self.set(flag, &value.text, Some(value)),
+                Effect::Derived(_) => {}
+                Effect::Ignored(why) => {
+                    let origin = &value.origin;
+                    self.warnings
+                        .push(format!("{name} ({origin}) is ignored: {why}"));
+                }
+                Effect::Refused(_) if value.is_off() => {}
+                Effect::Refused(why) => self.problems.push(value.problem(why)),
+            }
+        }
+        self.set("etcd-version", "newest", None);
+        self.set("etcd-snapshot-format", "etcd", None);
+        if let Some(path) = self.given.environment.remove("HOLDFAST_CONFIG") {
+            self.problems.push(Problem {
+                field: "HOLDFAST_CONFIG".to_owned(),
+                value: path,
+                remedy: "only `holdfast start` reads that file: use flags or HOLDFAST_* variables"
+                    .to_owned(),
+                origin: None,
+            });
+        }
+    }
+
+    /// Translates the flags that `holdfast start` has too, but with other units or words.
+    fn units_and_words(&mut self) {
+        if let Some(value) = self.value("watch-progress-notify-interval") {
+            // Only the file can have a plain number, which counts nanoseconds.
+            let of_nanoseconds = value
+                .text
+                .parse()
+                .map(|ns: u64| ns.div_ceil(1_000_000).to_string());
+            let text = of_nanoseconds.unwrap_or(value.text.clone());
+            self.set(value.flag.name, text, Some(value));
+        }
+        if let Some(value) = self.value("log-format") {
+            self.set(
+                "log-format",
+                value.text.replace("console", "plain"),
+                Some(value),
+            );
+        }
+        if let Some(value) = self.value("log-level") {
+            // The default filter keeps libraries quiet.
+            let usual = LogConfig::default().level;
+            let filter = match value.text.to_lowercase().as_str() {
+                "debug" => format!("{usual},holdfast=debug"),
+                "info" => usual,
+                "warn" => usual.replacen("info", "warn", 1),
+                "dpanic" | "panic" | "fatal" => "error".to_owned(),
+                _ => value.text.clone(),
+            };
+            self.set("log-level", filter, Some(value));
+        }
+    }
+
+    /// Returns the URL that counts in a list of them.
+    fn one_url(&mut self, value: &'a Value) -> &'a str {
+        let url = urls::best(split(&value.text)).unwrap_or(&value.text);
+        if split(&value.text).any(|other| other != url) {
+            let (name, origin) = (value.flag.name, &value.origin);
+            let warning = format!("{name} ({origin}) has several URLs, and only {url} is used");
+            self.warnings.push(warning);
+        }
+        url
+    }
+
+    /// In etcd, the scheme of each URL decides on TLS. Here a certificate covers all addresses but the plain ones.
+    fn client_urls(&mut self) {
+        let source = self.value("listen-client-urls");
+        let listed = source.map_or("http://localhost:2379", |value| &value.text);
+        let of_http = self.value("listen-client-http-urls");
+        let of_http = of_http.map_or("", |value| &value.text);
+        let all = Vec::from_iter(split(listed).chain(split(of_http)));
+        let has_tls = all.iter().any(|url| urls::has_tls(url));
+        if let Some(certificate) = self.value("cert-file").filter(|_| !has_tls) {
+            let remedy = "would not be used: give --listen-client-urls a URL with https";
+            self.problems.push(certificate.problem(remedy));
+        }
+        let is_plain = |url: &&str| has_tls && url.to_lowercase().starts_with("http://");
+        let (plain, others): (Vec<&str>, Vec<&str>) = all.iter().copied().partition(is_plain);
+        let source = source.or(self.value("listen-client-http-urls"));
+        self.set("client-addr", others.join(","), source);
+        if !plain.is_empty() {
+            self.set("plain-client-urls", plain.join(","), source);
+        }
+        if let Some(value) = self.value("advertise-client-urls") {
+            let url = urls::advertised(self.one_url(value));
+            self.set("advertise-client-url", url, Some(value));
+        }
+    }
+
+    /// Translates the name, the zone, the data directory and the place in the cluster.
+    fn identity(&mut self, is_member: impl Fn(&Path) -> bool) {
+        let source = self.value("name");
+        self.set("name", source.map_or("default", |it| &it.text), source);
+        let name = self.current("name").unwrap_or_default();
+        let zone = self.given.environment.get("HOLDFAST_ZONE");
+        self.set("zone", zone.unwrap_or(&name).clone(), None);
+
+        let source = self.value("data-dir");
+        let default = format!("{name}.etcd");
+        self.set("data-dir", source.map_or(&default, |it| &it.text), source);
+        let data_dir = self.current("data-dir").unwrap_or_default();
+        // `etcdutl snapshot restore` makes member/. Beside a node's own data, it is a restore that must not be missed.
+        if let Some(remedy) = directory_problem(Path::new(&data_dir)) {
+            self.problems.push(Problem {
+                field: "data-dir".to_owned(),
+                value: data_dir.clone(),
+                remedy: remedy.to_owned(),
+                origin: source.map(|value| value.origin.clone()),
+            });
+        }
+        if let Err(problem) = self.cluster(&name, is_member(Path::new(&data_dir))) {
+            self.problems.push(problem);
+        }
+    }
+
+    /// Translates the peer URLs and returns the advertised one. `listed` is the node's URL in the list of members.
+    fn peer_urls(&mut self, listed: Option<&String>) -> String {
+        let source = self.value("listen-peer-urls");
+        let listening = source.map_or("http://localhost:2380", |value| self.one_url(value));
+        self.set("peer-addr", listening, source);
+        let source = self.value("initial-advertise-peer-urls");
+        let url = match (source, listed) {
+            (Some(value), Some(listed)) if split(&value.text).any(|url| url == listed) => listed,
+            (Some(value), _) => self.one_url(value),
+            (None, Some(listed)) => listed,
+            (None, None) => listening,
+        };
+        self.set("advertise-peer-url", urls::advertised(url), source);
+        self.current("advertise-peer-url").unwrap_or_default()
+    }
+
+    fn cluster(&mut self, name: &str, is_member: bool) -> Result<(), Problem> {
+        let source = self.value("initial-cluster");
+        let listed = source.map(|it| urls::members(&it.text).map_err(|why| it.problem(why)));
+        let listed = listed.transpose()?;
+        let own_url = self.peer_urls(listed.as_ref().and_then(|members| members.get(name)));
+        let members = listed.unwrap_or_else(|| BTreeMap::from([(name, own_url)]));
+        let joins = match self.value("initial-cluster-state") {
+            Some(state) if state.text == "existing" => true,
+            Some(state) if state.text != "new" => {
+                return Err(state.problem("must be new or existing"));
+            }
+            _ => self.current("join").is_some(),
+        };
+        // Installers change the `initial-*` flags of a running member, and give a joining one no token.
+        if joins || is_member {
+            let peers = Vec::from_iter(members.into_values());
+            self.set("join-peers", peers.join(","), source);
+            self.set("cluster-name", "", None);
+            return Ok(());
+        }
+        // The ids follow from the set of names. All founders must agree on the list, so it has names in place of zones.
+        let ids = || (1..).zip(&members);
+        let Some((id, _)) = ids().find(|(_, (listed, _))| **listed == name) else {
+            let source = source.expect("the default list has this node");
+            return Err(source.problem(format!("lacks this node, whose --name is {name}")));
+        };
+        self.set("id", id.to_string(), None);
+        let founders = ids().map(|(id, (name, url))| format!("{id}={name}={url}="));
+        self.set(
+            "initial-cluster",
+            Vec::from_iter(founders).join(","),
+            source,
+        );
+        let source = self.value("initial-cluster-token");
+        let token = source.map_or("etcd-cluster", |value| &value.text);
+        self.set("cluster-name", cluster_name(token), source);
+        Ok(())
+    }
+
+    fn finish(self) -> Result<Config, ConfigError> {
+        if !self.problems.is_empty() {
+            return Err(ConfigError::Invalid(self.problems));
+        }
+        let mut loaded = load_with_warnings(&self.given, self.warnings);
+        if let Err(ConfigError::Invalid(problems)) = &mut loaded {
+            for problem in problems {
+                let field = problem.field.split('[').next().unwrap_or_default();
+                problem.origin = self.origins.get(field).cloned().or(problem.origin.take());
+            }
+        }
+        loaded
+    }
+}
+
+/// Returns the name of the cluster for a token. A token that is no valid name becomes its checksum.
+fn cluster_name(token: &str) -> String {
+    match name_problem(token) {
+        None => token.to_owned(),
+        Some(_) => format!("etcd-{:08x}", crc32c::crc32c(token.as_bytes())),
+    }
+}

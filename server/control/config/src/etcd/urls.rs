@@ -1,0 +1,56 @@
+//! Reads etcd's lists of URLs and of members. A node of Holdfast advertises one URL of each kind.
+
+use std::{collections::BTreeMap, net::IpAddr};
+
+use holdfast_settings::value::split;
+
+use crate::address::UNIX;
+
+fn host(url: &str) -> &str {
+    let authority = url.rsplit("://").next().unwrap_or(url);
+    authority
+        .rsplit_once(':')
+        .map_or(authority, |(host, _)| host)
+}
+
+fn ip(url: &str) -> Option<IpAddr> {
+    host(url).trim_matches(['[', ']']).parse().ok()
+}
+
+pub(super) fn has_tls(url: &str) -> bool {
+    url.to_lowercase().starts_with("https://")
+}
+
+/// Returns the URL that others can use best: on TCP, with TLS, and not on loopback. The first wins a tie.
+pub(super) fn best<'a>(urls: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let is_local = |url| host(url) == "localhost" || ip(url).is_some_and(|ip| ip.is_loopback());
+    let urls = urls.into_iter();
+    urls.min_by_key(|url| (url.starts_with(UNIX), !has_tls(url), is_local(url)))
+}
+
+/// Returns a URL as it is advertised. etcd allows a wildcard address there, which leads to the caller's own machine.
+pub(super) fn advertised(url: &str) -> String {
+    let url = url.trim_end_matches('/');
+    if ip(url).is_some_and(|ip| ip.is_unspecified()) {
+        return url.replacen(host(url), "localhost", 1);
+    }
+    url.to_owned()
+}
+
+/// Returns the peer URL of each member in `NAME=URL,…`. A name may be repeated, and the order does not matter.
+pub(super) fn members(list: &str) -> Result<BTreeMap<&str, String>, String> {
+    let mut all = BTreeMap::<&str, Vec<&str>>::new();
+    for part in split(list) {
+        let Some((name, url)) = part.split_once('=').filter(|(_, url)| !url.contains('=')) else {
+            return Err(format!(
+                "`{part}` must be NAME=URL, such as db-1=http://10.0.0.1:2380"
+            ));
+        };
+        all.entry(name.trim()).or_default().push(url.trim());
+    }
+    let choose = |(name, mut urls): (_, Vec<_>)| {
+        urls.sort_unstable();
+        Some((name, advertised(best(urls)?)))
+    };
+    Ok(all.into_iter().filter_map(choose).collect())
+}
