@@ -50,7 +50,7 @@ A second signal ends it at once.
 
 Exit codes:
   0  valid
-  1  invalid: a checker found an anomaly
+  1  invalid: a checker found an anomaly, or the program of --exec failed
   2  unknown: the run proves nothing, or the harness failed";
 
 /// The layout of `--help`. The examples are in it because clap wraps all other text. A test runs the examples.
@@ -88,7 +88,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run one workload with faults, and check the history
+    /// Run one workload, or a program of your own, with faults
     Run {
         #[command(flatten)]
         scenario: Box<Scenario>,
@@ -277,10 +277,10 @@ async fn run(scenario: &Scenario, out: Option<PathBuf>) -> anyhow::Result<ExitCo
         terminal::note("warning: --cluster-file is ignored without --cluster existing");
     }
     let seed = drawn(scenario.seed);
-    let dir = out.unwrap_or_else(|| suite::default_dir(scenario.workload.name()));
+    let dir = out.unwrap_or_else(|| suite::default_dir(scenario.load()));
     terminal::note(format_args!(
         "workload {}, nemesis {}, {}, seed {seed}, evidence in {}",
-        scenario.workload,
+        scenario.load(),
         scenario.faults(),
         spell_time(scenario.laid_out().time),
         dir.display()

@@ -19,6 +19,7 @@ pub mod expected;
 pub mod keyspaces;
 pub mod leadership;
 mod page;
+pub mod program;
 pub mod progress;
 pub mod report;
 pub mod results;

@@ -13,6 +13,8 @@
 //!                            evidence: history.jsonl, history.edn, results.json, report.html
 //! ```
 //!
+//! With `--exec`, a tester's own [`program`] takes the place of the workload and of the checkers.
+//!
 //! Guarantees:
 //!
 //! - The harness uses the cluster as any client does. It shares no code with the server, and has its own model of the
@@ -30,6 +32,7 @@ pub mod evidence;
 pub mod history;
 pub mod journal;
 pub mod nemesis;
+pub mod program;
 pub mod run;
 pub mod suite;
 mod terminal;

@@ -21,6 +21,7 @@ pub mod heal;
 pub mod judge;
 mod keyspaces;
 pub mod leaders;
+mod program;
 pub mod scenario;
 pub mod session;
 mod snapshots;
@@ -45,7 +46,7 @@ use self::{
 use crate::{
     checker::Verdict,
     cluster::{Cluster, Node, target::Target},
-    evidence::{keyspaces::Keyspace, progress::Stage},
+    evidence::{keyspaces::Keyspace, program::ProgramRun, progress::Stage},
     history::{History, jsonl::Recorder},
     nemesis::{ActiveFaults, BlastRadius, Incident, Nemesis, Observer, Plan, incidents, schedule},
     workload::{Settings, Workload},
@@ -82,6 +83,8 @@ pub struct Options {
     pub beside: Vec<Workload>,
     /// The keyspaces to create for the load. Empty means that the load uses the default keyspace.
     pub keyspaces: Vec<Keyspace>,
+    /// Whether stock clients select their keyspace by host name. Otherwise all clients use metadata.
+    pub names_by_host: bool,
     /// The nemeses that inject faults. They run concurrently.
     pub nemeses: Vec<Nemesis>,
     /// A fixed sequence of faults that replaces the nemeses. The load lasts until the sequence ends.
@@ -124,6 +127,8 @@ pub struct Observed {
     pub leaders: Leaders,
     /// The longest time without writes in the cluster's incidents, if the scenario checks them.
     pub incident_outage_ms: Option<u64>,
+    /// The outcome of the tester's own program, if that ran in place of a workload.
+    pub program: Option<ProgramRun>,
 }
 
 /// A failure of the harness that prevented a run.
@@ -181,6 +186,44 @@ async fn first_anomaly(recorder: &Recorder, active: &ActiveFaults) {
     }
 }
 
+/// Returns the state that the nemeses of a run share.
+fn nemeses(
+    options: &Options,
+    cluster: &Arc<dyn Cluster>,
+    recorder: &Arc<Recorder>,
+) -> Result<Arc<schedule::Shared>, RunError> {
+    let asked = options.keyspaces.iter().map(|keyspace| keyspace.id);
+    let observer = Observer::new(cluster.nodes())?.of_keyspaces(asked.collect());
+    Ok(Arc::new(schedule::Shared {
+        active: ActiveFaults::new(cluster.clone(), observer).within(options.blast_radius),
+        recorder: recorder.clone(),
+        plan: Plan {
+            interval: options.interval,
+            hold: options.hold,
+            seed: options.settings.seed,
+        },
+        faults: AtomicU64::new(1),
+        turn: RwLock::default(),
+        queue: Default::default(),
+    }))
+}
+
+fn start_nemeses(
+    options: &Options,
+    shared: &Arc<schedule::Shared>,
+    stop: &watch::Receiver<bool>,
+) -> JoinSet<()> {
+    let run = |(number, nemesis): (u64, &Nemesis)| {
+        schedule::run_nemesis(shared.clone(), nemesis.clone(), number, stop.clone())
+    };
+    (0..).zip(&options.nemeses).map(run).collect()
+}
+
+/// Returns the time without faults at the end of a run that lasts `time`.
+fn calm(time: Duration) -> Duration {
+    time.mul_f64(CALM_SHARE).clamp(CALM.0, CALM.1)
+}
+
 /// Runs a workload against a running cluster. `interrupted` ends the load early. Faults are healed in either case.
 ///
 /// # Errors
@@ -200,21 +243,7 @@ pub async fn run(
             "{target} has no keyspaces, only Holdfast does; omit the option to test it without keyspaces"
         )));
     }
-    let asked = options.keyspaces.iter().map(|keyspace| keyspace.id);
-    let observer = Observer::new(&nodes)?.of_keyspaces(asked.collect());
-    let active = ActiveFaults::new(cluster.clone(), observer).within(options.blast_radius);
-    let shared = Arc::new(schedule::Shared {
-        active,
-        recorder: recorder.clone(),
-        plan: Plan {
-            interval: options.interval,
-            hold: options.hold,
-            seed: options.settings.seed,
-        },
-        faults: AtomicU64::new(1),
-        turn: RwLock::default(),
-        queue: Default::default(),
-    });
+    let shared = nemeses(options, &cluster, &recorder)?;
     let processes = Arc::new(Processes::after(options.settings.concurrency));
     let clients = Clients {
         options,
@@ -230,7 +259,7 @@ pub async fn run(
         led.map_err(RunError::Setup)?;
     }
     // Only stock etcd clients select their keyspace by host name. In a workload with retries, all clients use metadata.
-    if !options.settings.workload.retries() {
+    if options.names_by_host && !options.settings.workload.retries() {
         keyspaces::are_named_by_host(&options.keyspaces, &nodes, observer).await?;
     }
     clients.set_up().await?;
@@ -254,22 +283,13 @@ pub async fn run(
         clients.knows_retry_ids,
         load_stopped.clone(),
     ));
-    let mut nemesis_tasks = JoinSet::new();
-    for (number, nemesis) in options.nemeses.iter().enumerate() {
-        let stop = nemeses_stopped.clone();
-        nemesis_tasks.spawn(schedule::run_nemesis(
-            shared.clone(),
-            nemesis.clone(),
-            number as u64,
-            stop,
-        ));
-    }
+    let mut nemesis_tasks = start_nemeses(options, &shared, &nemeses_stopped);
 
     let footprint = options
         .log_bytes_max
         .map(|most| Footprint::watch(cluster.clone(), most));
 
-    let calm = options.time.mul_f64(CALM_SHARE).clamp(CALM.0, CALM.1);
+    let calm = calm(options.time);
     let mut shortcomings = Vec::new();
     let faults = async {
         match options.incident {
@@ -395,5 +415,6 @@ pub async fn run(
         keyspaces: held.keyspaces,
         leaders,
         incident_outage_ms,
+        program: None,
     })
 }

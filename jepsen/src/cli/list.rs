@@ -4,6 +4,7 @@ use clap::ValueEnum;
 
 use crate::{
     nemesis::{Incident, names},
+    program::fault,
     suite::Suite,
     terminal,
     workload::Workload,
@@ -25,6 +26,13 @@ pub(super) fn list() {
     terminal::print("\nGroups of nemeses (each runs its faults in random order):");
     for (name, members) in names::GROUPS {
         terminal::print(format_args!("  {name:<18} {}", members.join(", ")));
+    }
+    terminal::print(format_args!(
+        "\nNemeses for applications (with --exec; `{}` runs all):",
+        fault::GROUP
+    ));
+    for (_, name, what) in fault::FAULTS {
+        terminal::print(format_args!("  {name:<18} {what}"));
     }
     terminal::print("\nIncidents (--incident):");
     for incident in Incident::value_variants() {

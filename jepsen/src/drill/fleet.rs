@@ -34,6 +34,8 @@ pub(super) struct Node {
     pub entry: NodeEntry,
     /// The node's Raft member id. It differs from the id in the plan after the node has rejoined.
     pub member: u64,
+    /// The node's name as a member.
+    pub name: String,
     /// A client that connects only to this node.
     pub client: Client,
 }
@@ -134,11 +136,19 @@ impl Fleet {
             let header = header.with_context(silent)?.header.unwrap_or_default();
             clusters.insert(header.cluster_id);
             let (entry, member) = (entry.clone(), header.member_id);
+            // The list of members needs a quorum. Without one, the check of steadiness refuses the drill.
+            let members = client.members().await.unwrap_or_default();
+            let name = members
+                .into_iter()
+                .find(|it| it.id == member)
+                .unwrap_or_default()
+                .name;
             nodes.insert(
                 entry.id,
                 Node {
                     entry,
                     member,
+                    name,
                     client,
                 },
             );

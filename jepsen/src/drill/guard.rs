@@ -77,7 +77,10 @@ pub(super) async fn targets(
         );
     }
     let meant = fleet.nodes.iter().filter(|(id, node)| {
-        fault.node == Some(**id)
+        fault
+            .node
+            .as_ref()
+            .is_some_and(|it| it.means(**id, &node.name))
             || fault.zone.as_ref() == Some(&node.entry.zone)
             || leader == Some(node.member)
     });
@@ -86,7 +89,7 @@ pub(super) async fn targets(
         let known = fleet
             .nodes
             .values()
-            .map(|it| format!("{} in {}", it.entry.id, it.entry.zone));
+            .map(|it| format!("{} ({}) in {}", it.entry.id, it.name, it.entry.zone));
         bail!(
             "the fault matches no node; the nodes are {}",
             known.collect::<Vec<_>>().join(", ")

@@ -129,10 +129,31 @@ pub(super) struct Fault {
     #[serde(deserialize_with = "value::word")]
     pub action: Action,
     pub zone: Option<String>,
-    pub node: Option<NodeId>,
+    pub node: Option<NodeName>,
     pub leader_of: Option<String>,
     #[serde(rename = "for")]
     pub lasts: Time,
+}
+
+/// How a plan names a node.
+#[derive(Debug, Deserialize)]
+#[serde(
+    untagged,
+    expecting = "expected the id of a node, or its name in quotes"
+)]
+pub(super) enum NodeName {
+    Id(NodeId),
+    Text(String),
+}
+
+impl NodeName {
+    /// Returns whether this is the node with this id in the cluster file, and with this name as a member.
+    pub fn means(&self, id: NodeId, member_name: &str) -> bool {
+        match self {
+            Self::Id(own) => *own == id,
+            Self::Text(text) => text == member_name || *text == id.to_string(),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
@@ -272,6 +293,15 @@ mod tests {
                     "{error}"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn a_node_is_named_by_its_id_or_its_name() {
+        for named in ["2", "'2'", "'db-b'"] {
+            let plan = parse(&PLAN.replace("zone = 'a'", &format!("node = {named}"))).unwrap();
+            let node = plan.faults[0].get_ref().node.as_ref().unwrap();
+            assert!(node.means(2, "db-b") && !node.means(1, "db-a"), "{named}");
         }
     }
 

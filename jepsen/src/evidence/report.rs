@@ -7,6 +7,7 @@ mod anomaly;
 mod keyspaces;
 mod lanes;
 mod plots;
+mod program;
 
 use maud::{Markup, html};
 
@@ -14,6 +15,7 @@ use super::{
     Results,
     availability::FaultReport,
     page::{at, badge, clock, count, duration, duration_or_dash, page, verdict_word},
+    program::ProgramRun,
     span::{Span, node_words, spans},
     story,
 };
@@ -35,7 +37,6 @@ pub fn render(history: &History, results: &Results) -> String {
     plotted.retain(|span| span.invoke.last || span.is_load());
     let faults = &results.availability.faults;
     let run = &results.run;
-    let axis = plots::TimeAxis::until(history.duration(), run.began_unix_ms);
     let title = format!(
         "{}: {}, {} under {}",
         verdict_word(results.verdict),
@@ -43,6 +44,10 @@ pub fn render(history: &History, results: &Results) -> String {
         run.workload,
         nemeses(&run.nemeses)
     );
+    if let Some(program) = &run.program {
+        return page(&title, &of_program(history, results, program));
+    }
+    let axis = plots::TimeAxis::until(history.duration(), run.began_unix_ms);
     let is_invalid = results.verdict == Verdict::Invalid;
     let body = html! {
         (anomaly::arrow_heads())
@@ -67,6 +72,24 @@ pub fn render(history: &History, results: &Results) -> String {
         (folded("What was run", false, &what_was_run(results)))
     };
     page(&title, &body)
+}
+
+/// Renders the body for a run with a tester's own program, which has no operations in its history.
+fn of_program(history: &History, results: &Results, program: &ProgramRun) -> Markup {
+    let (run, faults) = (&results.run, &results.availability.faults);
+    let axis = plots::TimeAxis::until((run.duration_seconds * 1e9) as u64, run.began_unix_ms);
+    html! {
+        (banner(history, results))
+        h2 { "Over time" }
+        (plot(&lanes::timeline(&axis, &keyspaces::led(run), faults, &program::marks(program))))
+        (program::hazards(program))
+        (program::output(program, faults))
+        h2 { "Details" }
+        @if !faults.is_empty() {
+            (folded(&format!("Faults: {}", count(faults.len() as u64)), false, &fault_table(faults, run.began_unix_ms)))
+        }
+        (folded("What was run", false, &what_was_run(results)))
+    }
 }
 
 /// Wraps a plot so that it scrolls, instead of shrinking, on a narrow page.
@@ -181,18 +204,25 @@ fn banner(history: &History, results: &Results) -> Markup {
                 }
             }
             dl class="facts" {
-                (fact("Operations", &count(total)))
-                (fact("Checked", &count(results.checked())))
+                @if let Some(program) = &run.program {
+                    (fact("Calls", &count(program.calls)))
+                    (fact("Unsafe behaviour", &count(program.hazards_found)))
+                } @else {
+                    (fact("Operations", &count(total)))
+                    (fact("Checked", &count(results.checked())))
+                }
                 (fact("Faults applied", &count(faults.applied)))
                 @if faults.applied > 0 { (fact("with confirmed effect", &count(faults.seen))) }
                 @if faults.disproved > 0 { (fact("without effect", &count(faults.disproved))) }
                 @if faults.skipped > 0 { (fact("skipped", &count(faults.skipped))) }
-                (fact("RTO, median", &duration_or_dash(availability.rto_p50_ns)))
-                (fact("RTO, longest", &duration_or_dash(availability.rto_max_ns)))
-                @if availability.without_quorum_ns > 0 {
-                    (fact("Without a quorum", &duration(availability.without_quorum_ns)))
+                @if run.program.is_none() {
+                    (fact("RTO, median", &duration_or_dash(availability.rto_p50_ns)))
+                    (fact("RTO, longest", &duration_or_dash(availability.rto_max_ns)))
+                    @if availability.without_quorum_ns > 0 {
+                        (fact("Without a quorum", &duration(availability.without_quorum_ns)))
+                    }
+                    (fact("RPO: writes lost", &results.lost_words()))
                 }
-                (fact("RPO: writes lost", &results.lost_words()))
                 @if let Some(words) = backup_words(&results.findings) { (fact("Backup", &words)) }
             }
         }

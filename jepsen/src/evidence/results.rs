@@ -192,7 +192,8 @@ impl Results {
                 )),
             }
         }
-        if self.availability.operations.values().all(|op| op.ok == 0) {
+        let has_load = self.run.program.is_none();
+        if has_load && self.availability.operations.values().all(|op| op.ok == 0) {
             reasons.push("no operation of the load succeeded".to_owned());
         }
         let faults = &self.availability.faults;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     keyspaces::Keyspace,
     leadership::{GroupLeadership, Leadership},
+    program::ProgramRun,
 };
 use crate::cluster::{Description, Node};
 
@@ -54,6 +55,9 @@ pub struct Run {
     /// True if the nodes wrote a continuous backup. Its restores must then match the history.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backup: bool,
+    /// The outcome of the tester's own program, if that ran in place of a workload.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub program: Option<ProgramRun>,
 }
 
 /// Conditions for a pass in addition to correctness, such as stable leaders or a limit on failover time.

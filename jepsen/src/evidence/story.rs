@@ -16,6 +16,22 @@ const EVENTS_MAX: usize = 4;
 
 /// Returns the one-sentence summary that opens the report.
 pub fn tell(history: &History, results: &Results) -> String {
+    if let Some(program) = results
+        .run
+        .program
+        .as_ref()
+        .filter(|_| results.verdict != Verdict::Unknown)
+    {
+        let hazards = match program.hazards.first() {
+            Some(first) => format!(
+                "Its first unsafe behaviour was {}, at {}",
+                first.name,
+                at(first.at_ns())
+            ),
+            None => "The harness saw no unsafe behaviour".to_owned(),
+        };
+        return format!("The program {}. {hazards}.", program.ending.words());
+    }
     match results.verdict {
         Verdict::Valid => valid(results),
         Verdict::Unknown => {

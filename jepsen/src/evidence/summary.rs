@@ -1,6 +1,9 @@
 //! Formats the results of a run for the terminal.
 
-use std::{collections::BTreeMap, fmt::Write as _};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+};
 
 use super::{
     Results,
@@ -19,15 +22,25 @@ pub fn of_results(results: &Results) -> String {
         text.push('\n');
     };
     let faults = &results.faults.total;
+    let program = results.run.program.as_ref();
+    if let Some(program) = program.filter(|it| !it.fails_on_hazards) {
+        let mut names = BTreeSet::new();
+        for hazard in program.hazards.iter().filter(|it| names.insert(&it.name)) {
+            line(format!("unsafe: {}: {}", hazard.name, hazard.explanation));
+        }
+    }
+    let outcome = match program {
+        Some(program) => format!("calls of the program: {}", program.calls),
+        None => format!("lost: {}", results.lost_words()),
+    };
     line(format!(
-        "faults: {} applied, {} of them confirmed by observation; {} had no effect; {} skipped; lost: {}",
-        faults.applied,
-        faults.seen,
-        faults.disproved,
-        faults.skipped,
-        results.lost_words()
+        "faults: {} applied, {} of them confirmed by observation; {} had no effect; {} skipped; {outcome}",
+        faults.applied, faults.seen, faults.disproved, faults.skipped,
     ));
-    if !results.loss.open.is_empty() && results.loss.certainty != Certainty::Exact {
+    if program.is_none()
+        && !results.loss.open.is_empty()
+        && results.loss.certainty != Certainty::Exact
+    {
         line(format!(
             "    the exact loss is unknown: {}",
             results.loss.open

@@ -279,14 +279,14 @@ async fn restarted(active: &ActiveFaults, nodes: &[NodeId]) -> Result<String, Fa
 }
 
 /// Sleeps for `time`, or until `stop` is set. Returns whether the nemesis must stop.
-async fn wait(time: Duration, stop: &mut watch::Receiver<bool>) -> bool {
+pub(crate) async fn wait(time: Duration, stop: &mut watch::Receiver<bool>) -> bool {
     // A dropped sender also counts as a request to stop.
     let stopped = tokio::time::timeout(time, stop.wait_for(|stopped| *stopped));
     stopped.await.is_ok()
 }
 
 /// Returns a random duration between 0.5 and 1.5 times `time`.
-fn around(time: Duration, rng: &mut StdRng) -> Duration {
+pub(crate) fn around(time: Duration, rng: &mut StdRng) -> Duration {
     time.mul_f64(rng.random_range(0.5..1.5))
 }
 

@@ -111,6 +111,7 @@ impl Clients<'_> {
             node: bound,
             keyspace: assignment.keyspace,
             stock: odd && !settings.workload.retries(),
+            by_host: self.options.names_by_host,
         };
         let mut store = self.store(client(self.nodes, asks, settings)?);
         if odd && self.knows_retry_ids && settings.workload.retries() {

@@ -16,7 +16,7 @@ use std::{
 
 use super::judge::{Afterwards, judge};
 use crate::{
-    checker::{Finding, backup, convergence::NodeState, healing::HealingLog},
+    checker::{Anomaly, Finding, backup, convergence::NodeState, healing::HealingLog},
     cluster::{Description, Node},
     evidence::{Results, Run, coverage, expected::Expected, keyspaces::Keyspace},
     history::{History, KeyspaceId, NodeId, Op, What, backup::Backup},
@@ -58,6 +58,16 @@ fn judge_backup(history: &History, keyspace: KeyspaceId, backups: &[Backup]) -> 
     }
 }
 
+/// Turns a finding into *unknown* if another client of a shared keyspace can be its cause.
+fn allow_for_other_writers(finding: &mut Finding) {
+    let is_foreign = |anomaly: &Anomaly| anomaly.name == "unexplained-revision";
+    if finding.anomalies.iter().any(is_foreign) {
+        let why = "the store has revisions that this run did not make, probably of another writer; stop it, or test \
+                   Holdfast with --keyspaces";
+        *finding = Finding::unknown(&finding.checker, finding.checked, why);
+    }
+}
+
 /// Runs all checkers and returns the results. A checker's search gives up after `limit`.
 pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) -> Results {
     let Aftermath {
@@ -91,7 +101,14 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
         nodes: &nodes,
         replicas: &replicas,
     };
-    let mut findings = judge(history, Some(afterwards), limit);
+    let has_load = run.program.is_none();
+    let mut findings = match &run.program {
+        Some(program) => program.findings(),
+        None => judge(history, Some(afterwards), limit),
+    };
+    if run.cluster.kind == "existing" && run.keyspaces.is_empty() {
+        findings.iter_mut().for_each(allow_for_other_writers);
+    }
     findings.extend(healing.finding());
     if run.backup {
         findings.extend(nodes.keys().map(|id| judge_backup(history, *id, &backups)));
@@ -114,7 +131,9 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
             ));
         }
     }
-    if let Some(reason) = coverage::shortfall(history, &results.availability.faults) {
+    if let Some(reason) =
+        coverage::shortfall(history, &results.availability.faults).filter(|_| has_load)
+    {
         results.add_reason(reason);
     }
     for (node, why) in &out {
@@ -222,6 +241,7 @@ fn described_by(history: &History) -> Run {
         duration_seconds: history.duration() as f64 / 1e9,
         began_unix_ms: 0,
         backup: false,
+        program: None,
         keyspaces: Vec::new(),
         leaders: Vec::new(),
         groups: Vec::new(),
@@ -247,5 +267,23 @@ fn read_json<T: serde::de::DeserializeOwned>(path: &Path) -> io::Result<Option<T
             .map_err(|error| named(io::ErrorKind::InvalidData, &error)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(named(error.kind(), &error)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checker::Verdict;
+
+    #[test]
+    fn only_revisions_that_another_writer_can_explain_are_excused() {
+        let verdict = |name| {
+            let anomalies = vec![Anomaly::new(name, String::new(), Vec::new())];
+            let mut finding = Finding::new("revision", 1, "", anomalies);
+            allow_for_other_writers(&mut finding);
+            finding.verdict
+        };
+        assert_eq!(verdict("unexplained-revision"), Verdict::Unknown);
+        assert_eq!(verdict("lost-write"), Verdict::Invalid);
     }
 }

@@ -125,6 +125,7 @@ pub(super) fn start(clients: &Clients<'_>, stop: &Receiver<bool>) -> Result<Task
                 node: None,
                 keyspace,
                 stock: false,
+                by_host: false,
             };
             let mut resuming = connections[0].1.share();
             resuming.watch_with(client(clients.nodes, asks, settings)?);
@@ -149,6 +150,7 @@ fn connect(
             node: Some(node),
             keyspace,
             stock: node.id % 2 == 1 && keyspace.is_none(),
+            by_host: false,
         };
         let store = Store {
             client: client(clients.nodes, asks, settings)?,

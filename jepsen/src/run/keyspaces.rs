@@ -70,6 +70,11 @@ pub(super) async fn make(
                 left +=
                     &format!("; {name} may have been created; if it exists, drop it by hand: {e}");
             }
+            if error.to_string().contains("exists") {
+                left += &format!(
+                    "; if no other run uses it, `holdfastctl keyspace drop {name} --confirm {name} --force` removes it"
+                );
+            }
             let why = format!("keyspace {name} with home zone {home}: {error}{left}");
             return Err(RunError::Keyspaces(why));
         }

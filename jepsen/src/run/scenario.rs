@@ -1,7 +1,7 @@
 //! The definition of a run. It comes from the command line or from a suite, and can be printed as a command that
 //! repeats the run.
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use clap::{Args, ValueEnum};
 
@@ -9,6 +9,10 @@ use crate::{
     cluster::target::Target,
     evidence::expected::Expected,
     nemesis::{BlastRadius, Fault, Incident, Nemesis},
+    program::{
+        self,
+        args::{LOAD_FLAGS, ProgramArgs},
+    },
     workload::Workload,
 };
 
@@ -42,6 +46,9 @@ pub struct Scenario {
     /// What the clients do; see `holdfast-jepsen list`
     #[arg(long, value_name = "NAME", default_value = "register")]
     pub workload: Workload,
+    /// A program of the tester's own.
+    #[command(flatten)]
+    pub program: ProgramArgs,
     /// Additional workloads that run at the same time, separated by commas: watch, lease, lock
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = parse_beside)]
     pub beside: Vec<Workload>,
@@ -120,7 +127,7 @@ pub struct Scenario {
     #[arg(long, conflicts_with = "incident")]
     pub roles: bool,
     /// Number of keyspaces to create, with home zones spread over all zones. Each is used from every zone
-    /// and checked separately. 0 uses the default keyspace. Holdfast only
+    /// and checked separately. 0 uses the default keyspace, or one of its own in an existing cluster. Holdfast only
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=100))]
     pub keyspaces: u64,
     /// Extra argument for every node, such as --server-arg=--log-entries-max=500. May be repeated
@@ -218,9 +225,30 @@ impl Scenario {
         incident.unwrap_or_else(|| self.nemesis.clone())
     }
 
-    /// Parses the `--nemesis` list.
+    /// Returns the name of the workload, or `program`, for display.
+    pub fn load(&self) -> &'static str {
+        match self.program.exec {
+            Some(_) => "program",
+            None => self.workload.name(),
+        }
+    }
+
+    /// Returns the names in the `--nemesis` list.
+    pub fn nemesis_names(&self) -> impl Iterator<Item = &str> {
+        let names = self.nemesis.split(',').map(str::trim);
+        names.filter(|name| !name.is_empty() && *name != "none")
+    }
+
+    /// Returns the nemeses that break the cluster.
     pub fn nemeses(&self) -> Vec<Nemesis> {
-        Nemesis::parse_list(&self.nemesis).expect("the list was checked when it was given")
+        of_cluster(&self.nemesis).expect("the list was checked when it was given")
+    }
+
+    /// Returns the faults that the harness injects between a program and the cluster.
+    pub fn program_faults(&self) -> BTreeSet<program::fault::Fault> {
+        self.nemesis_names()
+            .flat_map(program::fault::Fault::named)
+            .collect()
     }
 
     /// Returns true if a nemesis simulates power cuts. The unsynced writes of each node must then be tracked.
@@ -324,6 +352,14 @@ impl Scenario {
         if self.stop_when_invalid {
             args.push("--stop-when-invalid".to_owned());
         }
+        if self.program.exec.is_some() {
+            args.retain(|arg| {
+                !LOAD_FLAGS
+                    .iter()
+                    .any(|name| arg.starts_with(&format!("--{name}=")))
+            });
+        }
+        args.extend(self.program.arguments());
         args
     }
 
@@ -399,73 +435,24 @@ fn parse_variable(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// Parses a list of nemeses, without those for applications.
+fn of_cluster(names: &str) -> Result<Vec<Nemesis>, String> {
+    let others = names
+        .split(',')
+        .filter(|name| program::fault::Fault::named(name.trim()).is_empty());
+    Nemesis::parse_list(&Vec::from_iter(others).join(","))
+}
+
 fn nemesis_list(names: &str) -> Result<String, String> {
-    Nemesis::parse_list(names).map(|_| names.to_owned())
+    let for_applications = program::fault::FAULTS.map(|(_, name, _)| name).join(", ");
+    of_cluster(names).map_err(|error| {
+        format!(
+            "{error}; with --exec also: {}, {for_applications}",
+            program::fault::GROUP
+        )
+    })?;
+    Ok(names.to_owned())
 }
 
 #[cfg(test)]
-mod tests {
-    use clap::Parser;
-
-    use super::*;
-
-    #[derive(Parser)]
-    struct Line {
-        #[command(flatten)]
-        scenario: Scenario,
-    }
-
-    #[test]
-    fn the_printed_command_is_the_same_run() {
-        let scenario = Scenario {
-            workload: Workload::Bank,
-            beside: vec![Workload::Watch, Workload::Lock],
-            nemesis: "kill,partition-leader".into(),
-            time: Duration::from_millis(1_500),
-            server_arg: vec!["--log-entries-max=500".into()],
-            server_env: vec![("A".into(), "it's".into())],
-            zones: Some(3),
-            spares: vec!["zone-a".into(), "zone-a".into()],
-            keyspaces: 2,
-            nofile: Some(256),
-            rtt_ms: Some(20),
-            roles: true,
-            log_mib_max: Some(33),
-            needs_snapshot: true,
-            backup: true,
-            expected: "steady,replaced-within=2s,unhurt-within=300ms"
-                .parse()
-                .unwrap(),
-            ..Default::default()
-        };
-        let again = Line::try_parse_from(scenario.arguments(42))
-            .unwrap()
-            .scenario;
-        assert_eq!(again.seed, Some(42));
-        assert!(again.backup);
-        assert_eq!(again.arguments(42), scenario.arguments(42));
-        let command = scenario.command(42);
-        assert!(command.contains(r"'--server-env=A=it'\''s'"), "{command}");
-    }
-
-    #[test]
-    fn the_printed_command_of_an_incident_leaves_the_cluster_to_it() {
-        let scenario = Scenario {
-            incident: Some(Incident::BrokenDisk),
-            ..Default::default()
-        };
-        let arguments = scenario.laid_out().arguments(42);
-        let again = Line::try_parse_from(&arguments).unwrap().scenario;
-        assert_eq!(again.laid_out().spares, ["zone-a"]);
-        assert_eq!(again.arguments(42), arguments);
-    }
-
-    #[test]
-    fn times_have_units_and_nonsense_is_refused() {
-        assert_eq!(parse_time("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(parse_time("1m30s"), Ok(Duration::from_secs(90)));
-        for wrong in ["", "0s", "-1s", "5weeks", "7", "s"] {
-            assert!(parse_time(wrong).is_err(), "{wrong}");
-        }
-    }
-}
+mod tests;

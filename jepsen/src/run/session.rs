@@ -16,7 +16,7 @@ use tokio::{sync::watch, task::spawn_blocking};
 use super::{
     Observed, Options, RunError, backup,
     conclusion::{self, Aftermath, RESTORES, RUN, STATES, write_json},
-    keyspaces, run,
+    keyspaces, program, run,
     scenario::{ClusterKind, Scenario},
 };
 use crate::{
@@ -34,6 +34,7 @@ use crate::{
     },
     history::jsonl::Recorder,
     journal::Journal,
+    program::fault::Fault,
     terminal,
     users::SignedIn,
     workload::Settings,
@@ -126,8 +127,17 @@ async fn observe(
 ) -> Result<Results, SessionError> {
     let mut may_lead = cluster.nodes().to_vec();
     may_lead.retain(|node| !(scenario.roles && [ARBITER_ZONE, READER_ZONE].contains(&&*node.zone)));
+    let (exec, is_existing) = (
+        scenario.program.exec.as_ref(),
+        scenario.cluster == ClusterKind::Existing,
+    );
+    // The checkers must see every write of a keyspace, and an existing cluster has other writers.
+    let is_shared =
+        is_existing && exec.is_none() && cluster.describe().target == Target::Holdfast.to_string();
     let options = Options {
-        keyspaces: Keyspace::planned(scenario.keyspaces, &may_lead),
+        keyspaces: Keyspace::planned(scenario.keyspaces.max(is_shared.into()), &may_lead),
+        // The harness does not know the domains of an existing cluster.
+        names_by_host: !is_existing,
         settings: Settings {
             workload: scenario.workload,
             seed,
@@ -158,17 +168,17 @@ async fn observe(
     let recorder = Recorder::create(&path).map_err(|error| RunError::File { path, error })?;
     let recorder = Arc::new(recorder);
     let began_unix_ms = u64::try_from(unix_millis(SystemTime::now())).unwrap_or(u64::MAX);
-    let name = format!("{}, {}", scenario.workload, scenario.faults());
+    let name = format!("{}, {}", scenario.load(), scenario.faults());
     let progress = Progress::start(
         &name,
         recorder.clone(),
         scenario.time,
         options.stage.clone(),
     );
-    let nemeses = options.nemeses.iter().map(|nemesis| nemesis.name.clone());
+    let nemeses = scenario.nemesis_names().map(str::to_owned);
     let incident = scenario.incident.map(|incident| incident.to_string());
     let mut described = Run {
-        workload: scenario.workload.to_string(),
+        workload: scenario.load().to_owned(),
         nemeses: nemeses.chain(incident).collect(),
         options: option_table(scenario, seed),
         seed,
@@ -184,16 +194,30 @@ async fn observe(
         incident_outage_ms: None,
         expected: scenario.expected,
         backup: scenario.backup,
+        program: None,
     };
     let path = dir.join(RUN);
     write_json(&path, &described).map_err(|error| RunError::File { path, error })?;
     let began = std::time::Instant::now();
-    let mut observed = run(&options, cluster.clone(), recorder, interrupted.clone()).await;
+    let mut observed = match exec {
+        Some(command) => {
+            program::run(
+                command,
+                scenario,
+                &options,
+                cluster.clone(),
+                recorder,
+                interrupted.clone(),
+            )
+            .await
+        }
+        None => run(&options, cluster.clone(), recorder, interrupted.clone()).await,
+    };
     if let Ok(Observed { aftermath, .. }) = &mut observed {
         restore(scenario, &options, cluster.nodes(), aftermath, interrupted).await;
     }
-    let has_written = !matches!(observed, Err(RunError::Keyspaces(_)));
-    if scenario.cluster == ClusterKind::Existing && has_written {
+    let has_written = exec.is_none() && !matches!(observed, Err(RunError::Keyspaces(_)));
+    if is_existing && has_written {
         options.stage.enter("removing the keys of this run");
         let nodes = cluster.nodes();
         let removed = if options.keyspaces.is_empty() {
@@ -215,7 +239,8 @@ async fn observe(
         }
     }
     drop(progress);
-    let observed = observed?;
+    let mut observed = observed?;
+    described.program = observed.program.take();
     described.duration_seconds = began.elapsed().as_secs_f64();
     described.keyspaces.clone_from(&observed.keyspaces);
     described.leaders.clone_from(&observed.leaders.all);
@@ -285,6 +310,15 @@ async fn start(
     if !can_join && (scenario.incident.is_some() || !scenario.spares.is_empty() || scenario.roles) {
         return Err(fault(
             &"--incident, --spares and --roles need --cluster local and --target holdfast",
+        ));
+    }
+    let program_faults = scenario.program_faults();
+    if !program_faults.is_empty() && scenario.program.exec.is_none() {
+        return Err(fault(&"the nemeses for applications need --exec"));
+    }
+    if program_faults.contains(&Fault::CompactWatch) && scenario.cluster == ClusterKind::Existing {
+        return Err(fault(
+            &"compact-watch would remove the history of an existing cluster; list the other nemeses by name",
         ));
     }
     if scenario.rtt_ms.is_some() && scenario.cluster != ClusterKind::Local {

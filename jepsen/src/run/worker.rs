@@ -147,9 +147,10 @@ pub struct Asks<'a> {
     pub node: Option<&'a Node>,
     /// The keyspace to use, or `None` for the default one.
     pub keyspace: Option<&'a Keyspace>,
-    /// If true, the client behaves like a stock etcd client: it sends no retry ids, and selects its keyspace by host
-    /// name.
+    /// If true, the client behaves like a stock etcd client: it sends no retry ids.
     pub stock: bool,
+    /// If true, a stock client selects its keyspace by host name, and otherwise by metadata.
+    pub by_host: bool,
 }
 
 /// Builds the client of a worker. It connects on first use.
@@ -159,7 +160,7 @@ pub fn client(nodes: &[Node], asks: Asks<'_>, settings: &Settings) -> Result<Cli
         .retry_ids(!asks.stock)
         .timeout(settings.timeout);
     if let Some(Keyspace { name, .. }) = asks.keyspace {
-        builder = if asks.stock {
+        builder = if asks.stock && asks.by_host {
             builder.authority(format!("{name}.{DOMAIN}"))
         } else {
             builder.keyspace(name)

@@ -114,6 +114,34 @@ impl Drop for Supervised {
 mod slow {
     use super::*;
 
+    /// The nodes have the domain of a real cluster, as `holdfast init --domain` writes it.
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn a_run_beside_another_writer_is_valid_and_leaves_no_keyspace() {
+        let (_shared, dir) = (MACHINE.read().await, tempfile::tempdir().unwrap());
+        let mut options = nodes::plain(Target::Holdfast, holdfast(), &dir.path().join("cluster"));
+        options.extra_args = vec!["--keyspace-domains=kv.example.com".to_owned()];
+        let cluster = LocalCluster::start(options).await.unwrap();
+        let file = dir.path().join("existing.toml");
+        let nodes = nodes::existing(&cluster, |_| String::new());
+        fs::write(&file, format!("target = 'holdfast'\n{nodes}")).unwrap();
+        let client = nodes::client(&cluster.nodes()[0].direct, nodes::PATIENCE);
+        let writer = tokio::spawn({
+            let client = client.clone();
+            async move {
+                while client.put("app/tick", "").await.is_ok() {
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            }
+        });
+        let ended = run(&file, &dir.path().join("run"), "none", "4s", "1s");
+        assert!(!writer.is_finished());
+        writer.abort();
+        assert_eq!(ended.status.code(), Some(0), "{ended:?}");
+        assert!(client.describe_keyspace("jepsen-1").await.is_err());
+        cluster.shut_down().await;
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     #[ignore = "slow"]
     async fn commands_that_do_nothing_make_no_fault_of_holdfast() {

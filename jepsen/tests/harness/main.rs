@@ -14,5 +14,6 @@ mod local_cluster;
 mod netns_cluster;
 mod nodes;
 mod order_corpus;
+mod own_program;
 mod preload;
 mod real_node;

@@ -92,6 +92,7 @@ fn run(expected: Expected, groups: Vec<GroupLeadership>) -> Run {
         duration_seconds: 20.0,
         began_unix_ms: 0,
         backup: false,
+        program: None,
         keyspaces: Vec::new(),
         leaders: Vec::new(),
         groups,

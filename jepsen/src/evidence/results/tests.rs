@@ -25,6 +25,7 @@ fn run(nemeses: &[&str]) -> Run {
         duration_seconds: 60.5,
         began_unix_ms: 1_764_000_000_000,
         backup: false,
+        program: None,
         keyspaces: Vec::new(),
         leaders: Vec::new(),
         groups: Vec::new(),

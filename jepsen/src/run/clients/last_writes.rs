@@ -115,6 +115,7 @@ mod tests {
             },
             beside: Vec::new(),
             keyspaces: Vec::new(),
+            names_by_host: true,
             nemeses: Vec::new(),
             incident: None,
             time: Duration::ZERO,

@@ -419,6 +419,7 @@ pub fn run(seed: u64) -> Run {
         duration_seconds: 61.25,
         began_unix_ms: 1_764_000_000_000,
         backup: false,
+        program: None,
         keyspaces: Vec::new(),
         leaders: [(0, Some(1), 2), (9_000, None, 2), (11_000, Some(3), 3)]
             .map(|(ms, leader, term)| Leadership {

@@ -100,6 +100,7 @@ impl Story {
             duration_seconds: 20.0,
             began_unix_ms: 0,
             backup: false,
+            program: None,
             keyspaces,
             leaders: Vec::new(),
             expected: "unhurt-within=300ms".parse::<Expected>().unwrap(),

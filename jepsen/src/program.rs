@@ -1,0 +1,23 @@
+//! Runs a tester's own program against the cluster: `holdfast-jepsen run --exec`.
+//!
+//! ```text
+//!   program ──▶ relay, one for each node ──▶ cluster ◀── the usual nemeses
+//!      │          │   ▲
+//!      │          │   └── switchboard ◀── nemesis: lost answers, ended leases, broken watches, …
+//!      │          └─▶ facts ──▶ hazards: unsafe behaviour, with its evidence
+//!      └─▶ exit code: the verdict
+//! ```
+//!
+//! - Each fault is one that a correct store or a network can cause. The relay forges no data.
+//! - The harness sends no load of its own, so the program finds only its own keys.
+//! - A hazard is named only if the facts prove it. Where they are ambiguous, the report says nothing.
+
+pub mod args;
+mod facts;
+pub mod fault;
+pub(crate) mod hazards;
+mod keys;
+pub(crate) mod nemesis;
+pub(crate) mod process;
+pub(crate) mod relay;
+pub(crate) mod switchboard;

@@ -1,0 +1,74 @@
+//! What the relay has seen of a program's calls. [`hazards`](super::hazards) draws its conclusions from this alone.
+
+use super::keys::Keys;
+
+/// A fact, with the moment and the connection at which it was seen.
+#[derive(Clone, Debug)]
+pub(crate) struct Seen {
+    /// The time since the run began.
+    pub at_ns: u64,
+    /// The number of the program's connection, or 0 for a fact of the harness.
+    pub connection: u64,
+    pub fact: Fact,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Fact {
+    Write(Write),
+    Read {
+        keys: Keys,
+        revision: i64,
+    },
+    /// The program wants the events of these keys from the revision `start` on.
+    WatchCreated {
+        keys: Keys,
+        start: i64,
+    },
+    /// A watch has ended, and the program did not ask for that.
+    WatchBroken(Watch),
+    /// The connection has granted or renewed this lease, or attached a key to it.
+    UsesLease(i64),
+    /// The program has put `key` into the queue of a lock or an election.
+    Contends {
+        lock: Keys,
+        key: Keys,
+        lease: i64,
+    },
+    /// The program has taken this key out of a queue through the services Lock or Election.
+    Leaves(Keys),
+    /// The program has given this lease up.
+    Revokes(i64),
+    /// The harness has revoked the lease of a lock's holder at `revision`. Until `until_ns`, no contender could learn that.
+    HolderLost {
+        lock: Keys,
+        lease: i64,
+        revision: i64,
+        until_ns: u64,
+    },
+}
+
+/// A request that has changed at least one key.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Write {
+    pub revision: i64,
+    pub changes: Vec<Change>,
+    pub has_comparison: bool,
+    /// A hash of the request. `None` if it has a retry id, which makes a repeat safe.
+    pub request: Option<u64>,
+    pub is_answer_lost: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Change {
+    pub keys: Keys,
+    pub is_delete: bool,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Watch {
+    pub keys: Keys,
+    /// The program has got all events up to this revision.
+    pub position: i64,
+    pub wants_puts: bool,
+    pub wants_deletes: bool,
+}

@@ -1,0 +1,62 @@
+//! The faults for applications, and their names on the command line.
+
+/// The name of the group that has all of these faults.
+pub const GROUP: &str = "application";
+
+/// A fault that the harness injects between a program and the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Fault {
+    /// A write is applied, and the program gets a timeout.
+    LostAnswer,
+    /// An answer arrives when the fault ends.
+    SlowAnswer,
+    /// A lease ends while its owner renews it.
+    EndLease,
+    /// A stream of watches falls silent, and then fails.
+    BreakWatch,
+    /// The same, and the history is compacted before the program can resume.
+    CompactWatch,
+}
+
+/// Each fault with its name and its description.
+pub const FAULTS: [(Fault, &str, &str); 5] = [
+    (
+        Fault::LostAnswer,
+        "lost-answer",
+        "a write is applied, and the program gets a timeout",
+    ),
+    (
+        Fault::SlowAnswer,
+        "slow-answer",
+        "an answer arrives when the fault ends",
+    ),
+    (
+        Fault::EndLease,
+        "end-lease",
+        "a lease ends, mostly that of a lock's holder",
+    ),
+    (
+        Fault::BreakWatch,
+        "break-watch",
+        "a stream of watches falls silent, and then fails",
+    ),
+    (
+        Fault::CompactWatch,
+        "compact-watch",
+        "a compaction overtakes a watch; not for existing clusters",
+    ),
+];
+
+impl Fault {
+    /// Returns the faults that a name stands for. There are none if it is the name of another nemesis.
+    pub fn named(name: &str) -> Vec<Self> {
+        let found = FAULTS.iter().filter(|it| it.1 == name || name == GROUP);
+        found.map(|(fault, ..)| *fault).collect()
+    }
+
+    /// Returns the name on the command line.
+    pub fn name(self) -> &'static str {
+        let row = FAULTS.iter().find(|(fault, ..)| *fault == self);
+        row.expect("each fault has a row").1
+    }
+}

@@ -1,0 +1,216 @@
+//! Stands between a program and the nodes, with one port for each node.
+//!
+//! A connection of the program has a connection of its own to the node, and shares its fate. It closes when that one closes,
+//! and answers no ping while the node answers none. HTTP/1 passes as bytes, so the JSON gateway gets no fault for applications.
+
+mod call;
+mod meaning;
+mod members;
+mod streams;
+mod watches;
+
+use std::{
+    io,
+    path::Path,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use bytes::Bytes;
+use h2::{Ping, PingPong};
+use holdfast_tls::{
+    Credentials, Either, Files,
+    authority::{self, Authority, Holder},
+};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader},
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
+
+use self::{call::Call, members::Addresses};
+use super::switchboard::Switchboard;
+use crate::cluster::Node;
+
+/// The pause between two pings of a node. A node that takes as long for its answer counts as silent.
+const PING_INTERVAL: Duration = Duration::from_millis(500);
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// It is so large that the streams which a fault holds up do not block the others.
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+/// The calls that a program may cancel before the relay has taken them. h2's default suits only slow clients.
+const CANCELLED_CALLS_MAX: usize = 100_000;
+
+/// The open ports. Dropping this closes them and their connections.
+pub(crate) struct Relay {
+    /// The `host:port` that stands for each node.
+    pub endpoints: Vec<String>,
+    /// What the program needs for TLS. It is empty if the cluster has none.
+    pub tls: Files,
+    _listeners: JoinSet<()>,
+}
+
+/// What the connections of all ports share.
+struct Shared {
+    board: Arc<Switchboard>,
+    addresses: Addresses,
+    credentials: Option<Arc<Credentials>>,
+}
+
+impl Relay {
+    /// Opens the ports. With TLS, the relay and the program get certificates of a new CA in `dir`.
+    pub async fn start(
+        nodes: &[Node],
+        board: Arc<Switchboard>,
+        dir: &Path,
+    ) -> anyhow::Result<Self> {
+        let (mut tls, mut credentials) = (Files::default(), None);
+        if crate::tls::dialer().is_secure() {
+            let ca = Authority::open(&dir.join("program-certs"))?;
+            let until = SystemTime::now() + authority::VALIDITY;
+            credentials = Some(Credentials::load(ca.issue(
+                "relay",
+                Holder::Node(&[]),
+                until,
+            )?)?);
+            tls = ca.issue("program", Holder::Client, until)?;
+        }
+        let (mut ports, mut endpoints) = (Vec::new(), Vec::new());
+        for _ in nodes {
+            let port = TcpListener::bind("127.0.0.1:0").await?;
+            endpoints.push(port.local_addr()?.to_string());
+            ports.push(port);
+        }
+        let addresses = Addresses::new(nodes, &endpoints, credentials.is_some());
+        let shared = Arc::new(Shared {
+            board,
+            addresses,
+            credentials,
+        });
+        let mut listeners = JoinSet::new();
+        for (port, node) in ports.into_iter().zip(nodes) {
+            listeners.spawn(listen(port, node.endpoint.clone(), shared.clone()));
+        }
+        Ok(Self {
+            endpoints,
+            tls,
+            _listeners: listeners,
+        })
+    }
+}
+
+async fn listen(port: TcpListener, node: String, shared: Arc<Shared>) {
+    let mut connections = JoinSet::new();
+    loop {
+        match port.accept().await {
+            // A connection that fails is closed, and the program sees that.
+            Ok((socket, _)) => _ = connections.spawn(connect(socket, node.clone(), shared.clone())),
+            Err(_) => sleep(PING_INTERVAL).await,
+        }
+        while connections.try_join_next().is_some() {}
+    }
+}
+
+async fn connect(program: TcpStream, node: String, shared: Arc<Shared>) -> io::Result<()> {
+    let number = shared.board.count_connection();
+    let socket = TcpStream::connect(&node).await?;
+    socket.set_nodelay(true)?;
+    program.set_nodelay(true)?;
+    let host = node.rsplit_once(':').map_or(&*node, |(host, _)| host);
+    let mut node = crate::tls::dialer().secure(host, socket).await?;
+    let mut program = BufReader::new(match &shared.credentials {
+        Some(credentials) => Either::Right(credentials.accept(program).await?),
+        None => Either::Left(program),
+    });
+    // The preface of HTTP/2 begins so.
+    if !program.fill_buf().await?.starts_with(b"PRI ") {
+        return tokio::io::copy_bidirectional(&mut program, &mut node)
+            .await
+            .map(drop);
+    }
+    relay_calls(program, node, number, shared)
+        .await
+        .map_err(io::Error::other)
+}
+
+async fn relay_calls(
+    program: impl AsyncRead + AsyncWrite + Unpin,
+    node: impl AsyncRead + AsyncWrite + Unpin,
+    number: u64,
+    shared: Arc<Shared>,
+) -> Result<(), h2::Error> {
+    let (sender, mut node) = h2::client::Builder::new()
+        .initial_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .handshake::<_, Bytes>(node)
+        .await?;
+    let pings = node
+        .ping_pong()
+        .expect("this is the first use of the connection");
+    let (is_silent, mut silence) = watch::channel(true);
+    let serve = async {
+        // A node that cannot serve leaves new connections unready.
+        let _ = silence.wait_for(|is_silent| !is_silent).await;
+        let mut program = h2::server::Builder::new()
+            .initial_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_pending_accept_reset_streams(CANCELLED_CALLS_MAX)
+            .handshake::<_, Bytes>(program)
+            .await?;
+        loop {
+            // Only `accept` drives the connection. So the program hears nothing during this wait.
+            let _ = silence.wait_for(|is_silent| !is_silent).await;
+            let accepted = tokio::select! {
+                accepted = program.accept() => accepted,
+                _ = silence.changed() => continue,
+            };
+            let Some((request, mut respond)) = accepted.transpose()? else {
+                return Ok(());
+            };
+            match sender.clone().ready().await {
+                // The task ends with the streams of either connection.
+                Ok(node) => {
+                    _ = tokio::spawn(Call::relay(
+                        shared.board.clone(),
+                        shared.addresses.clone(),
+                        number,
+                        node,
+                        request,
+                        respond,
+                    ))
+                }
+                // The node has sent GOAWAY. gRPC repeats a refused stream on another connection.
+                Err(_) => {
+                    respond.send_reset(h2::Reason::REFUSED_STREAM);
+                    program.graceful_shutdown();
+                }
+            }
+        }
+    };
+    tokio::select! {
+        ended = serve => ended,
+        ended = node => ended,
+        () = ping(pings, is_silent) => Ok(()),
+    }
+}
+
+/// Keeps `is_silent` up to date, until the node's connection fails.
+async fn ping(mut pings: PingPong, is_silent: watch::Sender<bool>) {
+    let set = |now: bool| is_silent.send_if_modified(|was| std::mem::replace(was, now) != now);
+    loop {
+        let mut pong = std::pin::pin!(pings.ping(Ping::opaque()));
+        let answer = match timeout(PING_INTERVAL, &mut pong).await {
+            Ok(answer) => answer,
+            Err(_) => {
+                set(true);
+                pong.await
+            }
+        };
+        if answer.is_err() {
+            return;
+        }
+        set(false);
+        sleep(PING_INTERVAL).await;
+    }
+}

@@ -1,0 +1,58 @@
+//! Replaces the addresses in lists of members. A client that discovers the nodes would otherwise go past the relay.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use holdfast_client::proto::{
+    etcdserverpb::MemberListResponse, framing::framed, v1::NodesResponse,
+};
+use prost::Message;
+
+use crate::cluster::Node;
+
+/// Each node, with the URL of its port at the relay.
+#[derive(Clone)]
+pub(super) struct Addresses(Arc<[(Node, String)]>);
+
+impl Addresses {
+    pub fn new(nodes: &[Node], endpoints: &[String], has_tls: bool) -> Self {
+        let scheme = if has_tls { "https" } else { "http" };
+        let urls = endpoints
+            .iter()
+            .map(|endpoint| format!("{scheme}://{endpoint}"));
+        Self(nodes.iter().cloned().zip(urls).collect())
+    }
+
+    /// An address that the harness does not know gets the port of the first node.
+    fn replace(&self, url: &mut String) {
+        let address = url.rsplit("://").next().unwrap_or_default();
+        let known = self
+            .0
+            .iter()
+            .find(|(node, _)| node.endpoint == address || node.direct == address);
+        url.clone_from(&known.unwrap_or(&self.0[0]).1);
+    }
+
+    /// Returns the message to send in place of an answer, or `None` if that lists no members.
+    pub fn rewrite(&self, method: &str, answer: Bytes) -> Option<Bytes> {
+        match method {
+            "/etcdserverpb.Cluster/MemberList" => {
+                let mut list = MemberListResponse::decode(answer).ok()?;
+                let urls = list
+                    .members
+                    .iter_mut()
+                    .flat_map(|member| &mut member.client_ur_ls);
+                urls.for_each(|url| self.replace(url));
+                framed(&list)
+            }
+            "/holdfast.v1.Admin/Nodes" => {
+                let mut list = NodesResponse::decode(answer).ok()?;
+                list.nodes
+                    .iter_mut()
+                    .for_each(|node| self.replace(&mut node.client_url));
+                framed(&list)
+            }
+            _ => None,
+        }
+    }
+}

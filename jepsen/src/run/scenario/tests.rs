@@ -1,0 +1,87 @@
+//! A printed command must repeat its run.
+
+use clap::Parser;
+
+use super::*;
+
+#[derive(Parser)]
+struct Line {
+    #[command(flatten)]
+    scenario: Scenario,
+}
+
+#[test]
+fn the_printed_command_is_the_same_run() {
+    let scenario = Scenario {
+        workload: Workload::Bank,
+        beside: vec![Workload::Watch, Workload::Lock],
+        nemesis: "kill,partition-leader".into(),
+        time: Duration::from_millis(1_500),
+        server_arg: vec!["--log-entries-max=500".into()],
+        server_env: vec![("A".into(), "it's".into())],
+        zones: Some(3),
+        spares: vec!["zone-a".into(), "zone-a".into()],
+        keyspaces: 2,
+        nofile: Some(256),
+        rtt_ms: Some(20),
+        roles: true,
+        log_mib_max: Some(33),
+        needs_snapshot: true,
+        backup: true,
+        expected: "steady,replaced-within=2s,unhurt-within=300ms"
+            .parse()
+            .unwrap(),
+        ..Default::default()
+    };
+    let again = Line::try_parse_from(scenario.arguments(42))
+        .unwrap()
+        .scenario;
+    assert_eq!(again.seed, Some(42));
+    assert!(again.backup);
+    assert_eq!(again.arguments(42), scenario.arguments(42));
+    let command = scenario.command(42);
+    assert!(command.contains(r"'--server-env=A=it'\''s'"), "{command}");
+}
+
+#[test]
+fn the_printed_command_of_an_incident_leaves_the_cluster_to_it() {
+    let scenario = Scenario {
+        incident: Some(Incident::BrokenDisk),
+        ..Default::default()
+    };
+    let arguments = scenario.laid_out().arguments(42);
+    let again = Line::try_parse_from(&arguments).unwrap().scenario;
+    assert_eq!(again.laid_out().spares, ["zone-a"]);
+    assert_eq!(again.arguments(42), arguments);
+}
+
+#[test]
+fn times_have_units_and_nonsense_is_refused() {
+    assert_eq!(parse_time("500ms"), Ok(Duration::from_millis(500)));
+    assert_eq!(parse_time("1m30s"), Ok(Duration::from_secs(90)));
+    for wrong in ["", "0s", "-1s", "5weeks", "7", "s"] {
+        assert!(parse_time(wrong).is_err(), "{wrong}");
+    }
+}
+
+#[test]
+fn the_printed_command_of_a_program_has_no_load() {
+    let given = [
+        "run",
+        "--exec=./shop 'a b'",
+        "--exec-prefix=shop/",
+        "--fail-on-unsafe",
+        "--nemesis=kill, end-lease",
+    ];
+    let scenario = Line::try_parse_from(given).unwrap().scenario;
+    let again = Line::try_parse_from(scenario.arguments(42))
+        .unwrap()
+        .scenario;
+    assert_eq!(again.arguments(42), scenario.arguments(42));
+    assert_eq!(again.program.exec.as_deref(), Some("./shop 'a b'"));
+    assert_eq!(again.nemeses().len(), 1);
+    assert_eq!(
+        again.program_faults(),
+        [program::fault::Fault::EndLease].into()
+    );
+}
