@@ -40,11 +40,21 @@ export const MEASURES = {
   writes: measure("Mean write latency", micros, sample((it) => it.load?.write_mean_us)),
   reads: measure("Mean read latency", micros, sample((it) => it.load?.read_mean_us)),
   slowest: measure("Slowest request", micros, sample((it) => it.load?.longest_us)),
+  writesP50: measure("Write latency, median", micros, sample((it) => it.write_p50_us)),
+  writesP99: measure("Write latency, 99th percentile", micros, sample((it) => it.write_p99_us)),
+  readsP50: measure("Read latency, median", micros, sample((it) => it.read_p50_us)),
+  readsP99: measure("Read latency, 99th percentile", micros, sample((it) => it.read_p99_us)),
+  cpu: measure("CPU, in percent of a core", count, amount((it) => (it.cpu_millicores ?? 0) / 10)),
+  memory: measure("Resident memory", size, sample((it) => it.memory_bytes)),
+  received: measure("Machine's network: received per second", size, amount((it) => it.received_bytes_per_second)),
+  sent: measure("Machine's network: sent per second", size, amount((it) => it.sent_bytes_per_second)),
   data: measure("Data on disk", size, sample((it) => it.data_bytes)),
   free: measure("Free disk space", size, sample((it) => it.free_bytes), Math.min),
   sync: measure("Mean disk sync", micros, sample((it) => it.sync_us)),
 };
-export const NODE_MEASURES = Object.values(MEASURES).filter((it) => it !== MEASURES.slowestLag);
+/** A keyspace has no percentiles, so its charts show means. */
+const ONLY_OF_KEYSPACES = [MEASURES.slowestLag, MEASURES.writes, MEASURES.reads];
+export const NODE_MEASURES = Object.values(MEASURES).filter((it) => !ONLY_OF_KEYSPACES.includes(it));
 
 /** Red and amber are left to the marks. */
 const COLOURS = ["#3584e4", "#1fa97a", "#a569e0", "#12a8c4", "#d963b0", "#8aa020", "#6b72e8", "#a8846b"];
@@ -220,7 +230,7 @@ function markKeys(marks, incidents) {
 function missingPoints({ member, points, hasAnswered }, times, history, cluster) {
   const name = memberName(member);
   const own = times.filter((at) => points.has(at));
-  const reason = "A node keeps its measurements only while it runs.";
+  const reason = "A node loses its measurements when it stops, and the others keep five minutes of them.";
   if (!own.length) return hint(`The line of ${name} is missing. ${reason}`);
   if (cluster && !hasAnswered) return hint(`The line of ${name} ends at ${time(own.at(-1)).slice(11)}.`);
   const earlier = times.filter((at) => at < own[0] && history.at(at).length);

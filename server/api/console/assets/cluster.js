@@ -14,6 +14,7 @@ import { count } from "./format.js";
 const RECONNECT_PAUSE_MS = 250;
 /** @type {Pace} */
 const PLACEMENT_PACE = { calmMs: 4000, busyMs: 250, busyForMs: 3000 };
+const BUDGETS_PAUSE_MS = 10_000;
 /** A replica counts as current with this lag, because under load some entries are always on their way. */
 const ENTRIES_IN_FLIGHT = 10;
 
@@ -32,6 +33,8 @@ export class Cluster {
   overview = {};
   /** What to draw again when the state changes. @type {(() => void)[]} */
   views = [];
+  /** The keyspaces that have spent an error budget. @type {Set<string>} */
+  overspent = new Set();
   #states = "";
   #changedAt = 0;
 
@@ -73,6 +76,16 @@ export class Cluster {
       draw();
     });
     return draw;
+  }
+
+  /** Also follows the error budgets. */
+  followBudgets() {
+    this.page.repeat(BUDGETS_PAUSE_MS, async () => {
+      /** The page works without them. @type {Message[]} */
+      const budgets = (await report("budgets").catch(() => null))?.budgets ?? [];
+      this.overspent = new Set(budgets.filter((it) => it.is_spent).map((it) => it.keyspace));
+      this.draw();
+    });
   }
 
   /** @returns {Message[]} */

@@ -1,4 +1,4 @@
-// The measurements of all nodes over time. A node forgets its own when it stops, so the console keeps what it has got.
+// The measurements of all nodes over time. The others keep only five minutes of a stopped node, so the console keeps what it has got.
 
 import { members, report } from "./api.js";
 

@@ -11,6 +11,7 @@ pub mod exit;
 pub mod file_id;
 pub mod limits;
 pub mod line_queue;
+pub mod process;
 pub mod read_retry;
 mod stall_monitor;
 pub mod task;

@@ -1,4 +1,4 @@
-//! The standard `process_*` metrics, read from Linux's `/proc`. A value that cannot be read is `None`.
+//! What the process uses, for the standard `process_*` metrics and for charts. It is read from Linux's `/proc`. A value that cannot be read is `None`.
 //!
 //! The collector of the `prometheus` crate would add second versions of three dependencies.
 
@@ -24,12 +24,35 @@ fn stat_seconds(field: usize) -> Option<f64> {
 }
 
 /// Returns the user plus system CPU time of the process.
-pub(super) fn cpu_seconds() -> Option<f64> {
+pub fn cpu_seconds() -> Option<f64> {
     Some(stat_seconds(14)? + stat_seconds(15)?)
 }
 
+/// Returns the resident memory of the process, in bytes.
+pub fn resident_bytes() -> Option<f64> {
+    labelled("/proc/self/status", "VmRSS:").map(|kib| kib * 1024.0)
+}
+
+/// Returns the bytes of all IP packets that the process's machine or pod has received, and that it has sent. Linux does
+/// not count them by process.
+pub fn network_bytes() -> Option<[f64; 2]> {
+    let text = fs::read_to_string("/proc/self/net/netstat").ok()?;
+    // One line has the names, and the next one the values.
+    let mut lines = text.lines().filter(|line| line.starts_with("IpExt:"));
+    let columns = lines.next()?.split(' ').zip(lines.next()?.split(' '));
+    let of_both_versions = |name: &str| {
+        let (_, value) = columns.clone().find(|(it, _)| *it == name)?;
+        let of_version_6 = labelled("/proc/self/net/snmp6", &format!("Ip6{name}"));
+        Some(value.parse::<f64>().ok()? + of_version_6.unwrap_or(0.0))
+    };
+    Some([
+        of_both_versions("InOctets")?,
+        of_both_versions("OutOctets")?,
+    ])
+}
+
 /// Returns the name, help text and value of each process gauge.
-pub(super) fn gauges() -> [(&'static str, &'static str, Option<f64>); 5] {
+pub fn gauges() -> [(&'static str, &'static str, Option<f64>); 5] {
     let memory = |label| labelled("/proc/self/status", label).map(|kib| kib * 1024.0);
     let started = labelled("/proc/stat", "btime").zip(stat_seconds(22));
     let files = fs::read_dir("/proc/self/fd").ok();
@@ -37,7 +60,7 @@ pub(super) fn gauges() -> [(&'static str, &'static str, Option<f64>); 5] {
         (
             "process_resident_memory_bytes",
             "Resident memory.",
-            memory("VmRSS:"),
+            resident_bytes(),
         ),
         (
             "process_virtual_memory_bytes",
@@ -70,7 +93,7 @@ mod tests {
 
     #[test]
     fn every_value_is_read_and_the_start_is_recent() {
-        assert!(cpu_seconds().is_some());
+        assert!(cpu_seconds().is_some() && network_bytes().is_some());
         let gauges = gauges();
         for (name, _, value) in gauges {
             assert!(value > Some(0.0), "{name}: {value:?}");

@@ -131,6 +131,10 @@ impl Monitor {
             activity.connections = self.clients.busiest(&self.traffic.meters());
         } else if query.of_client_groups {
             activity.client_groups = self.clients.groups(&self.traffic.meters());
+            let points = query
+                .points_after_ms
+                .map(|after_ms| self.history.after(after_ms));
+            activity.points = points.unwrap_or_default();
         } else {
             let usage = self.disk_usage().await;
             (activity.data_bytes, activity.free_bytes) = (usage.data_bytes(), usage.free_bytes);

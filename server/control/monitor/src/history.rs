@@ -14,11 +14,12 @@ use std::{
 
 use holdfast_consensus::raft::GroupId;
 use holdfast_detector::State;
+use holdfast_host::process;
 use holdfast_keyspace::{SYSTEM_GROUP, events::wall_clock_ms};
 use holdfast_proto::v1::{HistoryRequest, Point};
 use parking_lot::Mutex;
 
-use self::ring::{Period, Ring};
+use self::ring::{Period, Ring, Used};
 use crate::{Monitor, limits, traffic::Sample};
 
 /// The rings, and the measurements that are not in them yet.
@@ -36,6 +37,17 @@ struct Recording {
     led: HashMap<GroupId, (u64, u64)>,
     /// The number and the total seconds of all syncs of the log before this period.
     syncs: (u64, f64),
+    /// What the node had used before this period.
+    used: Used,
+}
+
+fn used_so_far() -> Used {
+    let [received_bytes, sent_bytes] = process::network_bytes().unwrap_or_default();
+    Used {
+        cpu_seconds: process::cpu_seconds().unwrap_or(0.0),
+        received_bytes,
+        sent_bytes,
+    }
 }
 
 /// Returns the end of the finest step that contains a time.
@@ -52,6 +64,7 @@ impl Default for History {
             ends_at_ms: step_end(wall_clock_ms()),
             led: HashMap::new(),
             syncs: (0, 0.0),
+            used: used_so_far(),
         }))
     }
 }
@@ -94,6 +107,13 @@ impl Monitor {
     fn read_gauges(&self, period: &mut Period, recording: &mut Recording) {
         let (usage, me) = (self.disk.latest(), self.sources.node);
         period.free_bytes = usage.free_bytes;
+        period.memory_bytes = process::resident_bytes().unwrap_or(0.0) as u64;
+        let used_before = std::mem::replace(&mut recording.used, used_so_far());
+        period.used = recording
+            .used
+            .combine(used_before, |now, before| now - before);
+        period.reads = self.traffic.latencies.reads.take();
+        period.writes = self.traffic.latencies.writes.take();
         let reports = self.sources.reporter.report().into_iter();
         let down = reports.filter(|it| matches!(it.state, State::Suspected(_)));
         period.nodes_down = down.map(|it| it.node).collect();

@@ -21,6 +21,7 @@ mod drills;
 mod error;
 mod history;
 mod incidents;
+mod latency;
 pub mod limits;
 mod metrics;
 mod peers;
@@ -41,7 +42,7 @@ use tokio::sync::{Notify, watch};
 
 use self::{
     activity::Recent, budgets::Ledger, clients::Clients, disk::Disk, history::History,
-    incidents::Incidents, peers::PeerClients, traces::Traces, traffic::Traffic,
+    incidents::Incidents, peers::PeerReports, traces::Traces, traffic::Traffic,
 };
 pub use self::{error::MonitorError, peers::Peers};
 
@@ -81,7 +82,7 @@ pub struct Monitor {
     recent: Recent,
     disk: Disk,
     history: History,
-    peer_clients: PeerClients,
+    peer_reports: PeerReports,
     ledger: Ledger,
     incidents: Incidents,
     groups_started: Notify,
@@ -98,7 +99,7 @@ impl Monitor {
             recent: Recent::default(),
             disk: Disk::default(),
             history: History::default(),
-            peer_clients: PeerClients::default(),
+            peer_reports: PeerReports::default(),
             ledger: Ledger::default(),
             incidents: Incidents::default(),
             groups_started: Notify::new(),
@@ -144,7 +145,7 @@ impl Monitor {
             tokio::join!(
                 sample,
                 self.measure_disk(),
-                self.poll_peer_clients(),
+                self.poll_peers(),
                 record_incidents,
                 self.write_tallies()
             );

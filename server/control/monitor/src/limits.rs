@@ -32,7 +32,7 @@ pub const CONNECTIONS_LISTED_MAX: usize = 500;
 /// Characters kept of a client's user agent. At the bound: the text is truncated.
 pub const AGENT_CHARACTERS_MAX: usize = 100;
 
-/// The interval at which a node asks its peers for their clients, so that an incident can name those of a failed node.
+/// The interval at which a node asks its peers for their clients and their points, so that those of a failed node can be shown.
 pub const PEER_CLIENTS_INTERVAL: Duration = Duration::from_secs(2);
 /// Groups of clients that a node reports to its peers. At the bound: those with the fewest connections are omitted.
 pub const CLIENT_GROUPS_MAX: usize = 20;

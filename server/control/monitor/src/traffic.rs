@@ -19,7 +19,7 @@ use holdfast_proto::{
 };
 use parking_lot::{Mutex, RwLock};
 
-use crate::limits;
+use crate::{latency::Counters, limits};
 
 /// The result of a KV request, as error budgets count it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,13 +104,22 @@ pub struct Meter {
     read_us: AtomicU64,
     write_us: AtomicU64,
     longest_us: AtomicU64,
+    latencies: Arc<Latencies>,
     /// The request counts of all samples so far.
     pub(crate) total: Mutex<Counts>,
 }
 
+/// The times of the requests of all keyspaces together.
+#[derive(Default)]
+pub(crate) struct Latencies {
+    pub reads: Counters,
+    pub writes: Counters,
+}
+
 impl Meter {
-    fn new(keyspace: &Keyspace) -> Self {
+    fn new(keyspace: &Keyspace, latencies: &Arc<Latencies>) -> Self {
         let meter = Self {
+            latencies: latencies.clone(),
             keyspace: keyspace.name.clone(),
             group: keyspace.group_id,
             ..Self::default()
@@ -139,8 +148,10 @@ impl Meter {
         if is_write {
             self.writes.fetch_add(1, Relaxed);
             self.write_us.fetch_add(took_us, Relaxed);
+            self.latencies.writes.count(took_us);
         } else {
             self.read_us.fetch_add(took_us, Relaxed);
+            self.latencies.reads.count(took_us);
         }
         self.longest_us.fetch_max(took_us, Relaxed);
     }
@@ -168,6 +179,7 @@ impl Meter {
 pub struct Traffic {
     registry: Arc<Registry>,
     meters: RwLock<HashMap<String, Arc<Meter>>>,
+    pub(crate) latencies: Arc<Latencies>,
     /// The registry revision to which `meters` was last updated.
     followed: AtomicI64,
 }
@@ -177,6 +189,7 @@ impl Traffic {
         Self {
             registry,
             meters: RwLock::default(),
+            latencies: Arc::default(),
             followed: AtomicI64::new(-1),
         }
     }
@@ -203,7 +216,10 @@ impl Traffic {
         for (name, keyspace) in &contents.keyspaces {
             match meters.get(name) {
                 Some(meter) => meter.follow(keyspace),
-                None => drop(meters.insert(name.clone(), Arc::new(Meter::new(keyspace)))),
+                None => drop(meters.insert(
+                    name.clone(),
+                    Arc::new(Meter::new(keyspace, &self.latencies)),
+                )),
             }
         }
     }

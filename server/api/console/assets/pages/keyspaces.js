@@ -29,11 +29,17 @@ export function keyspaces(page) {
   const cluster = new Cluster(page);
   /** @param {Message} it */
   const bytes = (it) => Number(it.state?.bytes ?? 0);
+  /** @param {Message} it */
+  const health = (it) => [
+    badge(...cluster.health(it)),
+    cluster.overspent.has(it.name) && [" ", badge("bad", "budget spent")],
+  ];
+  cluster.followBudgets();
   /** @type {Table<Message>} */
   const table = new Table(
     [
       { title: "Keyspace", cell: (it) => keyspaceLink(it.name) },
-      { title: "Health", cell: (it) => badge(...cluster.health(it)) },
+      { title: "Health", cell: health },
       { title: "Home", cell: (it) => cluster.home(it) },
       { title: "Leader", cell: (it) => cluster.leader(it) },
       { title: "Owner", cell: (it) => it.owner },

@@ -63,7 +63,7 @@ class ClusterMap {
     const isAnimated = leaders !== this.#leaders && !matchMedia("(prefers-reduced-motion)").matches;
     this.#leaders = leaders;
     const before = isAnimated && this.#leaderPlaces();
-    update(this.element, this.#verdict(), element("div", { className: "map" }, cards));
+    update(this.element, this.#verdict(), spentBudgets(this.cluster), element("div", { className: "map" }, cards));
     if (!before) return;
     for (const [name, { chip, x, y, node }] of this.#leaderPlaces()) {
       const from = before.get(name);
@@ -192,6 +192,14 @@ function whatIf(zone, outlooks) {
   ];
 }
 
+/** @param {Cluster} cluster */
+function spentBudgets({ overspent }) {
+  const [first] = overspent;
+  if (!first) return null;
+  const names = overspent.size > 1 ? `${first} and ${count(overspent.size - 1)} more` : first;
+  return notice("warn", `The error budget of ${names} is spent. `, link("Objectives", "objectives"));
+}
+
 /** @param {Message} [incident] */
 function latestIncident(incident) {
   if (!incident) return null;
@@ -204,6 +212,7 @@ function latestIncident(incident) {
 export function map(page) {
   const outlook = element("div", { ariaLive: "polite" });
   const cluster = new Cluster(page);
+  cluster.followBudgets();
   const charts = new LiveCharts(cluster, [MEASURES.requests, MEASURES.slowest, MEASURES.lag], { onLoad: () => draw() });
   const shown = new ClusterMap(cluster, charts, (zone) =>
     page.attempt(async () => {

@@ -28,17 +28,22 @@ impl reports_server::Reports for ReportsService {
         if !keyspace.is_empty() && self.0.monitor.traffic.meter(keyspace).is_none() {
             return Err(status::unknown_keyspace(keyspace));
         }
-        let step_ms = Monitor::history_step_ms(request.get_ref());
+        let request = request.into_inner();
+        let step_ms = Monitor::history_step_ms(&request);
         let query = ActivityQuery {
-            history: Some(request.into_inner()),
+            history: Some(request.clone()),
             ..Default::default()
         };
         // An older version ignores the query, and reports its keyspaces instead.
         let nodes = activities(&self.0, query).await.into_iter();
         let nodes = nodes.map(|it| NodeActivity {
+            points: self.0.monitor.with_remembered_points(
+                it.member.as_ref().map_or(0, |member| member.id),
+                &request,
+                it.points,
+            ),
             member: it.member,
             has_answered: it.has_answered,
-            points: it.points,
             ..Default::default()
         });
         Ok(Response::new(v1::HistoryResponse {

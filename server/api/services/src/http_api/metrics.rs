@@ -10,7 +10,6 @@
 
 pub(crate) mod calls;
 pub(crate) mod exporter;
-mod process;
 mod state;
 mod usage;
 

@@ -9,7 +9,7 @@ use std::{
 use holdfast_consensus::raft::{GroupId, NodeId};
 use holdfast_proto::{registry::Tally, v1::Point};
 
-use crate::{limits, traffic::Counts};
+use crate::{latency::Histogram, limits, traffic::Counts};
 
 /// What a node measured of one keyspace, or of all together, in a period.
 #[derive(Clone, Copy, Default)]
@@ -31,6 +31,28 @@ pub(super) struct Period {
     pub nodes_down: BTreeSet<NodeId>,
     /// The most entries that each follower lacked.
     pub lags: BTreeMap<NodeId, u64>,
+    pub used: Used,
+    pub memory_bytes: u64,
+    pub reads: Histogram,
+    pub writes: Histogram,
+}
+
+/// What a node has used in a period, or since its start.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Used {
+    pub cpu_seconds: f64,
+    pub received_bytes: f64,
+    pub sent_bytes: f64,
+}
+
+impl Used {
+    pub fn combine(self, other: Self, operation: fn(f64, f64) -> f64) -> Self {
+        Self {
+            cpu_seconds: operation(self.cpu_seconds, other.cpu_seconds),
+            received_bytes: operation(self.received_bytes, other.received_bytes),
+            sent_bytes: operation(self.sent_bytes, other.sent_bytes),
+        }
+    }
 }
 
 impl Measured {
@@ -51,6 +73,10 @@ impl Period {
             sum.data_bytes = measured.data_bytes;
         }
         self.free_bytes = later.free_bytes;
+        self.memory_bytes = later.memory_bytes;
+        self.used = self.used.combine(later.used, |sum, more| sum + more);
+        self.reads.add(&later.reads);
+        self.writes.add(&later.writes);
         self.syncs += later.syncs;
         self.sync_time += later.sync_time;
         self.nodes_down.extend(&later.nodes_down);
@@ -134,6 +160,7 @@ impl Step {
             keyspaces.truncate(limits::HISTORY_KEYSPACES_MAX);
             keyspaces.sort_by_key(|it| it.group);
         }
+        let seconds = period.duration.as_secs_f64();
         Self {
             node: Point {
                 at_ms,
@@ -141,9 +168,17 @@ impl Step {
                 sync_us: period.sync_time.as_micros() as u64 / period.syncs.max(1),
                 nodes_down: period.nodes_down.into_iter().collect(),
                 lags: period.lags.into_iter().collect(),
+                cpu_millicores: (1e3 * period.used.cpu_seconds / seconds) as u32,
+                memory_bytes: period.memory_bytes,
+                received_bytes_per_second: (period.used.received_bytes / seconds) as u64,
+                sent_bytes_per_second: (period.used.sent_bytes / seconds) as u64,
+                read_p50_us: period.reads.percentile_us(50),
+                read_p99_us: period.reads.percentile_us(99),
+                write_p50_us: period.writes.percentile_us(50),
+                write_p99_us: period.writes.percentile_us(99),
                 ..Default::default()
             },
-            seconds: period.duration.as_secs_f64(),
+            seconds,
             total: Packed::new(0, &total),
             keyspaces: keyspaces.into(),
         }
@@ -236,6 +271,11 @@ mod tests {
         measured.counts.write_us = 20_000;
         Period {
             duration: Duration::from_secs(1),
+            used: Used {
+                cpu_seconds: 0.25,
+                received_bytes: 500.0,
+                sent_bytes: 0.0,
+            },
             keyspaces: (1..=keyspaces).map(|group| (group, measured)).collect(),
             ..Default::default()
         }
@@ -255,6 +295,10 @@ mod tests {
         let [one] = ring.points(Some(2), 0).try_into().unwrap();
         assert_eq!((all.at_ms, all.lag_entries), (10_000, 70));
         assert_eq!((all.data_bytes, one.data_bytes), (200, 100));
+        assert_eq!(
+            (all.cpu_millicores, all.received_bytes_per_second),
+            (250, 500)
+        );
         let load = |it: Point| it.load.map(|it| (it.writes_per_second, it.write_mean_us));
         assert_eq!(
             [all, one].map(load),

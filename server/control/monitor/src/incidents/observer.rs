@@ -323,7 +323,7 @@ impl Monitor {
             let stopped = stopped.get_or_insert_with(Vec::new);
             // The clients of a node that is down must move to other nodes.
             if is_down(cause) {
-                episode.add_failed_node(self.peer_clients.of(member));
+                episode.add_failed_node(self.peer_reports.of(member));
             }
             for (group, outage) in self.hit_by(member.id, &active_faults, leaders) {
                 let keyspace = outage.keyspace.clone();

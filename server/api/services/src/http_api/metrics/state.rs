@@ -19,7 +19,7 @@ use prometheus::{
     proto::{MetricFamily, MetricType},
 };
 
-use super::{VALID, process};
+use super::VALID;
 use crate::{context::ServiceContext, etcd::version, limits};
 
 /// The current metric values of one replica.
@@ -267,10 +267,10 @@ pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
     families.0.extend(context.integrity.metrics());
     families.0.extend(context.monitor.metrics());
     backups(&mut families, context);
-    for (name, help, value) in process::gauges() {
+    for (name, help, value) in holdfast_host::process::gauges() {
         families.gauge(name, help, value);
     }
-    if let Some(seconds) = process::cpu_seconds() {
+    if let Some(seconds) = holdfast_host::process::cpu_seconds() {
         families.counter("process_cpu_seconds_total", "CPU time.", seconds);
     }
     // The text format has no form for a metric without series.
