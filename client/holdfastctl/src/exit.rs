@@ -106,6 +106,18 @@ impl Failure {
         }
     }
 
+    /// Returns whether a node took the connection, and then closed it.
+    pub fn is_hang_up(&self) -> bool {
+        let Failure::Request(error) = self else {
+            return false;
+        };
+        match error.kind() {
+            ErrorKind::Disconnected(_) => true,
+            ErrorKind::Unreachable(why) => why.contains("reset") || why.contains("closed"),
+            _ => false,
+        }
+    }
+
     /// Returns whether the reader of the output has closed the pipe, as `head` does. This is not reported as an error.
     pub fn is_broken_pipe(&self) -> bool {
         matches!(self, Failure::Output(error) if error.kind() == io::ErrorKind::BrokenPipe)

@@ -38,11 +38,17 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     let args = Args::from_process();
+    let has_tls = args.global.tls().is_some();
     let code = match run(args) {
         Ok(code) => code,
         Err(failure) if failure.is_broken_pipe() => Code::Ok,
         Err(failure) => {
             exit::warn(&failure);
+            if !has_tls && failure.is_hang_up() {
+                exit::warn(
+                    "a node with TLS hangs up like this; for one, give --cacert, and --cert and --key if it asks for them",
+                );
+            }
             return failure.exit_code();
         }
     };

@@ -1,9 +1,10 @@
 //! `holdfast init`: writes the settings and the certificates of a cluster's nodes. It connects to nothing.
 //!
 //! ```text
-//!   DIR/ca/        the CA and all certificates, as `holdfastctl cert --dir` keeps them
-//!   DIR/ctl        runs holdfastctl as the user root
-//!   DIR/node-N/    what goes to one machine: holdfast.toml, certs/, install
+//!   DIR/ca/           the CA and all certificates, as `holdfastctl cert --dir` keeps them
+//!   DIR/ctl           runs holdfastctl as the user root
+//!   DIR/cluster.toml  the nodes, for drills and fault tests; `--add` appends to it
+//!   DIR/node-N/       what goes to one machine: holdfast.toml, certs/, install
 //! ```
 //!
 //! - All input is checked before the first file is written.
@@ -39,8 +40,8 @@ const ROOT: &str = "root";
 
 /// Write the settings and certificates for the nodes of a cluster
 ///
-/// DIR gets a folder for each node, the CA in ca/, and the script ctl, which runs holdfastctl as the user root. Copy
-/// each node's folder to its machine, and run the script `install` in it. Keep DIR: it has the key of the CA, which
+/// DIR gets a folder for each node, the CA in ca/, the script ctl, which runs holdfastctl as the user root, and
+/// cluster.toml for drills and fault tests. Copy each node's folder to its machine, and run the script `install` in it. Keep DIR: it has the key of the CA, which
 /// --add and --renew need.
 #[derive(Debug, clap::Args)]
 pub struct InitArgs {
@@ -183,6 +184,7 @@ fn found(args: &InitArgs) -> Result<Vec<Node>> {
         let ca = Authority::open(&dir.join("ca"))?;
         ca.issue(ROOT, Holder::Client, expiry())?;
         write_ctl(dir, &nodes)?;
+        extend_cluster_file(dir, &[], &nodes)?;
         nodes.iter().try_for_each(|node| node.write(dir, &ca))
     })?;
     Ok(nodes)
@@ -219,6 +221,7 @@ fn add(dir: &Path, machines: &[Machine]) -> Result<Vec<Node>> {
     }
     added.iter().try_for_each(|node| node.write(dir, &ca))?;
     write_ctl(dir, nodes.iter().chain(&added))?;
+    extend_cluster_file(dir, &nodes, &added)?;
     Ok(added)
 }
 
@@ -249,6 +252,30 @@ fn endpoints<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Vec<String> {
 fn write_ctl<'a>(dir: &Path, nodes: impl IntoIterator<Item = &'a Node>) -> Result<()> {
     let script = texts::ctl(&endpoints(nodes));
     replace(&dir.join("ctl"), script.as_bytes(), 0o700)
+}
+
+/// Appends nodes to the file for drills, which keeps the operator's edits. A missing file gets the `existing` nodes too.
+fn extend_cluster_file(dir: &Path, existing: &[Node], added: &[Node]) -> Result<()> {
+    let path = dir.join("cluster.toml");
+    let entries = |nodes: &[Node]| {
+        String::from_iter(
+            nodes
+                .iter()
+                .map(|it| texts::cluster_entry(&it.name, &it.config)),
+        )
+    };
+    if !path.exists() {
+        let text = [
+            texts::CLUSTER_FILE_HEAD,
+            &entries(existing),
+            &entries(added),
+        ]
+        .concat();
+        return create(&path, text.as_bytes(), 0o600);
+    }
+    let file = fs::File::options().append(true).open(&path);
+    file.and_then(|mut file| file.write_all(entries(added).as_bytes()))
+        .map_err(at(&path))
 }
 
 /// Reads the CA of an existing directory, and its nodes by their numbers. There is at least one node.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Parses a positive duration such as `300ms`, `5s`, `2m` or `1h`. A number without a unit means seconds.
+/// Parses a positive duration such as `300ms`, `5s`, `2m`, `1h` or `7d`. A number without a unit means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let unit_ms = match &text[digits.len()..] {
@@ -10,7 +10,8 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         "" | "s" => 1_000.0,
         "m" => 60_000.0,
         "h" => 3_600_000.0,
-        unit => return Err(format!("unknown unit {unit:?}; use ms, s, m or h")),
+        "d" => 86_400_000.0,
+        unit => return Err(format!("unknown unit {unit:?}; use ms, s, m, h or d")),
     };
     let number: f64 = digits
         .parse()
@@ -108,7 +109,8 @@ mod tests {
         assert_eq!(duration("300ms"), Ok(Duration::from_millis(300)));
         assert_eq!(duration("5"), Ok(Duration::from_secs(5)));
         assert_eq!(duration("1.5m"), Ok(Duration::from_secs(90)));
-        for wrong in ["", "s", "0s", "-1s", "5d", "nan", "inf", "1e300h"] {
+        assert_eq!(duration("7d"), duration("168h"));
+        for wrong in ["", "s", "0s", "-1s", "5w", "nan", "inf", "1e300h"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }
     }

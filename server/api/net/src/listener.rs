@@ -107,7 +107,7 @@ pub fn accept_unix(
     let limiter = ConnectionLimiter::new(name, connections_max, VerifiedBy::ByHandshake);
     let limiter = Arc::new(limiter);
     let accept_all = |socket: UnixSocket| {
-        let accepted = stream::unfold(socket, async move |socket| {
+        let accepted = stream::unfold(socket, move |socket| async move {
             let accepted = socket.accept().await;
             if let Err(error) = &accepted {
                 tracing::warn!(server = name, %error, "a connection was not accepted");

@@ -373,7 +373,7 @@ impl ServiceContext {
         group.filter(|_| keyspace.learners.contains(&self.config.node.id))
     }
 
-    /// Returns whether the keyspace's local replica is stopped or still waits for its state.
+    /// Returns whether the keyspace's local replica is stopped or still starting.
     fn does_not_run(&self, name: &str) -> bool {
         self.keyspaces.is_awaited(name) || self.keyspaces.is_stopped(name)
     }
@@ -387,9 +387,7 @@ impl ServiceContext {
         }
         let none = self.keyspaces.is_empty();
         if !none && self.keyspaces.is_awaited(name) {
-            return status::not_served(format_args!(
-                "keyspace {name:?} waits for its state from another node"
-            ));
+            return status::not_served(format_args!("keyspace {name:?} is starting on this node"));
         }
         if self.keyspaces.is_stopped(name) {
             return status::not_served(format_args!("keyspace {name:?} is stopped on this node"));

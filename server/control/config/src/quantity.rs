@@ -11,7 +11,13 @@ const BYTE_UNITS: [(&str, u64); 5] = [
     ("GiB", 1 << 30),
     ("TiB", 1 << 40),
 ];
-const MS_UNITS: [(&str, u64); 4] = [("ms", 1), ("s", 1_000), ("m", 60_000), ("h", 3_600_000)];
+const MS_UNITS: [(&str, u64); 5] = [
+    ("ms", 1),
+    ("s", 1_000),
+    ("m", 60_000),
+    ("h", 3_600_000),
+    ("d", 86_400_000),
+];
 
 /// The accepted forms of a size, for error messages.
 pub(crate) const BYTES_FORM: &str = "a size such as 1572864, 64KiB, 1.5MiB or \"1 GiB\"";

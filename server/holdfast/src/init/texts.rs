@@ -217,3 +217,37 @@ exec holdfastctl "$@"
 "#
     )
 }
+
+/// The start of the file that describes the cluster to `holdfast-jepsen`.
+pub const CLUSTER_FILE_HEAD: &str = r#"# The nodes of this cluster, for drills and fault tests. The commands need ssh, and sudo without a password.
+# The sample docs/jepsen/existing-cluster.toml explains them, and also has commands that isolate a node.
+#
+#   holdfast-jepsen --cacert ca/ca.pem --cert ca/root.pem --key ca/root-key.pem \
+#       run --cluster existing --cluster-file cluster.toml --nemesis pause
+target = "holdfast"
+"#;
+
+/// Returns the entry in that file for the node in the folder `node-N`.
+pub fn cluster_entry(folder: &str, config: &Config) -> String {
+    let (node, id) = (&config.node, folder.trim_start_matches("node-"));
+    let endpoint = node
+        .advertise_client_url
+        .rsplit("://")
+        .next()
+        .unwrap_or_default();
+    let mut entry = format!(
+        "\n[[nodes]]\nid = {id}\nzone = \"{}\"\nendpoint = \"{endpoint}\"\n",
+        node.zone
+    );
+    for (name, words) in [
+        ("kill", "kill --signal=SIGKILL"),
+        ("stop", "stop"),
+        ("start", "start --no-block"),
+        ("pause", "kill --signal=SIGSTOP"),
+        ("resume", "kill --signal=SIGCONT"),
+    ] {
+        let machine = host(&node.advertise_peer_url);
+        entry += &format!("{name} = \"ssh {machine} sudo systemctl {words} holdfast\"\n");
+    }
+    entry
+}

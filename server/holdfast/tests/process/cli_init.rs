@@ -188,9 +188,17 @@ fn an_added_node_has_the_edits_of_the_first_and_a_name_that_was_never_used() {
     let mut before = desk.files();
     before.remove(&desk.path("ctl"));
     before.remove(&desk.path("ca/revoked.crl"));
+    let for_drills = before.remove(&desk.path("cluster.toml")).unwrap();
 
     desk.init("prod --add c=10.0.0.4");
     let mut after = desk.files();
+    let appended = after[&desk.path("cluster.toml")]
+        .strip_prefix(&for_drills)
+        .unwrap();
+    assert!(
+        appended.starts_with("\n[[nodes]]\nid = 4\nzone = \"c\"\nendpoint = \"10.0.0.4:2379\"\n"),
+        "{appended}"
+    );
     let endpoints = "'https://10.0.0.1:2379,https://10.0.0.2:2379,https://10.0.0.4:2379'";
     assert!(after[&desk.path("ctl")].contains(endpoints));
     after.retain(|path, _| before.contains_key(path));

@@ -52,6 +52,7 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("holdfast-jepsen suite", "it runs for minutes"),
     ("holdfast-jepsen run --nemesis zone", "it runs for a minute"),
     ("holdfast-jepsen run --cluster netns", "it needs root"),
+    ("holdfast-jepsen run --exec", "the harness has this test"),
     ("holdfast-jepsen run --target etcd", "it needs etcd"),
     ("holdfast-jepsen compare", "it needs the run against etcd"),
 ];
@@ -94,7 +95,11 @@ fn run_command(mut line: String, terminal: &mut Terminal) -> String {
         terminal.export(&line);
     } else if line == "holdfast dev" || line.starts_with("holdfast dev --") {
         terminal.start_cluster(&line);
-    } else if ["holdfast start", "holdfast etcd"].iter().any(|start| line.starts_with(start)) && !line.contains("--check") {
+    } else if ["holdfast start", "holdfast etcd"]
+        .iter()
+        .any(|start| line.starts_with(start))
+        && !line.contains("--check")
+    {
         // The addresses of the samples belong to other machines.
         terminal.run(&format!("{line} --check"));
     } else if line.contains(" mirror ") && !line.contains("--once") && !line.contains("--switch") {
@@ -131,7 +136,10 @@ fn check_without_running(line: &str, terminal: &Terminal) {
     // The programs refuse a wrong flag that comes before `--help`.
     if line.starts_with("holdfast") {
         terminal.run(&format!("{line} --help"));
-    } else if let Some(at) = line.find(" holdfast start ").or(line.find(" holdfast proxy ")) {
+    } else if let Some(at) = line
+        .find(" holdfast start ")
+        .or(line.find(" holdfast proxy "))
+    {
         terminal.run(&format!("{} --help", &line[at..]));
     }
 }

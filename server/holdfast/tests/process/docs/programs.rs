@@ -65,6 +65,44 @@ fn the_go_program_has_the_settings_that_are_measured() {
     assert_eq!(settings(&program("go")), settings(&measured));
 }
 
+/// Runs a sample through a proxy to a cluster with TLS, before and after the zone that the proxy uses is killed.
+fn greets_through_the_loss_of_a_zone(terminal: &mut Terminal, command: &str, language: &str) {
+    terminal.start_cluster("holdfast dev --tls");
+    let proxy = holdfast_testing::ports::free_address();
+    terminal.spawn(&format!(
+        "holdfast proxy --listen {proxy} --zone zone-a --endpoints localhost:2379,localhost:2389,localhost:2399 \
+         --cacert holdfast-data/certs/ca.pem --cert holdfast-data/certs/client.pem --key holdfast-data/certs/client-key.pem"
+    ));
+    terminal.export(&format!("export HOLDFAST_ENDPOINTS={proxy}"));
+    terminal.repeat_until_success("holdfastctl put greeting none");
+    for before in ["true", "holdfast dev kill zone-a"] {
+        terminal.run(before);
+        assert_eq!(
+            run_tool(terminal, command),
+            format!("hello from {language}\n")
+        );
+    }
+    assert_greeting(terminal, language);
+}
+
+mod needs_node {
+    use super::*;
+
+    #[test]
+    #[ignore = "needs node and biome in PATH, and etcd3 in NODE_PATH"]
+    fn the_node_program_works() {
+        let _shared = MACHINE.read();
+        let mut terminal = Terminal::new();
+        fs::write(terminal.directory().join("greet.mjs"), program("js")).unwrap();
+        // `import` ignores NODE_PATH.
+        run_tool(
+            &terminal,
+            "biome ci --indent-style=space greet.mjs && ln -s \"$NODE_PATH\" node_modules",
+        );
+        greets_through_the_loss_of_a_zone(&mut terminal, "node greet.mjs", "Node");
+    }
+}
+
 mod needs_go {
     use super::*;
 
@@ -97,12 +135,7 @@ mod needs_python {
         for tool in ["ruff format --diff", "ruff check", "mypy --strict"] {
             run_tool(&terminal, &format!("python3 -m {tool} greet.py"));
         }
-        terminal.ensure_cluster();
-        assert_eq!(
-            run_tool(&terminal, "python3 greet.py"),
-            "hello from Python\n"
-        );
-        assert_greeting(&terminal, "Python");
+        greets_through_the_loss_of_a_zone(&mut terminal, "python3 greet.py", "Python");
     }
 
     /// The README says that Patroni works unchanged.

@@ -56,7 +56,7 @@ fn a_bad_plan_is_refused_with_its_line_before_any_fault() {
         for (second, cause) in [
             (
                 "action = 'kill'\nzone = 'zone-x'",
-                "matches no node; the nodes are 1 in zone-a",
+                "matches no node; the nodes are 1 (node-1) in zone-a",
             ),
             (
                 "action = 'kill'\nleader_of = 'orders'",
