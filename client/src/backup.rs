@@ -95,8 +95,8 @@ impl Client {
         self.run(request).await
     }
 
-    /// Raises the revision of this client's keyspace, if necessary, so that its history begins after the revision
-    /// `above`. Raising it compacts the existing history. Returns the compact revision.
+    /// Raises the revision of this client's keyspace, if necessary, so that its oldest revision comes after
+    /// `above`. Raising it compacts all past revisions. Returns the compact revision.
     pub async fn raise_revision(&self, above: i64) -> Result<i64> {
         let raised = self.run(RaiseRevisionRequest { above }).await?;
         Ok(raised.compact_revision)

@@ -171,7 +171,7 @@ pub enum ErrorKind {
         /// The cluster of that endpoint.
         other_cluster_id: u64,
     },
-    /// A watch needs history that has been compacted, so it may have missed events.
+    /// A watch needs revisions that have been compacted, so it may have missed events.
     #[error(
         "the watch cannot continue at revision {next_revision}: the history before revision {compact_revision} has \
          been compacted"

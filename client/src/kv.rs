@@ -58,7 +58,7 @@ impl Client {
         Delete::bound(self.clone(), key.into())
     }
 
-    /// Compacts the history: discards all versions that were superseded at or before `revision`.
+    /// Compacts past revisions: discards all versions that were superseded at or before `revision`.
     pub fn compact(&self, revision: i64) -> Compact {
         let request = CompactionRequest {
             revision,

@@ -5,7 +5,7 @@
 //! | response | new position |
 //! | --- | --- |
 //! | `created`, for a watch from now | its revision + 1 |
-//! | `created`, for any other watch | unchanged: history may follow |
+//! | `created`, for any other watch | unchanged: past events may follow |
 //! | a fragment | unchanged: a failure discards the fragments |
 //! | events | the revision of the last event + 1. The header may be ahead of it |
 //! | progress | its revision + 1, unless the node lags behind the position |

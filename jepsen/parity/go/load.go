@@ -106,14 +106,14 @@ func (l *load) reader(n int) step {
 	}
 }
 
-// history checks the events of one watcher.
-type history struct {
+// eventChecker checks the events of one watcher.
+type eventChecker struct {
 	revision int64
 	versions map[string]int64
 }
 
 // add returns whether an event follows the previous ones without a gap or a repetition.
-func (h *history) add(key string, revision, version int64) bool {
+func (h *eventChecker) add(key string, revision, version int64) bool {
 	isNext := revision > h.revision && version == h.versions[key]+1
 	h.revision, h.versions[key] = revision, version
 	return isNext
@@ -121,7 +121,7 @@ func (h *history) add(key string, revision, version int64) bool {
 
 // watch follows all writers, on a stream of its own. A watch that ends counts as a failed call.
 func (l *load) watch(after int64, advance func(time.Time)) {
-	seen := history{revision: after, versions: map[string]int64{}}
+	seen := eventChecker{revision: after, versions: map[string]int64{}}
 	ctx := clientv3.WithRequireLeader(context.Background())
 	for ; ; time.Sleep(100 * time.Millisecond) {
 		watcher, err := clientv3.NewWatcher(l.client), errors.New("the channel was closed")

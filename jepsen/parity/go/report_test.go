@@ -30,7 +30,7 @@ func TestAWorkerThatHangsIsAFailure(t *testing.T) {
 }
 
 func TestAGapOrARepetitionInAWatchIsFound(t *testing.T) {
-	seen := history{versions: map[string]int64{}}
+	seen := eventChecker{versions: map[string]int64{}}
 	for _, next := range []struct {
 		key               string
 		revision, version int64

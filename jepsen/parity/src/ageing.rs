@@ -2,8 +2,8 @@
 //!
 //! Each case gets a fresh node for each server and size. No cost may grow faster than the live data.
 
-mod history;
 mod idle;
+mod old_versions;
 mod store;
 mod values;
 
@@ -87,9 +87,9 @@ impl Case {
         let start = async || Store::start(program).await;
         match self {
             Case::FewWrites => values::few_writes(&start().await?, n, window).await,
-            Case::Revoke => history::revoke(&start().await?, n, window).await,
-            Case::Lock => history::lock(&start().await?, n).await,
-            Case::Compaction => history::compaction(&start().await?, n).await,
+            Case::Revoke => old_versions::revoke(&start().await?, n, window).await,
+            Case::Lock => old_versions::lock(&start().await?, n).await,
+            Case::Compaction => old_versions::compaction(&start().await?, n).await,
             Case::DeletedValues => values::deleted(&start().await?, n).await,
             Case::Count => values::count(&start().await?, n).await,
             Case::Keyspaces if program.is_etcd() => Ok(Figures::new()),

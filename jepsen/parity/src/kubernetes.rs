@@ -1,6 +1,6 @@
 //! Measures the load of a Kubernetes API server on etcd and Holdfast.
 //!
-//! Both get the same requests: pods are created, updated, listed and counted. Then the history is
+//! Both get the same requests: pods are created, updated, listed and counted. Then old versions are
 //! compacted, and the pods are listed again. A failed comparison or a wrong list ends the run.
 
 pub mod control_plane;

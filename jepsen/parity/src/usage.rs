@@ -74,7 +74,7 @@ fn proc_field(node: &Node, file: &str, name: &str) -> Result<f64> {
         .parse()?)
 }
 
-/// Returns the disk space of the keys and their history.
+/// Returns the disk space of the keys and their old versions.
 pub fn state_bytes(node: &Node) -> Result<f64> {
     disk_bytes(&node.state_and_log_paths()[0])
 }

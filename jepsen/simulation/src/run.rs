@@ -205,7 +205,7 @@ fn check_applied_once(network: &Network) -> Result<()> {
     let process = network.process(1).context("all nodes run")?;
     let (published, view) = process.group.read();
     let mut revisions = BTreeMap::new();
-    for change in holdfast_mvcc::History::new(1, published.revisions.current).changes(&view) {
+    for change in holdfast_mvcc::PastRevisions::new(1, published.revisions.current).changes(&view) {
         let event = change?.event(&view, false)?;
         // A deletion has no value.
         let Some(put) = event.kv.filter(|it| !it.value.is_empty()) else {

@@ -1,6 +1,6 @@
 //! The keys of a benchmark. Each consists of a prefix that was unused before, and a number.
 //!
-//! The cleanup deletes them but never compacts, because a compaction also removes the history of other keys.
+//! The cleanup deletes them but never compacts, because a compaction also removes the old versions of other keys.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

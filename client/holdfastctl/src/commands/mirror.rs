@@ -135,7 +135,7 @@ struct Mirror<'a> {
     revision: i64,
     /// The highest revision that the source is known to have.
     latest_revision: i64,
-    /// The destination's history is known to be compacted up to at least this revision.
+    /// The destination is known to be compacted up to at least this revision.
     raised_to: i64,
     copying: Option<Copying>,
     /// The newest version of a key that was read from the source. A source that still has it has not gone back.

@@ -134,7 +134,7 @@ impl Store {
         Ok(self.connection.ask(wire::GRANT, &request).await?)
     }
 
-    /// Compacts the whole history.
+    /// Compacts all past revisions.
     pub async fn compact(&self) -> Result<()> {
         let mark = PutRequest {
             key: "mark".into(),

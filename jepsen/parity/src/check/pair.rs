@@ -157,7 +157,7 @@ impl<'a> Pair<'a> {
     }
 }
 
-/// Removes all keys, leases and history, and brings both stores to the same revision.
+/// Removes all keys, leases and old versions, and brings both stores to the same revision.
 async fn reset(connections: &[Connection; 2]) -> Result<Position> {
     let everything = DeleteRangeRequest {
         key: "\0".into(),

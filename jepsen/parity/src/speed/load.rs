@@ -136,7 +136,7 @@ pub async fn round(
     })
 }
 
-/// Compacts at once and then at every interval. Each time, it keeps the history since the time before.
+/// Compacts at once and then at every interval. Each time, it keeps the revisions since the time before.
 pub async fn compact(cluster: &Cluster, every: Duration) -> Result<Infallible> {
     let (connection, mut ticks) = (cluster.connect(0).await?, interval(every));
     let mut earlier = None;

@@ -8,7 +8,7 @@ use holdfast_backup::{
     format::{Encoder, Part},
     limits::CHUNK_BYTES,
 };
-use holdfast_mvcc::{self as mvcc, History, Revision};
+use holdfast_mvcc::{self as mvcc, PastRevisions, Revision};
 use holdfast_proto::v1::{BackupChanges, BackupTimes, backup_times::Mark};
 use prost::Message;
 
@@ -21,7 +21,7 @@ pub(super) async fn times(pinned: Pinned, noted: Vec<Mark>) -> Result<Vec<Mark>,
     blocking(move || {
         let (view, mut marks) = (pinned.view()?, Vec::new());
         let through = noted.last().map_or(0, |last| last.revision);
-        for change in History::new(pinned.revision() + 1, through).changes(&view) {
+        for change in PastRevisions::new(pinned.revision() + 1, through).changes(&view) {
             let change = change?;
             if change.revision.sub == 0 {
                 add_mark(&mut marks, change.revision.main, change.time_ms, &noted);
@@ -94,10 +94,10 @@ impl Changes {
     fn read(&mut self, first: Revision) -> Result<BackupChanges, BackupError> {
         let gap = || BackupError::Interrupted("a revision is missing in the history");
         let view = self.pinned.view()?;
-        let history = History::new(first.main, self.through).starting_at(first);
+        let past = PastRevisions::new(first.main, self.through).starting_at(first);
         let (mut chunk, mut bytes) = (BackupChanges::default(), 0);
         let mut lease_ids = BTreeSet::new();
-        for change in history.changes(&view) {
+        for change in past.changes(&view) {
             let change = change?;
             if bytes >= CHUNK_BYTES {
                 self.next = Some(change.revision);

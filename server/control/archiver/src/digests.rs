@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use holdfast_backup::{digest::Digest, limits::CHUNK_BYTES};
-use holdfast_mvcc::{History, Revision};
+use holdfast_mvcc::{PastRevisions, Revision};
 use prost::Message;
 use tokio::sync::Mutex;
 
@@ -46,8 +46,8 @@ pub(super) async fn after_events(
         let shared = shared.clone();
         let chunk = move || {
             let (view, digest, mut bytes) = (shared.0.view()?, &shared.1, 0);
-            let history = History::new(first.main, last).starting_at(first);
-            for change in history.changes(&view) {
+            let past = PastRevisions::new(first.main, last).starting_at(first);
+            for change in past.changes(&view) {
                 let change = change?;
                 if bytes >= CHUNK_BYTES {
                     return Ok((digests, Some(change.revision)));

@@ -197,7 +197,7 @@ impl Checker {
         };
         integrity.metrics.checks.inc();
         pass.is_proof &= outcome.equal == status.voters.len() + status.learners.len();
-        let next = digest::skip_history_after(outcome.range.end, pass.revision);
+        let next = digest::skip_revisions_after(outcome.range.end, pass.revision);
         if next.is_empty() && schedule.end_pass(Instant::now()) {
             integrity.metrics.passes.inc();
             if integrity.mismatches.lock().remove(&id).is_some() {

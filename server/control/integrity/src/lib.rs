@@ -1,7 +1,7 @@
 //! Proves that the replicas of each group are equal, and quarantines a replica that differs.
 //!
 //! ```text
-//!   leader: checker ── next range, point in the history ──▶ every replica: digest
+//!   leader: checker ── next range, point in the past ─────▶ every replica: digest
 //!              ▲                                                  │ hashes
 //!              └─ equal: next range ◀───────── verdict ◀──────────┘
 //!                                                 │ differs, twice
@@ -156,8 +156,8 @@ impl Integrity {
         };
         let hash = move || {
             let _pin = pin;
-            let has_history = own.compact <= point.revisions.compact;
-            let hashed = has_history.then(|| digest::digest(&view, point, &range, budget));
+            let has_versions = own.compact <= point.revisions.compact;
+            let hashed = has_versions.then(|| digest::digest(&view, point, &range, budget));
             hashed.transpose().map_err(|error| error.to_string())
         };
         let hashed = tokio::task::spawn_blocking(|| cpu_time::measure(hash)).await;

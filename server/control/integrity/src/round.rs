@@ -86,7 +86,7 @@ impl Comparison<'_> {
         budget: Budget,
     ) -> Result<Round, Unanswered> {
         let (own, hashed) = self.integrity.digest_within(&request, budget).await?;
-        // The hash is missing if a compaction has just removed the requested history.
+        // The hash is missing if a compaction has just removed the requested versions.
         let hashed = hashed.ok_or(Unanswered::Behind)?;
         request.end = hashed.end;
         let questions = self.asked.iter();

@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_at_different_indexes_or_without_the_history_are_not_suspicious() {
+    fn replicas_at_different_indexes_or_without_the_old_versions_are_not_suspicious() {
         let answers = round(&[(9, 5, Some(7)), (12, 8, Some(7)), (14, 9, None)]);
         assert!(!is_suspicious(&answers));
     }

@@ -3,7 +3,7 @@
 //! One task serves all keyspaces of a node. Every replica records its revision over time, so a new leader continues
 //! where the old one stopped. Only the leader proposes, with the ordinary compaction command that every version knows.
 //!
-//! - History is never removed early. A node that has just started does not know the age of revisions, so it waits a
+//! - No version is removed early. A node that has just started does not know the age of revisions, so it waits a
 //!   whole period.
 //! - The setting is read from a quorum of `system` before each compaction. So a lagging node cannot use an old one.
 

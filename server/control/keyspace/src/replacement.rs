@@ -120,7 +120,7 @@ async fn propose(group: &Group, step: Restore, deadline: Instant) -> Result<(), 
     group.propose(command, deadline).await.map(drop)
 }
 
-/// Raises a keyspace to `revision`, and compacts all history before it. Does nothing if it has reached that revision.
+/// Raises a keyspace to `revision`, and compacts all revisions before it. Does nothing if it has reached that revision.
 pub async fn skip_to(group: &Group, revision: i64, deadline: Instant) -> Result<(), GroupError> {
     let skip = Restore {
         revision,

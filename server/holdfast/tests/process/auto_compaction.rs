@@ -22,7 +22,7 @@ async fn until_compacted(cluster: &Cluster, keyspace: &str, revision: i64) {
 }
 
 #[test]
-fn each_keyspace_keeps_the_history_that_is_set_for_it() {
+fn each_keyspace_keeps_the_old_versions_that_are_set_for_it() {
     run(async |rng| {
         let cluster = Cluster::start_with(rng, |config| {
             config.compaction.mode = CompactionMode::Revision;

@@ -30,7 +30,7 @@ fn recorded(keyspace: &str, padding: usize) -> Vec<Write> {
 }
 
 /// Compares every revision that was not compacted with a replay of the writes.
-async fn assert_history(client: &Client, writes: &[Write]) {
+async fn assert_past_revisions(client: &Client, writes: &[Write]) {
     let mut model = BTreeMap::new();
     for (revision, (key, value)) in (2..).zip(writes) {
         match value {
@@ -75,7 +75,7 @@ fn opens_whole_with_padding(version: &str, keyspaces: &[&str], padding: usize) {
                 let client = cluster.client(1).await.keyspace(keyspace).unwrap();
                 let mut writes = recorded(keyspace, padding);
                 writes.extend(vec![(long_key(), Some("new".into())); start]);
-                assert_history(&client, &writes).await;
+                assert_past_revisions(&client, &writes).await;
                 client.put(long_key(), "new").await.unwrap();
             }
             // The other nodes keep their old files, so the hashes compare both forms.

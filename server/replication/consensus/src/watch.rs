@@ -10,7 +10,7 @@
 //!                                        ring of recent events      │
 //!                                                  ▲                │
 //!   state machine ── publishes a revision ──▶ Hub (one per group)   │
-//!         │                                        ▲ reads once   history that was read recently
+//!         │                                        ▲ reads once   past revisions that were read recently
 //!         │                                        │                ▲ reads once
 //!         └───────── writes ─────────────────▶ store: revision index and versions
 //! ```
@@ -25,11 +25,11 @@
 //! | `api/watch/budget.rs` | Bounds the watches of a node, and ends stalled streams whose memory is needed |
 //! | `watch/feed.rs`, `watch/watches.rs` | Selects the events of one stream, from the ring or from the store |
 //! | `watch/hub.rs` | Reads each new revision into the ring, and wakes the feeds that watch it |
-//! | `watch/history.rs`, `watch/segment.rs` | Reads past events once for all watches that are behind |
-//! | `watch/memory.rs` | Counts the memory of the events of a node, and caches history |
+//! | `watch/past.rs`, `watch/segment.rs` | Reads past events once for all watches that are behind |
+//! | `watch/memory.rs` | Counts the memory of the events of a node, and caches past revisions |
 //! | `watch/batch.rs` | Events that are encoded once and shared by watches |
 //! | `watch/range_index.rs` | Finds the watches of a key |
-//! | `mvcc/history.rs` | Reads the changes of a range of revisions, through the revision index |
+//! | `mvcc/past_revisions.rs` | Reads the changes of a range of revisions, through the revision index |
 //!
 //! # Guarantees
 //!
@@ -45,7 +45,7 @@
 
 mod batch;
 mod feed;
-mod history;
+mod past;
 mod hub;
 mod memory;
 mod range_index;
@@ -55,7 +55,7 @@ mod watches;
 pub(crate) use self::hub::{Hub, HubSlot};
 pub use self::{
     batch::Selection,
-    feed::{Feed, HistoryReads, Update},
+    feed::{Feed, PastReads, Update},
     memory::{Charge, Memory},
     range_index::KeyRange,
     watches::Watch,

@@ -30,7 +30,7 @@ const TERMINATOR: [u8; 2] = [0, 1];
 #[derive(Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Size {
     bytes: u64,
-    history_bytes: u64,
+    old_bytes: u64,
     keys: u64,
     /// The prefix as it is stored in a record key: the family byte, then the escaped bytes.
     prefix: Vec<u8>,
@@ -97,7 +97,7 @@ impl Census {
                 prefix: key::user_key(&size.prefix.into()),
                 keys: size.keys,
                 bytes: size.bytes,
-                history_bytes: size.history_bytes,
+                history_bytes: size.old_bytes,
             }
         });
         described.collect()
@@ -150,7 +150,7 @@ pub fn sizes<R: Reader>(
         for size in &mut census.open {
             size.bytes += bytes as u64;
             size.keys += u64::from(is_live);
-            size.history_bytes += if is_live { 0 } else { bytes as u64 };
+            size.old_bytes += if is_live { 0 } else { bytes as u64 };
         }
         cost += key.len() + value.len() + RECORD_COST;
         previous = key;

@@ -1,4 +1,4 @@
-//! Hashes a range of the state as of a point in its history, so that replicas can be compared piece by piece.
+//! Hashes a range of the state as of a point in its past, so that replicas can be compared piece by piece.
 //!
 //! A range is given in keys of the store. The hash covers these records:
 //!
@@ -27,7 +27,7 @@ const LEASE_PREFIX_BYTES: usize = 9;
 /// The most bytes of a key that a printed key range shows.
 const SHOWN_KEY_BYTES: usize = 200;
 
-/// A point in the history of a keyspace.
+/// A point in the past of a keyspace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Point {
     /// The index of the last applied log entry.
@@ -138,7 +138,7 @@ pub fn dump<R: Reader>(
 
 /// Skips the part of the revision index after `revision`. The index of a busy keyspace can grow faster than it is
 /// hashed, and hashing the whole state must end.
-pub fn skip_history_after(position: Bytes, revision: i64) -> Bytes {
+pub fn skip_revisions_after(position: Bytes, revision: i64) -> Bytes {
     let is_later = position.first() == Some(&key::INDEX) && position >= index_entry_after(revision);
     if is_later {
         Bytes::from_static(key::family(key::LEASES).0)
@@ -235,12 +235,12 @@ fn walk<R: Reader>(
 ) -> Result<(), StateError<R::Error>> {
     let Revisions { current, compact } = point.revisions;
     let from = first_needed(&range.start, compact);
-    let history = (index_entry_after(compact), index_entry_after(current));
+    let revisions = (index_entry_after(compact), index_entry_after(current));
     // The last key whose version at the compact revision was seen. Its older versions are garbage.
     let mut settled = Bytes::new();
     for family in [key::VERSIONS, key::INDEX, key::LEASES, key::ATTACHMENTS] {
         let (start, mut end) = match family {
-            key::INDEX => (&history.0[..], &history.1[..]),
+            key::INDEX => (&revisions.0[..], &revisions.1[..]),
             _ => key::family(family),
         };
         let start = start.max(&from);

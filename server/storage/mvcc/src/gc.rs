@@ -39,10 +39,10 @@ pub fn collect_garbage<R: Reader>(
         return Ok((writes, None));
     }
     if let Some(gaps) = reader.gaps() {
-        gaps.forget_history_before(compact_revision);
+        gaps.forget_revisions_before(compact_revision);
     }
     if let Some(counts) = reader.key_counts() {
-        counts.forget_history_before(compact_revision);
+        counts.forget_revisions_before(compact_revision);
     }
     let new = || Sieve::new(Floor::at(compact_revision));
     let sieve = cursor.sieve.get_or_insert_with(new);

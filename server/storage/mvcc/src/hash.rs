@@ -1,4 +1,4 @@
-//! Hashes the whole history of a keyspace, so that replicas can be compared.
+//! Hashes all versions of a keyspace, so that replicas can be compared.
 
 use crate::{ReadError, Reader, Revisions, range, retained};
 

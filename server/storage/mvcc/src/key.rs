@@ -20,7 +20,7 @@ pub(crate) const ATTACHMENTS: u8 = 0x60;
 /// Bytes of the revision at the end of a version's key.
 pub const REVISION_BYTES: usize = 16;
 
-/// A position in the history of a keyspace: a revision, and a change within it.
+/// A position among the changes of a keyspace: a revision, and a change within it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Revision {
     /// Revision of the keyspace.

@@ -52,13 +52,13 @@ mod execution;
 mod folder;
 mod gc;
 mod hash;
-mod history;
 mod key;
 mod lease;
 mod live;
 mod machine;
 pub mod memory;
 mod meta;
+mod past_revisions;
 mod pending;
 #[doc(hidden)]
 mod planted;
@@ -82,7 +82,6 @@ pub use execution::{TXN_LEVELS_MAX, is_read_only, read_txn};
 pub use folder::list_folder;
 pub use gc::{GcCursor, GcStep, collect_garbage};
 pub use hash::hash;
-pub use history::{Change, History};
 pub use key::{
     REVISION_BYTES, Revision, split_version_key, version_prefix, versions_at, versions_span,
 };
@@ -91,6 +90,7 @@ pub use lease::{
 };
 pub use machine::{Applied, Asker, StateMachine};
 pub use meta::{RESTORED_REVISION_MAX, REVISIONS, Revisions};
+pub use past_revisions::{Change, PastRevisions};
 pub use range::{Listing, measure_range, range};
 pub use reader::{Reader, gaps::Gaps, key_counts::KeyCounts};
 pub use record::{Counters, Newest, head, version_written, whole_bytes};

@@ -1,4 +1,4 @@
-// One key: its value, its history, and changes to it. Every change is previewed, and is a compare-and-swap.
+// One key: its value, its old versions, and changes to it. Every change is previewed, and is a compare-and-swap.
 
 import { call, defaultKeyspace, Refusal } from "../api.js";
 import { decode, escaped, fromEscaped, fromPlain, label, plain } from "../bytes.js";
@@ -23,7 +23,7 @@ function valueIn(kv) {
 class KeyPage {
   outcome = element("div", { role: "status" });
   editor = element("div", { id: "editor" });
-  history = element("div", { id: "history" });
+  versions = element("div", { id: "history" });
   /** The version that the editor shows. @type {Message | undefined} */
   current;
 
@@ -44,7 +44,10 @@ class KeyPage {
     this.showValue();
     const from = this.page.parameter("revision");
     const newest = this.current ?? (from ? await this.read(from) : undefined);
-    fill(this.history, !newest && hint("To restore a deleted key, look for it under Keys, as of an earlier revision."));
+    fill(
+      this.versions,
+      !newest && hint("To restore a deleted key, look for it under Keys, as of an earlier revision."),
+    );
     if (newest) await this.showVersions(newest);
   }
 
@@ -130,7 +133,7 @@ class KeyPage {
     undo.focus();
   }
 
-  /** Adds some versions to the history, from this one back. @param {Message} newest */
+  /** Adds some versions to the list, from this one back. @param {Message} newest */
   async showVersions(newest) {
     /** @type {Message | undefined} */
     let kv = newest;
@@ -141,9 +144,9 @@ class KeyPage {
         older = kv.version === "1" ? undefined : await this.read(String(BigInt(kv.mod_revision) - 1n));
       } catch (error) {
         if (!(error instanceof Refusal && error.code === OUT_OF_RANGE)) throw error;
-        return this.history.append(this.#version(kv, kv), hint("Older versions were compacted."));
+        return this.versions.append(this.#version(kv, kv), hint("Older versions were compacted."));
       }
-      this.history.append(this.#version(kv, older));
+      this.versions.append(this.#version(kv, older));
       kv = older;
     }
     const next = kv;
@@ -151,7 +154,7 @@ class KeyPage {
     const more = button("Older versions", () =>
       this.page.attempt(() => this.showVersions(next).then(() => more.remove())),
     );
-    this.history.append(more);
+    this.versions.append(more);
   }
 
   /** @param {Message} kv @param {Message} [older] */
@@ -179,7 +182,7 @@ export function key(page) {
     shown.outcome,
     shown.editor,
     heading("History"),
-    shown.history,
+    shown.versions,
   );
   page.attempt(() => shown.load());
 }

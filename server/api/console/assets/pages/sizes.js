@@ -7,7 +7,7 @@ import { count, size } from "../format.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Column } from "../dom.js" */
-/** @typedef {{prefix: string, keys: number, bytes: number, history: number}} Size */
+/** @typedef {{prefix: string, keys: number, bytes: number, oldBytes: number}} Size */
 /** @typedef {Map<string, Size>} Sums */
 
 const PREFIXES_SHOWN = 20;
@@ -20,16 +20,16 @@ const ESTIMATED = [numbers("On disk", (it) => it.bytes, size)];
 const COUNTED = [
   numbers("Keys", (it) => it.keys, count),
   numbers("Size", (it) => it.bytes, size),
-  numbers("Old versions", (it) => it.history, size),
+  numbers("Old versions", (it) => it.oldBytes, size),
 ];
 
 /** @param {Sums} sums @param {Message[]} prefixes */
 function add(sums, prefixes) {
   for (const { prefix = "", keys = 0, bytes = 0, history_bytes = 0 } of prefixes) {
-    const sum = sums.get(prefix) ?? { prefix: escaped(prefix), keys: 0, bytes: 0, history: 0 };
+    const sum = sums.get(prefix) ?? { prefix: escaped(prefix), keys: 0, bytes: 0, oldBytes: 0 };
     sum.keys += Number(keys);
     sum.bytes += Number(bytes);
-    sum.history += Number(history_bytes);
+    sum.oldBytes += Number(history_bytes);
     sums.set(prefix, sum);
   }
   return sums;

@@ -261,8 +261,8 @@ impl Queues {
     }
 
     pub fn feed(&self, watches: impl IntoIterator<Item = Watch>) -> Feed {
-        let history_reads = self.context.watches.history_reads.clone();
-        let mut feed = Feed::new(self.group.watch_hub(), history_reads);
+        let past_reads = self.context.watches.past_reads.clone();
+        let mut feed = Feed::new(self.group.watch_hub(), past_reads);
         for (id, watch) in (0..).zip(watches) {
             feed.add(id, watch);
         }

@@ -3,7 +3,7 @@
 //! ```text
 //!   registry/keyspace/NAME   KeyspaceRecord             a keyspace
 //!   registry/homes/ID        name of a zone             the automatically chosen home zone of a group
-//!   registry/compaction/ID   AutoCompaction             how much history a group's keyspace keeps
+//!   registry/compaction/ID   AutoCompaction             which old versions a group's keyspace keeps
 //!   registry/alarms/ID       AlarmsRecord               the alarms of a group that were raised by hand
 //!   registry/backup-id       hexadecimal number         identifies this cluster in a backup archive
 //!   registry/next-group      decimal number             the id for the next new group

@@ -1,4 +1,4 @@
-//! The way back: random histories go from Holdfast through a snapshot into a real etcd, and from there into Holdfast.
+//! The way back: random writes go from Holdfast through a snapshot into a real etcd, and from there into Holdfast.
 
 use std::{collections::BTreeMap, path::Path, process::Command};
 
@@ -36,7 +36,7 @@ async fn state(client: &Client) -> State {
 }
 
 /// Makes random writes. They include large values, deletions of many keys, revocations and compactions.
-async fn write_history(client: &Client, rng: &mut StdRng) {
+async fn write_randomly(client: &Client, rng: &mut StdRng) {
     let mut leases = Vec::from_iter(state(client).await.leases.into_keys());
     for _ in 0..*[0, 3, 400].choose(rng).unwrap() {
         let key = format!("k\0{:03}", rng.random_range(0..600));
@@ -103,7 +103,7 @@ fn random_histories_are_equal_after_a_trip_through_etcd() {
         let _process = machine.start(dir, "");
         let ours = machine.client().await;
         for round in 0..rounds {
-            write_history(&ours, rng).await;
+            write_randomly(&ours, rng).await;
             // The node converts for etcdctl, and holdfastctl does it by itself.
             let saves = [
                 "holdfastctl snapshot save --format etcd",
@@ -120,7 +120,7 @@ fn random_histories_are_equal_after_a_trip_through_etcd() {
                 "into etcd, round {round}"
             );
 
-            write_history(&theirs, rng).await;
+            write_randomly(&theirs, rng).await;
             theirs.put("last", "").await.unwrap();
             tool(
                 dir,

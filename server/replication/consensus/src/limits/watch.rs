@@ -23,11 +23,11 @@ pub const WATCH_SELECTED_EVENTS_MAX: usize = 64 * 1024;
 pub const WATCH_REVISION_BYTES_MIN: usize = 16 * MIB;
 /// Bytes of keys in a segment, which is a cached run of past changes sorted by key. At the bound: the segment ends.
 pub const WATCH_SEGMENT_KEY_BYTES_MAX: usize = 256 * KIB;
-/// Cached history segments that a watch may search in one turn and still read the next one from the store. This keeps
+/// Cached segments that a watch may search in one turn and still read the next one from the store. This keeps
 /// watches that catch up together so close that they share cached segments. At the bound: the watch waits for its next
 /// turn.
 pub const WATCH_SEGMENTS_AHEAD_MAX: usize = 32;
-/// Time for which what was read from the history stays in memory for further watches.
+/// Time for which past revisions that were read stay in memory for further watches.
 pub const WATCH_CACHE_AGE_MAX: Duration = Duration::from_secs(60);
 /// The largest batch of events that counts against the ordinary memory pool, not the pool for large revisions. Only a
 /// large revision makes a batch larger.
@@ -37,14 +37,14 @@ pub const WATCH_ORDINARY_BYTES_MAX: usize = 2 * MIB;
 pub const WATCH_FREE_BYTES_MAX: usize = 16 * KIB;
 /// Time after which a stream that waits for memory tries again.
 pub const WATCH_MEMORY_RETRY_AFTER: Duration = Duration::from_millis(200);
-/// Most watch streams of one node that read history at a time. Each read is followed by a pause of its own length, so
+/// Most watch streams of one node that read the store at a time. Each read is followed by a pause of its own length, so
 /// together they take one core at most. At the bound: streams wait in a queue.
-pub const WATCH_HISTORY_READS_MAX: usize = 2;
+pub const WATCH_PAST_READS_MAX: usize = 2;
 /// After an event that many watches receive, the hub pauses for this time per watch. The events that arrive meanwhile
 /// then share responses.
 pub const WATCH_PAUSE_PER_WATCH: Duration = Duration::from_micros(30);
 /// Longest pause in which the watch hub collects events for shared responses.
 pub const WATCH_PAUSE_MAX: Duration = Duration::from_millis(10);
-/// Shortest pause of the watch hub or of a history read. Shorter pauses are skipped, because timers count in
+/// Shortest pause of the watch hub or of a read of past revisions. Shorter pauses are skipped, because timers count in
 /// milliseconds.
 pub const WATCH_PAUSE_MIN: Duration = Duration::from_millis(1);

@@ -210,7 +210,7 @@ impl GroupStateMachine {
             .unwrap_or((mvcc::GcCursor::default(), target));
         let view = self.shared.store.view();
         // The goal can be later than the floor that the store was told, and a plain view does not offer this cache.
-        view.known_counts().forget_history_before(goal);
+        view.known_counts().forget_revisions_before(goal);
         let (writes, next) =
             mvcc::collect_garbage(&view, cursor, goal, records_max).map_err(io::Error::other)?;
         if !writes.is_empty() {

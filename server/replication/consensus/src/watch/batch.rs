@@ -3,7 +3,7 @@
 use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
-use holdfast_mvcc::{Change, History, Reader, StateError};
+use holdfast_mvcc::{Change, PastRevisions, Reader, StateError};
 use holdfast_proto::mvccpb::{Event, event::EventType};
 use prost::Message;
 
@@ -122,7 +122,7 @@ impl Batch {
     ) -> Result<Batch, StateError<R::Error>> {
         let mut builder = Builder::default();
         let (mut first, mut too_large) = (None, false);
-        for (count, change) in History::new(from, to).changes(reader).enumerate() {
+        for (count, change) in PastRevisions::new(from, to).changes(reader).enumerate() {
             let change = change?;
             let revision = change.revision.main;
             let is_full = too_large

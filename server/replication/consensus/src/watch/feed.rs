@@ -1,8 +1,8 @@
 //! Serves the watches of one stream from the local replica.
 //!
-//! A watch reads either the hub's ring of recent events or the history in the store. It starts in the history if its
+//! A watch reads either the hub's ring of recent events or past revisions in the store. It starts in the store if its
 //! start revision is in the past. It returns there if the ring has dropped events that it needs. It switches to the
-//! ring when it has read the history up to the published revision.
+//! ring when it has read the store up to the published revision.
 
 use std::{
     collections::BTreeMap,
@@ -16,15 +16,15 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::{
     batch::{Batch, Selection},
-    history::Step,
     hub::{FeedId, Hub},
     memory::Memory,
+    past::Step,
     watches::{Source, Watch, Watches},
 };
 use crate::limits::watch as limits;
 
 /// The error after a failed read of the store. No watch has skipped an event, so the watches can continue elsewhere.
-pub type HistoryError = mvcc::StateError<StateError>;
+pub type PastReadError = mvcc::StateError<StateError>;
 
 /// A message that a watch stream must send to its client.
 pub enum Update {
@@ -53,18 +53,18 @@ pub enum Update {
 
 /// Limits the CPU time that all watch streams of a node spend on reading past events, and the memory of their events.
 #[derive(Clone)]
-pub struct HistoryReads {
+pub struct PastReads {
     turns: Arc<Semaphore>,
     memory: Memory,
-    /// The first read starts the task that drops old history from the cache.
+    /// The first read starts the task that drops old entries from the cache.
     expiring: Arc<Once>,
 }
 
-impl HistoryReads {
+impl PastReads {
     /// Creates the limits of a node whose watchers share `memory`.
     pub fn within(memory: Memory) -> Self {
-        HistoryReads {
-            turns: Arc::new(Semaphore::new(limits::WATCH_HISTORY_READS_MAX)),
+        PastReads {
+            turns: Arc::new(Semaphore::new(limits::WATCH_PAST_READS_MAX)),
             memory,
             expiring: Arc::new(Once::new()),
         }
@@ -83,7 +83,7 @@ impl HistoryReads {
     }
 }
 
-/// Holds the permit of a history read for as long again as the read took. That halves the CPU time of history reads.
+/// Holds the permit of a read of past revisions for as long again as the read took. That halves their CPU time.
 fn pause(turn: OwnedSemaphorePermit, took: Duration) {
     if took >= limits::WATCH_PAUSE_MIN {
         holdfast_host::task::spawn(async move {
@@ -98,7 +98,7 @@ pub struct Feed {
     hub: Arc<Hub>,
     id: FeedId,
     wake: Arc<Notify>,
-    history_reads: HistoryReads,
+    past_reads: PastReads,
     /// The watches of the stream. The lock is shared only with a blocking task that this feed awaits.
     watches: Arc<parking_lot::Mutex<Watches>>,
     /// The number of progress requests that are not answered yet.
@@ -106,19 +106,19 @@ pub struct Feed {
     /// The lowest revision with which the pending progress requests may be answered.
     progress_target: i64,
     notifications_due: bool,
-    /// Set while the history waits for memory: the time at which a timer wakes the feed to try again.
+    /// Set while a read of past revisions waits for memory: the time at which a timer wakes the feed to try again.
     retry_at: Option<tokio::time::Instant>,
 }
 
 impl Feed {
     /// Creates a feed without watches, and registers it at the hub.
-    pub fn new(hub: Arc<Hub>, history_reads: HistoryReads) -> Self {
+    pub fn new(hub: Arc<Hub>, past_reads: PastReads) -> Self {
         let wake = Arc::new(Notify::new());
         Feed {
-            id: hub.join(wake.clone(), history_reads.memory()),
+            id: hub.join(wake.clone(), past_reads.memory()),
             hub,
             wake,
-            history_reads,
+            past_reads,
             watches: Arc::default(),
             progress_requests: 0,
             progress_target: 0,
@@ -140,7 +140,7 @@ impl Feed {
             Source::Ring
         } else {
             self.wake.notify_one();
-            Source::History
+            Source::Store
         };
         self.watches.lock().insert(id, watch, source);
     }
@@ -182,17 +182,17 @@ impl Feed {
 
     /// Returns the next updates, after a bounded amount of work. If the future is cancelled, the feed must not be used
     /// again.
-    pub async fn updates(&mut self) -> Result<Vec<Update>, HistoryError> {
+    pub async fn updates(&mut self) -> Result<Vec<Update>, PastReadError> {
         let mut updates = Vec::new();
-        // Read the ring before the history. A watch that then switches from the history to the ring is not behind the
+        // Read the ring before the store. A watch that then switches from the store to the ring is not behind the
         // ring's position.
         let through = self.read_ring(&mut updates).await;
         self.retry_at
             .take_if(|at| *at <= tokio::time::Instant::now());
         if self.retry_at.is_none()
             && self.watches.lock().is_behind()
-            && let Err(error) = self.read_history(&mut updates).await
-            // Deliver the events that were read before reporting a failed history read. The next call gets the error
+            && let Err(error) = self.read_past(&mut updates).await
+            // Deliver the events that were read before reporting a failed store read. The next call gets the error
             // again.
             && updates.is_empty()
         {
@@ -242,18 +242,18 @@ impl Feed {
         through
     }
 
-    async fn read_history(&mut self, updates: &mut Vec<Update>) -> Result<(), HistoryError> {
-        let turn = self.history_reads.turn().await;
+    async fn read_past(&mut self, updates: &mut Vec<Update>) -> Result<(), PastReadError> {
+        let turn = self.past_reads.turn().await;
         let (published, view, _pin) = self.hub.shared.read_pinned();
         let revisions = published.revisions;
         let compacted = self.watches.lock().behind_before(revisions.compact);
         for id in compacted {
             updates.push(self.end_watch(id, revisions.compact, String::new()));
         }
-        let (history, memory) = (self.hub.history.clone(), self.history_reads.memory.clone());
+        let (past, memory) = (self.hub.past.clone(), self.past_reads.memory.clone());
         let read = self.blocking(move |watches| {
-            let (mut history, begun) = (history.lock(), Instant::now());
-            let read = watches.read_history(Step::new(&mut history, &memory, &view, revisions));
+            let (mut past, begun) = (past.lock(), Instant::now());
+            let read = watches.read_past(Step::new(&mut past, &memory, &view, revisions));
             (read, begun.elapsed())
         });
         let (read, took) = read.await;
@@ -264,7 +264,7 @@ impl Feed {
         if let Some((id, revision)) = read.too_large {
             let reason = format!(
                 "holdfast: the events of revision {revision} exceed {} MiB; read the keys again, and watch from there",
-                self.history_reads.memory.revision_bytes_max() >> 20
+                self.past_reads.memory.revision_bytes_max() >> 20
             );
             updates.push(self.end_watch(id, revision + 1, reason));
         }

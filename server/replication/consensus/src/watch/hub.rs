@@ -16,8 +16,8 @@ use tokio::{sync::Notify, task::JoinHandle};
 
 use super::{
     batch::{Batch, Interest},
-    history::Loaded,
     memory::Memory,
+    past::Loaded,
     range_index::RangeIndex,
     watches::Watch,
 };
@@ -32,7 +32,7 @@ pub struct HubSlot {
     hub: Mutex<Weak<Hub>>,
     /// The index of cached past events. It outlives the hub, so watchers share it even if one ends before the next
     /// begins.
-    history: Arc<Mutex<Loaded>>,
+    past: Arc<Mutex<Loaded>>,
 }
 
 impl HubSlot {
@@ -40,7 +40,7 @@ impl HubSlot {
     pub fn get(&self, shared: &Arc<SharedState>) -> Arc<Hub> {
         let mut slot = self.hub.lock();
         slot.upgrade().unwrap_or_else(|| {
-            let hub = Arc::new(Hub::start(shared.clone(), self.history.clone()));
+            let hub = Arc::new(Hub::start(shared.clone(), self.past.clone()));
             *slot = Arc::downgrade(&hub);
             hub
         })
@@ -52,7 +52,7 @@ pub struct Hub {
     pub(super) shared: Arc<SharedState>,
     /// Locked only on blocking threads, after the watches of a feed. It is held while the store is read, so that no two
     /// feeds read the same changes.
-    pub(super) history: Arc<Mutex<Loaded>>,
+    pub(super) past: Arc<Mutex<Loaded>>,
     /// No other lock is taken while this one is held.
     state: Arc<Mutex<State>>,
     task: JoinHandle<()>,
@@ -99,7 +99,7 @@ pub(super) struct Unread {
 }
 
 impl Hub {
-    fn start(shared: Arc<SharedState>, history: Arc<Mutex<Loaded>>) -> Self {
+    fn start(shared: Arc<SharedState>, past: Arc<Mutex<Loaded>>) -> Self {
         let (published, _, pin) = shared.read_pinned();
         let through = published.revisions.current;
         let state = Arc::new(Mutex::new(State {
@@ -110,7 +110,7 @@ impl Hub {
         let task = holdfast_host::task::spawn(follow(shared.clone(), state.clone(), pin));
         Hub {
             shared,
-            history,
+            past,
             state,
             task,
         }
@@ -338,7 +338,7 @@ async fn follow(shared: Arc<SharedState>, state: Arc<Mutex<State>>, mut _pin: Pi
                 state.lock().push(batch);
                 through
             }
-            // A snapshot has replaced the history, or the store has failed. Each feed finds out which when it reads the
+            // A snapshot has replaced the state, or the store has failed. Each feed finds out which when it reads the
             // store.
             _ => {
                 state.lock().skip(to);

@@ -1,7 +1,7 @@
 //! Counts the memory of the events that a node holds for its watchers.
 //!
 //! ```text
-//!   ring, history, relay ── charge ──▶ pool of ordinary batches ┐ exhausted:  1. the cache is dropped
+//!   ring, store, relay ──── charge ──▶ pool of ordinary batches ┐ exhausted:  1. the cache is dropped
 //!                                      pool of large revisions  ┘             2. a shortage is reported
 //! ```
 //!
@@ -46,7 +46,7 @@ struct Usage {
     bytes_max: usize,
 }
 
-/// Keeps what was read from the history alive for later watchers, oldest first. It takes at most half of its pool.
+/// Keeps past revisions that were read alive for later watchers, oldest first. It takes at most half of its pool.
 #[derive(Default)]
 struct Cache {
     items: VecDeque<(Instant, usize, Arc<dyn Any + Send + Sync>)>,

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use holdfast_mvcc::{Change, History, Reader, Revision, StateError};
+use holdfast_mvcc::{Change, PastRevisions, Reader, Revision, StateError};
 
 use super::{
     memory::{Charge, Memory},
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::limits::watch as limits;
 
-/// The changes of a range of positions in the history. It may begin and end within a revision.
+/// The changes of a range of positions in the revision index. It may begin and end within a revision.
 pub(super) struct Segment {
     pub span: Range<Revision>,
     /// The keys of `changes`, without separators.
@@ -43,9 +43,9 @@ impl Segment {
         memory: &Memory,
     ) -> Result<Segment, StateError<R::Error>> {
         let last = span.end.main - i64::from(span.end.sub == 0);
-        let history = History::new(span.start.main, last).starting_at(span.start);
+        let past = PastRevisions::new(span.start.main, last).starting_at(span.start);
         let (mut keys, mut changes) = (Vec::new(), Vec::new());
-        for change in history.changes(reader) {
+        for change in past.changes(reader) {
             let Change { revision, key, .. } = change?;
             if revision >= span.end
                 || changes.len() >= limits::WATCH_BATCH_CHANGES_MAX

@@ -9,7 +9,7 @@ use holdfast_mvcc::{Reader, StateError};
 
 use super::{
     batch::{Batch, Entry, Interest, Selection},
-    history::{Step, Wanted},
+    past::{Step, Wanted},
     range_index::{KeyRange, RangeIndex},
 };
 use crate::limits::watch as limits;
@@ -50,11 +50,11 @@ impl Watch {
     }
 }
 
-/// Where a watch gets its events: from the hub's ring of recent events, or from the history in the store.
+/// Where a watch gets its events: from the hub's ring of recent events, or from past revisions in the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     Ring,
-    History,
+    Store,
 }
 
 pub(super) struct Slot {
@@ -62,13 +62,13 @@ pub(super) struct Slot {
     pub source: Source,
     /// The watch has received no event since the last round of progress notifications.
     pub is_quiet: bool,
-    /// The bytes of the next revision for which the last read of the history found no memory, or 0.
+    /// The bytes of the next revision for which the last read of the store found no memory, or 0.
     lacks: usize,
     selected: Selection,
 }
 
-/// The result of one step through the history.
-pub(super) struct HistoryRead<E> {
+/// The result of one step through past revisions.
+pub(super) struct PastRead<E> {
     /// For each delivery: the watch, the revision up to which it is complete, and its events.
     pub selected: Vec<(i64, i64, Selection)>,
     /// A watch whose next revision is too large to be sent, and that revision.
@@ -82,7 +82,7 @@ pub(super) struct HistoryRead<E> {
 /// The watches of one stream, indexed by key range.
 ///
 /// - `index` has exactly the ranges of `slots`.
-/// - `behind` has exactly the next revision and the id of the slots whose source is the history.
+/// - `behind` has exactly the next revision and the id of the slots whose source is the store.
 /// - For the other slots, `next` is only a lower bound. The hub has their position, so idle watches cost nothing.
 #[derive(Default)]
 pub(super) struct Watches {
@@ -94,7 +94,7 @@ pub(super) struct Watches {
 impl Watches {
     pub fn insert(&mut self, id: i64, watch: Watch, source: Source) {
         self.index.insert(&watch.range, id);
-        if source == Source::History {
+        if source == Source::Store {
             self.behind.insert((watch.next, id));
         }
         let slot = Slot {
@@ -120,28 +120,28 @@ impl Watches {
         !self.behind.is_empty()
     }
 
-    /// Returns the ids of the watches that read the history and need a revision before `revision`.
+    /// Returns the ids of the watches that read the store and need a revision before `revision`.
     pub fn behind_before(&self, revision: i64) -> Vec<i64> {
         let earlier = self.behind.range(..(revision, i64::MIN));
         earlier.map(|(_, id)| *id).collect()
     }
 
-    /// Switches all watches from the ring to the history in the store, because the ring has dropped the revision
+    /// Switches all watches from the ring to the store, because the ring has dropped the revision
     /// `from`.
     pub fn fall_behind(&mut self, from: i64) {
         for (id, slot) in &mut self.slots {
             if slot.source == Source::Ring {
-                slot.source = Source::History;
+                slot.source = Source::Store;
                 slot.watch.next = slot.watch.next.max(from);
                 self.behind.insert((slot.watch.next, *id));
             }
         }
     }
 
-    /// Advances the watches that read history until the step is over, always the one that is furthest behind. A watch
+    /// Advances the watches that read the store until the step is over, always the one that is furthest behind. A watch
     /// that reaches the current revision switches to the ring.
-    pub fn read_history<R: Reader>(&mut self, mut step: Step<'_, R>) -> HistoryRead<R::Error> {
-        let mut read = HistoryRead {
+    pub fn read_past<R: Reader>(&mut self, mut step: Step<'_, R>) -> PastRead<R::Error> {
+        let mut read = PastRead {
             selected: Vec::new(),
             too_large: None,
             lacks_memory: false,

@@ -162,8 +162,8 @@ fn every_version_index_entry_lease_and_attachment_counts() {
 }
 
 #[test]
-fn a_pass_leaves_the_history_at_the_revision_at_which_it_began() {
+fn a_pass_leaves_the_revision_index_at_the_revision_at_which_it_began() {
     let (early, late) = (index_entry_after(4), index_entry_after(5));
-    assert_eq!(skip_history_after(early.clone(), 5), early);
-    assert_eq!(skip_history_after(late, 5), [key::LEASES][..]);
+    assert_eq!(skip_revisions_after(early.clone(), 5), early);
+    assert_eq!(skip_revisions_after(late, 5), [key::LEASES][..]);
 }

@@ -5,7 +5,7 @@ use std::{ops::ControlFlow, sync::Arc};
 use bytes::Bytes;
 
 use crate::{
-    History, KeyCounts, Reader, StateError,
+    KeyCounts, PastRevisions, Reader, StateError,
     key::{self, Span},
     live,
     reader::key_counts::Counted,
@@ -90,7 +90,7 @@ impl Counted {
         let (first, last) = (revision.min(self.revision) + 1, revision.max(self.revision));
         let direction = (revision - self.revision).signum();
         let mut counts = self.counts.clone();
-        for (seen, change) in (0..).zip(History::new(first, last).changes(reader)) {
+        for (seen, change) in (0..).zip(PastRevisions::new(first, last).changes(reader)) {
             let change = change?;
             if seen == changes_max {
                 return Ok(None);
@@ -112,7 +112,7 @@ impl Counted {
             };
         }
         // The check follows the scan, because garbage collection may have begun during it.
-        Ok(cache.has_history_from(first - 1).then(|| Counted {
+        Ok(cache.has_revisions_from(first - 1).then(|| Counted {
             revision,
             boundaries: self.boundaries.clone(),
             counts,

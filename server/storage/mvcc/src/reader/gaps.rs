@@ -114,7 +114,7 @@ impl Gaps {
     }
 
     /// Must be called before garbage collection removes anything that is older than `revision`.
-    pub fn forget_history_before(&self, revision: i64) {
+    pub fn forget_revisions_before(&self, revision: i64) {
         self.floor.fetch_max(revision, Ordering::SeqCst);
     }
 

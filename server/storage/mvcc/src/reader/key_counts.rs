@@ -87,12 +87,12 @@ impl KeyCounts {
     }
 
     /// Must be called before garbage collection removes anything that is older than `revision`.
-    pub fn forget_history_before(&self, revision: i64) {
+    pub fn forget_revisions_before(&self, revision: i64) {
         self.floor.fetch_max(revision, Ordering::SeqCst);
     }
 
     /// Returns whether the state at `revision` and all later changes are still stored.
-    pub(crate) fn has_history_from(&self, revision: i64) -> bool {
+    pub(crate) fn has_revisions_from(&self, revision: i64) -> bool {
         self.floor.load(Ordering::SeqCst) <= revision
     }
 

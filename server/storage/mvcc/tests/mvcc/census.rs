@@ -38,10 +38,10 @@ proptest! {
             loop {
                 let part = sizes(&state, -1, &request, cost_max).unwrap();
                 for size in part.prefixes {
-                    let [keys, bytes, history] = sums.entry(size.prefix).or_default();
+                    let [keys, bytes, old_bytes] = sums.entry(size.prefix).or_default();
                     *keys += size.keys;
                     *bytes += size.bytes;
-                    *history += size.history_bytes;
+                    *old_bytes += size.history_bytes;
                 }
                 if part.next.is_empty() {
                     return sums;
@@ -68,11 +68,11 @@ proptest! {
         );
 
         let last: BTreeMap<_, _> = writes.iter().cloned().collect();
-        for (counted, [keys, bytes, history]) in &whole {
+        for (counted, [keys, bytes, old_bytes]) in &whole {
             let live = last.iter().filter(|(key, is_put)| **is_put && key.starts_with(counted));
             prop_assert!(counted.starts_with(&prefix));
             prop_assert_eq!(*keys, live.count() as u64);
-            prop_assert_eq!(*keys == 0, bytes == history);
+            prop_assert_eq!(*keys == 0, bytes == old_bytes);
         }
     }
 }

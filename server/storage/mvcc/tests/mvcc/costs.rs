@@ -209,7 +209,7 @@ fn a_page_costs_what_it_returns() {
 }
 
 #[test]
-fn keys_are_counted_again_if_the_history_since_the_last_count_is_gone() {
+fn keys_are_counted_again_if_the_revisions_since_the_last_count_are_gone() {
     let mut store = Store::default();
     (0..500).for_each(|n| store.put(format!("q/{n:06}")));
     assert_eq!(store.read_page(0, 0).0, 500);

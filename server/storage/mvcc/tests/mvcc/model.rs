@@ -1,11 +1,11 @@
-//! Compares the state machine with a naive model, on random histories.
+//! Compares the state machine with a naive model, on random sequences of commands.
 //!
 //! Two replicas apply every command. The first does nothing else. The second also runs garbage collection, reloads, is
 //! rebuilt from snapshots, and caches the newest versions. It deletes in steps, and restarts each command after its
 //! first step, as after a crash. Both must answer as the model does, and agree on events, counters and hashes. No
 //! request with a retry id may take effect twice.
 //!
-//! `HOLDFAST_TEST_SEED=n` chooses other histories, `PROPTEST_CASES=n` more of them.
+//! `HOLDFAST_TEST_SEED=n` chooses other sequences, `PROPTEST_CASES=n` more of them.
 
 mod generate;
 mod naive;
@@ -386,7 +386,7 @@ fn is_error(answer: &Answer, kind: Kind) -> bool {
 }
 
 #[test]
-fn every_history_is_that_of_the_model() {
+fn every_sequence_of_commands_matches_the_model() {
     let seed = std::env::var("HOLDFAST_TEST_SEED")
         .ok()
         .and_then(|seed| seed.parse().ok());

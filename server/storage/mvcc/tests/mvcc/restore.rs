@@ -99,11 +99,8 @@ fn each_revision_keeps_the_time_of_its_entry() {
         ..untracked(put("a"))
     };
     let (state, _) = crate::keyspace_after(Limits::default(), [at(0), at(70), at(60)]);
-    let history = mvcc::History::new(2, 4);
-    let times: Vec<_> = history
-        .changes(&state)
-        .map(|it| it.unwrap().time_ms)
-        .collect();
+    let past = mvcc::PastRevisions::new(2, 4);
+    let times: Vec<_> = past.changes(&state).map(|it| it.unwrap().time_ms).collect();
     assert_eq!(times, [None, Some(70), Some(60)]);
 }
 

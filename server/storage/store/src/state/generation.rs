@@ -128,8 +128,8 @@ impl Generation {
 
     /// See [`Engine::set_floor`].
     pub(super) fn set_floor(&self, floor: Floor) -> bool {
-        self.gaps.forget_history_before(floor.compact);
-        self.counts.forget_history_before(floor.compact);
+        self.gaps.forget_revisions_before(floor.compact);
+        self.counts.forget_revisions_before(floor.compact);
         self.engine.set_floor(self.prefix.0, floor)
     }
 

@@ -1,4 +1,4 @@
-//! Bounds the watches of a node, their history reads and their memory, over all streams and both ports.
+//! Bounds the watches of a node, their reads of past revisions and their memory, over all streams and both ports.
 //!
 //! A stream that has stalled keeps the events that it was about to send. It is ended only if their memory is needed. Its
 //! client then resumes from its last revision, as after a lost connection.
@@ -10,7 +10,7 @@ use std::{
 };
 
 use holdfast_config::MemoryBudgets;
-use holdfast_consensus::watch::{HistoryReads, Memory};
+use holdfast_consensus::watch::{PastReads, Memory};
 use holdfast_gateway::Unsent;
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::AbortHandle};
@@ -26,7 +26,7 @@ type Streams = Arc<Mutex<HashMap<usize, (Arc<Outbox>, AbortHandle)>>>;
 pub struct WatchBudget {
     /// One permit for each watch that may still be created.
     pub(crate) watches: Arc<Semaphore>,
-    pub(crate) history_reads: HistoryReads,
+    pub(crate) past_reads: PastReads,
     /// The copies of events that connections have not sent yet.
     pub(super) unsent: Unsent,
     streams: Streams,
@@ -45,7 +45,7 @@ impl WatchBudget {
     pub fn new(budgets: &MemoryBudgets) -> Self {
         WatchBudget {
             watches: Arc::new(Semaphore::new(limits::WATCHES_PER_NODE_MAX)),
-            history_reads: HistoryReads::within(Memory::of_bytes(budgets.watch_events)),
+            past_reads: PastReads::within(Memory::of_bytes(budgets.watch_events)),
             unsent: Unsent::new(budgets.unsent_events),
             streams: Streams::default(),
             reclaiming: OnceLock::new(),
@@ -63,7 +63,7 @@ impl WatchBudget {
     }
 
     pub(super) fn memory(&self) -> &Memory {
-        self.history_reads.memory()
+        self.past_reads.memory()
     }
 
     /// Starts the task of a new stream.

@@ -21,7 +21,7 @@ use crate::{access::Caller, context::ServiceContext, limits, port::phase::Phase,
 pub(super) struct Target {
     pub context: Arc<ServiceContext>,
     pub keyspace: String,
-    /// The keyspace's group id. A keyspace that is recreated with the same name has a different id and history.
+    /// The keyspace's group id. A keyspace that is recreated with the same name has another id and other revisions.
     pub group_id: GroupId,
     pub caller: Arc<Caller>,
     pub wants_leader: bool,
@@ -96,7 +96,7 @@ impl Target {
                 return Err(status::not_served("this node is stopping or stays out"));
             }
             if let Some(group) = healthy_replica(context, &self.keyspace, self.group_id) {
-                let feed = Feed::new(group.watch_hub(), context.watches.history_reads.clone());
+                let feed = Feed::new(group.watch_hub(), context.watches.past_reads.clone());
                 return Ok(Source::Local { feed, group });
             }
             if self.is_relayed {

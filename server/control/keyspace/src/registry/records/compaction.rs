@@ -1,7 +1,7 @@
 //! The auto-compaction setting of a keyspace, under a key of its own.
 //!
 //! A node of an older version drops unknown fields when it rewrites a keyspace's record, but leaves unknown keys
-//! alone. A lost setting would mean the node's default, which may delete history that the owner wants to keep.
+//! alone. A lost setting would mean the node's default, which may delete old versions that the owner wants to keep.
 
 use holdfast_consensus::raft::GroupId;
 use holdfast_proto::{etcdserverpb::RequestOp, v1::Keyspace};

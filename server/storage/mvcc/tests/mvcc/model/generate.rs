@@ -28,7 +28,7 @@ fn value() -> impl Strategy<Value = Bytes> {
     select(vec!["", "1", "2", "22"]).prop_map(|value| Bytes::from_static(value.as_bytes()))
 }
 
-/// Generates a revision in the range that a test history usually reaches, or slightly beyond.
+/// Generates a revision in the range that a test usually reaches, or slightly beyond.
 fn revision() -> impl Strategy<Value = i64> {
     -1i64..35
 }
@@ -76,7 +76,7 @@ fn lease_id() -> impl Strategy<Value = i64> {
 
 fn lease_op() -> impl Strategy<Value = Op> {
     let ttl = select(vec![-1, 0, 5, 60, 9_000_000_000, 9_000_000_001]);
-    // The first steps of a generated history grant leases, at the log indexes 1 to 3.
+    // The first steps of a generated sequence grant leases, at the log indexes 1 to 3.
     let granted_at = || 1u64..4;
     prop_oneof![
         5 => (prop_oneof![9 => lease_id(), 1 => Just(0)], ttl)

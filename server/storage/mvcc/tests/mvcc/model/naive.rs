@@ -35,7 +35,7 @@ struct RetryClient {
 #[derive(Clone, Debug)]
 pub struct Model {
     /// The map at each revision; revisions 0 and 1 are empty.
-    history: Vec<Map>,
+    states: Vec<Map>,
     pub compact: i64,
     pub leases: BTreeMap<i64, Lease>,
     clients: BTreeMap<Bytes, RetryClient>,
@@ -53,7 +53,7 @@ struct Work<'a> {
     now: Map,
     revision: i64,
     compact: i64,
-    history: &'a [Map],
+    states: &'a [Map],
     leases: &'a mut BTreeMap<i64, Lease>,
     events: Vec<Event>,
 }
@@ -328,7 +328,7 @@ impl Work<'_> {
                 Request::RequestRange(range) => {
                     let map = match range.revision {
                         ..=0 => &self.now,
-                        old => &self.history[old as usize],
+                        old => &self.states[old as usize],
                     };
                     let revision = self.header().unwrap().revision;
                     Response::ResponseRange(range_of(map, range, revision))
@@ -354,7 +354,7 @@ impl Work<'_> {
 impl Model {
     pub fn new(limits: Limits) -> Self {
         Model {
-            history: vec![Map::new(), Map::new()],
+            states: vec![Map::new(), Map::new()],
             compact: -1,
             leases: BTreeMap::new(),
             clients: BTreeMap::new(),
@@ -364,11 +364,11 @@ impl Model {
     }
 
     pub fn revision(&self) -> i64 {
-        self.history.len() as i64 - 1
+        self.states.len() as i64 - 1
     }
 
     pub fn lease_keys(&self, id: i64) -> Vec<Bytes> {
-        let all = self.history.last().unwrap().values();
+        let all = self.states.last().unwrap().values();
         all.filter(|kv| kv.lease == id)
             .map(|kv| kv.key.clone())
             .collect()
@@ -387,7 +387,7 @@ impl Model {
         if at < self.compact {
             return Err(Kind::Compacted);
         }
-        Ok(range_of(&self.history[at as usize], request, now))
+        Ok(range_of(&self.states[at as usize], request, now))
     }
 
     fn evict_oldest_but(&mut self, spared: &Bytes) {
@@ -468,13 +468,13 @@ impl Model {
 
     fn execute(&mut self, index: u64, op: Option<&Op>) -> (Answer, Vec<Event>) {
         let revision = self.revision();
-        let before = self.history.last().unwrap();
+        let before = self.states.last().unwrap();
         let mut work = Work {
             before,
             now: before.clone(),
             revision,
             compact: self.compact,
-            history: &self.history,
+            states: &self.states,
             leases: &mut self.leases,
             events: vec![],
         };
@@ -524,7 +524,7 @@ impl Model {
             Err(kind) => (error(kind), vec![]),
             Ok(outcome) => {
                 if !events.is_empty() {
-                    self.history.push(now);
+                    self.states.push(now);
                 }
                 (
                     Answer {

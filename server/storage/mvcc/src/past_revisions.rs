@@ -26,16 +26,16 @@ pub struct Change {
 
 /// A range of consecutive revisions whose changes can be read in order.
 #[derive(Clone, Debug)]
-pub struct History {
+pub struct PastRevisions {
     start: Bytes,
     end: Bytes,
 }
 
-impl History {
+impl PastRevisions {
     /// Selects the revisions `from..=to`. `to` must be visible to readers already.
     pub fn new(from: i64, to: i64) -> Self {
         let first_of = |main| key::index_in(&mut BytesMut::new(), Revision { main, sub: 0 });
-        History {
+        PastRevisions {
             start: first_of(from),
             end: first_of(from.max(to + 1)),
         }
@@ -45,7 +45,7 @@ impl History {
     #[must_use]
     pub fn starting_at(self, change: Revision) -> Self {
         let start = key::index_in(&mut BytesMut::new(), change);
-        History { start, ..self }
+        PastRevisions { start, ..self }
     }
 
     /// Returns the changes of these revisions, in order. Changes before the compact revision may be missing.

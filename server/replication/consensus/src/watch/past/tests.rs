@@ -1,9 +1,9 @@
-//! Tests the reading of history on a store in memory, which counts its reads.
+//! Tests the reading of past revisions on a store in memory, which counts its reads.
 
 use std::{cell::Cell, convert::Infallible};
 
 use bytes::Bytes;
-use holdfast_mvcc::{History, Limits, StateMachine, memory::MemoryState};
+use holdfast_mvcc::{Limits, PastRevisions, StateMachine, memory::MemoryState};
 use holdfast_proto::{
     command::command::Op,
     etcdserverpb::{DeleteRangeRequest, PutRequest},
@@ -79,10 +79,10 @@ impl Store {
         }))
     }
 
-    /// Returns the events of a watch, from a plain walk through the history.
+    /// Returns the events of a watch, from a plain walk through the past revisions.
     fn expected(&self, watch: &Watch) -> Vec<Event> {
-        let history = History::new(watch.next, self.machine.revisions().current);
-        let changes = history.changes(&self.state).map(Result::unwrap);
+        let past = PastRevisions::new(watch.next, self.machine.revisions().current);
+        let changes = past.changes(&self.state).map(Result::unwrap);
         let watched = changes.filter(|change| watch.range.contains(&change.key));
         let events = watched.map(|change| change.event(&self.state, watch.prev_kv).unwrap());
         events.collect()
@@ -96,7 +96,7 @@ impl Store {
         stream: &mut Watches,
     ) -> (Vec<(i64, i64, Selection)>, bool) {
         let step = Step::new(loaded, memory, self, self.machine.revisions());
-        let read = stream.read_history(step);
+        let read = stream.read_past(step);
         assert!(read.error.is_none() && read.too_large.is_none());
         (read.selected, read.lacks_memory)
     }
@@ -128,7 +128,7 @@ fn prefix(keys: &str, next: i64) -> Watch {
 fn stream(watches: impl IntoIterator<Item = Watch>) -> Watches {
     let mut stream = Watches::default();
     for (id, watch) in (0..).zip(watches) {
-        stream.insert(id, watch, Source::History);
+        stream.insert(id, watch, Source::Store);
     }
     stream
 }
@@ -196,7 +196,7 @@ fn many_watches_read_the_store_about_as_much_as_one() {
 }
 
 #[test]
-fn watches_share_a_history_that_is_larger_than_the_cache() {
+fn watches_share_past_revisions_that_are_larger_than_the_cache() {
     let mut store = Store::new();
     // Each segment has 8 changes, and the cache holds half of the segments.
     let (key_bytes, segments) = (limits::WATCH_SEGMENT_KEY_BYTES_MAX / 8, 160);

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! - No watch waits for another. Each has its own position, and reads what it does not find in memory.
-//! - Segments and batches live while a stream or the node's cache holds them. The history of a revision never changes,
+//! - Segments and batches live while a stream or the node's cache holds them. A past revision never changes,
 //!   so they cannot become wrong.
 
 use std::{
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::limits::watch as limits;
 
-/// The parts of a group's history that are in memory. Each part is indexed by the revision at which it ends.
+/// The parts of a group's past revisions that are in memory. Each part is indexed by the revision at which it ends.
 #[derive(Default)]
 pub(super) struct Loaded {
     segments: BTreeMap<Revision, Weak<Segment>>,
@@ -111,7 +111,7 @@ pub(super) struct Step<'a, R> {
     /// The view of the store. It must keep the versions from the compact revision on.
     reader: &'a R,
     pub revisions: Revisions,
-    /// The work done so far: changes read from the store, plus history segments searched, plus reads for a watch.
+    /// The work done so far: changes read from the store, plus segments searched, plus reads for a watch.
     work: usize,
     bytes: usize,
     bytes_max: usize,
