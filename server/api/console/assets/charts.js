@@ -1,15 +1,15 @@
-// Charts of a history. Each node has a line. Elections, incidents, outages and nodes that were down are marked.
+// Charts of a series. Each node has a line. Elections, incidents, outages and nodes that were down are marked.
 
 import { report } from "./api.js";
 import { memberLink, memberName, rate } from "./cluster.js";
 import { badge, button, element, hint, link, update } from "./dom.js";
 import { count, micros, plural, size, time } from "./format.js";
-import { COARSE_SPAN_MS, FINE_SPAN_MS, histories } from "./history.js";
+import { COARSE_SPAN_MS, FINE_SPAN_MS, seriesOf } from "./series.js";
 import { MARK_COLOURS, Plot, swatch } from "./plot.js";
 
 /** @import { Message } from "./api.js" */
 /** @import { Cluster, Pace } from "./cluster.js" */
-/** @import { History, Track } from "./history.js" */
+/** @import { Series, Track } from "./series.js" */
 /** @import { Line, Mark } from "./plot.js" */
 /**
  * @typedef {object} Measure
@@ -63,29 +63,29 @@ const NEUTRAL = "#8892a0";
 /** Each incident with an outage takes a request, so live charts shade only the latest ones. */
 const SHADED_INCIDENTS_MAX = 10;
 /** @type {Pace} */
-const HISTORY_PACE = { calmMs: 3000, busyMs: 1000, busyForMs: 10_000 };
+const SERIES_PACE = { calmMs: 3000, busyMs: 1000, busyForMs: 10_000 };
 /** @type {Pace} */
 const INCIDENTS_PACE = { calmMs: 10_000, busyMs: 2000, busyForMs: 30_000 };
 const SPANS = { "1 min": 60_000, "5 min": FINE_SPAN_MS, "1 hour": COARSE_SPAN_MS };
 /** The span that was chosen last, on any page. */
 let spanMs = FINE_SPAN_MS;
 
-/** @param {History} history @param {number[]} times @param {Track[]} tracks @returns {Mark[]} */
-function elections(history, times, tracks) {
+/** @param {Series} series @param {number[]} times @param {Track[]} tracks @returns {Mark[]} */
+function elections(series, times, tracks) {
   return times.flatMap((at) => {
     const won = sum(...tracks.map((track) => track.points.get(at)?.elections ?? 0));
     const text = plural(won, "election");
-    return won ? [{ kind: "election", fromMs: at - history.stepMs / 2, toMs: at, text }] : [];
+    return won ? [{ kind: "election", fromMs: at - series.stepMs / 2, toMs: at, text }] : [];
   });
 }
 
-/** @param {History} history @param {number[]} times @param {Message} member @param {number} [downSinceMs] */
-function downtimes(history, times, member, downSinceMs = Number.POSITIVE_INFINITY) {
+/** @param {Series} series @param {number[]} times @param {Message} member @param {number} [downSinceMs] */
+function downtimes(series, times, member, downSinceMs = Number.POSITIVE_INFINITY) {
   const text = `${memberName(member)} ${Number.isFinite(downSinceMs) ? "is" : "was"} down`;
   /** @type {Mark[]} */
   const marks = [];
-  for (const at of times.filter((at) => at >= downSinceMs || history.wasDown(member.id, at))) {
-    const [last, fromMs] = [marks.at(-1), at - history.stepMs];
+  for (const at of times.filter((at) => at >= downSinceMs || series.wasDown(member.id, at))) {
+    const [last, fromMs] = [marks.at(-1), at - series.stepMs];
     if (last?.toMs === fromMs) last.toMs = at;
     else marks.push({ kind: "down", fromMs, toMs: at, text });
   }
@@ -144,35 +144,35 @@ export class Charts {
   }
 
   /**
-   * @param {History} history
+   * @param {Series} series
    * @param {number} fromMs
    * @param {number} toMs
-   * @param {Cluster} [cluster] Given if the charts end now. It knows of a fault sooner than the history.
+   * @param {Cluster} [cluster] Given if the charts end now. It knows of a fault sooner than the series.
    */
-  show(history, fromMs, toMs, cluster) {
-    const { stepMs } = history;
+  show(series, fromMs, toMs, cluster) {
+    const { stepMs } = series;
     const [first, last] = [Math.ceil(fromMs / stepMs), Math.ceil(toMs / stepMs)];
     const times = Array.from({ length: last - first + 1 }, (_, at) => (first + at) * stepMs);
-    const all = [...history.tracks.values()].sort((one, other) => one.member.id - other.member.id);
+    const all = [...series.tracks.values()].sort((one, other) => one.member.id - other.member.id);
     const tracks = all.filter(({ member }) => !this.node || member.id === this.node);
     /** @param {Track} track */
     const colour = (track) => COLOURS[all.indexOf(track) % COLOURS.length];
-    const ids = new Set([...history.tracks.keys(), ...times.flatMap((at) => history.at(at)).flatMap(suspects)]);
+    const ids = new Set([...series.tracks.keys(), ...times.flatMap((at) => series.at(at)).flatMap(suspects)]);
     const down = (this.node ? [this.node] : [...ids]).flatMap((id) => {
       const sinceMs = cluster?.isDown(id) ? toMs - Number(cluster.peers.get(id)?.since_ms ?? 0) : undefined;
-      return downtimes(history, times, history.tracks.get(id)?.member ?? { id }, sinceMs);
+      return downtimes(series, times, series.tracks.get(id)?.member ?? { id }, sinceMs);
     });
     const incidents = this.incidents.filter((it) => it.began_at_ms <= toMs && !(it.ended_at_ms < fromMs));
     const stops = this.outages.filter((it) => it.fromMs <= toMs && it.toMs >= fromMs);
-    const marks = [...stops, ...down, ...elections(history, times, tracks), ...incidents.map(incidentMark)];
+    const marks = [...stops, ...down, ...elections(series, times, tracks), ...incidents.map(incidentMark)];
     // The newest step may still lack the points of some nodes.
-    const settled = times.findLastIndex((at) => at <= toMs - stepMs && history.at(at).length);
+    const settled = times.findLastIndex((at) => at <= toMs - stepMs && series.at(at).length);
     for (const [measure, plot] of this.plots) {
       const { read, format, combine } = measure;
       const lines = tracks.map((track) => ({
         name: memberName(track.member),
         colour: colour(track),
-        values: times.map((at) => read(track.points.get(at), () => history.at(at), track.member.id)),
+        values: times.map((at) => read(track.points.get(at), () => series.at(at), track.member.id)),
       }));
       const latest = lines.flatMap((line) => line.values[settled] ?? []);
       // The leader reports this lag, but it is that of another node.
@@ -189,7 +189,7 @@ export class Charts {
     });
     const entries = [...nodes, ...markKeys(marks, incidents)];
     update(this.legend, ...entries.map((entry) => element("span", {}, entry)));
-    update(this.#notes, ...tracks.map((track) => missingPoints(track, times, history, cluster)));
+    update(this.#notes, ...tracks.map((track) => missingPoints(track, times, series, cluster)));
   }
 }
 
@@ -224,16 +224,16 @@ function markKeys(marks, incidents) {
  * Says why a node's line is missing, so that it is not read as a time without load.
  * @param {Track} track
  * @param {number[]} times
- * @param {History} history
+ * @param {Series} series
  * @param {Cluster} [cluster]
  */
-function missingPoints({ member, points, hasAnswered }, times, history, cluster) {
+function missingPoints({ member, points, hasAnswered }, times, series, cluster) {
   const name = memberName(member);
   const own = times.filter((at) => points.has(at));
   const reason = "A node loses its measurements when it stops, and the others keep five minutes of them.";
   if (!own.length) return hint(`The line of ${name} is missing. ${reason}`);
   if (cluster && !hasAnswered) return hint(`The line of ${name} ends at ${time(own.at(-1)).slice(11)}.`);
-  const earlier = times.filter((at) => at < own[0] && history.at(at).length);
+  const earlier = times.filter((at) => at < own[0] && series.at(at).length);
   return earlier.length > 5 && hint(`The line of ${name} is missing before ${time(own[0]).slice(11)}. ${reason}`);
 }
 
@@ -251,14 +251,14 @@ export class LiveCharts extends Charts {
   constructor(cluster, measures, { keyspace = "", node, onLoad } = {}) {
     super(cluster.page, measures, node);
     this.cluster = cluster;
-    this.histories = histories(keyspace);
+    this.bothSeries = seriesOf(keyspace);
     this.bar.append(this.#spans);
     this.#drawSpans();
     cluster.views.push(() => this.#draw());
-    cluster.repeat(HISTORY_PACE, async () => {
-      const { history } = this;
-      await history.load();
-      history.trim();
+    cluster.repeat(SERIES_PACE, async () => {
+      const { series } = this;
+      await series.load();
+      series.trim();
       this.#draw();
       onLoad?.();
     });
@@ -274,7 +274,7 @@ export class LiveCharts extends Charts {
 
   /** The list of incidents does not say when writes stopped. @param {string} keyspace Empty for all. */
   async #loadOutages(keyspace) {
-    const recent = this.incidents.filter((it) => it.rto_ms && !(it.ended_at_ms < this.history.nowMs - spanMs));
+    const recent = this.incidents.filter((it) => it.rto_ms && !(it.ended_at_ms < this.series.nowMs - spanMs));
     const loaded = new Map();
     for (const { id, ended_at_ms, rto_ms } of recent.slice(0, SHADED_INCIDENTS_MAX)) {
       const summary = [id, ended_at_ms, rto_ms].join();
@@ -286,7 +286,7 @@ export class LiveCharts extends Charts {
         const stoppedIt = incident.keyspaces?.some(
           (/** @type {Message} */ it) => it.keyspace === keyspace && it.rto_ms,
         );
-        marks = !keyspace || stoppedIt ? outages(incident, this.history.nowMs) : [];
+        marks = !keyspace || stoppedIt ? outages(incident, this.series.nowMs) : [];
       }
       loaded.set(summary, marks);
     }
@@ -295,8 +295,8 @@ export class LiveCharts extends Charts {
     if (loaded.size) this.#draw();
   }
 
-  get history() {
-    return this.histories[spanMs > FINE_SPAN_MS ? 1 : 0];
+  get series() {
+    return this.bothSeries[spanMs > FINE_SPAN_MS ? 1 : 0];
   }
 
   #drawSpans() {
@@ -312,11 +312,11 @@ export class LiveCharts extends Charts {
   }
 
   #draw() {
-    const { history } = this;
-    if (!history.tracks.size || !this.cluster.page.isOpen) return;
+    const { series } = this;
+    if (!series.tracks.size || !this.cluster.page.isOpen) return;
     // The charts of a young cluster begin with its first point.
-    const { nowMs } = history;
-    const fromMs = Math.max(nowMs - spanMs, Math.min(nowMs - 30 * history.stepMs, ...history.times()));
-    this.show(history, fromMs, nowMs, this.cluster);
+    const { nowMs } = series;
+    const fromMs = Math.max(nowMs - spanMs, Math.min(nowMs - 30 * series.stepMs, ...series.times()));
+    this.show(series, fromMs, nowMs, this.cluster);
   }
 }

@@ -22,7 +22,6 @@ const FILES: &[(&str, &[u8])] = files![
     "diff.js",
     "dom.js",
     "format.js",
-    "history.js",
     "icon.svg",
     "index.html",
     "main.js",
@@ -45,6 +44,7 @@ const FILES: &[(&str, &[u8])] = files![
     "pages/sizes.js",
     "pages/users.js",
     "plot.js",
+    "series.js",
     // Unmodified files of the npm package `uplot`. Its licence asks that it comes with every copy.
     "vendor/uplot-1.6.32/LICENSE",
     "vendor/uplot-1.6.32/uPlot.iife.min.js",

@@ -11,7 +11,7 @@
 //!   client ─── restore ──▶ registry, then the log of a new group
 //! ```
 //!
-//! A *base* is a full backup of a keyspace. A *history* is the series of its bases and of the changes between them.
+//! A *base* is a full backup of a keyspace. A *history* is the sequence of its bases and of the changes between them.
 //!
 //! Backups only read the applied state, on blocking threads. Consensus never waits for them.
 

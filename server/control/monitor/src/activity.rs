@@ -112,7 +112,7 @@ impl Monitor {
         if let Some(request) = &query.history {
             return NodeActivity {
                 has_answered: true,
-                points: self.own_history(request),
+                points: self.own_series(request),
                 ..Default::default()
             };
         }
@@ -133,7 +133,7 @@ impl Monitor {
             activity.client_groups = self.clients.groups(&self.traffic.meters());
             let points = query
                 .points_after_ms
-                .map(|after_ms| self.history.after(after_ms));
+                .map(|after_ms| self.series.after(after_ms));
             activity.points = points.unwrap_or_default();
         } else {
             let usage = self.disk_usage().await;

@@ -64,7 +64,7 @@ impl Monitor {
         usage
     }
 
-    /// Keeps the latest measurement recent, for the history.
+    /// Keeps the latest measurement recent, for the series.
     pub(crate) async fn measure_disk(&self) {
         loop {
             tokio::time::sleep(limits::SAMPLE_INTERVAL).await;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   requests ─▶ traffic ─ samples ─┬─▶ activity    the last seconds, in memory
-//!                                  ├─▶ history     the last hour, in memory
+//!                                  ├─▶ series      the last hour, in memory
 //!                                  ├─▶ budgets     counts per day ───┐
 //!   detector ─────────── faults ───┴─▶ incidents   observations ─────┼─▶ records in `system`
 //!   holdfast-jepsen ─────────────────▶ drills      the scoreboard ───┘
@@ -19,13 +19,13 @@ pub mod clients;
 mod disk;
 mod drills;
 mod error;
-mod history;
 mod incidents;
 mod latency;
 pub mod limits;
 mod metrics;
 mod peers;
 mod records;
+mod series;
 pub mod traces;
 pub mod traffic;
 
@@ -41,8 +41,8 @@ use holdfast_keyspace::{Keyspaces, Registry};
 use tokio::sync::{Notify, watch};
 
 use self::{
-    activity::Recent, budgets::Ledger, clients::Clients, disk::Disk, history::History,
-    incidents::Incidents, peers::PeerReports, traces::Traces, traffic::Traffic,
+    activity::Recent, budgets::Ledger, clients::Clients, disk::Disk, incidents::Incidents,
+    peers::PeerReports, series::Series, traces::Traces, traffic::Traffic,
 };
 pub use self::{error::MonitorError, peers::Peers};
 
@@ -81,7 +81,7 @@ pub struct Monitor {
     sources: Sources,
     recent: Recent,
     disk: Disk,
-    history: History,
+    series: Series,
     peer_reports: PeerReports,
     ledger: Ledger,
     incidents: Incidents,
@@ -98,7 +98,7 @@ impl Monitor {
             sources,
             recent: Recent::default(),
             disk: Disk::default(),
-            history: History::default(),
+            series: Series::default(),
             peer_reports: PeerReports::default(),
             ledger: Ledger::default(),
             incidents: Incidents::default(),
@@ -126,7 +126,7 @@ impl Monitor {
                     let samples = self.traffic.sample();
                     self.ledger.add(&samples);
                     self.incidents.add(&samples);
-                    if let Some(point) = self.record_history(&samples) {
+                    if let Some(point) = self.record_series(&samples) {
                         self.incidents.chart(point);
                     }
                     self.recent.add(samples, &self.sources.keyspaces);

@@ -37,12 +37,12 @@ pub const PEER_CLIENTS_INTERVAL: Duration = Duration::from_secs(2);
 /// Groups of clients that a node reports to its peers. At the bound: those with the fewest connections are omitted.
 pub const CLIENT_GROUPS_MAX: usize = 20;
 
-// ---- history ------------------------------------------------------------------------------------
+// ---- series -------------------------------------------------------------------------------------
 
 /// The step in milliseconds and the number of points of the two rings: five minutes in detail, and one hour.
-pub const HISTORY_RINGS: [(u64, usize); 2] = [(1_000, 300), (10_000, 360)];
-/// Keyspaces in one step of the history. At the bound: those with the fewest requests are omitted.
-pub const HISTORY_KEYSPACES_MAX: usize = 1_000;
+pub const SERIES_RINGS: [(u64, usize); 2] = [(1_000, 300), (10_000, 360)];
+/// Keyspaces in one step of the series. At the bound: those with the fewest requests are omitted.
+pub const SERIES_KEYSPACES_MAX: usize = 1_000;
 /// The points of an incident's chart before its first fault.
 pub const CHART_POINTS_BEFORE: usize = 30;
 /// The points of an incident's chart. At the bound: the rest of the incident is not charted.

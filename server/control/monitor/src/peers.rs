@@ -35,7 +35,7 @@ struct Remembered {
 impl Remembered {
     fn add_points(&mut self, newer: Vec<Point>) {
         self.points.extend(newer);
-        let (_, points_max) = limits::HISTORY_RINGS[0];
+        let (_, points_max) = limits::SERIES_RINGS[0];
         self.points
             .drain(..self.points.len().saturating_sub(points_max));
     }
@@ -81,7 +81,7 @@ impl Monitor {
             .max(request.after_ms);
         let before_ms = reported.first().map_or(u64::MAX, |it| it.at_ms);
         let mut points =
-            remembered.points_between(after_ms, before_ms, Self::history_step_ms(request));
+            remembered.points_between(after_ms, before_ms, Self::series_step_ms(request));
         points.extend(reported);
         points
     }

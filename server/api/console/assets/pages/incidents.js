@@ -20,7 +20,7 @@ import {
   update,
 } from "../dom.js";
 import { count, duration, exactTime, time } from "../format.js";
-import { COARSE_SPAN_MS, FINE_SPAN_MS, History, histories } from "../history.js";
+import { COARSE_SPAN_MS, FINE_SPAN_MS, Series, seriesOf } from "../series.js";
 
 /** @import { Message } from "../api.js" */
 /** @import { Page } from "../page.js" */
@@ -113,28 +113,28 @@ function clientsOf({ has_answered, client_groups }) {
 function incidentCharts(page) {
   const { requests, failures, lag, writes, reads, slowest } = MEASURES;
   const charts = new Charts(page, [requests, failures, lag, writes, reads, slowest]);
-  const [fine, coarse] = [FINE_SPAN_MS, COARSE_SPAN_MS].map((spanMs) => new History("", spanMs));
+  const [fine, coarse] = [FINE_SPAN_MS, COARSE_SPAN_MS].map((spanMs) => new Series("", spanMs));
   // The console may still have the points that a failed node has lost.
-  for (const { member, points } of histories("")[0].tracks.values()) fine.add({ member, points: [...points.values()] });
+  for (const { member, points } of seriesOf("")[0].tracks.values()) fine.add({ member, points: [...points.values()] });
   /** @param {Message} incident */
   const show = async (incident) => {
     const fromMs = incident.began_at_ms - MARGIN_MS;
     const endMs = Number(incident.ended_at_ms ?? Number.POSITIVE_INFINITY) + MARGIN_MS;
     for (const node of incident.chart ?? []) fine.add(node);
-    /** @param {History} history */
-    const complete = async (history) => {
-      const isInSpan = history.nowMs - history.spanMs < Number(incident.began_at_ms);
-      if (isInSpan && !history.times().some((at) => at > endMs)) await history.load();
-      return history.times().filter((at) => fromMs <= at && at <= endMs);
+    /** @param {Series} series */
+    const complete = async (series) => {
+      const isInSpan = series.nowMs - series.spanMs < Number(incident.began_at_ms);
+      if (isInSpan && !series.times().some((at) => at > endMs)) await series.load();
+      return series.times().filter((at) => fromMs <= at && at <= endMs);
     };
-    let [history, times] = [fine, await complete(fine)];
-    if (!times.length) [history, times] = [coarse, await complete(coarse)];
+    let [series, times] = [fine, await complete(fine)];
+    if (!times.length) [series, times] = [coarse, await complete(coarse)];
     charts.element.hidden = !times.length;
     if (!times.length || !page.isOpen) return;
-    for (const { member } of incident.failed_nodes ?? []) if (member) history.add({ member });
+    for (const { member } of incident.failed_nodes ?? []) if (member) series.add({ member });
     charts.incidents = [incident];
-    charts.outages = outages(incident, history.nowMs);
-    charts.show(history, fromMs, Math.max(...times));
+    charts.outages = outages(incident, series.nowMs);
+    charts.show(series, fromMs, Math.max(...times));
   };
   return { element: charts.element, show };
 }

@@ -8,7 +8,7 @@ import { count, duration, micros, plural } from "../format.js";
 import { links } from "./links.js";
 
 /** @import { Message } from "../api.js" */
-/** @import { History } from "../history.js" */
+/** @import { Series } from "../series.js" */
 
 /** With more keyspaces, leaders are drawn as dots. */
 const NAMED_LEADERS_MAX = 40;
@@ -19,14 +19,14 @@ const ESTIMATES_PACE = { calmMs: 30_000, busyMs: 2000, busyForMs: 4000 };
 
 /**
  * The mean time of the recent requests to the nodes of a zone, in microseconds. NaN if there were none.
- * @param {History} history
+ * @param {Series} series
  * @param {string} zone
  * @param {"read" | "write"} kind
  */
-function measuredLatency(history, zone, kind) {
-  const fromMs = history.nowMs - LATENCY_SPAN_MS;
+function measuredLatency(series, zone, kind) {
+  const fromMs = series.nowMs - LATENCY_SPAN_MS;
   let [busy, requests] = [0, 0];
-  for (const { member, points } of history.tracks.values()) {
+  for (const { member, points } of series.tracks.values()) {
     for (const [at, { load }] of member.zone === zone ? points : []) {
       const rate = (at > fromMs && load?.[`${kind}s_per_second`]) || 0;
       busy += rate * Number(load?.[`${kind}_mean_us`] ?? 0);
@@ -123,8 +123,8 @@ class ClusterMap {
 
   /** @param {string} zone */
   #latencies(zone) {
-    const { history } = this.charts;
-    const [write, read] = [measuredLatency(history, zone, "write"), measuredLatency(history, zone, "read")];
+    const { series } = this.charts;
+    const [write, read] = [measuredLatency(series, zone, "write"), measuredLatency(series, zone, "read")];
     const estimate = write ? 0 : estimatedLatency(this.outlooks, zone);
     /** @param {string} name @param {string} value */
     const row = (name, value) => element("li", {}, name, element("strong", {}, value));

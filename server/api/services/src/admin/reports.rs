@@ -1,4 +1,4 @@
-//! The Reports service: the history for the console's charts, and the folders of keys.
+//! The Reports service: the series for the console's charts, and the folders of keys.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl reports_server::Reports for ReportsService {
             return Err(status::unknown_keyspace(keyspace));
         }
         let request = request.into_inner();
-        let step_ms = Monitor::history_step_ms(&request);
+        let step_ms = Monitor::series_step_ms(&request);
         let query = ActivityQuery {
             history: Some(request.clone()),
             ..Default::default()

@@ -33,7 +33,7 @@ pub(super) struct Episode {
 }
 
 impl Episode {
-    /// Starts an observation. `chart` is the history from shortly before `began_at_ms`.
+    /// Starts an observation. `chart` is the series from shortly before `began_at_ms`.
     pub fn new(node: NodeId, began_at_ms: u64, chart: Vec<Point>) -> Self {
         Self {
             node,

@@ -39,7 +39,7 @@ pub(super) struct Merged {
     pub saw_quorum_fail: bool,
     /// The zone of each node that was a member at the time. It is empty if it is not known.
     pub members: BTreeMap<NodeId, String>,
-    /// The history of each observing node, by time.
+    /// The series of each observing node, by time.
     pub chart: BTreeMap<NodeId, BTreeMap<u64, Point>>,
 }
 

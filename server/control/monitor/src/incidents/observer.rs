@@ -171,8 +171,8 @@ impl Monitor {
     }
 
     fn new_episode(&self, began_at_ms: u64) -> Episode {
-        let before_ms = limits::CHART_POINTS_BEFORE as u64 * limits::HISTORY_RINGS[0].0;
-        let mut chart = self.history.after(began_at_ms.saturating_sub(before_ms));
+        let before_ms = limits::CHART_POINTS_BEFORE as u64 * limits::SERIES_RINGS[0].0;
+        let mut chart = self.series.after(began_at_ms.saturating_sub(before_ms));
         chart.truncate(limits::CHART_POINTS_MAX);
         Episode::new(self.sources.node, began_at_ms, chart)
     }

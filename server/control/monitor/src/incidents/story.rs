@@ -260,7 +260,7 @@ fn drill<'a>(merged: &Merged, runs: &'a [DrillRun]) -> Option<&'a str> {
     scenario
 }
 
-/// Returns the history of each node that observed an incident.
+/// Returns the series of each node that observed an incident.
 pub(super) fn chart(merged: &Merged, roster: &Roster) -> Vec<NodeActivity> {
     let charted = merged.chart.iter().filter(|(_, points)| !points.is_empty());
     let nodes = charted.map(|(id, points)| NodeActivity {

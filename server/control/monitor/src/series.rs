@@ -1,4 +1,5 @@
-//! The last hour of this node's measurements, for charts. It is kept in memory, so a restart empties it.
+//! The last hour of this node's measurements, as a series of points for charts. It is kept in memory, so a restart
+//! empties it.
 //!
 //! ```text
 //!   samples, 4 per second ─▶ Period ─▶ ring of 1 s steps, five minutes
@@ -23,7 +24,7 @@ use self::ring::{Period, Ring, Used};
 use crate::{Monitor, limits, traffic::Sample};
 
 /// The rings, and the measurements that are not in them yet.
-pub(crate) struct History(Mutex<Recording>);
+pub(crate) struct Series(Mutex<Recording>);
 
 struct Recording {
     rings: [Ring; 2],
@@ -52,13 +53,13 @@ fn used_so_far() -> Used {
 
 /// Returns the end of the finest step that contains a time.
 fn step_end(at_ms: u64) -> u64 {
-    (at_ms + 1).next_multiple_of(limits::HISTORY_RINGS[0].0)
+    (at_ms + 1).next_multiple_of(limits::SERIES_RINGS[0].0)
 }
 
-impl Default for History {
+impl Default for Series {
     fn default() -> Self {
         Self(Mutex::new(Recording {
-            rings: limits::HISTORY_RINGS.map(|(step_ms, points)| Ring::new(step_ms, points)),
+            rings: limits::SERIES_RINGS.map(|(step_ms, points)| Ring::new(step_ms, points)),
             period: Period::default(),
             began: Instant::now(),
             ends_at_ms: step_end(wall_clock_ms()),
@@ -71,11 +72,11 @@ impl Default for History {
 
 /// Returns the index of the finest ring that reaches back `span_ms`, or else of the longest one.
 fn ring_for(span_ms: u64) -> usize {
-    let (step_ms, points) = limits::HISTORY_RINGS[0];
+    let (step_ms, points) = limits::SERIES_RINGS[0];
     usize::from(span_ms > step_ms * points as u64)
 }
 
-impl History {
+impl Series {
     /// Returns the node's points after a time, in the finest steps.
     pub fn after(&self, after_ms: u64) -> Vec<Point> {
         self.0.lock().rings[0].points(None, after_ms)
@@ -83,9 +84,9 @@ impl History {
 }
 
 impl Monitor {
-    /// Adds samples to the history. Returns the node's point if they complete one of the finest steps.
-    pub(crate) fn record_history(&self, samples: &[Sample]) -> Option<Point> {
-        let recording = &mut *self.history.0.lock();
+    /// Adds samples to the series. Returns the node's point if they complete one of the finest steps.
+    pub(crate) fn record_series(&self, samples: &[Sample]) -> Option<Point> {
+        let recording = &mut *self.series.0.lock();
         for Sample { meter, counts } in samples {
             let keyspace = recording.period.keyspaces.entry(meter.group).or_default();
             keyspace.counts.add(counts);
@@ -151,17 +152,17 @@ impl Monitor {
     }
 
     /// Returns the time between the points that a request gets, in milliseconds.
-    pub fn history_step_ms(request: &HistoryRequest) -> u64 {
-        limits::HISTORY_RINGS[ring_for(request.span_ms)].0
+    pub fn series_step_ms(request: &HistoryRequest) -> u64 {
+        limits::SERIES_RINGS[ring_for(request.span_ms)].0
     }
 
-    pub(crate) fn own_history(&self, request: &HistoryRequest) -> Vec<Point> {
+    pub(crate) fn own_series(&self, request: &HistoryRequest) -> Vec<Point> {
         let meter = self.traffic.meter(&request.keyspace);
         if meter.is_none() && !request.keyspace.is_empty() {
             return Vec::new();
         }
         let after_ms = wall_clock_ms().saturating_sub(request.span_ms);
-        let ring = &self.history.0.lock().rings[ring_for(request.span_ms)];
+        let ring = &self.series.0.lock().rings[ring_for(request.span_ms)];
         ring.points(meter.map(|it| it.group), after_ms.max(request.after_ms))
     }
 }

@@ -155,9 +155,9 @@ impl Step {
         }
         let keyspaces = period.keyspaces.iter();
         let mut keyspaces: Vec<_> = keyspaces.map(|(id, it)| Packed::new(*id, it)).collect();
-        if keyspaces.len() > limits::HISTORY_KEYSPACES_MAX {
+        if keyspaces.len() > limits::SERIES_KEYSPACES_MAX {
             keyspaces.sort_by_key(|it| Reverse(it.requests));
-            keyspaces.truncate(limits::HISTORY_KEYSPACES_MAX);
+            keyspaces.truncate(limits::SERIES_KEYSPACES_MAX);
             keyspaces.sort_by_key(|it| it.group);
         }
         let seconds = period.duration.as_secs_f64();
@@ -323,7 +323,7 @@ mod tests {
     fn full_rings_take_at_most_32_mib_however_many_keyspaces_there_are() {
         for (keyspaces, mib_max) in [(300, 10), (1_500, 32)] {
             let (period, mut bytes) = (second(keyspaces, 0), 0);
-            for (step_ms, steps) in limits::HISTORY_RINGS {
+            for (step_ms, steps) in limits::SERIES_RINGS {
                 let mut ring = Ring::new(step_ms, steps);
                 (1..steps as u64 + 10).for_each(|at| ring.add(at * step_ms, &period));
                 bytes += ring.steps.capacity() * size_of::<Step>();

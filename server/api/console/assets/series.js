@@ -4,7 +4,7 @@ import { members, report } from "./api.js";
 
 /** @import { Message } from "./api.js" */
 /**
- * @typedef {object} Track The history of one node.
+ * @typedef {object} Track The points of one node.
  * @property {Message} member
  * @property {Map<number, Message>} points By their time.
  * @property {number} completeToMs No point up to this time is still to be fetched.
@@ -14,7 +14,7 @@ import { members, report } from "./api.js";
 /** The spans for which a node has a point each second, and each 10 s. */
 export const [FINE_SPAN_MS, COARSE_SPAN_MS] = [300_000, 3_600_000];
 
-export class History {
+export class Series {
   /** By member id. @type {Map<string, Track>} */
   tracks = new Map();
   stepMs = 1000;
@@ -89,10 +89,10 @@ export class History {
   }
 }
 
-/** The histories of the whole cluster outlive a page, so that the page of a dead node still shows its past. */
-const OF_CLUSTER = [FINE_SPAN_MS, COARSE_SPAN_MS].map((spanMs) => new History("", spanMs));
+/** The series of the whole cluster outlive a page, so that the page of a dead node still shows its past. */
+const OF_CLUSTER = [FINE_SPAN_MS, COARSE_SPAN_MS].map((spanMs) => new Series("", spanMs));
 
-/** The fine and the coarse history. @param {string} keyspace Empty for all. */
-export function histories(keyspace) {
-  return keyspace ? OF_CLUSTER.map(({ spanMs }) => new History(keyspace, spanMs)) : OF_CLUSTER;
+/** The fine and the coarse series. @param {string} keyspace Empty for all. */
+export function seriesOf(keyspace) {
+  return keyspace ? OF_CLUSTER.map(({ spanMs }) => new Series(keyspace, spanMs)) : OF_CLUSTER;
 }
