@@ -75,7 +75,7 @@ use crate::{limits, placement::reports::Reports};
 use holdfast_keyspace::{
     ChangeError, Registry,
     events::Kind,
-    placement_history,
+    placement_decisions,
     roster::{
         changes::{self, Admission, RuleError},
         features, healing,
@@ -414,7 +414,7 @@ impl Membership {
     pub fn events(&self, since_ms: u64) -> Result<Vec<ClusterEvent>, MembershipError> {
         let system = self.registry.system().ok_or(ChangeError::NotRunning)?;
         let mut events = self.registry.known_events().map_err(ChangeError::from)?;
-        let decisions = placement_history::list(&system, None).map_err(ChangeError::from)?;
+        let decisions = placement_decisions::list(&system, None).map_err(ChangeError::from)?;
         events.extend(decisions.into_iter().map(|record| {
             let mut text = format!("{}: {}", record.action, record.reason);
             if !record.failed_because.is_empty() {

@@ -51,9 +51,9 @@ pub use holdfast_keyspace::peers::PlacementPeers;
 
 use self::{local_view::LocalView, move_replicas::Busy, observe::Observer, system::SystemGroup};
 use crate::limits;
-use holdfast_keyspace::placement_history::Outcome;
+use holdfast_keyspace::placement_decisions::Outcome;
 use holdfast_keyspace::{
-    Contents, Keyspaces, Registry, SYSTEM_GROUP, drop_query, placement_history,
+    Contents, Keyspaces, Registry, SYSTEM_GROUP, drop_query, placement_decisions,
 };
 
 /// Reports this node's groups to the controller: write counts, and the voters and lags of those that it leads.
@@ -322,7 +322,7 @@ impl Controller {
                 let system = system.clone();
                 steps.spawn(async move {
                     let outcome = Outcome::Failed(format!("refused: it needs {}", refusal.why));
-                    placement_history::record(&system, &name, &refusal.step, &outcome).await;
+                    placement_decisions::record(&system, &name, &refusal.step, &outcome).await;
                 });
             }
             for step in planned {
@@ -346,7 +346,7 @@ impl Controller {
                     if outcome != Outcome::Done {
                         memory.lock().step_failed(step.keyspace, &observed.cluster);
                     }
-                    placement_history::record(&system, &name, &step, &outcome).await;
+                    placement_decisions::record(&system, &name, &step, &outcome).await;
                 });
             }
         }

@@ -13,7 +13,7 @@
 //! | --- | --- |
 //! | keyspaces | [`name`] and [`placement_spec`] check them; `deletion` frees a dropped name |
 //! | members | [`roster`] |
-//! | logs for operators | [`events`], [`EventRecorder`], [`placement_history`] |
+//! | logs for operators | [`events`], [`EventRecorder`], [`placement_decisions`] |
 //!
 //! # The groups of a node
 //!
@@ -36,7 +36,7 @@ mod lifecycle;
 pub mod limits;
 pub mod name;
 pub mod peers;
-pub mod placement_history;
+pub mod placement_decisions;
 pub mod placement_spec;
 mod reconciler;
 mod registry;

@@ -60,7 +60,7 @@ pub const EVENTS_INTERVAL: Duration = Duration::from_millis(500);
 
 // ---- placement ----------------------------------------------------------------------------------
 
-/// Placement decisions in the history. At the bound: the oldest are removed.
+/// Placement decisions that are kept. At the bound: the oldest are removed.
 pub const PLACEMENT_RECORDS_MAX: usize = 1000;
 
 // ---- restores -----------------------------------------------------------------------------------

@@ -41,7 +41,7 @@ use holdfast_planted::planted;
 use holdfast_wal::DroppedGroups;
 
 use super::{Deletion, Keyspaces, SYSTEM, SYSTEM_GROUP, events::Events, placement_spec};
-use crate::{placement_history, roster::Members};
+use crate::{placement_decisions, roster::Members};
 
 /// Reads and changes the cluster's records through this node's replica of `system`.
 pub struct Registry {
@@ -171,14 +171,14 @@ impl Registry {
     }
 
     /// Returns the placement decisions for one keyspace or for all, oldest first. The read is linearizable.
-    pub async fn history(
+    pub async fn placement_decisions(
         &self,
         keyspace: Option<&str>,
         deadline: Instant,
     ) -> Result<Vec<PlacementRecord>, ChangeError> {
         let system = self.system().ok_or(ChangeError::NotRunning)?;
         system.linearizable(deadline).await?;
-        Ok(placement_history::list(&system, keyspace)?)
+        Ok(placement_decisions::list(&system, keyspace)?)
     }
 
     /// Creates a keyspace. `found` builds its record from the current registry, and runs again after a conflict.

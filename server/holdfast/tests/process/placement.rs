@@ -83,7 +83,7 @@ mod slow {
             until_led_by(&cluster, "a-then-b", 1, 2, HOME_WITHIN).await;
             assert!(!writer.is_finished(), "{:?}", writer.await);
             writer.abort();
-            // The placement history records every move with its reason.
+            // The placement decisions list every move with its reason.
             let records = client.placement_history(Some("a-then-c")).await.unwrap();
             let home = records.last().unwrap();
             assert_eq!(home.failed_because, "", "{records:?}");

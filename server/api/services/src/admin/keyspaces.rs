@@ -283,7 +283,11 @@ impl Keyspaces for KeyspacesService {
         let deadline = context::deadline(request.metadata());
         let keyspace = request.into_inner().keyspace;
         let keyspace = Some(keyspace.as_str()).filter(|name| !name.is_empty());
-        let records = self.context.registry.history(keyspace, deadline).await;
+        let records = self
+            .context
+            .registry
+            .placement_decisions(keyspace, deadline)
+            .await;
         Ok(Response::new(PlacementHistoryResponse {
             records: records.map_err(status::registry)?,
         }))

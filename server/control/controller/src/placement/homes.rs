@@ -15,7 +15,7 @@ use tokio::{sync::Mutex, task::JoinSet};
 
 use super::Controller;
 use holdfast_keyspace::Contents;
-use holdfast_keyspace::placement_history;
+use holdfast_keyspace::placement_decisions;
 
 const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 
@@ -24,7 +24,7 @@ const WRITTEN_WITHIN: Duration = Duration::from_secs(5);
 pub(super) struct Found {
     /// The keyspace's record, with `found_home` set to the chosen zone.
     keyspace: Keyspace,
-    /// Describes the writes that led to the choice, for the placement history.
+    /// Describes the writes that led to the choice, for the record of the decision.
     saw: String,
     /// Whether the zone is based on the origin of client writes, and so is no longer an initial guess.
     is_settled: bool,
@@ -98,7 +98,7 @@ impl Writer {
 }
 
 impl Controller {
-    /// Writes the chosen home zones to the registry and the placement history, unless they are already recorded.
+    /// Writes the chosen home zones to the registry and records the decision, unless the registry has them already.
     async fn write_homes(&self, system: &Arc<Group>, found: Vec<Found>) {
         for Found {
             keyspace,
@@ -115,7 +115,7 @@ impl Controller {
             {
                 Ok(true) => {
                     let action = format!("make {home} its home");
-                    placement_history::write(system, name, &action, &saw, String::new()).await;
+                    placement_decisions::write(system, name, &action, &saw, String::new()).await;
                 }
                 // The home is already recorded, or the keyspace was altered or dropped. The next pass checks again.
                 Ok(false) => {}

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 
 use super::{Controller, is_placed};
 use crate::limits;
-use holdfast_keyspace::placement_history::Outcome;
+use holdfast_keyspace::placement_decisions::Outcome;
 use holdfast_keyspace::{ChangeError, Contents, Keyspaces};
 
 /// Interval between two checks of whether a leaving node has stopped a group.

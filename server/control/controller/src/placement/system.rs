@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 
 use super::{Controller, is_placed};
 use crate::limits;
-use holdfast_keyspace::placement_history::Outcome;
+use holdfast_keyspace::placement_decisions::Outcome;
 use holdfast_keyspace::{Contents, DEFAULT, SYSTEM_GROUP, events::Kind, roster::features};
 
 /// The controller's in-memory state for the system group.

@@ -22,8 +22,10 @@ use crate::{
 };
 
 const PREFIX: &str = "placement/history/";
-/// The first key after all history records.
+/// The first key after all decisions.
 const END: &str = "placement/history0";
+/// Log filters of operators can name this target, so it does not follow the name of the module.
+const LOG_TARGET: &str = "holdfast_keyspace::placement_history";
 const RECORD_WITHIN: Duration = Duration::from_secs(5);
 
 /// The result of a placement step.
@@ -35,7 +37,7 @@ pub enum Outcome {
     Failed(String),
 }
 
-/// Adds a placement step and its outcome to the history.
+/// Records a placement step and its outcome.
 pub async fn record(system: &Group, keyspace: &str, step: &Step, outcome: &Outcome) {
     let failed = match outcome {
         Outcome::Done => String::new(),
@@ -51,9 +53,9 @@ pub async fn record(system: &Group, keyspace: &str, step: &Step, outcome: &Outco
     .await;
 }
 
-/// Adds a decision to the history and logs it. `failed` is the error, or empty. Deletes the oldest surplus records.
+/// Records a decision and logs it. `failed` is the error, or empty. Deletes the oldest surplus records.
 pub async fn write(system: &Group, keyspace: &str, action: &str, reason: &str, failed: String) {
-    tracing::info!(keyspace, action, reason, failed, "placement");
+    tracing::info!(target: LOG_TARGET, keyspace, action, reason, failed, "placement");
     let at_ms = wall_clock_ms();
     let record = PlacementRecord {
         at_ms,
@@ -67,7 +69,9 @@ pub async fn write(system: &Group, keyspace: &str, action: &str, reason: &str, f
     match beyond(system) {
         Ok(None) => {}
         Ok(Some(oldest_kept)) => success.push(records::delete_range(PREFIX, oldest_kept)),
-        Err(error) => tracing::warn!(%error, "old records of placement are not removed"),
+        Err(error) => {
+            tracing::warn!(target: LOG_TARGET, %error, "old records of placement are not removed")
+        }
     }
     let command = Command {
         op: Some(Op::Txn(records::unconditional(success))),
@@ -75,22 +79,22 @@ pub async fn write(system: &Group, keyspace: &str, action: &str, reason: &str, f
     };
     let deadline = Instant::now() + RECORD_WITHIN;
     if let Err(error) = system.propose(command, deadline).await {
-        tracing::warn!(%error, "a placement decision was not written to the history");
+        tracing::warn!(target: LOG_TARGET, %error, "a placement decision was not written to the history");
     }
 }
 
-/// Returns the key of the oldest record to keep, if the history exceeds its limit.
+/// Returns the key of the oldest record to keep, if there are too many decisions.
 fn beyond(system: &Group) -> Result<Option<Bytes>, ReadError> {
     let keys = records::stored(system, PREFIX, END, true)?;
     let surplus = keys.len().saturating_sub(limits::PLACEMENT_RECORDS_MAX);
     Ok((surplus > 0).then(|| keys[surplus].key.clone()))
 }
 
-/// Returns the history of one keyspace or of all, oldest first, from the local replica.
+/// Returns the decisions for one keyspace or for all, oldest first, from the local replica.
 pub fn list(system: &Group, keyspace: Option<&str>) -> Result<Vec<PlacementRecord>, ReadError> {
     let stored = records::stored(system, PREFIX, END, false)?;
     let decoded = stored.iter().map(records::decode::<PlacementRecord>);
-    let mut history = decoded.collect::<Result<Vec<_>, _>>()?;
-    history.retain(|record| keyspace.is_none_or(|name| record.keyspace == name));
-    Ok(history)
+    let mut decisions = decoded.collect::<Result<Vec<_>, _>>()?;
+    decisions.retain(|record| keyspace.is_none_or(|name| record.keyspace == name));
+    Ok(decisions)
 }
