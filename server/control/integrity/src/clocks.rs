@@ -1,7 +1,7 @@
 //! Compares the wall clock of this node with those of its peers, and warns if it is far off.
 //!
 //! Elections, leases and reads do not use the wall clock, so the node keeps running. Only the timestamps in logs and
-//! histories are wrong.
+//! events are wrong.
 
 use std::{
     collections::BTreeMap,

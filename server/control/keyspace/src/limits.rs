@@ -47,7 +47,7 @@ pub const MEMBERS_CHANGE_MAX: Duration = Duration::from_secs(10);
 pub const MEMBERS_MAX: usize = 32;
 /// Characters in the URL of a member. Beyond: refused.
 pub const MEMBER_URL_CHARACTERS_MAX: usize = 300;
-/// Events in the history. At the bound: the oldest are removed.
+/// Events that are kept. At the bound: the oldest are removed.
 pub const EVENTS_MAX: usize = 1_000;
 /// Events of a node that wait to be written. At the bound: the oldest stay only in the node's log.
 pub const EVENTS_QUEUED_MAX: usize = 100;

@@ -9,7 +9,7 @@ pub enum MonitorError {
     /// The system keyspace cannot be read or written now.
     #[error(transparent)]
     Registry(#[from] ChangeError),
-    /// The history of events cannot be read now.
+    /// The events cannot be read now.
     #[error(transparent)]
     Events(#[from] MembershipError),
     /// No incident has this id.

@@ -16,7 +16,7 @@ use prost::Message;
 
 use crate::{error::RecoveryError, replay::Replay, survivor::Survivor};
 
-/// The most keyspaces whose data loss is recorded as a separate event, because the event history is bounded.
+/// The most keyspaces whose data loss is recorded as a separate event, because the number of events is bounded.
 const EVENTS_MAX: usize = 100;
 
 /// The data that a keyspace may lose in a recovery.

@@ -1,4 +1,4 @@
-//! `events`: prints the event history of the cluster, oldest first.
+//! `events`: prints the events of the cluster, oldest first.
 
 use std::time::SystemTime;
 

@@ -39,8 +39,8 @@ export function events(page) {
     table.element,
   );
   page.repeat(5000, async () => {
-    const [history, list] = await Promise.all([report("events", { since_ms: from }), report("incidents")]);
-    table.show((history.events ?? []).filter((/** @type {Message} */ it) => it.at_ms <= to).reverse());
+    const [answer, list] = await Promise.all([report("events", { since_ms: from }), report("incidents")]);
+    table.show((answer.events ?? []).filter((/** @type {Message} */ it) => it.at_ms <= to).reverse());
     incidents.show(
       (list.incidents ?? []).filter((/** @type {Message} */ it) => it.began_at_ms <= to && !(it.ended_at_ms < from)),
     );
