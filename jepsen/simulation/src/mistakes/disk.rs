@@ -53,7 +53,7 @@ impl Replica {
         2 * self.voters.intersection(nodes).count() > self.voters.len()
     }
 
-    /// Returns whether another node's last entry shows that it has another history.
+    /// Returns whether another node's last entry shows that it has another lineage.
     fn conflicts_with(&self, theirs: &peer::Reach) -> bool {
         match self.entries.get(theirs.index as usize - 1) {
             Some(entry) => entry.term != theirs.term,
@@ -69,7 +69,7 @@ pub struct Disk {
     pub replicas: [Replica; 2],
     pub refused_by: Vec<NodeId>,
     pub is_log_missing: bool,
-    /// The directory is in the history of the real cluster, and is no copy. No node can read this.
+    /// The directory is in the lineage of the real cluster, and is no copy. No node can read this.
     pub is_real: bool,
 }
 

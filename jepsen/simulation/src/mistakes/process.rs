@@ -241,20 +241,20 @@ impl Process {
     pub fn examine(&self, node: NodeId, incarnation: u64, presence: Option<&Presence>) -> Evidence {
         let disk = self.disk.borrow();
         let sessions = sessions_of(presence).unwrap_or_default();
-        let history = presence.and_then(|presence| presence.history.as_ref());
+        let lineage = presence.and_then(|presence| presence.history.as_ref());
         let is_open = *self.stage.borrow() == Stage::Running;
         Evidence {
             contradiction: (disk.records).check(disk.identity(), node, incarnation, sessions),
-            logs_conflict: history
+            logs_conflict: lineage
                 .filter(|_| self.shows_logs())
                 .map(|theirs| is_open && disk.conflicts_with(theirs)),
         }
     }
 
-    pub fn presence(&self, has_history: bool) -> Presence {
+    pub fn presence(&self, has_lineage: bool) -> Presence {
         let disk = self.disk.borrow();
         let sessions = &disk.identity().sessions;
-        let history = has_history.then(|| History {
+        let lineage = has_lineage.then(|| History {
             session: sessions.number(),
             session_nonces: sessions.nonces().to_vec(),
             is_partial: !self.shows_logs(),
@@ -265,7 +265,7 @@ impl Process {
             differs: false,
         });
         Presence {
-            history,
+            history: lineage,
             ..self.read(Standing::presence)
         }
     }

@@ -59,7 +59,7 @@ pub(super) async fn answer_heartbeat(
 /// Passes a forwarded request to its group. The trace span ends when the reply is ready.
 ///
 /// A sender that has not confirmed that this node has lost no data can exchange no log positions with this node. Its
-/// log may have another history, in which the same index stands for other data.
+/// log may have another lineage, in which the same index stands for other data.
 pub(super) async fn answer_forward(
     lets: bool,
     keyspaces: Arc<Keyspaces>,

@@ -152,7 +152,7 @@ impl GrpcTransport {
     ) -> Result<Option<peer::LeadingResponse>, TransportError> {
         let connection = self.peer(to)?;
         let mut client = connection.client.clone();
-        let shares_history = self.standing.borrow().lets(to);
+        let shares_lineage = self.standing.borrow().lets(to);
         let asked = client.leading(peer::LeadingRequest {});
         let answer = asked.map(|answer| match answer {
             Err(e) if e.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
@@ -164,7 +164,7 @@ impl GrpcTransport {
         let zone = |node| roster.node(node).map(|member| &member.zone);
         let arrived = answer.as_ref().and_then(|answer| answer.arrived);
         connection.polled(arrived, zone(to) != zone(self.sender.node_id));
-        if !shares_history && let Some(answer) = &mut answer {
+        if !shares_lineage && let Some(answer) = &mut answer {
             // Discard the read indexes: this peer's log may differ, so its indexes may stand for other entries.
             for led in &mut answer.groups {
                 led.read_index = 0;

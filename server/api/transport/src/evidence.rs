@@ -63,10 +63,10 @@ impl Examiner {
         presence: Option<&Presence>,
     ) -> Evidence {
         let sessions = sessions_of(presence).unwrap_or_default();
-        let history = presence.and_then(|presence| presence.history.as_ref());
+        let lineage = presence.and_then(|presence| presence.history.as_ref());
         Evidence {
             contradiction: self.data.check_peer(node, incarnation, sessions),
-            logs_conflict: history.and_then(|theirs| Some(self.conflicts(&self.logs()?, theirs))),
+            logs_conflict: lineage.and_then(|theirs| Some(self.conflicts(&self.logs()?, theirs))),
         }
     }
 
@@ -82,20 +82,20 @@ impl Examiner {
         })
     }
 
-    /// Describes this node, without its history.
+    /// Describes this node, without its lineage.
     pub(crate) fn presence(&self) -> Presence {
         (self.participation).read(|standing, facts| standing.presence(facts))
     }
 
     /// Describes this node with its sessions and its committed entries.
-    pub(crate) fn presence_with_history(&self) -> Presence {
+    pub(crate) fn presence_with_lineage(&self) -> Presence {
         let (sessions, logs) = (self.data.identity().sessions, self.logs());
         let committed = logs.iter().flatten().map(|it| peer::Reach {
             group_id: it.log.id(),
             term: it.last.term,
             index: it.last.index,
         });
-        let history = History {
+        let lineage = History {
             session: sessions.number(),
             session_nonces: sessions.nonces().to_vec(),
             is_partial: logs.is_none(),
@@ -103,21 +103,21 @@ impl Examiner {
             differs: false,
         };
         Presence {
-            history: Some(history),
+            history: Some(lineage),
             ..self.presence()
         }
     }
 
-    /// Describes this node in a reply. Includes its history only if the request had one.
+    /// Describes this node in a reply. Includes its lineage only if the request had one.
     pub(crate) fn answer_to(&self, asking: Option<&Presence>, evidence: &Evidence) -> Presence {
         let Some(theirs) = asking.and_then(|presence| presence.history.as_ref()) else {
             return self.presence();
         };
-        let mut presence = self.presence_with_history();
+        let mut presence = self.presence_with_lineage();
         if let Some(own) = &mut presence.history {
             own.differs =
                 (self.participation).read(|standing, _| standing.differs(theirs, evidence));
-            // The log has opened since the request was examined, so the two histories were not compared.
+            // The log has opened since the request was examined, so the two lineages were not compared.
             own.is_partial |= evidence.logs_conflict.is_none();
         }
         presence

@@ -142,7 +142,7 @@ impl Asking<'_> {
             let pause = match verdict {
                 Verdict::Confirms => return Ok(answer.expect("only an answer confirms")),
                 Verdict::Objects(_) | Verdict::Duplicate(_) => return std::future::pending().await,
-                Verdict::OtherHistory(_) | Verdict::DoesNotCount => ASK_AGAIN_EVERY,
+                Verdict::OtherLineage(_) | Verdict::DoesNotCount => ASK_AGAIN_EVERY,
                 Verdict::Undecided => ATTEMPT_EVERY,
             };
             tokio::time::sleep(pause).await;
@@ -178,7 +178,7 @@ impl Asking<'_> {
             takes_part,
             reaches: reaches_to_wire(&reported.reaches),
             dropped: dropped_to_wire(&reported.dropped),
-            presence: Some(examiner.presence_with_history()),
+            presence: Some(examiner.presence_with_lineage()),
             ..self.request.clone()
         };
         // The peer may call this node back before it answers.

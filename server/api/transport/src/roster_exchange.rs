@@ -86,9 +86,9 @@ impl Gossip {
         version: u64,
     ) -> Result<RosterNews, TransportError> {
         let mut client = RostersClient::new(self.transport.peer(peer)?.calls.clone());
-        // The history is large. It is sent only until the peer's process is classified, because that never changes.
+        // The lineage is large. It is sent only until the peer's process is classified, because that never changes.
         let presence = match self.relation_at(peer) {
-            Relation::Unknown => self.examiner.presence_with_history(),
+            Relation::Unknown => self.examiner.presence_with_lineage(),
             _ => self.examiner.presence(),
         };
         let news = self.news(version, presence);
@@ -113,7 +113,7 @@ impl Gossip {
 
     /// Exchanges rosters with the node at this peer URL. Returns its reply if it is a verified member.
     pub async fn exchange_at(&self, url: &str) -> Option<RosterNews> {
-        self.send_roster(url, self.examiner.presence_with_history())
+        self.send_roster(url, self.examiner.presence_with_lineage())
             .await
     }
 

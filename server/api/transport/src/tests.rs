@@ -271,7 +271,7 @@ fn read_index_request() -> peer::Forward {
 }
 
 #[tokio::test]
-async fn a_peer_that_may_have_another_history_is_not_asked_for_a_read_index() {
+async fn a_peer_that_may_have_another_lineage_is_not_asked_for_a_read_index() {
     let transport = transport(&[]).await;
     let answer = transport.forward(TO, read_index_request()).await;
     assert!(
@@ -281,13 +281,13 @@ async fn a_peer_that_may_have_another_history_is_not_asked_for_a_read_index() {
 }
 
 #[tokio::test]
-async fn a_peer_that_may_have_another_history_gets_no_read_index() {
+async fn a_peer_that_may_have_another_lineage_gets_no_read_index() {
     let answer = answer_forward(false, Arc::default(), None, read_index_request()).await;
     assert!(format!("{answer:?}").contains(UNSURE), "{answer:?}");
 }
 
 #[tokio::test]
-async fn a_poll_gives_a_read_index_only_from_a_peer_of_the_same_history() {
+async fn a_poll_gives_a_read_index_only_from_a_peer_of_the_same_lineage() {
     for (gate, read_index) in [(&[TO][..], 7), (&[], 0)] {
         let transport = transport(gate).await;
         let answer = transport.leading(TO).await.unwrap().unwrap();

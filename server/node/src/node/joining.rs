@@ -39,7 +39,7 @@ impl Inner {
             self.found(&answers)?;
         }
         let opened = self.open()?;
-        self.share_history();
+        self.share_lineage();
         let summary = self.summary(&opened)?;
         let peers = self.transport.peer_ids().into_iter();
         let refused_by = refusals::find(self.context.data.path(), peers);
@@ -179,7 +179,7 @@ impl Inner {
     }
 
     /// Lets peers compare their committed log positions with this node's.
-    fn share_history(self: &Arc<Self>) {
+    fn share_lineage(self: &Arc<Self>) {
         let inner = Arc::downgrade(self);
         let read = move || inner.upgrade().map(|it| it.committed()).unwrap_or_default();
         self.context.gossip.examiner.open(Box::new(read));

@@ -22,7 +22,7 @@ pub enum Relation {
     /// Its data directory is older than the one on record.
     OldCopy,
     /// It has committed other entries.
-    OtherHistory,
+    OtherLineage,
     /// One of the two nodes has no cluster id yet, or has not opened its log.
     Unknown,
 }
@@ -33,7 +33,7 @@ pub(crate) struct Answer {
     /// The member id of the answering process. It is not the dialed id if another node has taken the address.
     pub node: NodeId,
     pub founding_id: u64,
-    /// The process's self-description, without its history. Older versions have the process id 0.
+    /// The process's self-description, without its lineage. Older versions have the process id 0.
     pub presence: Presence,
     pub relation: Relation,
     pub heard_at: Duration,
@@ -97,8 +97,8 @@ pub(crate) struct Contacts {
     pub namesake_heard_at: Option<Duration>,
     /// When such a node last had a quorum. The start of the process if none has had one.
     pub quorum_heard_at: Duration,
-    /// The nonces of the sessions that have shown another history, oldest first.
-    other_histories: VecDeque<u64>,
+    /// The nonces of the sessions that have shown another lineage, oldest first.
+    other_lineages: VecDeque<u64>,
 }
 
 impl Contacts {
@@ -118,19 +118,19 @@ impl Contacts {
         self.dialed.retain(|id| roster.member(*id).is_some());
     }
 
-    pub(crate) fn note_other_history(&mut self, session_nonce: u64) {
-        if self.other_histories.contains(&session_nonce) {
+    pub(crate) fn note_other_lineage(&mut self, session_nonce: u64) {
+        if self.other_lineages.contains(&session_nonce) {
             return;
         }
-        if self.other_histories.len() == limits::OTHER_HISTORIES_REMEMBERED_MAX {
-            self.other_histories.pop_front();
+        if self.other_lineages.len() == limits::OTHER_LINEAGES_REMEMBERED_MAX {
+            self.other_lineages.pop_front();
         }
-        self.other_histories.push_back(session_nonce);
+        self.other_lineages.push_back(session_nonce);
     }
 
-    /// Returns whether one of these sessions has shown another history.
-    pub(crate) fn has_other_history(&self, session_nonces: &[u64]) -> bool {
-        let mut known = self.other_histories.iter();
+    /// Returns whether one of these sessions has shown another lineage.
+    pub(crate) fn has_other_lineage(&self, session_nonces: &[u64]) -> bool {
+        let mut known = self.other_lineages.iter();
         known.any(|nonce| session_nonces.contains(nonce))
     }
 }

@@ -66,7 +66,7 @@ pub struct Evidence {
     /// How the sender's data directory differs from this node's record of it.
     pub contradiction: Option<Contradiction>,
     /// Whether the sender has committed an entry that conflicts with this node's log. `None` if the message has no
-    /// history, or if this node is still opening its log.
+    /// lineage, or if this node is still opening its log.
     pub logs_conflict: Option<bool>,
 }
 
@@ -155,7 +155,7 @@ pub enum Verdict {
     /// Another process already runs with this node's member id, at this peer URL.
     Duplicate(String),
     /// The answering node has committed other entries, in the session with this nonce.
-    OtherHistory(u64),
+    OtherLineage(u64),
     /// The answering node is no member, or stays out itself.
     DoesNotCount,
     /// There was no answer, or one of the two nodes is still starting.

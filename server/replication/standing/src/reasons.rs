@@ -9,8 +9,8 @@ use crate::NodeId;
 pub(crate) enum Conflict {
     /// The data directory is that of the member `owner`, and the settings are those of the member `other`.
     Misplaced { owner: String, other: String },
-    /// Nodes with the same cluster id and another history have a quorum.
-    OtherHistory { own_id: u64, peer_url: String },
+    /// Nodes with the same cluster id and another lineage have a quorum.
+    OtherLineage { own_id: u64, peer_url: String },
     /// A cluster with the same name and another id has a quorum, and uses this cluster's addresses.
     OtherCluster {
         own_id: u64,
@@ -43,7 +43,7 @@ impl fmt::Display for Conflict {
                  changed. Put the right data directory back. If {owner} has really moved to this address, start it \
                  with --name {owner}"
             ),
-            Self::OtherHistory { own_id, peer_url } => write!(
+            Self::OtherLineage { own_id, peer_url } => write!(
                 f,
                 "the node at {peer_url} is also of cluster {own_id:016x}, but has another history: its data directory \
                  or this one comes from an old copy. {CHOOSE_A_SIDE}"

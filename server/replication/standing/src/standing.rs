@@ -228,7 +228,7 @@ impl Standing {
                 self.lose(facts, Loss::Data(cause));
             }
             Verdict::Duplicate(peer_url) => self.end_as_duplicate(peer_url),
-            Verdict::OtherHistory(session) => self.contacts.note_other_history(session),
+            Verdict::OtherLineage(session) => self.contacts.note_other_lineage(session),
             Verdict::DoesNotCount | Verdict::Undecided => {}
         }
     }

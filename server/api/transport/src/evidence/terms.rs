@@ -1,6 +1,6 @@
 //! Remembers the first index of each term, even after the log has purged those entries.
 //!
-//! A quorum of old copies begins a new term at an index where the real history still has an older term. This mismatch
+//! A quorum of old copies begins a new term at an index where the real lineage still has an older term. This mismatch
 //! exposes the copies, but a busy keyspace purges the entries within minutes. The table is not written to disk.
 
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! Compares what two replicas of a group have committed.
 //!
 //! Raft guarantees that one committed log is a prefix of the other. That fails only if a quorum was restored from old
-//! copies of its disks and continued from there. The cluster then has two histories, and neither may replace the other.
+//! copies of its disks and continued from there. The cluster then has two lineages, and neither may replace the other.
 
 use std::io;
 
@@ -35,7 +35,7 @@ impl CommittedLog {
         Ok(known.max().map(|last| Self { log, last }))
     }
 
-    /// Returns whether a replica that has committed the entry `theirs` has a diverged history. Purged entries cannot be
+    /// Returns whether a replica that has committed the entry `theirs` is of another lineage. Purged entries cannot be
     /// compared.
     pub fn differs_from(&self, theirs: LogPos) -> bool {
         differs(self.last, theirs, |index| self.log.term_of(index))
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_position_outside_the_own_history_differs() {
+    fn only_a_position_outside_the_own_lineage_differs() {
         let at = |term, index| LogPos { term, index };
         // Entries up to 4 are purged. 5 to 9 have term 2, and 10 to 20 have term 4.
         let term_of = |index| match index {

@@ -16,7 +16,7 @@ impl Standing {
             State::Held(Conflict::OtherCluster { .. }) if is(Bug::HealedByAnyCluster) => {
                 self.apply_with_any_data(facts);
             }
-            State::Held(Conflict::OtherHistory { .. }) if is(Bug::LastCopySetAside) => {
+            State::Held(Conflict::OtherLineage { .. }) if is(Bug::LastCopySetAside) => {
                 self.apply_with_any_data(facts);
             }
             _ => {}

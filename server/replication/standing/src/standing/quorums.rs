@@ -42,7 +42,7 @@ fn recovered(successor: &Successor) -> Conflict {
 }
 
 impl Standing {
-    /// Describes this node to its peers. The caller adds the history.
+    /// Describes this node to its peers. The caller adds the lineage.
     pub fn presence(&self, facts: Facts<'_>) -> Presence {
         let conflict = match &self.state {
             State::Held(conflict) | State::Disputed(conflict) => Some(conflict),
@@ -130,7 +130,7 @@ impl Standing {
         // Either those copies still run, or the node has lost its quorum with them.
         let mut answers = self.contacts.answers.values();
         let is_beside_copy =
-            answers.any(|it| matches!(it.relation, Relation::OldCopy | Relation::OtherHistory));
+            answers.any(|it| matches!(it.relation, Relation::OldCopy | Relation::OtherLineage));
         !is_beside_copy && self.contacts.rivals.is_empty() && presence.has_quorum
     }
 
@@ -207,7 +207,7 @@ impl Standing {
         let rival = self.contacts.rivals.values().next()?;
         let (own_id, peer_url) = (facts.roster.cluster_id, rival.peer_url.clone());
         Some(if rival.cluster_id == own_id {
-            Conflict::OtherHistory { own_id, peer_url }
+            Conflict::OtherLineage { own_id, peer_url }
         } else {
             Conflict::OtherCluster {
                 own_id,
@@ -248,7 +248,7 @@ impl Standing {
         if let Some(rival) = self.rival(facts) {
             return Some(rival.to_string());
         }
-        // Only a cluster that serves, with the same history, has all that this directory has acknowledged.
+        // Only a cluster that serves, with the same lineage, has all that this directory has acknowledged.
         if self.cluster_serves(facts) {
             return None;
         }

@@ -23,11 +23,11 @@ use crate::{
 
 /// Returns the starts of the node that has sent this presence, if it lists them.
 pub fn sessions_of(presence: Option<&Presence>) -> Option<Sessions> {
-    let history = presence?.history.as_ref()?;
-    Sessions::from_parts(history.session, history.session_nonces.clone())
+    let lineage = presence?.history.as_ref()?;
+    Sessions::from_parts(lineage.session, lineage.session_nonces.clone())
 }
 
-fn without_history(presence: &Presence) -> Presence {
+fn without_lineage(presence: &Presence) -> Presence {
     Presence {
         cluster_name: presence.cluster_name.clone(),
         peer_url: presence.peer_url.clone(),
@@ -85,14 +85,14 @@ impl Standing {
         let Some(presence) = presence else {
             return Relation::Member;
         };
-        let Some(history) = &presence.history else {
+        let Some(lineage) = &presence.history else {
             return Relation::Unknown;
         };
-        if self.differs(history, evidence) {
-            return Relation::OtherHistory;
+        if self.differs(lineage, evidence) {
+            return Relation::OtherLineage;
         }
         // Both logs must have been compared.
-        let is_compared = evidence.logs_conflict.is_some() && !history.is_partial;
+        let is_compared = evidence.logs_conflict.is_some() && !lineage.is_partial;
         if is_compared && has_sessions {
             Relation::Member
         } else {
@@ -100,22 +100,22 @@ impl Standing {
         }
     }
 
-    /// Returns whether this node and the one with this history have committed different entries.
+    /// Returns whether this node and the one with this lineage have committed different entries.
     pub fn differs(&self, theirs: &History, evidence: &Evidence) -> bool {
         let Some(logs_conflict) = evidence.logs_conflict else {
             return false;
         };
-        // The last entries show it only for a while: both histories can go on in terms with the same number. So the
+        // The last entries show it only for a while: both lineages can go on in terms with the same number. So the
         // verdict holds for the other node's session, and for all that follow from it.
-        logs_conflict || theirs.differs || self.contacts.has_other_history(&theirs.session_nonces)
+        logs_conflict || theirs.differs || self.contacts.has_other_lineage(&theirs.session_nonces)
     }
 
-    fn remember_other_history(&mut self, presence: Option<&Presence>, evidence: &Evidence) {
-        if let Some(history) = presence.and_then(|presence| presence.history.as_ref())
-            && self.differs(history, evidence)
-            && let Some(session) = history.session_nonces.last()
+    fn remember_other_lineage(&mut self, presence: Option<&Presence>, evidence: &Evidence) {
+        if let Some(lineage) = presence.and_then(|presence| presence.history.as_ref())
+            && self.differs(lineage, evidence)
+            && let Some(session) = lineage.session_nonces.last()
         {
-            self.contacts.note_other_history(*session);
+            self.contacts.note_other_lineage(*session);
         }
     }
 
@@ -128,7 +128,7 @@ impl Standing {
         known: Option<&Answer>,
     ) -> Answer {
         let presence = match &news.presence {
-            Some(presence) => without_history(presence),
+            Some(presence) => without_lineage(presence),
             // An older version sends no presence, so assume that it serves.
             None => Presence {
                 peer_url: recorded_url(facts.roster, news.node_id).to_owned(),
@@ -141,12 +141,12 @@ impl Standing {
         let ids = |it: &Presence| (it.process_id, it.cluster_id);
         let is_same_process =
             |known: &&Answer| presence.process_id != 0 && ids(&known.presence) == ids(&presence);
-        let history = news.presence.as_ref().and_then(|it| it.history.as_ref());
+        let lineage = news.presence.as_ref().and_then(|it| it.history.as_ref());
         let relation = match known.filter(is_same_process) {
-            // A process is classified once. Its later messages have no history.
+            // A process is classified once. Its later messages have no lineage.
             Some(known) if known.relation != Relation::Unknown => known.relation,
             // A node that is still opening its log has not recorded its current session.
-            _ if history.is_some_and(|history| history.is_partial) => Relation::Unknown,
+            _ if lineage.is_some_and(|lineage| lineage.is_partial) => Relation::Unknown,
             _ => match self.relation(facts, news.presence.as_ref(), evidence) {
                 Relation::Member if !self.may_trust(facts, news.node_id, &presence) => {
                     Relation::Unknown
@@ -276,9 +276,9 @@ impl Standing {
             Relation::Member | Relation::Unknown => {}
             // An unverified node may have met another copy of this one, so its record proves nothing.
             Relation::OtherCluster | Relation::OldCopy => return Verdict::DoesNotCount,
-            Relation::OtherHistory => {
+            Relation::OtherLineage => {
                 let session = sessions_of(presence).and_then(|sessions| sessions.current());
-                return session.map_or(Verdict::DoesNotCount, |it| Verdict::OtherHistory(it.nonce));
+                return session.map_or(Verdict::DoesNotCount, |it| Verdict::OtherLineage(it.nonce));
             }
         }
         if !answer.duplicate_of.is_empty() {
@@ -308,10 +308,10 @@ impl Standing {
         presence: &Presence,
         evidence: &Evidence,
     ) {
-        self.remember_other_history(Some(presence), evidence);
-        let history = presence.history.as_ref();
-        let has_other_history = history.is_some_and(|history| self.differs(history, evidence));
-        if has_other_history || evidence.contradiction.is_some() {
+        self.remember_other_lineage(Some(presence), evidence);
+        let lineage = presence.history.as_ref();
+        let has_other_lineage = lineage.is_some_and(|lineage| self.differs(lineage, evidence));
+        if has_other_lineage || evidence.contradiction.is_some() {
             return;
         }
         self.contacts.introduced.insert(member, presence.process_id);
@@ -338,7 +338,7 @@ impl Standing {
             self.on_silence(dialed);
             return self.on_recovery(facts, recorded_url(facts.roster, dialed), true);
         }
-        self.remember_other_history(news.presence.as_ref(), evidence);
+        self.remember_other_lineage(news.presence.as_ref(), evidence);
         let answer = self.classify(facts, news, evidence, self.contacts.answers.get(&dialed));
         if is_trusted {
             self.learn(facts, news, &answer);
@@ -366,7 +366,7 @@ impl Standing {
         if news.is_superseded {
             return self.on_recovery(facts, peer_url, true);
         }
-        self.remember_other_history(news.presence.as_ref(), evidence);
+        self.remember_other_lineage(news.presence.as_ref(), evidence);
         let answer = self.classify(facts, news, evidence, None);
         self.learn(facts, news, &answer);
     }
@@ -400,7 +400,7 @@ impl Standing {
         if !is_trusted {
             return;
         }
-        self.remember_other_history(news.presence.as_ref(), evidence);
+        self.remember_other_lineage(news.presence.as_ref(), evidence);
         let sender = news.node_id;
         let Some(presence) = &news.presence else {
             return self.on_request_of_older_version(facts, news);
@@ -413,7 +413,7 @@ impl Standing {
             && known.relation == Relation::Member
             && known.presence.process_id == presence.process_id
         {
-            known.presence = without_history(presence);
+            known.presence = without_lineage(presence);
             return self.adopt(news);
         }
         // This node may have taken the address of a clone while it could not reach the original.
@@ -422,7 +422,7 @@ impl Standing {
         }
         match self.relation(facts, Some(presence), evidence) {
             Relation::OtherCluster => {}
-            Relation::OldCopy | Relation::OtherHistory => self.note_unverified(facts, presence),
+            Relation::OldCopy | Relation::OtherLineage => self.note_unverified(facts, presence),
             // A newer roster is taken only from a node that this node has dialed itself.
             Relation::Member | Relation::Unknown => {
                 let is_same_cluster = presence.cluster_id == facts.roster.cluster_id;

@@ -36,7 +36,7 @@ fn roster(cluster_id: u64) -> Roster {
 
 /// The news of a member that has its data. If it `serves`, it also takes part and has a quorum.
 fn news(id: NodeId, serves: bool) -> RosterNews {
-    let history = History {
+    let lineage = History {
         session: 1,
         session_nonces: vec![id],
         ..History::default()
@@ -52,7 +52,7 @@ fn news(id: NodeId, serves: bool) -> RosterNews {
             takes_part: serves,
             has_quorum: serves,
             serves,
-            history: Some(history),
+            history: Some(lineage),
             ..Presence::default()
         }),
         ..RosterNews::default()

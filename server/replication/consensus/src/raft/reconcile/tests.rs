@@ -107,7 +107,7 @@ async fn a_log_whose_last_entry_is_the_states_stays_as_it_is() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_state_of_another_history_than_the_purged_log_is_refused() {
+async fn a_state_of_another_lineage_than_the_purged_log_is_refused() {
     let refused = reconciled(pos(1, 10), &[2, 2], pos(2, 10)).await;
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::InvalidData);
 }
@@ -155,7 +155,7 @@ async fn written(log: &Log, term: u64, last: u64, voted: u64) -> GroupLog {
 async fn consensus_starts_on_a_fetched_state_below_the_end_of_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
-    // The peer's history has three terms.
+    // The peer's lineage has three terms.
     let (log, store) = (open_log(&path("log")), scripted::open_state(&path("state")));
     for term in 1..3 {
         let raft = leads(&log, &store, dir.path(), term).await;
