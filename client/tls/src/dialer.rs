@@ -68,41 +68,41 @@ impl Dialer {
         let connector = TlsConnector::from(config);
         let stream = connector.connect(server_name(host)?, socket).await;
         let stream = stream.map_err(failed)?;
-        let session = stream.get_ref().1;
-        if session.alpn_protocol() != Some(PEER_URL_PROTOCOL) {
+        let connection = stream.get_ref().1;
+        if connection.alpn_protocol() != Some(PEER_URL_PROTOCOL) {
             return Err(refusal("it does not name its peer port"));
         }
-        self.check(session)?;
+        self.check(connection)?;
         let (mut stream, mut url) = (stream.take(URL_BYTES_MAX), String::new());
         stream.read_to_string(&mut url).await.map_err(failed)?;
         Ok(url)
     }
 
     /// Follows the server's certificate after a handshake, so that a later revocation can end the connection.
-    pub fn revocation(&self, session: &CommonState) -> Revocation {
+    pub fn revocation(&self, connection: &CommonState) -> Revocation {
         match self {
             Self::Plain => Revocation::default(),
-            Self::ToHost(it) | Self::ToNode(it, _) => it.revocation(session),
+            Self::ToHost(it) | Self::ToNode(it, _) => it.revocation(connection),
         }
     }
 
-    /// Begins a TLS session for a caller that does its own socket I/O. After the handshake, the caller must call
+    /// Begins a TLS connection for a caller that does its own socket I/O. After the handshake, the caller must call
     /// [`Self::check`].
     pub fn begin(&self, host: &str, protocol: &[u8]) -> io::Result<Option<ClientConnection>> {
         let Some(config) = self.config() else {
             return Ok(None);
         };
         let protocols = vec![protocol.to_vec()];
-        let session = ClientConnection::new_with_alpn(config, server_name(host)?, protocols);
-        session.map(Some).map_err(io::Error::other)
+        let connection = ClientConnection::new_with_alpn(config, server_name(host)?, protocols);
+        connection.map(Some).map_err(io::Error::other)
     }
 
     /// Runs the dialer's [`Check`], if it has one, on the server's certificate after a handshake.
-    pub fn check(&self, session: &CommonState) -> io::Result<()> {
+    pub fn check(&self, connection: &CommonState) -> io::Result<()> {
         let Self::ToNode(credentials, check) = self else {
             return Ok(());
         };
-        let certificate = Certificate::of_peer(session);
+        let certificate = Certificate::of_peer(connection);
         let certificate = certificate.ok_or_else(|| refusal("its certificate is damaged"))?;
         check(&credentials.with_signers(certificate)).map_err(|why| refusal(&why))
     }

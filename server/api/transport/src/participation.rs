@@ -192,8 +192,8 @@ impl PeerTrust for DetectorTrust {
         self.0.is_of(certificate, peer)
     }
 
-    fn revocation(&self, session: &Connection) -> Revocation {
-        self.0.revocation(session)
+    fn revocation(&self, connection: &Connection) -> Revocation {
+        self.0.revocation(connection)
     }
 
     fn may_speak_for(&self, session: u64, peer: NodeId) -> bool {

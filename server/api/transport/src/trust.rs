@@ -214,9 +214,9 @@ impl PeerTrust for Trust {
         checked.is_ok()
     }
 
-    fn revocation(&self, session: &Connection) -> Revocation {
+    fn revocation(&self, connection: &Connection) -> Revocation {
         let credentials = self.tls.credentials.as_ref();
-        credentials.map_or_else(Revocation::default, |it| it.revocation(session))
+        credentials.map_or_else(Revocation::default, |it| it.revocation(connection))
     }
 }
 

@@ -121,10 +121,10 @@ impl Wakeup {
 }
 
 impl ConnectionSender {
-    /// Passes an accepted connection and its TLS session to the detector. The greeting must be unread. The connection
+    /// Passes an accepted connection and its TLS state to the detector. The greeting must be unread. The connection
     /// is closed if the queue is full.
-    pub fn enter(&self, stream: TcpStream, session: Option<Connection>) {
-        match self.accepted.try_send((stream, session)) {
+    pub fn enter(&self, stream: TcpStream, tls: Option<Connection>) {
+        match self.accepted.try_send((stream, tls)) {
             Ok(()) => self.wakeup.wake(),
             Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {}
         }

@@ -85,9 +85,9 @@ impl Opening<'_> {
             Ok(stream) => stream,
             Err(error) => return explain(&error).map_or(Ok(None), Err),
         };
-        let session = stream.get_ref().1;
-        let mut certificate = Certificate::of_peer(session);
-        if session.alpn_protocol() == Some(PEER_URL_PROTOCOL) {
+        let connection = stream.get_ref().1;
+        let mut certificate = Certificate::of_peer(connection);
+        if connection.alpn_protocol() == Some(PEER_URL_PROTOCOL) {
             // A new node asks for the peer URL. Only the peer port's CAs verified it, so it must not reach the client
             // API.
             let peer_port = peer_port.ok_or("it asks for the peer URL")?;
@@ -105,20 +105,24 @@ impl Opening<'_> {
         if let Some(certificate) = certificate {
             self.admission.0.certificate.get_or_init(|| certificate);
         }
-        if session.alpn_protocol() == Some(DETECTOR_PROTOCOL) {
-            let (socket, session) = stream.into_inner();
-            return self.give_to_detector(socket, Some(session.into()));
+        if connection.alpn_protocol() == Some(DETECTOR_PROTOCOL) {
+            let (socket, connection) = stream.into_inner();
+            return self.give_to_detector(socket, Some(connection.into()));
         }
-        let revocation = credentials.revocation(session);
+        let revocation = credentials.revocation(connection);
         let stream = Either::Right(Box::new(stream.into()));
         Ok(Some(Revocable::new(stream, revocation)))
     }
 
-    fn give_to_detector(&self, socket: TcpStream, session: Option<rustls::Connection>) -> Sorted {
+    fn give_to_detector(
+        &self,
+        socket: TcpStream,
+        connection: Option<rustls::Connection>,
+    ) -> Sorted {
         let detector = self.detector.as_ref();
         let detector = detector.ok_or("it comes from a node, but this is not a peer port")?;
         let socket = socket.into_std().map_err(|error| error.to_string())?;
-        detector.enter(socket, session);
+        detector.enter(socket, connection);
         Ok(None)
     }
 }

@@ -47,8 +47,8 @@ pub(super) struct Socket {
     /// The dialed address. `None` for an accepted connection.
     pub address: Option<SocketAddr>,
     stream: TcpStream,
-    /// The TLS session, if the connection uses TLS.
-    session: Option<Connection>,
+    /// The state of TLS, if the connection uses it.
+    tls: Option<Connection>,
     /// Verifies the certificate of the dialed peer.
     dialer: Dialer,
     revocation: Revocation,
@@ -61,7 +61,7 @@ pub(super) struct Socket {
 impl Socket {
     /// Wraps a connection that a peer has dialed, and registers it with the poller.
     pub fn accepted(
-        (stream, session): (std::net::TcpStream, Option<Connection>),
+        (stream, tls): (std::net::TcpStream, Option<Connection>),
         poll: &Poll,
         token: Token,
         now: Time,
@@ -70,7 +70,7 @@ impl Socket {
         let stream = TcpStream::from_std(stream);
         let stage = Stage::Unverified { since: now };
         let socket = Self::new(stream, poll, token, stage)?;
-        Ok(Self { session, ..socket })
+        Ok(Self { tls, ..socket })
     }
 
     /// Starts a non-blocking connection to `address`.
@@ -86,7 +86,7 @@ impl Socket {
         let socket = Self::new(stream, poll, token, Stage::Dialing { id, peer })?;
         Ok(Self {
             address: Some(address),
-            session: dialer.begin(host, DETECTOR_PROTOCOL)?.map(Connection::from),
+            tls: dialer.begin(host, DETECTOR_PROTOCOL)?.map(Connection::from),
             dialer,
             left,
             ..socket
@@ -102,7 +102,7 @@ impl Socket {
             stage,
             address: None,
             stream,
-            session: None,
+            tls: None,
             dialer: Dialer::Plain,
             revocation: Revocation::default(),
             left: Addresses::default(),
@@ -117,11 +117,11 @@ impl Socket {
 
     /// Returns whether an accepted connection may be from `peer`. From now on, a revocation of its certificate ends it.
     pub fn identify(&mut self, trust: &dyn PeerTrust, peer: NodeId) -> bool {
-        let Some(session) = &self.session else {
+        let Some(tls) = &self.tls else {
             return true;
         };
-        self.revocation = trust.revocation(session);
-        Certificate::of_peer(session).is_none_or(|it| trust.is_of(&it, peer))
+        self.revocation = trust.revocation(tls);
+        Certificate::of_peer(tls).is_none_or(|it| trust.is_of(&it, peer))
     }
 
     /// Advances the TLS handshake, and returns whether the connection is established. Returns an error if the dial has
@@ -141,13 +141,13 @@ impl Socket {
                 Err(failed(io::ErrorKind::ConnectionRefused.into()))
             }
             Ok(_) => {
-                let Some(session) = &mut self.session else {
+                let Some(tls) = &mut self.tls else {
                     return Ok(true);
                 };
-                match tls::shake_hands(session, &mut self.stream) {
+                match tls::shake_hands(tls, &mut self.stream) {
                     Ok(()) => {
-                        self.revocation = self.dialer.revocation(session);
-                        self.dialer.check(session).map(|()| true).map_err(failed)
+                        self.revocation = self.dialer.revocation(tls);
+                        self.dialer.check(tls).map(|()| true).map_err(failed)
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
                     Err(error) => Err(failed(error)),
@@ -163,8 +163,8 @@ impl Socket {
         self.revocation.check()?;
         let mut bytes = [0; 2 * LONGEST_MESSAGE_BYTES];
         loop {
-            let read = match &mut self.session {
-                Some(session) => tls::read(session, &mut self.stream, &mut bytes),
+            let read = match &mut self.tls {
+                Some(tls) => tls::read(tls, &mut self.stream, &mut bytes),
                 None => self.stream.read(&mut bytes),
             };
             match read {
@@ -212,8 +212,8 @@ impl Socket {
     /// Writes the queued bytes until the socket would block.
     pub fn write(&mut self) -> io::Result<()> {
         while !self.unsent.is_empty() {
-            let written = match &mut self.session {
-                Some(session) => tls::write(session, &mut self.stream, &self.unsent),
+            let written = match &mut self.tls {
+                Some(tls) => tls::write(tls, &mut self.stream, &self.unsent),
                 None => self.stream.write(&self.unsent),
             };
             match written {
@@ -224,8 +224,8 @@ impl Socket {
                 Err(error) => return Err(error),
             }
         }
-        let session = self.session.as_mut();
-        match session.map(|session| tls::flush(session, &mut self.stream)) {
+        let tls = self.tls.as_mut();
+        match tls.map(|tls| tls::flush(tls, &mut self.stream)) {
             Some(Err(error)) if error.kind() != io::ErrorKind::WouldBlock => Err(error),
             _ => Ok(()),
         }

@@ -17,7 +17,7 @@ pub trait PeerTrust: fmt::Debug + Send + Sync {
     /// Returns whether a certificate from a trusted CA belongs to this peer.
     fn is_of(&self, certificate: &Certificate, peer: NodeId) -> bool;
     /// Follows the certificate of an accepted connection, so that its revocation ends the connection.
-    fn revocation(&self, _session: &Connection) -> Revocation {
+    fn revocation(&self, _connection: &Connection) -> Revocation {
         Revocation::default()
     }
     /// Returns whether the process with this session (the id of a process start) is accepted as the peer. A copy of a
@@ -29,52 +29,52 @@ pub trait PeerTrust: fmt::Debug + Send + Sync {
 
 /// Reads decrypted bytes. Like a socket read, it returns 0 at the end of the stream and may fail with `WouldBlock`.
 pub(super) fn read(
-    session: &mut Connection,
+    connection: &mut Connection,
     stream: &mut TcpStream,
     bytes: &mut [u8],
 ) -> io::Result<usize> {
     loop {
-        match session.reader().read(bytes) {
+        match connection.reader().read(bytes) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             read => return read,
         }
-        if receive(session, stream)? == 0 {
+        if receive(connection, stream)? == 0 {
             return Ok(0);
         }
     }
 }
 
-/// Writes bytes to the TLS session. Accepts none while earlier bytes are unsent, so old messages do not pile up.
+/// Writes bytes to the TLS connection. Accepts none while earlier bytes are unsent, so old messages do not pile up.
 pub(super) fn write(
-    session: &mut Connection,
+    connection: &mut Connection,
     stream: &mut TcpStream,
     bytes: &[u8],
 ) -> io::Result<usize> {
-    flush(session, stream)?;
-    session.writer().write(bytes)
+    flush(connection, stream)?;
+    connection.writer().write(bytes)
 }
 
 /// Sends the buffered TLS records. Fails with `WouldBlock` if the socket is full.
-pub(super) fn flush(session: &mut Connection, stream: &mut TcpStream) -> io::Result<()> {
-    while session.wants_write() {
-        session.write_tls(stream)?;
+pub(super) fn flush(connection: &mut Connection, stream: &mut TcpStream) -> io::Result<()> {
+    while connection.wants_write() {
+        connection.write_tls(stream)?;
     }
     Ok(())
 }
 
 /// Advances the TLS handshake. Fails with `WouldBlock` until it is complete.
-pub(super) fn shake_hands(session: &mut Connection, stream: &mut TcpStream) -> io::Result<()> {
-    while session.is_handshaking() {
-        flush(session, stream)?;
-        if receive(session, stream)? == 0 {
+pub(super) fn shake_hands(connection: &mut Connection, stream: &mut TcpStream) -> io::Result<()> {
+    while connection.is_handshaking() {
+        flush(connection, stream)?;
+        if receive(connection, stream)? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }
     Ok(())
 }
 
-fn receive(session: &mut Connection, stream: &mut TcpStream) -> io::Result<usize> {
-    let bytes = session.read_tls(stream)?;
-    session.process_new_packets().map_err(io::Error::other)?;
+fn receive(connection: &mut Connection, stream: &mut TcpStream) -> io::Result<usize> {
+    let bytes = connection.read_tls(stream)?;
+    connection.process_new_packets().map_err(io::Error::other)?;
     Ok(bytes)
 }
