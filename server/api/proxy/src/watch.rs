@@ -46,17 +46,17 @@ pub(crate) fn serve(mut call: Call) -> Reply {
         .relay
         .lasting(call.head.uri.clone(), metadata, patience);
     Ok(call.stream(|_, output| {
-        let session = Session {
+        let task = StreamTask {
             requests: Some(requests),
             positions: Positions::default(),
             lasting,
             output,
         };
-        session.run()
+        task.run()
     }))
 }
 
-struct Session {
+struct StreamTask {
     /// `None` after the application has closed its side of the stream. Its watches continue.
     requests: Option<Streaming<WatchRequest>>,
     positions: Positions,
@@ -64,7 +64,7 @@ struct Session {
     output: Output,
 }
 
-impl Session {
+impl StreamTask {
     async fn run(mut self) -> Result<(), Status> {
         loop {
             // `Positions` bounds the requests that the node has not answered, and so this queue.

@@ -1,7 +1,7 @@
 //! Watches, from the client's request to the stored state. This module delivers the changes of the local replica.
 //!
 //! ```text
-//!   client ── create, cancel, progress ──▶ session (one per stream) ── no healthy replica ──▶ relay to another node
+//!   client ── create, cancel, progress ──▶ stream (one task each) ──── no healthy replica ──▶ relay to another node
 //!      ▲                                      │    │ watches   ▲ updates
 //!      └────────── body ◀── responses ────────┘    ▼           │
 //!                                                Feed (one per stream)
@@ -19,7 +19,7 @@
 //!
 //! | file | part |
 //! | --- | --- |
-//! | `api/watch.rs`, `api/watch/session.rs` | The Watch service. A session answers requests and checks permissions |
+//! | `api/watch.rs`, `api/watch/task.rs` | The Watch service. A task answers requests and checks permissions |
 //! | `api/watch/source.rs`, `api/watch/relay.rs` | Chooses between the local replica and a relay to another node |
 //! | `api/watch/outbox.rs`, `api/watch/body.rs` | Copies the encoded events to the connection |
 //! | `api/watch/budget.rs` | Bounds the watches of a node, and ends stalled streams whose memory is needed |
@@ -33,8 +33,8 @@
 //!
 //! # Guarantees
 //!
-//! - A watch gets each event of its range once and in order, also when its session changes between replica and relay.
-//! - All events of a revision are in one update. The session splits a response only if the client asked for fragments.
+//! - A watch gets each event of its range once and in order, also when its stream changes between replica and relay.
+//! - All events of a revision are in one update. The stream splits a response only if the client asked for fragments.
 //! - Events come from the applied state, so they are committed. The local replica may lag behind the leader.
 //! - A progress notification promises that all events up to its revision were sent.
 //! - A watch is a position, not a queue. If its stream is slow, it later reads the missed events from the store.
@@ -45,9 +45,9 @@
 
 mod batch;
 mod feed;
-mod past;
 mod hub;
 mod memory;
+mod past;
 mod range_index;
 mod segment;
 mod watches;

@@ -1,19 +1,19 @@
 //! The Watch service.
 //!
 //! ```text
-//!   requests ─▶ session (one task per stream) ─▶ source ─┬─ a replica here: holdfast_consensus::watch::Feed
+//!   requests ─▶ stream (one task for each) ────▶ source ─┬─ a replica here: holdfast_consensus::watch::Feed
 //!                   │ backpressure                       └─ none here: relay to a node that has one
 //!   client ◀── body ◀── outbox: frames the responses
 //! ```
 //!
-//! When its source of events is lost, a session moves its watches to another source. The client does not notice.
+//! When its source of events is lost, a stream moves its watches to another source. The client does not notice.
 
 mod body;
 pub(crate) mod budget;
 mod outbox;
 mod relay;
-mod session;
 mod source;
+mod task;
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse, watch_server::Wa
 use holdfast_transport::Forwarded;
 use tonic::{Request, Response, Status, Streaming, codegen::BoxStream};
 
-use self::{body::WatchBody, session::Session, source::Target};
+use self::{body::WatchBody, source::Target, task::StreamTask};
 pub(crate) use self::{body::with_own_body, source::replica_lost};
 
 use crate::{
@@ -76,7 +76,7 @@ impl Watch for WatchService {
         );
         let open = budget.open(|output| async move {
             let _counted = counted;
-            output.end(Session::new(target).run(requests, &output).await);
+            output.end(StreamTask::new(target).run(requests, &output).await);
         });
         let mut response = Response::new(Box::pin(stream::empty()) as BoxStream<_>);
         WatchBody::new(open, budget.unsent.outflow()).attach_to(&mut response);

@@ -10,7 +10,7 @@ use std::{
 };
 
 use holdfast_config::MemoryBudgets;
-use holdfast_consensus::watch::{PastReads, Memory};
+use holdfast_consensus::watch::{Memory, PastReads};
 use holdfast_gateway::Unsent;
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, task::AbortHandle};
@@ -67,7 +67,7 @@ impl WatchBudget {
     }
 
     /// Starts the task of a new stream.
-    pub(super) fn open<F>(&self, session: impl FnOnce(Sender) -> F) -> OpenStream
+    pub(super) fn open<F>(&self, serve: impl FnOnce(Sender) -> F) -> OpenStream
     where
         F: Future<Output = ()> + Send + 'static,
     {
@@ -82,7 +82,7 @@ impl WatchBudget {
             holdfast_host::task::spawn(reclaiming).abort_handle()
         });
         let (outbox, streams) = (Arc::<Outbox>::default(), self.streams.clone());
-        let task = holdfast_host::task::spawn(session(Sender(outbox.clone())));
+        let task = holdfast_host::task::spawn(serve(Sender(outbox.clone())));
         let entry = (outbox.clone(), task.abort_handle());
         streams.lock().insert(Arc::as_ptr(&outbox).addr(), entry);
         OpenStream { outbox, streams }

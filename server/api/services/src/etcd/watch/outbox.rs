@@ -1,11 +1,11 @@
 //! The responses of one watch stream that wait for its connection.
 //!
 //! ```text
-//!   session ── send ──▶ next ──▶ queued ──▶ slices ──▶ body
+//!   stream ─── send ──▶ next ──▶ queued ──▶ slices ──▶ body
 //!   budget ─── ends the stream if it has stalled and its memory is needed
 //! ```
 //!
-//! This queue, the outbox, holds at most two batches of responses from the stream's task (the session). Their events
+//! This queue, the outbox, holds at most two batches of responses from the stream's task. Their events
 //! are shared with other streams, and are copied only one slice at a time.
 
 use std::{
@@ -108,7 +108,7 @@ impl Sender {
 
     pub fn send(&self, responses: Vec<Outgoing>) {
         self.0.change(|queue| {
-            debug_assert!(queue.next.is_empty(), "the session has not waited for room");
+            debug_assert!(queue.next.is_empty(), "the stream has not waited for room");
             queue.next = responses;
         });
     }

@@ -4,7 +4,7 @@
 //! - The revision in the header of an event response is never ahead of the events that the watch has received.
 //! - A watch ends when its permission does. Events are checked after they were read, and before they are sent.
 //! - As in etcd, a new watch needs a token that has not expired. A running watch does not.
-//! - The session works only when the connection can accept a response, so no queue grows for a slow client.
+//! - The stream's task works only when the connection can accept a response, so no queue grows for a slow client.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -51,7 +51,7 @@ struct Registration {
 ///
 /// - `watches` has the same ids as the source of events.
 /// - `units` is the sum of the permits that these watches hold.
-pub(super) struct Session {
+pub(super) struct StreamTask {
     target: Target,
     watches: HashMap<i64, Registration>,
     units: usize,
@@ -85,9 +85,9 @@ fn cancel_reason(refusal: Refusal) -> String {
     format!("rpc error: code = {code} desc = {}", status.message())
 }
 
-impl Session {
+impl StreamTask {
     pub fn new(target: Target) -> Self {
-        Session {
+        StreamTask {
             checked: target.context.access.policies.known(),
             target,
             watches: HashMap::new(),
