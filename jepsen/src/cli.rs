@@ -26,10 +26,10 @@ use crate::{
     history::jsonl,
     run::{
         conclusion,
+        driver::{HISTORY, run_scenario},
         heal::heal,
         judge::judge,
         scenario::{ClusterKind, Scenario, parse_time, spell_time},
-        session::{HISTORY, run_scenario},
     },
     suite::{self, Suite, Surroundings, planted},
     terminal,

@@ -14,6 +14,7 @@ pub(crate) mod backup;
 mod clients;
 pub mod conclusion;
 mod coordination;
+pub mod driver;
 #[cfg(test)]
 mod fake_node;
 mod footprint;
@@ -23,7 +24,6 @@ mod keyspaces;
 pub mod leaders;
 mod program;
 pub mod scenario;
-pub mod session;
 mod snapshots;
 pub mod worker;
 

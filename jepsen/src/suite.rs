@@ -30,8 +30,8 @@ use crate::{
     },
     run::{
         backup::{ARCHIVE, RESTORED},
+        driver::{DriverError, run_scenario},
         scenario::{ClusterKind, Scenario},
-        session::{SessionError, run_scenario},
     },
     terminal,
 };
@@ -131,7 +131,7 @@ fn row(
     seed: u64,
     dir: &Path,
     took: Duration,
-    concluded: Result<Results, SessionError>,
+    concluded: Result<Results, DriverError>,
 ) -> Row {
     match concluded {
         Ok(results) => Row::new(&entry.name, Verdict::Valid, &results, dir),

@@ -16,8 +16,8 @@ use crate::{
     evidence::Results,
     run::{
         conclusion::RESULTS,
+        driver::{DriverError, HISTORY},
         scenario::ClusterKind,
-        session::{HISTORY, SessionError},
     },
 };
 
@@ -35,12 +35,12 @@ pub(super) async fn run_scenario(
     seed: u64,
     dir: &Path,
     mut interrupted: watch::Receiver<bool>,
-) -> Result<Results, SessionError> {
+) -> Result<Results, DriverError> {
     // Check this here too. The child would refuse the directory, and the old results would be read as new ones.
     if dir.join(HISTORY).exists() {
-        return Err(SessionError::Occupied(dir.to_owned()));
+        return Err(DriverError::Occupied(dir.to_owned()));
     }
-    let failed = |why: String| SessionError::Cluster(why);
+    let failed = |why: String| DriverError::Cluster(why);
     let program = std::env::current_exe().map_err(|error| failed(error.to_string()))?;
     let child = Command::new(program)
         .args(entry.scenario.arguments(seed))
@@ -107,7 +107,7 @@ mod tests {
         let (_interrupt, interrupted) = watch::channel(false);
         let refused = run_scenario(&entry, 1, dir.path(), interrupted).await;
         assert!(
-            matches!(refused, Err(SessionError::Occupied(_))),
+            matches!(refused, Err(DriverError::Occupied(_))),
             "{refused:?}"
         );
     }

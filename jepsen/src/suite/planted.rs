@@ -26,8 +26,8 @@ use crate::{
     evidence::{Results, scoreboard::verdict_word},
     history::jsonl,
     run::{
+        driver::{HISTORY, run_scenario},
         scenario::Scenario,
-        session::{HISTORY, run_scenario},
     },
     terminal,
 };

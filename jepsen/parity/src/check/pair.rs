@@ -122,7 +122,7 @@ impl<'a> Pair<'a> {
             let reset = reset.unwrap_or_else(|elapsed| Err(elapsed.into()));
             reset.with_context(|| format!("{}\ncannot empty the stores", logs().join("\n")))?
         };
-        let mut session = Session {
+        let mut sequence_run = SequenceRun {
             calls: Calls {
                 connections: &connections,
                 tally,
@@ -135,7 +135,7 @@ impl<'a> Pair<'a> {
             changed_twice: Vec::new(),
             steps_run: 0,
         };
-        let outcome = timeout(SEQUENCE_TIMEOUT, session.run(steps)).await;
+        let outcome = timeout(SEQUENCE_TIMEOUT, sequence_run.run(steps)).await;
         let error = outcome.unwrap_or_else(|elapsed| Err(elapsed.into())).err();
         // A server that has crashed or hangs is not used again.
         let is_broken = |error: &Error| {
@@ -143,8 +143,8 @@ impl<'a> Pair<'a> {
         };
         let are_usable = !error.as_ref().is_some_and(is_broken);
         let failure = error.map(|error| Failure {
-            steps_run: session.steps_run,
-            sent: session.calls.sent.take(),
+            steps_run: sequence_run.steps_run,
+            sent: sequence_run.calls.sent.take(),
             start,
             difference: if are_usable {
                 format!("{error:#}")
@@ -311,7 +311,7 @@ impl Calls<'_> {
                 self.exchange::<LeaseLeasesResponse>(wire::LEASES, &request, None)
                     .await
             }
-            Step::Watch(_) | Step::Cancel(_) => unreachable!("the session runs watch steps"),
+            Step::Watch(_) | Step::Cancel(_) => unreachable!("`SequenceRun` runs watch steps"),
         }
     }
 }
@@ -326,7 +326,7 @@ fn levels(txn: &TxnRequest) -> usize {
 }
 
 /// The state of a running sequence.
-struct Session<'a> {
+struct SequenceRun<'a> {
     calls: Calls<'a>,
     /// The watch stream of each server. The first watch step opens them.
     watches: Option<[Watches; 2]>,
@@ -339,7 +339,7 @@ struct Session<'a> {
     steps_run: usize,
 }
 
-impl Session<'_> {
+impl SequenceRun<'_> {
     async fn run(&mut self, steps: &[Step]) -> Result<()> {
         for group in steps.chunk_by(|one, next| one.is_read() && next.is_read()) {
             self.steps_run += group.len();

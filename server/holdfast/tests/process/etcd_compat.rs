@@ -1,7 +1,7 @@
 //! Checks the exact gRPC codes and messages that etcd's clients match on. The tests send raw requests to real nodes,
 //! and need no etcd.
 //!
-//! `.ci/etcdctl-compare` compares whole sessions of `etcdctl`. Its cases and recorded outputs are in this module's
+//! `.ci/etcdctl-compare` compares whole scripts of `etcdctl`. Its cases and recorded outputs are in this module's
 //! folder. These tests cover what `etcdctl` cannot send or does not show: nested transactions, codes, metadata,
 //! authorities, and the standard services of gRPC.
 

@@ -47,7 +47,7 @@ pub const HISTORY: &str = "history.jsonl";
 
 /// A failure that prevented a run from reaching a verdict.
 #[derive(Debug, thiserror::Error)]
-pub enum SessionError {
+pub enum DriverError {
     /// The directory of the run cannot be used.
     #[error("{path}: {error}")]
     Directory {
@@ -80,9 +80,9 @@ pub async fn run_scenario(
     seed: u64,
     dir: &Path,
     interrupted: watch::Receiver<bool>,
-) -> Result<Results, SessionError> {
+) -> Result<Results, DriverError> {
     let scenario = &scenario.laid_out();
-    let directory = |error| SessionError::Directory {
+    let directory = |error| DriverError::Directory {
         path: dir.to_owned(),
         error,
     };
@@ -91,13 +91,13 @@ pub async fn run_scenario(
     let started = SystemTime::now();
     let history = dir.join(HISTORY);
     if history.exists() {
-        return Err(SessionError::Occupied(dir));
+        return Err(DriverError::Occupied(dir));
     }
     let cluster = start(scenario, seed, &dir).await?;
     let observed = async {
         if scenario.backup {
             let found = backup::find_holdfastctl(&*cluster).await;
-            found.map_err(SessionError::Cluster)?;
+            found.map_err(DriverError::Cluster)?;
         }
         let _signed_in = sign_in(scenario, &*cluster).await?;
         observe(scenario, seed, &dir, &cluster, interrupted, started).await
@@ -108,13 +108,13 @@ pub async fn run_scenario(
     concluded.unwrap_or_else(|panic| resume_unwind(panic))
 }
 
-async fn sign_in(scenario: &Scenario, cluster: &dyn Cluster) -> Result<SignedIn, SessionError> {
+async fn sign_in(scenario: &Scenario, cluster: &dyn Cluster) -> Result<SignedIn, DriverError> {
     let client = crate::tls::client()
         .endpoints(cluster.nodes().iter().map(|node| &node.direct))
         .discover(false)
         .timeout(REMOVED_WITHIN);
     let signed_in = SignedIn::begin(client, scenario.has_users()).await;
-    signed_in.map_err(|error| SessionError::Cluster(format!("cannot sign in: {error}")))
+    signed_in.map_err(|error| DriverError::Cluster(format!("cannot sign in: {error}")))
 }
 
 async fn observe(
@@ -124,7 +124,7 @@ async fn observe(
     cluster: &Arc<dyn Cluster>,
     interrupted: watch::Receiver<bool>,
     started: SystemTime,
-) -> Result<Results, SessionError> {
+) -> Result<Results, DriverError> {
     let mut may_lead = cluster.nodes().to_vec();
     may_lead.retain(|node| !(scenario.roles && [ARBITER_ZONE, READER_ZONE].contains(&&*node.zone)));
     let (exec, is_existing) = (
@@ -258,7 +258,7 @@ async fn observe(
         let results = conclusion::draw(described, &history, aftermath, limit);
         written
             .and_then(|()| evidence::write_all(&dir, &history, &results))
-            .map_err(|error| SessionError::Directory { path: dir, error })?;
+            .map_err(|error| DriverError::Directory { path: dir, error })?;
         Ok(results)
     })
     .await?
@@ -304,8 +304,8 @@ async fn start(
     scenario: &Scenario,
     seed: u64,
     dir: &Path,
-) -> Result<Arc<dyn Cluster>, SessionError> {
-    let fault = |error: &dyn std::fmt::Display| SessionError::Cluster(error.to_string());
+) -> Result<Arc<dyn Cluster>, DriverError> {
+    let fault = |error: &dyn std::fmt::Display| DriverError::Cluster(error.to_string());
     let can_join = scenario.cluster == ClusterKind::Local && scenario.target == Target::Holdfast;
     if !can_join && (scenario.incident.is_some() || !scenario.spares.is_empty() || scenario.roles) {
         return Err(fault(
@@ -324,7 +324,7 @@ async fn start(
     if scenario.rtt_ms.is_some() && scenario.cluster != ClusterKind::Local {
         return Err(fault(&"--rtt-ms needs --cluster local"));
     }
-    let mut extra_args = backup::server_arguments(scenario, dir).map_err(SessionError::Cluster)?;
+    let mut extra_args = backup::server_arguments(scenario, dir).map_err(DriverError::Cluster)?;
     extra_args.extend(scenario.server_arguments());
     Ok(match scenario.cluster {
         ClusterKind::Local => {
@@ -380,7 +380,7 @@ async fn start(
             if !unmet.is_empty() {
                 return Err(fault(&format!("{}: {}", file.display(), unmet.join("; "))));
             }
-            let journal = Journal::open(dir).map_err(|error| SessionError::Directory {
+            let journal = Journal::open(dir).map_err(|error| DriverError::Directory {
                 path: dir.to_owned(),
                 error,
             })?;
