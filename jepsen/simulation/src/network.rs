@@ -34,7 +34,7 @@ use crate::{layout::Layout, timeline::Timeline};
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct ProcessId {
     pub node: NodeId,
-    pub session: u64,
+    pub boot: u64,
 }
 
 /// The parts of a running node that answer messages.

@@ -160,9 +160,9 @@ impl Node {
         self.run(write_log(writer, sync_times, stall_monitor.clone()));
         self.run(flush_state(database));
 
-        let session = rand::random_range(1..u64::MAX);
-        let id = ProcessId { node, session };
-        let detector = SteppedDetector::new(node, session, layout.nodes(), stall_monitor.clone());
+        let boot = rand::random_range(1..u64::MAX);
+        let id = ProcessId { node, boot };
+        let detector = SteppedDetector::new(node, boot, layout.nodes(), stall_monitor.clone());
         let transport = Transport::new(self.network.clone(), id, detector.reporter());
         let disk_space = Arc::new(DiskSpace::new(0));
         let raft = RaftGroup::start(Parts {

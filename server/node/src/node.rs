@@ -196,7 +196,7 @@ impl Node {
         let watched = Watched {
             cluster_id: identity.founding_id,
             me: identity.node_id,
-            session: sender.process_id,
+            boot: sender.process_id,
             peers: follow_roster::watched_peers(&config, &roster),
             trust: Some(Arc::new(detector_trust)),
         };

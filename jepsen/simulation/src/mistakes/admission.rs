@@ -162,12 +162,11 @@ impl World {
             return not_yet("system has no leader");
         }
         let (roster, known) = (self.recorded_roster(&leader), contact.disk.borrow());
-        let session =
-            |it: &Member| Some((it.id, known.records.last_session(known.identity(), it.id)?));
-        let sessions = roster.nodes().filter_map(session).collect();
+        let boot = |it: &Member| Some((it.id, known.records.last_boot(known.identity(), it.id)?));
+        let boots = roster.nodes().filter_map(boot).collect();
         let identity = Identity::admitted(CLUSTER_NAME, contact.own.founding_id, id, roster);
         let mut identity = identity.expect("the roster has the new member");
-        identity.inherited_sessions = sessions;
+        identity.inherited_boots = boots;
         Ok(Ok(Disk {
             identity: Some(identity),
             is_real: leader.is_real(),
@@ -254,7 +253,7 @@ impl World {
             identity.former_founding_ids.push(identity.founding_id);
             identity.founding_id = roster.cluster_id;
             identity.first_id = roster.member(identity.node_id).map_or(0, |it| it.first_id);
-            identity.inherited_sessions.clear();
+            identity.inherited_boots.clear();
             identity.roster = Some(roster.clone());
         }
     }

@@ -101,7 +101,7 @@ impl Disk {
         let reach = |group: usize| (group_id(group), self.replicas[group].reach());
         DataSummary {
             incarnation: self.identity().incarnation,
-            sessions: self.identity().sessions.clone(),
+            boots: self.identity().boots.clone(),
             reaches: GROUPS.map(reach).into(),
             ..DataSummary::default()
         }

@@ -222,7 +222,7 @@ impl<'a> Operator<'a> {
             }
         }
         self.until_all_serve()?;
-        // The members record each other's sessions, and placement finishes.
+        // The members record each other's boots, and placement finishes.
         self.run_for(6 * ROUND, &[])
     }
 

@@ -14,9 +14,7 @@ use holdfast_proto::{
     peer::{HelloResponse, History, Presence},
     v1::{Member, MemberRole, Roster},
 };
-use holdfast_standing::{
-    Action, Event, Evidence, Facts, Groups, Outward, Own, Standing, sessions_of,
-};
+use holdfast_standing::{Action, Event, Evidence, Facts, Groups, Outward, Own, Standing, boots_of};
 
 use super::disk::{SYSTEM, Volume};
 use crate::production::HELLO_GRACE;
@@ -240,11 +238,11 @@ impl Process {
 
     pub fn examine(&self, node: NodeId, incarnation: u64, presence: Option<&Presence>) -> Evidence {
         let disk = self.disk.borrow();
-        let sessions = sessions_of(presence).unwrap_or_default();
+        let boots = boots_of(presence).unwrap_or_default();
         let lineage = presence.and_then(|presence| presence.history.as_ref());
         let is_open = *self.stage.borrow() == Stage::Running;
         Evidence {
-            contradiction: (disk.records).check(disk.identity(), node, incarnation, sessions),
+            contradiction: (disk.records).check(disk.identity(), node, incarnation, boots),
             logs_conflict: lineage
                 .filter(|_| self.shows_logs())
                 .map(|theirs| is_open && disk.conflicts_with(theirs)),
@@ -253,10 +251,10 @@ impl Process {
 
     pub fn presence(&self, has_lineage: bool) -> Presence {
         let disk = self.disk.borrow();
-        let sessions = &disk.identity().sessions;
+        let boots = &disk.identity().boots;
         let lineage = has_lineage.then(|| History {
-            session: sessions.number(),
-            session_nonces: sessions.nonces().to_vec(),
+            session: boots.number(),
+            session_nonces: boots.nonces().to_vec(),
             is_partial: !self.shows_logs(),
             committed: match *self.stage.borrow() {
                 Stage::Running => disk.committed(),

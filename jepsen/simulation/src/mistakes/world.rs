@@ -209,7 +209,7 @@ impl World {
         }
         let (mut disk, roster) = (process.disk.borrow_mut(), process.roster());
         let identity = disk.identity_mut();
-        identity.sessions = identity.sessions.next(self.random_id());
+        identity.boots = identity.boots.next(self.random_id());
         identity.took_part = true;
         let is_founder = roster.founders.contains(&process.id());
         for replica in &mut disk.replicas {

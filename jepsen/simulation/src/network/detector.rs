@@ -87,7 +87,7 @@ impl Driver {
                 self.detector.ended(id);
             }
             Input::Greeted(from, number, open) => {
-                let id = self.detector.accepted(from.node, from.session);
+                let id = self.detector.accepted(from.node, from.boot);
                 let id = id.expect("each detector watches all nodes");
                 number.get_or_init(|| id);
                 self.register(id, open);

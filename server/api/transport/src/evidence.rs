@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use holdfast_consensus::raft::{CommittedLog, NodeId};
 use holdfast_identity::DataDir;
 use holdfast_proto::peer::{self, History, Presence};
-use holdfast_standing::{Evidence, sessions_of};
+use holdfast_standing::{Evidence, boots_of};
 use holdfast_wal::LogPos;
 
 use self::terms::TermStarts;
@@ -62,10 +62,10 @@ impl Examiner {
         incarnation: u64,
         presence: Option<&Presence>,
     ) -> Evidence {
-        let sessions = sessions_of(presence).unwrap_or_default();
+        let boots = boots_of(presence).unwrap_or_default();
         let lineage = presence.and_then(|presence| presence.history.as_ref());
         Evidence {
-            contradiction: self.data.check_peer(node, incarnation, sessions),
+            contradiction: self.data.check_peer(node, incarnation, boots),
             logs_conflict: lineage.and_then(|theirs| Some(self.conflicts(&self.logs()?, theirs))),
         }
     }
@@ -87,17 +87,17 @@ impl Examiner {
         (self.participation).read(|standing, facts| standing.presence(facts))
     }
 
-    /// Describes this node with its sessions and its committed entries.
+    /// Describes this node with its boots and its committed entries.
     pub(crate) fn presence_with_lineage(&self) -> Presence {
-        let (sessions, logs) = (self.data.identity().sessions, self.logs());
+        let (boots, logs) = (self.data.identity().boots, self.logs());
         let committed = logs.iter().flatten().map(|it| peer::Reach {
             group_id: it.log.id(),
             term: it.last.term,
             index: it.last.index,
         });
         let lineage = History {
-            session: sessions.number(),
-            session_nonces: sessions.nonces().to_vec(),
+            session: boots.number(),
+            session_nonces: boots.nonces().to_vec(),
             is_partial: logs.is_none(),
             committed: committed.collect(),
             differs: false,

@@ -10,10 +10,10 @@
 //!   opened ─▶ asks each member ─▶ confirmed ─▶ the node takes part ─▶ says so to that member ─▶ done
 //! ```
 //!
-//! A session is one run of a node's process. A member learns of a session before it gets any acknowledgement in that
-//! session. So it can separate earlier acknowledgements, whose data the node must still have, from later ones. There is
-//! one exception: a member whose own directory was replaced has forgotten the session that it confirmed. So a
-//! participating node reports its current data, which includes everything that it has acknowledged in this session.
+//! A boot is one life of a node's process. A member learns of a boot before it gets any acknowledgement in that
+//! boot. So it can separate earlier acknowledgements, whose data the node must still have, from later ones. There is
+//! one exception: a member whose own directory was replaced has forgotten the boot that it confirmed. So a
+//! participating node reports its current data, which includes everything that it has acknowledged in this boot.
 
 mod answer;
 
@@ -24,7 +24,7 @@ use holdfast_consensus::{
     group::MemberVersions,
     raft::{NodeId, Reach, TransportError},
 };
-use holdfast_identity::{DataSummary, IdentityError, Recorded, Session};
+use holdfast_identity::{Boot, DataSummary, IdentityError, Recorded};
 use holdfast_proto::peer::{self, HelloRequest, HelloResponse};
 use holdfast_standing::{Event, Outward, Verdict};
 use holdfast_wal::DroppedGroups;
@@ -85,8 +85,8 @@ impl Introduction<'_> {
                 incarnation: self.summary.incarnation,
                 zone: self.zone.to_string(),
                 fresh: !identity.took_part,
-                session: self.summary.sessions.number(),
-                session_nonces: self.summary.sessions.nonces().to_vec(),
+                session: self.summary.boots.number(),
+                session_nonces: self.summary.boots.nonces().to_vec(),
                 version: holdfast_mvcc::VERSION,
                 ..HelloRequest::default()
             },
@@ -241,7 +241,7 @@ impl Asking<'_> {
 fn recorded(answer: &HelloResponse) -> Recorded {
     Recorded {
         incarnation: answer.recorded_incarnation,
-        session: (answer.recorded_session > 0).then_some(Session {
+        boot: (answer.recorded_session > 0).then_some(Boot {
             number: answer.recorded_session,
             nonce: answer.recorded_session_nonce,
         }),

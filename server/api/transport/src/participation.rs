@@ -196,7 +196,7 @@ impl PeerTrust for DetectorTrust {
         self.0.revocation(connection)
     }
 
-    fn may_speak_for(&self, session: u64, peer: NodeId) -> bool {
-        (self.1).recall(|standing| standing.may_speak_for(session, peer))
+    fn may_speak_for(&self, boot: u64, peer: NodeId) -> bool {
+        (self.1).recall(|standing| standing.may_speak_for(boot, peer))
     }
 }

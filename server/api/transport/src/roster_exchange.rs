@@ -205,13 +205,13 @@ impl Gossip {
         let joined = (self.membership).join(request, may_join, &answers_for, deadline);
         let mut response = joined.await.map_err(refusal)?;
         let (roster, data) = (self.members().now(), &self.examiner.data);
-        let sessions = (roster.nodes()).filter_map(|it| Some((it.id, data.last_session(it.id)?)));
-        let sessions = sessions.map(|(member_id, session)| MemberSession {
+        let boots = (roster.nodes()).filter_map(|it| Some((it.id, data.last_boot(it.id)?)));
+        let boots = boots.map(|(member_id, boot)| MemberSession {
             member_id,
-            number: session.number,
-            nonce: session.nonce,
+            number: boot.number,
+            nonce: boot.nonce,
         });
-        response.sessions = sessions.collect();
+        response.sessions = boots.collect();
         // A node that searches for its peers needs this node's current address, which the roster may not have yet.
         if let Some(roster) = response.roster.as_mut().filter(|_| response.member_id == 0) {
             let own = roster.members.iter_mut();

@@ -38,7 +38,7 @@ pub struct Checker {
     peers: Arc<dyn IntegrityPeers>,
     suspicions: watch::Receiver<Arc<Suspicions>>,
     schedules: BTreeMap<GroupId, Schedule>,
-    /// The peers that were reachable at the last poll, each with its session number, which changes at a restart.
+    /// The peers that were reachable at the last poll, each with its boot number, which changes at a restart.
     reachable: BTreeSet<(NodeId, Option<u64>)>,
 }
 
@@ -101,7 +101,7 @@ impl Checker {
         let suspicions = self.suspicions.borrow().clone();
         let reachable = suspicions.heard().filter(|node| self.is_reachable(*node));
         let reachable: BTreeSet<_> = reachable
-            .map(|node| (node, suspicions.session(node)))
+            .map(|node| (node, suspicions.boot(node)))
             .collect();
         if !reachable.is_subset(&self.reachable) {
             self.schedules

@@ -11,7 +11,7 @@ use std::time::Instant;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use holdfast_api::MetricsPort;
 use holdfast_config::{Config, Rejoin};
-use holdfast_identity::{Contents, DataDir, Identity, IdentityError, Session, replace_identity};
+use holdfast_identity::{Boot, Contents, DataDir, Identity, IdentityError, replace_identity};
 use holdfast_keyspace::roster::{changes::RuleError, configured_role};
 use holdfast_net::tls::NodeTls;
 use holdfast_proto::v1::{FormerMember, JoinRequest, Member, Roster};
@@ -230,11 +230,11 @@ impl<'a> Applicant<'a> {
             };
             match Identity::admitted(name, founding_id, id, roster.clone()) {
                 Some(mut identity) => {
-                    let sessions = answer.sessions.iter().map(|it| {
+                    let boots = answer.sessions.iter().map(|it| {
                         let (number, nonce) = (it.number, it.nonce);
-                        (it.member_id, Session { number, nonce })
+                        (it.member_id, Boot { number, nonce })
                     });
-                    identity.inherited_sessions = sessions.collect();
+                    identity.inherited_boots = boots.collect();
                     return Answer::Admitted(Box::new(identity));
                 }
                 None => rosters.push(roster),

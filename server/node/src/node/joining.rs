@@ -142,7 +142,7 @@ impl Inner {
         let identity = self.context.data.identity();
         let nothing = DataSummary {
             incarnation: identity.incarnation,
-            sessions: identity.sessions.clone(),
+            boots: identity.boots.clone(),
             ..DataSummary::default()
         };
         let summary_now = || nothing.clone();
@@ -214,7 +214,7 @@ impl Inner {
         }
         Ok(DataSummary {
             incarnation: identity.incarnation,
-            sessions: identity.sessions,
+            boots: identity.boots,
             reaches,
             dropped: opened.log.dropped(),
         })

@@ -58,8 +58,8 @@ impl Inner {
         };
         let (log, recovery) =
             tokio::task::block_in_place(|| Log::open(&log_dir, log_options, files))?;
-        let session = data.begin_session(recovery.log_id)?;
-        tracing::info!(elapsed = ?began.elapsed(), session = session.number, ?recovery, "log opened");
+        let boot = data.begin_boot(recovery.log_id)?;
+        tracing::info!(elapsed = ?began.elapsed(), session = boot.number, ?recovery, "log opened");
         *self.log.lock() = Some(log.clone());
         disk_space::watch(self);
         let database = self.open_database()?;

@@ -443,7 +443,7 @@ impl Group {
         // The failure detector always suspects an old version that has no detector. Raft heartbeats show that such a
         // node is alive.
         let recent = known.heard_age_max.min(suspicion.since.elapsed());
-        let is_alive = suspicion.session == 0 && known.heard_age.is_some_and(|age| age < recent);
+        let is_alive = suspicion.boot == 0 && known.heard_age.is_some_and(|age| age < recent);
         !is_alive && suspicions.is_suspected(leader, &known.voters)
     }
 

@@ -38,7 +38,7 @@ pub const SILENCE_RESTARTS_MAX: u32 = 3;
 /// dialed. Such a peer is suspected because it could not lead. Four times the usual timeout counts, if that is longer.
 pub const ONE_WAY_SILENCE_MIN: Duration = Duration::from_secs(1);
 /// Grace period after a detector's start, in which a peer that was never heard is not suspected for silence. A
-/// suspicion of this age also applies to any later session of the peer. A far peer that needs longer is cleared by its
+/// suspicion of this age also applies to any later boot of the peer. A far peer that needs longer is cleared by its
 /// first answer.
 pub const MEETING_GRACE: Duration = Duration::from_secs(2);
 

@@ -70,7 +70,7 @@ pub(super) enum PeerChange {
 /// The failure detector of one node, as a state machine without I/O.
 pub(super) struct Machine {
     me: NodeId,
-    session: u64,
+    boot: u64,
     peers: BTreeMap<NodeId, Peer>,
     lateness: Lateness,
     stall: Option<(Part, Time)>,
@@ -87,21 +87,16 @@ pub(super) struct Machine {
 }
 
 impl Machine {
-    /// Creates the detector of node `me`. `session` identifies this start of the process, and must not be 0.
-    pub fn new(
-        me: NodeId,
-        session: u64,
-        peers: impl IntoIterator<Item = NodeId>,
-        now: Time,
-    ) -> Self {
+    /// Creates the detector of node `me`. `boot` identifies this start of the process, and must not be 0.
+    pub fn new(me: NodeId, boot: u64, peers: impl IntoIterator<Item = NodeId>, now: Time) -> Self {
         assert_ne!(
-            session, 0,
-            "session 0 is reserved for a node that was never heard"
+            boot, 0,
+            "boot 0 is reserved for a node that was never heard"
         );
         let peers = peers.into_iter().filter(|peer| *peer != me);
         Self {
             me,
-            session,
+            boot,
             peers: peers.map(|id| (id, Peer::new(id, now))).collect(),
             lateness: Lateness::default(),
             stall: None,
@@ -129,8 +124,8 @@ impl Machine {
 
     /// Returns the id of this start of the node's process.
     #[cfg(test)]
-    pub fn session(&self) -> u64 {
-        self.session
+    pub fn boot(&self) -> u64 {
+        self.boot
     }
 
     /// Takes the pending actions, in the order in which they must be performed.
@@ -162,11 +157,11 @@ impl Machine {
         }
     }
 
-    /// Registers an incoming connection from `peer` in `session`. Returns `None` for an unknown peer.
-    pub fn accepted(&mut self, peer: NodeId, session: u64, now: Time) -> Option<ConnectionId> {
+    /// Registers an incoming connection from `peer` in `boot`. Returns `None` for an unknown peer.
+    pub fn accepted(&mut self, peer: NodeId, boot: u64, now: Time) -> Option<ConnectionId> {
         let id = self.new_connection();
         let peer = self.peers.get_mut(&peer)?;
-        let obsolete = peer.accepted(Connection::new(id, Some(session), now));
+        let obsolete = peer.accepted(Connection::new(id, Some(boot), now));
         self.connections.insert(id, peer.id);
         obsolete.into_iter().for_each(|id| self.close(id, now));
         Some(id)
@@ -352,7 +347,7 @@ impl Machine {
         let suspicions = self.peers.values().filter_map(|peer| peer.suspicion);
         Message {
             kind: if self.stays_out { Kind::Goodbye } else { kind },
-            session: self.session,
+            boot: self.boot,
             sent_at: now,
             echo: None,
             held: None,
@@ -362,7 +357,7 @@ impl Machine {
                 .map(|suspected| SentSuspicion {
                     subject: suspected.subject,
                     evidence: suspected.evidence,
-                    session: suspected.session,
+                    boot: suspected.boot,
                     age: now.since(suspected.since),
                 })
                 .collect(),
@@ -389,7 +384,7 @@ impl Machine {
 
     /// Returns the suspicions and stalls that this node and its peers report. `start` is the detector's start time.
     pub fn suspicions(&self, start: Instant) -> Suspicions {
-        let mut suspicions = Suspicions::new(self.me).with_report(self.me, self.session);
+        let mut suspicions = Suspicions::new(self.me).with_report(self.me, self.boot);
         let mine = self.peers.values().filter_map(|peer| peer.suspicion);
         for suspected in mine {
             let suspicion = suspicion(&suspected, start);
@@ -399,10 +394,10 @@ impl Machine {
             suspicions = suspicions.with_stall(self.me, on_clock(stall, start));
         }
         for peer in self.peers.values() {
-            let (Some(session), Some(reported)) = (peer.session(), &peer.reported) else {
+            let (Some(boot), Some(reported)) = (peer.boot(), &peer.reported) else {
                 continue;
             };
-            suspicions = suspicions.with_report(peer.id, session);
+            suspicions = suspicions.with_report(peer.id, boot);
             for suspected in &reported.suspicions {
                 let suspicion = suspicion(suspected, start);
                 suspicions = suspicions.with_suspicion(peer.id, suspected.subject, suspicion);
@@ -434,7 +429,7 @@ impl Machine {
 fn suspicion(suspected: &Suspected, start: Instant) -> Suspicion {
     Suspicion {
         evidence: suspected.evidence,
-        session: suspected.session,
+        boot: suspected.boot,
         since: suspected.since.on(start),
     }
 }
@@ -463,7 +458,7 @@ fn peer_change(
                 Evidence::Silent => PeerChange::Silent { silence, timeout },
             })
         }
-        (Some(suspected), None) => (suspected.session != 0).then(|| PeerChange::Back {
+        (Some(suspected), None) => (suspected.boot != 0).then(|| PeerChange::Back {
             after: now.since(suspected.since),
         }),
         _ => None,

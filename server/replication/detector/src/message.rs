@@ -1,9 +1,9 @@
 //! The wire format of the messages between detectors.
 //!
 //! ```text
-//!   greeting   magic 8 │ cluster 8 │ from 8 │ to 8 │ session 8 │ crc 4           once, by the dialer
-//!   message    kind 1 │ count 1 │ part 1 │ 0 │ stall ms 4 │ session 8 │ sent at 8 │ echo 8 │ held 4 │ late 4
-//!              │ count × (subject 8 │ session 8 │ age ms 4 │ evidence 1 │ 0 0 0) │ crc 4
+//!   greeting   magic 8 │ cluster 8 │ from 8 │ to 8 │ boot 8 │ crc 4              once, by the dialer
+//!   message    kind 1 │ count 1 │ part 1 │ 0 │ stall ms 4 │ boot 8 │ sent at 8 │ echo 8 │ held 4 │ late 4
+//!              │ count × (subject 8 │ boot 8 │ age ms 4 │ evidence 1 │ 0 0 0) │ crc 4
 //! ```
 //!
 //! All numbers are little-endian. Each checksum is the CRC32C of all bytes before it. Times are microseconds on the
@@ -40,14 +40,14 @@ pub(super) struct Greeting {
     pub cluster_id: u64,
     pub from: NodeId,
     pub to: NodeId,
-    pub session: u64,
+    pub boot: u64,
 }
 
 impl Greeting {
     pub fn encode(&self) -> [u8; GREETING_BYTES] {
         let mut bytes = [0; GREETING_BYTES];
         bytes[..8].copy_from_slice(&MAGIC);
-        let fields = [self.cluster_id, self.from, self.to, self.session];
+        let fields = [self.cluster_id, self.from, self.to, self.boot];
         for (place, field) in bytes[8..40].chunks_exact_mut(8).zip(fields) {
             place.copy_from_slice(&field.to_le_bytes());
         }
@@ -73,7 +73,7 @@ impl Greeting {
             cluster_id: u64_at(bytes, 8),
             from: u64_at(bytes, 16),
             to: u64_at(bytes, 24),
-            session: u64_at(bytes, 32),
+            boot: u64_at(bytes, 32),
         };
         Ok(Some((greeting, GREETING_BYTES)))
     }
@@ -92,7 +92,7 @@ pub(super) enum Kind {
 pub(super) struct SentSuspicion {
     pub subject: NodeId,
     pub evidence: Evidence,
-    pub session: u64,
+    pub boot: u64,
     pub age: Duration,
 }
 
@@ -101,7 +101,7 @@ pub(super) struct SentSuspicion {
 pub(super) struct Message {
     pub kind: Kind,
     /// The id of this start of the sender's process.
-    pub session: u64,
+    pub boot: u64,
     /// The time of sending, on the sender's clock.
     pub sent_at: Time,
     /// The `sent_at` of the latest message that the sender has received on this connection.
@@ -131,7 +131,7 @@ impl Message {
         let count = u8::try_from(sent.len()).expect("the bound of suspicions is less than 256");
         bytes.extend_from_slice(&[kind, count, part, 0]);
         bytes.extend_from_slice(&millis(stalled).to_le_bytes());
-        bytes.extend_from_slice(&self.session.to_le_bytes());
+        bytes.extend_from_slice(&self.boot.to_le_bytes());
         bytes.extend_from_slice(&(self.sent_at.as_micros() + 1).to_le_bytes());
         let echo = self.echo.map_or(0, |echo| echo.as_micros() + 1);
         bytes.extend_from_slice(&echo.to_le_bytes());
@@ -140,7 +140,7 @@ impl Message {
         bytes.extend_from_slice(&micros(self.lateness).to_le_bytes());
         for sent in sent {
             bytes.extend_from_slice(&sent.subject.to_le_bytes());
-            bytes.extend_from_slice(&sent.session.to_le_bytes());
+            bytes.extend_from_slice(&sent.boot.to_le_bytes());
             bytes.extend_from_slice(&millis(sent.age).to_le_bytes());
             let evidence = match sent.evidence {
                 Evidence::Silent => 1,
@@ -185,7 +185,7 @@ impl Message {
         let suspicions = suspicions.map(|sent| {
             Ok(SentSuspicion {
                 subject: u64_at(sent, 0),
-                session: u64_at(sent, 8),
+                boot: u64_at(sent, 8),
                 age: Duration::from_millis(u32_at(sent, 16).into()),
                 evidence: match sent[20] {
                     1 => Evidence::Silent,
@@ -196,7 +196,7 @@ impl Message {
         });
         let message = Self {
             kind,
-            session: u64_at(header, 8),
+            boot: u64_at(header, 8),
             sent_at: time_at(header, 16).ok_or(Malformed("time"))?,
             echo: time_at(header, 24),
             held: u32_at(header, 32)
@@ -255,12 +255,12 @@ mod tests {
         let sent = |subject, evidence| SentSuspicion {
             subject,
             evidence,
-            session: 77,
+            boot: 77,
             age: Duration::from_millis(1234),
         };
         Message {
             kind: Kind::Beat,
-            session: u64::MAX,
+            boot: u64::MAX,
             sent_at: Time::from_micros(5),
             echo: Some(Time::from_micros(0)),
             held: Some(Duration::from_micros(9)),
@@ -289,7 +289,7 @@ mod tests {
             cluster_id: 1,
             from: 2,
             to: 3,
-            session: 4,
+            boot: 4,
         };
         let bytes = greeting.encode();
         assert_eq!(
@@ -334,7 +334,7 @@ mod tests {
             cluster_id: 1,
             from: 2,
             to: 1,
-            session: 4,
+            boot: 4,
         };
         let written = [bytes(&message()), greeting.encode().to_vec()];
         holdfast_testing::fuzz::check("detector-message", written, |read| {
@@ -349,7 +349,7 @@ mod tests {
                 assert!(length <= bytes.len() && length <= LONGEST_MESSAGE_BYTES);
                 let now = Time::from_micros(7_000_000);
                 let mut machine = Machine::new(1, 9, [2, 3], Time::default());
-                let id = machine.accepted(2, message.session, now).unwrap();
+                let id = machine.accepted(2, message.boot, now).unwrap();
                 for _ in 0..2 {
                     machine.received(id, &message, now);
                     machine.tick(None, now);

@@ -7,7 +7,7 @@
 //!
 //! Only a message that echoes a message of this node proves that the peer is alive, and only at the time of the echoed
 //! message. So delayed bytes, or bytes from a process that has since died, prove nothing about the present. Echoes also
-//! order the sessions of a node without a counter, because a dead process cannot echo a later message.
+//! order the boots of a node without a counter, because a dead process cannot echo a later message.
 //!
 //! On a connection that it dialed, a peer also proves that it can reach this node, as a leader must. So a peer that
 //! only answers is suspected too, but after a longer timeout.
@@ -33,8 +33,8 @@ pub(super) struct ConnectionId(pub u64);
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
     pub id: ConnectionId,
-    /// The peer's session (the id of its process start), once it is known.
-    pub session: Option<u64>,
+    /// The peer's boot (the id of its process start), once it is known.
+    pub boot: Option<u64>,
     /// The time at which the connection was established.
     pub since: Time,
     /// The time at which this node last sent a message on the connection.
@@ -49,10 +49,10 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub fn new(id: ConnectionId, session: Option<u64>, since: Time) -> Self {
+    pub fn new(id: ConnectionId, boot: Option<u64>, since: Time) -> Self {
         Self {
             id,
-            session,
+            boot,
             since,
             sent_at: None,
             echoed: None,
@@ -83,7 +83,7 @@ pub(super) struct Reported {
 pub(super) struct Suspected {
     pub subject: NodeId,
     pub evidence: Evidence,
-    pub session: u64,
+    pub boot: u64,
     pub since: Time,
 }
 
@@ -101,16 +101,16 @@ pub(super) enum Failure {
 
 /// The detector's state for one peer.
 ///
-/// - `session` is the peer's session that last proved to be alive, and `proved_at` is the time of that proof. Both are
+/// - `boot` is the peer's boot that last proved to be alive, and `proved_at` is the time of that proof. Both are
 ///   set, or neither.
 /// - `reported` is set only while the peer is not suspected.
 /// - `refused` means that a dial was refused after the last open connection had closed.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub id: NodeId,
-    session: Option<u64>,
+    boot: Option<u64>,
     proved_at: Option<Time>,
-    /// The time of the latest echo on a connection that the peer dialed. Without one, the time when its session was
+    /// The time of the latest echo on a connection that the peer dialed. Without one, the time when its boot was
     /// first heard.
     proved_incoming_at: Time,
     /// The earliest times from which silence is counted: on any connection, and on incoming connections.
@@ -119,7 +119,7 @@ pub(super) struct Peer {
     restarts: u32,
     /// The time since which the peer has been continuously alive. `None` if it was never heard.
     alive_since: Option<Time>,
-    /// The peer's session that sent a goodbye message.
+    /// The peer's boot that sent a goodbye message.
     left: Option<u64>,
     pub round_trip: RoundTrip,
     /// The last time that this detector ran late. Echoes of earlier messages were delayed locally, so they give no
@@ -142,7 +142,7 @@ impl Peer {
     pub fn new(id: NodeId, now: Time) -> Self {
         Self {
             id,
-            session: None,
+            boot: None,
             proved_at: None,
             proved_incoming_at: now,
             counts_from: now + limits::MEETING_GRACE,
@@ -164,8 +164,8 @@ impl Peer {
         }
     }
 
-    pub fn session(&self) -> Option<u64> {
-        self.session
+    pub fn boot(&self) -> Option<u64> {
+        self.boot
     }
 
     /// Returns all established connections with the peer.
@@ -186,7 +186,7 @@ impl Peer {
     // ---- events -----------------------------------------------------------------------------------
 
     /// Handles a message from the peer. `is_late` means that it may have arrived well before `now`. Returns the
-    /// connections to close: those of another session of the peer, and an outgoing one that this connection replaces.
+    /// connections to close: those of another boot of the peer, and an outgoing one that this connection replaces.
     pub fn received(
         &mut self,
         id: ConnectionId,
@@ -198,7 +198,7 @@ impl Peer {
         let Some(connection) = self.connections().find(|connection| connection.id == id) else {
             return Vec::new();
         };
-        if *connection.session.get_or_insert(message.session) != message.session {
+        if *connection.boot.get_or_insert(message.boot) != message.boot {
             return vec![id];
         }
         connection.heard = Some((message.sent_at, (!is_late).then_some(now)));
@@ -209,7 +209,7 @@ impl Peer {
             .echo
             .filter(|echo| Some(*echo) > connection.echoed && Some(*echo) <= sent_at);
         connection.echoed = echo.or(connection.echoed);
-        if self.left == Some(message.session) {
+        if self.left == Some(message.boot) {
             return Vec::new();
         }
         let mut obsolete = Vec::new();
@@ -222,39 +222,33 @@ impl Peer {
                 let of_outage = self.suspicion.is_some() || echo <= self.cleared_at;
                 self.round_trip.measured(round_trip, of_outage, now);
             }
-            obsolete = self.proved(message.session, echo, is_incoming, now);
+            obsolete = self.proved(message.boot, echo, is_incoming, now);
             obsolete.extend(self.promote(id));
         }
-        if self.session == Some(message.session) {
+        if self.boot == Some(message.boot) {
             match message.kind {
-                Kind::Goodbye => self.left = self.session,
+                Kind::Goodbye => self.left = self.boot,
                 Kind::Beat => self.store_report(message, now),
             }
         }
         obsolete
     }
 
-    /// Records that the peer's `session` was alive at time `at`. Returns the connections of its other sessions, to be
+    /// Records that the peer's `boot` was alive at time `at`. Returns the connections of its other boots, to be
     /// closed.
-    fn proved(
-        &mut self,
-        session: u64,
-        at: Time,
-        on_incoming: bool,
-        now: Time,
-    ) -> Vec<ConnectionId> {
+    fn proved(&mut self, boot: u64, at: Time, on_incoming: bool, now: Time) -> Vec<ConnectionId> {
         let mut of_other_starts = Vec::new();
-        if self.session != Some(session) {
+        if self.boot != Some(boot) {
             if self.proved_at.is_some_and(|proved_at| proved_at >= at) {
                 return Vec::new();
             }
-            self.session = Some(session);
+            self.boot = Some(boot);
             self.alive_since = Some(now);
             self.proved_at = None;
             self.reported = None;
             self.proved_incoming_at = now;
-            let others = self.connections().filter(|other| match other.session {
-                Some(other) => other != session,
+            let others = self.connections().filter(|other| match other.boot {
+                Some(other) => other != boot,
                 // The pending connection attempt may have dialed the peer's previous process.
                 None => true,
             });
@@ -295,14 +289,14 @@ impl Peer {
         let known = |sent: &SentSuspicion| {
             let before = before.as_ref()?.suspicions.iter();
             before.copied().find(|s| {
-                (s.subject, s.evidence, s.session) == (sent.subject, sent.evidence, sent.session)
+                (s.subject, s.evidence, s.boot) == (sent.subject, sent.evidence, sent.boot)
             })
         };
         let suspicions = message.suspicions.iter().map(|sent| {
             known(sent).unwrap_or(Suspected {
                 subject: sent.subject,
                 evidence: sent.evidence,
-                session: sent.session,
+                boot: sent.boot,
                 since: now.before(sent.age),
             })
         });
@@ -375,9 +369,9 @@ impl Peer {
         any.min(incoming + one_way(timeout))
     }
 
-    /// Returns whether the peer's current session has sent a goodbye message.
+    /// Returns whether the peer's current boot has sent a goodbye message.
     pub fn has_left(&self) -> bool {
-        self.left.is_some() && self.left == self.session
+        self.left.is_some() && self.left == self.boot
     }
 
     fn is_gone(&self) -> bool {
@@ -387,7 +381,7 @@ impl Peer {
     /// Starts, updates or ends the suspicion of the peer. Returns whether the suspicion has changed.
     pub fn judge(&mut self, timeout: Duration, now: Time) -> bool {
         let before = self.suspicion;
-        let session = self.session.unwrap_or(0);
+        let boot = self.boot.unwrap_or(0);
         let evidence = if self.is_gone() {
             Some(Evidence::Gone)
         } else {
@@ -397,13 +391,13 @@ impl Peer {
             None => evidence.map(|evidence| Suspected {
                 subject: self.id,
                 evidence,
-                session,
+                boot,
                 since: now,
             }),
             Some(_) if self.is_back(timeout, now) => None,
             Some(suspected) => Some(Suspected {
                 evidence: suspected.evidence.max(evidence.unwrap_or(Evidence::Silent)),
-                session,
+                boot,
                 ..suspected
             }),
         };
@@ -427,7 +421,7 @@ impl Peer {
             return false;
         };
         let since_then = suspected.evidence != Evidence::Gone
-            || self.session != Some(suspected.session)
+            || self.boot != Some(suspected.boot)
             || proved_at >= suspected.since;
         let fresh = now.since(proved_at) <= timeout;
         let reaches = now.since(self.proved_incoming_at) <= one_way(timeout);

@@ -234,7 +234,7 @@ mod tests {
         for evidence in [Evidence::Silent, Evidence::Gone] {
             let suspicion = Suspicion {
                 evidence,
-                session: 7,
+                boot: 7,
                 since: ago(2),
             };
             let suspected = sick.clone().with_suspicion(1, 2, suspicion);
@@ -244,7 +244,7 @@ mod tests {
         // The suspicions of other nodes do not affect this node's report.
         let suspicion = Suspicion {
             evidence: Evidence::Gone,
-            session: 7,
+            boot: 7,
             since: ago(2),
         };
         let elsewhere = Suspicions::new(1).with_suspicion(3, 2, suspicion);

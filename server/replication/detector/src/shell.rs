@@ -65,8 +65,8 @@ pub struct Watched {
     pub cluster_id: u64,
     /// The member id of the node that runs the detector.
     pub me: NodeId,
-    /// The session of this node, which identifies this start of its process. It must not be 0.
-    pub session: u64,
+    /// The boot of this node, which identifies this start of its process. It must not be 0.
+    pub boot: u64,
     /// The peers, with their peer URLs.
     pub peers: Vec<(NodeId, String)>,
     /// The TLS rules for peers. With `None`, the detector dials without TLS and checks no certificate.
@@ -152,7 +152,7 @@ impl Detector {
         }
         let (accepted, handed_in) = sync_channel(limits::DETECTOR_UNVERIFIED_MAX);
         let peers = watched.peers.iter().map(|(peer, _)| *peer);
-        let machine = Machine::new(watched.me, watched.session, peers, Time::default());
+        let machine = Machine::new(watched.me, watched.boot, peers, Time::default());
         let (publish, suspicions) = watch::channel(Arc::new(machine.suspicions(start)));
         let reporter = Reporter {
             start,
@@ -359,7 +359,7 @@ impl Shell {
                         cluster_id: self.watched.cluster_id,
                         from: self.watched.me,
                         to: peer,
-                        session: self.watched.session,
+                        boot: self.watched.boot,
                     };
                     socket.stage = Stage::Open { id };
                     socket.queue(&greeting.encode());
@@ -415,13 +415,13 @@ impl Shell {
                         let trust = self.watched.trust.as_ref();
                         let known = trust.is_none_or(|it| socket.identify(&**it, greeting.from))
                             && trust
-                                .is_none_or(|it| it.may_speak_for(greeting.session, greeting.from))
+                                .is_none_or(|it| it.may_speak_for(greeting.boot, greeting.from))
                             && greeting.cluster_id == self.watched.cluster_id
                             && greeting.to == self.watched.me
-                            && greeting.session != 0;
+                            && greeting.boot != 0;
                         let from = known.then_some(greeting.from);
-                        let id = from
-                            .and_then(|from| self.machine.accepted(from, greeting.session, now));
+                        let id =
+                            from.and_then(|from| self.machine.accepted(from, greeting.boot, now));
                         let Some(id) = id else {
                             return false;
                         };

@@ -28,7 +28,7 @@ use crate::{NodeId, Voters};
 /// An event that a simulated node passes to its state machine.
 #[derive(Clone, Debug)]
 enum Input {
-    Accepted { session: u64 },
+    Accepted { boot: u64 },
     Connected(ConnectionId),
     Ended(ConnectionId, Failure),
     Received(ConnectionId, Box<Message>),
@@ -50,7 +50,7 @@ enum Event {
 enum Carried {
     Syn,
     SynAnswer { refused: bool },
-    Greeting { session: u64 },
+    Greeting { boot: u64 },
     Message(Box<Message>),
     End,
 }
@@ -179,12 +179,12 @@ impl World {
 
     pub fn start(&mut self, id: NodeId) {
         self.record(format!("{id} starts"));
-        let session = self.rng.random_range(1..u64::MAX);
+        let boot = self.rng.random_range(1..u64::MAX);
         let all: Vec<NodeId> = (1..=self.size).collect();
         let now = self.now;
         let node = self.nodes.get_mut(&id).unwrap();
         assert!(node.machine.is_none());
-        node.machine = Some(Machine::new(id, session, all, now));
+        node.machine = Some(Machine::new(id, boot, all, now));
         node.process += 1;
         node.inbox.clear();
         node.busy_until = now;
@@ -243,9 +243,9 @@ impl World {
         let now = self.now;
         let machine = self.nodes.get_mut(&id).unwrap().machine.as_mut().unwrap();
         machine.goodbye(now);
-        let (session, actions) = (machine.session(), machine.actions());
+        let (boot, actions) = (machine.boot(), machine.actions());
         for action in actions {
-            self.perform(id, session, action);
+            self.perform(id, boot, action);
         }
     }
 
@@ -302,7 +302,7 @@ impl World {
             Carried::Syn => unreachable!("handled"),
             Carried::SynAnswer { refused: true } => Input::Ended(dialer_id, Failure::Refused),
             Carried::SynAnswer { refused: false } => Input::Connected(dialer_id),
-            Carried::Greeting { session } => Input::Accepted { session },
+            Carried::Greeting { boot } => Input::Accepted { boot },
             Carried::Message(message) => {
                 let id = if is_dialer {
                     Some(dialer_id)
@@ -347,9 +347,9 @@ impl World {
         let mut by_id = std::mem::take(&mut node.by_id);
         for (wire, input) in inbox {
             match input {
-                Input::Accepted { session } => {
+                Input::Accepted { boot } => {
                     let ends = self.wires.get_mut(&wire).unwrap();
-                    let id = machine.accepted(ends.dialer, session, now).unwrap();
+                    let id = machine.accepted(ends.dialer, boot, now).unwrap();
                     ends.acceptor_id = Some(id);
                     by_id.insert(id, wire);
                 }
@@ -367,7 +367,7 @@ impl World {
         }
         self.nodes.get_mut(&id).unwrap().by_id = by_id;
         for action in machine.actions() {
-            self.perform(id, machine.session(), action);
+            self.perform(id, machine.boot(), action);
         }
         let due = machine.due();
         let node = self.nodes.get_mut(&id).unwrap();
@@ -385,7 +385,7 @@ impl World {
         }
     }
 
-    fn perform(&mut self, id: NodeId, session: u64, action: Action) {
+    fn perform(&mut self, id: NodeId, boot: u64, action: Action) {
         let node = self.nodes.get_mut(&id).unwrap();
         match action {
             Action::Dial { peer, connection } => {
@@ -415,7 +415,7 @@ impl World {
                 let wire = node.by_id[&connection];
                 let ends = self.wires.get_mut(&wire).unwrap();
                 if ends.dialer == id && !std::mem::replace(&mut ends.greeted, true) {
-                    self.carry(id, wire, Carried::Greeting { session });
+                    self.carry(id, wire, Carried::Greeting { boot });
                 }
                 self.carry(id, wire, Carried::Message(Box::new(message)));
             }
@@ -471,15 +471,15 @@ impl World {
         })
     }
 
-    /// Checks that no node is suspected, and that all nodes hear each other in their current sessions.
+    /// Checks that no node is suspected, and that all nodes hear each other in their current boots.
     pub fn is_calm(&self) -> Result<(), String> {
         for node in self.nodes.values() {
             let suspicions = self
                 .suspicions(node.id)
                 .ok_or(format!("{} is down", node.id))?;
             for other in self.nodes.values() {
-                let session = other.machine.as_ref().map(Machine::session);
-                if suspicions.session(other.id) != session {
+                let boot = other.machine.as_ref().map(Machine::boot);
+                if suspicions.boot(other.id) != boot {
                     return Err(format!("{} does not hear {}", node.id, other.id));
                 }
                 if let Some(subject) = self

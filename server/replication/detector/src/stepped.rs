@@ -37,15 +37,15 @@ pub struct SteppedDetector {
 }
 
 impl SteppedDetector {
-    /// Creates the detector of node `me`. `session` identifies this start of the node, and must not be 0.
+    /// Creates the detector of node `me`. `boot` identifies this start of the node, and must not be 0.
     pub fn new(
         me: NodeId,
-        session: u64,
+        boot: u64,
         peers: impl IntoIterator<Item = NodeId>,
         stall_monitor: Arc<StallMonitor>,
     ) -> Self {
         let start = Instant::now();
-        let machine = Machine::new(me, session, peers, Time::default());
+        let machine = Machine::new(me, boot, peers, Time::default());
         let (publish, suspicions) = watch::channel(Arc::new(machine.suspicions(start)));
         let reporter = Reporter {
             start,
@@ -81,8 +81,8 @@ impl SteppedDetector {
     }
 
     /// Registers a connection that `peer` has dialed. Returns `None` for an unknown peer.
-    pub fn accepted(&mut self, peer: NodeId, session: u64) -> Option<u64> {
-        let id = self.machine.accepted(peer, session, self.now())?;
+    pub fn accepted(&mut self, peer: NodeId, boot: u64) -> Option<u64> {
+        let id = self.machine.accepted(peer, boot, self.now())?;
         Some(id.0)
     }
 

@@ -30,20 +30,20 @@ pub enum Evidence {
 pub struct Suspicion {
     /// The reason for the suspicion.
     pub evidence: Evidence,
-    /// The suspected session (process start) of the node. 0 if the observer has never heard the node.
-    pub session: u64,
+    /// The suspected boot (process start) of the node. 0 if the observer has never heard the node.
+    pub boot: u64,
     /// The start of the suspicion, on this node's clock.
     pub since: Instant,
 }
 
 impl Suspicion {
-    /// Returns whether two suspicions apply to the same session of a node. A suspicion applies to any session if the
+    /// Returns whether two suspicions apply to the same boot of a node. A suspicion applies to any boot if the
     /// observer has never heard the node, or has suspected it for `MEETING_GRACE`.
-    fn is_same_session(&self, other: &Self) -> bool {
+    fn is_same_boot(&self, other: &Self) -> bool {
         let hears_none = |suspicion: &Self| {
-            suspicion.session == 0 || suspicion.since.elapsed() >= limits::MEETING_GRACE
+            suspicion.boot == 0 || suspicion.since.elapsed() >= limits::MEETING_GRACE
         };
-        self.session == other.session || hears_none(self) || hears_none(other)
+        self.boot == other.boot || hears_none(self) || hears_none(other)
     }
 }
 
@@ -60,7 +60,7 @@ pub struct Stall {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Reported {
     /// The id of the reporting node's process start.
-    session: u64,
+    boot: u64,
     suspicions: BTreeMap<NodeId, Suspicion>,
     stall: Option<Stall>,
 }
@@ -81,10 +81,10 @@ impl Suspicions {
         }
     }
 
-    /// Adds an empty report of `observer`, which this node hears in `session`.
+    /// Adds an empty report of `observer`, which this node hears in `boot`.
     #[must_use]
-    pub fn with_report(mut self, observer: NodeId, session: u64) -> Self {
-        self.reports.entry(observer).or_default().session = session;
+    pub fn with_report(mut self, observer: NodeId, boot: u64) -> Self {
+        self.reports.entry(observer).or_default().boot = boot;
         self
     }
 
@@ -124,7 +124,7 @@ impl Suspicions {
 
     /// Returns whether a quorum of `voters`, including this node, suspects that `subject` is gone or silent.
     ///
-    /// A voter that suspects a different session than this node does is not counted for a while. One of the two may
+    /// A voter that suspects a different boot than this node does is not counted for a while. One of the two may
     /// not know yet that the subject restarted.
     pub fn is_suspected(&self, subject: NodeId, voters: &Voters) -> bool {
         let Some(mine) = self.suspicion(self.me, subject) else {
@@ -132,7 +132,7 @@ impl Suspicions {
         };
         let agrees = |voter| {
             let theirs = self.suspicion(voter, subject);
-            voter != subject && theirs.is_some_and(|theirs| theirs.is_same_session(mine))
+            voter != subject && theirs.is_some_and(|theirs| theirs.is_same_boot(mine))
         };
         voters.contains(&self.me) && voters.is_quorum(agrees)
     }
@@ -171,10 +171,10 @@ impl Suspicions {
         self.reports.keys().copied()
     }
 
-    /// Returns the current session of `node`: a random number that changes with each start of its process. A node in a
-    /// new session no longer leads any group that it led before.
-    pub fn session(&self, node: NodeId) -> Option<u64> {
-        Some(self.reports.get(&node)?.session)
+    /// Returns the current boot of `node`: a random number that changes with each start of its process. A node in a
+    /// new boot no longer leads any group that it led before.
+    pub fn boot(&self, node: NodeId) -> Option<u64> {
+        Some(self.reports.get(&node)?.boot)
     }
 }
 
@@ -182,10 +182,10 @@ impl Suspicions {
 mod tests {
     use super::*;
 
-    fn gone(session: u64) -> Suspicion {
+    fn gone(boot: u64) -> Suspicion {
         Suspicion {
             evidence: Evidence::Gone,
-            session,
+            boot,
             since: Instant::now(),
         }
     }
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_suspicion_of_another_session_does_not_count_but_one_without_a_session_does() {
+    fn a_suspicion_of_another_boot_does_not_count_but_one_without_a_boot_does() {
         let mine = Suspicions::new(1).with_suspicion(1, 3, gone(7));
         let other = mine.clone().with_suspicion(2, 3, gone(6));
         assert!(!other.is_suspected(3, &Voters::new([1, 2, 3])));
@@ -240,9 +240,9 @@ mod tests {
     }
 
     /// The observer's link to the subject was cut before the subject restarted, so the observer cannot learn the new
-    /// session.
+    /// boot.
     #[test]
-    fn an_old_suspicion_counts_for_any_session() {
+    fn an_old_suspicion_counts_for_any_boot() {
         let long = Suspicion {
             since: Instant::now() - limits::MEETING_GRACE,
             ..gone(6)
@@ -266,10 +266,7 @@ mod tests {
         };
         let suspicions = Suspicions::new(1).with_report(2, 9).with_stall(2, stall);
         assert!(suspicions.stall(2).unwrap() >= Duration::from_secs(3));
-        assert_eq!(
-            (suspicions.session(2), suspicions.hears(2)),
-            (Some(9), true)
-        );
+        assert_eq!((suspicions.boot(2), suspicions.hears(2)), (Some(9), true));
         assert_eq!((suspicions.stall(1), suspicions.stall(3)), (None, None));
         assert!(!suspicions.hears(3));
     }

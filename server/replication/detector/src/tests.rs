@@ -187,16 +187,16 @@ fn a_node_that_can_only_send_or_only_receive_is_suspected() {
 }
 
 #[test]
-fn a_restart_is_a_new_session_and_clears_the_suspicion() {
+fn a_restart_is_a_new_boot_and_clears_the_suspicion() {
     for away in [1, 10, 50, 400, 5_000] {
         let mut world = quiet(3, RACK);
-        let before = world.suspicions(2).unwrap().session(1);
+        let before = world.suspicions(2).unwrap().boot(1);
         world.kill(1);
         run(&mut world, ms(away));
         world.start(1);
         run(&mut world, ms(400));
         world.is_calm().unwrap_or_else(|e| panic!("{away} ms: {e}"));
-        let after = world.suspicions(2).unwrap().session(1);
+        let after = world.suspicions(2).unwrap().boot(1);
         assert!(after.is_some() && after != before, "{away} ms");
     }
 }
@@ -211,7 +211,7 @@ fn a_restarted_node_suspects_a_peer_that_died_meanwhile() {
 }
 
 #[test]
-fn late_messages_of_an_earlier_session_are_ignored() {
+fn late_messages_of_an_earlier_boot_are_ignored() {
     let slow = Latency {
         least: ms(20),
         jitter: ms(130),

@@ -63,7 +63,7 @@ mod tests {
         fs::create_dir_all(dir.join("log/set-aside")).unwrap();
         assert_eq!(read(), Contents::Nothing);
 
-        data.begin_session(100).unwrap();
+        data.begin_boot(100).unwrap();
         data.set_took_part().unwrap();
         assert_eq!(read(), Contents::OfCluster(7));
 

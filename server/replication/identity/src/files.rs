@@ -13,15 +13,15 @@ use holdfast_proto::v1::Roster;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
+    boot::{Boot, Boots},
     checksum,
-    session::{Session, Sessions},
 };
 
 pub(super) const IDENTITY: &str = "identity.json";
 pub(super) const PEERS: &str = "peers.json";
 /// The format of the data directory. Older formats are read, and the first start raises the number.
 ///
-/// - 2 added the id of the log, and the record of the node's starts (sessions).
+/// - 2 added the id of the log, and the record of the node's boots.
 /// - 3 stores each key of 32 KiB or more as its own record, and the store may hold a part of an unfinished deletion.
 /// - 4 compresses the tables of the store.
 /// - 5 adds the roster, the record of the cluster's members.
@@ -165,7 +165,7 @@ impl IdentityError {
     }
 }
 
-/// The contents of `identity.json`: the node's cluster, member id, incarnation and history of starts.
+/// The contents of `identity.json`: the node's cluster, member id, incarnation and recent boots.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Identity {
     pub(super) format: u32,
@@ -194,12 +194,13 @@ pub struct Identity {
     #[serde(default)]
     pub log_id: Option<u64>,
     /// The node's recent starts. Only starts that opened a log count.
-    #[serde(default)]
-    pub sessions: Sessions,
-    /// The last known session (process start) of each other member when this node got its id. Each is used until this
+    #[serde(default, rename = "sessions")]
+    pub boots: Boots,
+    /// The last known boot (process start) of each other member when this node got its id. Each is used until this
     /// node meets that member.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub inherited_sessions: BTreeMap<NodeId, Session>,
+    #[serde(rename = "inherited_sessions")]
+    pub inherited_boots: BTreeMap<NodeId, Boot>,
     /// The configured member ids when the node began to participate. Empty in directories of older versions.
     #[serde(default)]
     pub(super) members: Vec<NodeId>,
@@ -225,8 +226,8 @@ impl Identity {
             incarnation: rand::random(),
             took_part: false,
             log_id: None,
-            sessions: Sessions::default(),
-            inherited_sessions: BTreeMap::new(),
+            boots: Boots::default(),
+            inherited_boots: BTreeMap::new(),
             members: Vec::new(),
             begins_anew: false,
             sets_aside: false,

@@ -9,7 +9,7 @@ fn fuzz_identity_and_peer_files() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
     fs::create_dir(data.log_dir()).unwrap();
-    data.begin_session(42).unwrap();
+    data.begin_boot(42).unwrap();
     data.record_peer(2, 10).unwrap();
     data.set_took_part().unwrap();
     let log_dir = data.log_dir();

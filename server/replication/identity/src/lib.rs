@@ -3,7 +3,7 @@
 //! ```text
 //!   <data_dir>/
 //!     LOCK            held while the node runs
-//!     identity.json   cluster, member id, incarnation, roster, whether the node has taken part, sessions
+//!     identity.json   cluster, member id, incarnation, roster, whether the node has taken part, boots
 //!     peers.json      the record of every peer that the node has met
 //!     log/            the shared Raft log, and its owner
 //!     state/          the database with the states of all groups
@@ -18,8 +18,9 @@
 //! recorded the old incarnation and report it to the node.
 //!
 //! The same rule applies to a node whose log does not match its identity, and to an old copy of the whole directory.
-//! [`log_owner`], [`session`] and [`records`] explain how these cases are detected.
+//! [`log_owner`], [`boot`] and [`records`] explain how these cases are detected.
 
+mod boot;
 mod checksum;
 mod contents;
 #[cfg(test)]
@@ -31,7 +32,6 @@ pub mod limits;
 mod log_owner;
 mod peers;
 mod records;
-mod session;
 mod set_aside;
 pub mod stopped;
 
@@ -46,10 +46,10 @@ use parking_lot::Mutex;
 
 pub use self::files::{read_json, write_json};
 pub use self::{
+    boot::{Boot, Boots},
     contents::Contents,
     files::{FORMAT, Identity, IdentityError},
     records::{Contradiction, DataSummary, Recorded, Records},
-    session::{Session, Sessions},
     set_aside::replace_identity,
 };
 use self::{
@@ -68,7 +68,7 @@ const FOUNDING_FILES: [&str; 3] = ["groups.json", LOG, "state"];
 /// An open data directory.
 ///
 /// - While this value exists, no other process can open the directory.
-/// - The incarnations and sessions that [`Self::record_peer`] and [`Self::meet_peer`] return are on disk. The
+/// - The incarnations and boots that [`Self::record_peer`] and [`Self::meet_peer`] return are on disk. The
 ///   acknowledgements of peers reach the disk only with [`Self::save_acked`].
 pub struct DataDir {
     path: PathBuf,
@@ -289,22 +289,22 @@ impl DataDir {
 
     /// Records a new start of the node durably, in the log's directory and in the identity. The caller has verified
     /// that the log `log_id` belongs to this node.
-    pub fn begin_session(&self, log_id: u64) -> Result<Session, IdentityError> {
+    pub fn begin_boot(&self, log_id: u64) -> Result<Boot, IdentityError> {
         let _changing = self.changing.lock();
         let identity = self.identity();
         let nonce = rand::random();
-        let sessions = identity.sessions.next(nonce);
-        let session = Session {
-            number: sessions.number(),
+        let boots = identity.boots.next(nonce);
+        let boot = Boot {
+            number: boots.number(),
             nonce,
         };
-        LogOwner::write(&self.log_dir(), &identity, log_id, session)?;
+        LogOwner::write(&self.log_dir(), &identity, log_id, boot)?;
         self.set_identity(Identity {
             log_id: Some(log_id),
-            sessions,
+            boots,
             ..identity
         })?;
-        Ok(session)
+        Ok(boot)
     }
 
     /// Abandons the founding of a cluster, so that the node can found or join the cluster `cluster_id`. The caller has
@@ -317,7 +317,7 @@ impl DataDir {
             took_part: false,
             log_id: None,
             begins_anew: true,
-            // Keep the list of the node's starts (sessions), because peers may have recorded one of them.
+            // Keep the list of the node's boots, because peers may have recorded one of them.
             ..self.identity()
         })?;
         self.remove_abandoned_founding()

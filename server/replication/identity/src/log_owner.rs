@@ -1,10 +1,10 @@
 //! Checks that a log belongs to this node, with a file in the log's directory.
 //!
 //! The log may be on its own disk. That disk may be missing, swapped, or restored from a copy. The segments carry an
-//! id that the identity records. This file adds which node writes them, and in which session it last did.
+//! id that the identity records. This file adds which node writes them, and in which boot it last did.
 //!
-//! A start writes the new session to this file first, and then to the identity. After a crash between the two writes,
-//! this file has the session that directly follows the identity's.
+//! A start writes the new boot to this file first, and then to the identity. After a crash between the two writes,
+//! this file has the boot that directly follows the identity's.
 
 use std::path::Path;
 
@@ -12,8 +12,8 @@ use holdfast_consensus::raft::NodeId;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    boot::Boot,
     files::{FORMAT, Identity, IdentityError, read_json, write_json},
-    session::Session,
 };
 
 pub(super) const OWNER: &str = "owner.json";
@@ -24,8 +24,9 @@ pub(super) struct LogOwner {
     node_id: NodeId,
     pub(super) incarnation: u64,
     log_id: u64,
-    session: Session,
-    predecessor: Option<Session>,
+    #[serde(rename = "session")]
+    boot: Boot,
+    predecessor: Option<Boot>,
 }
 
 impl LogOwner {
@@ -38,14 +39,14 @@ impl LogOwner {
         log_dir: &Path,
         identity: &Identity,
         log_id: u64,
-        session: Session,
+        boot: Boot,
     ) -> Result<(), IdentityError> {
         let owner = Self {
             node_id: identity.node_id,
             incarnation: identity.incarnation,
             log_id,
-            session,
-            predecessor: identity.sessions.current(),
+            boot,
+            predecessor: identity.boots.current(),
         };
         write_json(log_dir, OWNER, &owner)
     }
@@ -56,9 +57,9 @@ impl LogOwner {
 
     /// Returns whether the log was last used in the latest process start that the identity records, or in the start
     /// that directly followed it.
-    fn is_of_the_last_session(&self, identity: &Identity) -> bool {
-        let last = identity.sessions.current();
-        Some(self.session) == last || self.predecessor == last
+    fn is_of_the_last_boot(&self, identity: &Identity) -> bool {
+        let last = identity.boots.current();
+        Some(self.boot) == last || self.predecessor == last
     }
 }
 
@@ -95,7 +96,7 @@ pub(super) fn mismatch(
         ));
     }
     let current =
-        owner.is_some_and(|owner| owner.log_id == stored && owner.is_of_the_last_session(identity));
+        owner.is_some_and(|owner| owner.log_id == stored && owner.is_of_the_last_boot(identity));
     (!current).then(|| {
         format!("{dir} holds an old copy of its log, or identity.json is an old copy: they are from different starts")
     })
@@ -109,7 +110,7 @@ mod tests {
         let mut identity = Identity::new("c", 7, 1);
         identity.took_part = true;
         identity.log_id = Some(100);
-        identity.sessions = identity.sessions.next(1).next(2);
+        identity.boots = identity.boots.next(1).next(2);
         identity
     }
 
@@ -123,11 +124,11 @@ mod tests {
         let mut identity = identity();
         // Simulate three starts that crash before the identity is written.
         for nonce in [30, 31, 32] {
-            let session = identity.sessions.next(nonce).current().unwrap();
-            LogOwner::write(dir.path(), &identity, 100, session).unwrap();
+            let boot = identity.boots.next(nonce).current().unwrap();
+            LogOwner::write(dir.path(), &identity, 100, boot).unwrap();
             assert_eq!(check(&identity, dir.path(), Some(100)), None);
         }
-        identity.sessions = identity.sessions.next(32);
+        identity.boots = identity.boots.next(32);
         assert_eq!(check(&identity, dir.path(), Some(100)), None);
     }
 
@@ -135,10 +136,10 @@ mod tests {
     fn a_log_that_does_not_match_the_identity_is_refused_with_the_reason() {
         let dir = tempfile::tempdir().unwrap();
         let owned = identity();
-        let session = owned.sessions.next(3).current().unwrap();
-        LogOwner::write(dir.path(), &owned, 100, session).unwrap();
+        let boot = owned.boots.next(3).current().unwrap();
+        LogOwner::write(dir.path(), &owned, 100, boot).unwrap();
         let mut now = owned.clone();
-        now.sessions = now.sessions.next(3);
+        now.boots = now.boots.next(3);
         let why = |identity: &Identity, stored| check(identity, dir.path(), stored).unwrap();
         assert!(why(&now, None).contains("its log is gone"));
         assert!(why(&now, Some(101)).contains("another log: its id"));
@@ -146,13 +147,13 @@ mod tests {
         other.incarnation ^= 1;
         assert!(why(&other, Some(100)).contains("another log, of node 1"));
         let mut later = now.clone();
-        later.sessions = later.sessions.next(4);
+        later.boots = later.boots.next(4);
         assert!(
             why(&later, Some(100)).contains("old copy"),
             "a log left behind"
         );
         let mut earlier = owned.clone();
-        earlier.sessions = earlier.sessions.next(9);
+        earlier.boots = earlier.boots.next(9);
         assert!(why(&earlier, Some(100)).contains("old copy"), "a fork");
     }
 

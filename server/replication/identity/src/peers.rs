@@ -6,9 +6,9 @@ use holdfast_consensus::raft::{GroupId, NodeId};
 
 use super::{
     DataDir,
+    boot::{Boot, Boots},
     files::{FORMAT, IdentityError, PEERS, read_json, write_json},
     records::{Contradiction, DataSummary, Recorded, Records},
-    session::{Session, Sessions},
 };
 
 pub(super) fn read(path: &Path) -> Result<Records, IdentityError> {
@@ -61,10 +61,10 @@ impl DataDir {
         self.peers.lock().expected_incarnation(&identity, peer)
     }
 
-    /// See [`Records::last_session`].
-    pub fn last_session(&self, member: NodeId) -> Option<Session> {
+    /// See [`Records::last_boot`].
+    pub fn last_boot(&self, member: NodeId) -> Option<Boot> {
         let identity = self.identity.lock();
-        self.peers.lock().last_session(&identity, member)
+        self.peers.lock().last_boot(&identity, member)
     }
 
     /// See [`Records::check`].
@@ -72,10 +72,10 @@ impl DataDir {
         &self,
         peer: NodeId,
         incarnation: u64,
-        sessions: Sessions,
+        boots: Boots,
     ) -> Option<Contradiction> {
         let identity = self.identity.lock();
-        (self.peers.lock()).check(&identity, peer, incarnation, sessions)
+        (self.peers.lock()).check(&identity, peer, incarnation, boots)
     }
 
     /// Removes the recorded acknowledgements of peers in dropped groups. Blocks on I/O.

@@ -3,7 +3,7 @@
 //! Each node keeps these records on disk. They reveal three kinds of loss when a peer introduces itself:
 //!
 //! - The peer has another incarnation: its directory is new.
-//! - Its chain of sessions lacks the last session on record: its directory is an old copy.
+//! - Its chain of boots lacks the last boot on record: its directory is an old copy.
 //! - It has less than it acknowledged: the copy was made while it ran, or the end of its log was cut off.
 //!
 //! The peer receives the record, and checks itself with the same rule. This file has no I/O.
@@ -15,20 +15,20 @@ use holdfast_wal::DroppedGroups;
 use serde::{Deserialize, Serialize};
 
 use super::{
+    boot::{Boot, Boots},
     files::Identity,
-    session::{Session, Sessions},
 };
 
 /// The stored record of one peer, which is used to detect that the peer has lost data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     incarnation: u64,
-    /// The last session (process start) in which the peer participated in the cluster.
+    /// The last boot (process start) in which the peer participated in the cluster.
+    #[serde(default, rename = "session")]
+    boot: Option<Boot>,
+    /// The last boot (process start) in which the peer introduced itself.
     #[serde(default)]
-    session: Option<Session>,
-    /// The last session (process start) in which the peer introduced itself.
-    #[serde(default)]
-    asked: Option<Session>,
+    asked: Option<Boot>,
     /// The log positions that the peer had acknowledged before the process start in which it last introduced itself.
     #[serde(default)]
     promised_before: Vec<Promised>,
@@ -41,7 +41,7 @@ impl Record {
     fn new(incarnation: u64) -> Self {
         Self {
             incarnation,
-            session: None,
+            boot: None,
             asked: None,
             promised_before: Vec::new(),
             promised: Vec::new(),
@@ -91,7 +91,7 @@ pub struct DataSummary {
     /// The random id of the node's data directory.
     pub incarnation: u64,
     /// The node's recent starts. Empty if it has never had a log.
-    pub sessions: Sessions,
+    pub boots: Boots,
     /// The node's term and last log position in each group.
     pub reaches: Vec<(GroupId, Reach)>,
     /// The groups that the node has dropped. Its earlier acknowledgements in them are not checked.
@@ -103,9 +103,9 @@ pub struct DataSummary {
 pub struct Recorded {
     /// The recorded id of the node's data directory.
     pub incarnation: u64,
-    /// The node's last session (process start) that the peer has recorded.
-    pub session: Option<Session>,
-    /// The position that the node had acknowledged in each group before its current session.
+    /// The node's last boot (process start) that the peer has recorded.
+    pub boot: Option<Boot>,
+    /// The position that the node had acknowledged in each group before its current boot.
     pub promised: Vec<(GroupId, Reach)>,
 }
 
@@ -125,10 +125,10 @@ pub enum Contradiction {
         "a session {recorded} that this data directory does not hold (its last one is {own}): it \
          is an old copy"
     )]
-    Session {
-        /// The session number that the peer has recorded.
+    Boot {
+        /// The boot number that the peer has recorded.
         recorded: u64,
-        /// Number of the node's last session.
+        /// Number of the node's last boot.
         own: u64,
     },
     /// The node's log ends before a vote or an entry that the node has acknowledged.
@@ -157,12 +157,12 @@ impl DataSummary {
                 own: self.incarnation,
             });
         }
-        if let Some(met) = recorded.session
-            && !self.sessions.follows(met)
+        if let Some(met) = recorded.boot
+            && !self.boots.follows(met)
         {
-            return Some(Contradiction::Session {
+            return Some(Contradiction::Boot {
                 recorded: met.number,
-                own: self.sessions.number(),
+                own: self.boots.number(),
             });
         }
         let promised = recorded.promised.iter();
@@ -204,10 +204,10 @@ impl Records {
     }
 
     /// Returns the record of a peer that introduces itself. If the peer participates and its data matches the record,
-    /// its current session is recorded.
+    /// its current boot is recorded.
     ///
-    /// A peer acknowledges nothing in a session before this call has answered for that session. So all acknowledgements
-    /// known at that point are from earlier sessions.
+    /// A peer acknowledges nothing in a boot before this call has answered for that boot. So all acknowledgements
+    /// known at that point are from earlier boots.
     pub fn meet(
         &mut self,
         (own, acked): (&Identity, &AckedStates),
@@ -217,7 +217,7 @@ impl Records {
     ) -> Recorded {
         let incarnation = self.record(own, peer, memory.incarnation);
         let record = self.0.get_mut(&peer).expect("the peer was just recorded");
-        let current = memory.sessions.current();
+        let current = memory.boots.current();
         if current.is_some() && current != record.asked {
             record.asked = current;
             record.promised_before = promised(acked, peer);
@@ -225,20 +225,20 @@ impl Records {
         let before = record.promised_before.iter();
         let recorded = Recorded {
             incarnation,
-            session: (record.session).or(own.inherited_sessions.get(&peer).copied()),
+            boot: (record.boot).or(own.inherited_boots.get(&peer).copied()),
             promised: before.map(|it| (it.group, it.reach)).collect(),
         };
         if takes_part && memory.contradicts(&recorded).is_none() {
-            record.session = current;
+            record.boot = current;
         }
         recorded
     }
 
-    /// Returns the last known session (process start) of a member, which may be this node.
-    pub fn last_session(&self, own: &Identity, member: NodeId) -> Option<Session> {
-        let met = self.0.get(&member).and_then(|record| record.session);
-        let of_this_node = own.sessions.current().filter(|_| member == own.node_id);
-        let inherited = own.inherited_sessions.get(&member).copied();
+    /// Returns the last known boot (process start) of a member, which may be this node.
+    pub fn last_boot(&self, own: &Identity, member: NodeId) -> Option<Boot> {
+        let met = self.0.get(&member).and_then(|record| record.boot);
+        let of_this_node = own.boots.current().filter(|_| member == own.node_id);
+        let inherited = own.inherited_boots.get(&member).copied();
         met.or(of_this_node).or(inherited)
     }
 
@@ -248,16 +248,16 @@ impl Records {
         own: &Identity,
         peer: NodeId,
         incarnation: u64,
-        sessions: Sessions,
+        boots: Boots,
     ) -> Option<Contradiction> {
         let recorded = Recorded {
             incarnation: self.expected_incarnation(own, peer)?,
-            session: self.last_session(own, peer),
+            boot: self.last_boot(own, peer),
             promised: Vec::new(),
         };
         let memory = DataSummary {
             incarnation,
-            sessions,
+            boots,
             ..DataSummary::default()
         };
         memory.contradicts(&recorded)

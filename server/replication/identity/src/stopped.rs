@@ -54,7 +54,7 @@ pub fn refound(
             .member(old.node_id)
             .map_or(old.node_id, |member| member.first_id),
         roster: Some(roster.clone()),
-        inherited_sessions: BTreeMap::new(),
+        inherited_boots: BTreeMap::new(),
         ..old
     };
     identity.write(path)

@@ -97,7 +97,7 @@ pub(crate) struct Contacts {
     pub namesake_heard_at: Option<Duration>,
     /// When such a node last had a quorum. The start of the process if none has had one.
     pub quorum_heard_at: Duration,
-    /// The nonces of the sessions that have shown another lineage, oldest first.
+    /// The nonces of the boots that have shown another lineage, oldest first.
     other_lineages: VecDeque<u64>,
 }
 
@@ -118,20 +118,20 @@ impl Contacts {
         self.dialed.retain(|id| roster.member(*id).is_some());
     }
 
-    pub(crate) fn note_other_lineage(&mut self, session_nonce: u64) {
-        if self.other_lineages.contains(&session_nonce) {
+    pub(crate) fn note_other_lineage(&mut self, boot_nonce: u64) {
+        if self.other_lineages.contains(&boot_nonce) {
             return;
         }
         if self.other_lineages.len() == limits::OTHER_LINEAGES_REMEMBERED_MAX {
             self.other_lineages.pop_front();
         }
-        self.other_lineages.push_back(session_nonce);
+        self.other_lineages.push_back(boot_nonce);
     }
 
-    /// Returns whether one of these sessions has shown another lineage.
-    pub(crate) fn has_other_lineage(&self, session_nonces: &[u64]) -> bool {
+    /// Returns whether one of these boots has shown another lineage.
+    pub(crate) fn has_other_lineage(&self, boot_nonces: &[u64]) -> bool {
         let mut known = self.other_lineages.iter();
-        known.any(|nonce| session_nonces.contains(nonce))
+        known.any(|nonce| boot_nonces.contains(nonce))
     }
 }
 

@@ -154,7 +154,7 @@ pub enum Verdict {
     Objects(Contradiction),
     /// Another process already runs with this node's member id, at this peer URL.
     Duplicate(String),
-    /// The answering node has committed other entries, in the session with this nonce.
+    /// The answering node has committed other entries, in the boot with this nonce.
     OtherLineage(u64),
     /// The answering node is no member, or stays out itself.
     DoesNotCount,

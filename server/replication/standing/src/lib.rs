@@ -23,7 +23,7 @@ pub use self::{
     contacts::Relation,
     event::{Action, Application, Event, Evidence, Facts, Groups, Original, Own, Search, Verdict},
     outward::{Outward, Phase, Users},
-    standing::{Standing, are_same_founders, sessions_of},
+    standing::{Standing, are_same_founders, boots_of},
 };
 
 /// A member id.

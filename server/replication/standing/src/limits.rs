@@ -26,7 +26,7 @@ pub const ANSWER_REMEMBERED_FOR: Duration = Duration::from_secs(4);
 /// How long an unverified node counts as running after its last message. It covers one roster exchange interval plus a
 /// long round trip.
 pub const STRANGER_REMEMBERED_FOR: Duration = Duration::from_secs(2);
-/// Sessions of other nodes that are remembered to have another lineage. At the bound, the oldest is forgotten.
+/// Boots of other nodes that are remembered to have another lineage. At the bound, the oldest is forgotten.
 pub const OTHER_LINEAGES_REMEMBERED_MAX: usize = 64;
 /// Unverified nodes that are remembered. At the bound, further ones are ignored.
 pub const STRANGERS_REMEMBERED_MAX: usize = 64;

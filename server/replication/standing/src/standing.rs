@@ -40,7 +40,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use holdfast_proto::v1::{FormerMember, Roster};
 
-pub use self::{quorums::are_same_founders, recognition::sessions_of};
+pub use self::{quorums::are_same_founders, recognition::boots_of};
 use crate::{
     Action, Application, Event, Facts, NodeId, Outward, Own, Phase, Users, Verdict,
     contacts::Contacts,
@@ -170,7 +170,7 @@ impl Standing {
             Event::Tick => {}
             Event::Opened { refused_by } => {
                 assert_eq!(self.introduction.began_at, None, "the log opens once");
-                // Confirmations from the founding do not count. The members have not seen this session yet.
+                // Confirmations from the founding do not count. The members have not seen this boot yet.
                 self.introduction = Introduction {
                     began_at: Some(facts.now),
                     refused_by,
@@ -228,7 +228,7 @@ impl Standing {
                 self.lose(facts, Loss::Data(cause));
             }
             Verdict::Duplicate(peer_url) => self.end_as_duplicate(peer_url),
-            Verdict::OtherLineage(session) => self.contacts.note_other_lineage(session),
+            Verdict::OtherLineage(boot) => self.contacts.note_other_lineage(boot),
             Verdict::DoesNotCount | Verdict::Undecided => {}
         }
     }

@@ -4,7 +4,7 @@
 //! checks which process runs at the member's recorded address.
 
 use holdfast_consensus::{group::MemberVersions, raft::NodeId};
-use holdfast_identity::{DataSummary, Sessions};
+use holdfast_identity::{Boots, DataSummary};
 use holdfast_proto::peer::{HelloRequest, HelloResponse, Presence};
 use holdfast_standing::{Event, Evidence, Original};
 use tonic::Status;
@@ -25,10 +25,9 @@ pub(crate) async fn answer(
             "the introduction names another node",
         ));
     }
-    let sessions =
-        Sessions::from_parts(request.session, request.session_nonces).ok_or_else(|| {
-            Status::invalid_argument("the session number and nonces are inconsistent")
-        })?;
+    let boots = Boots::from_parts(request.session, request.session_nonces).ok_or_else(|| {
+        Status::invalid_argument("the session number and nonces are inconsistent")
+    })?;
     let theirs = request.presence.unwrap_or_default();
     let evidence = examiner.examine(from, request.incarnation, Some(&theirs));
     let own = examiner.answer_to(Some(&theirs), &evidence);
@@ -62,7 +61,7 @@ pub(crate) async fn answer(
     }
     let memory = DataSummary {
         incarnation: request.incarnation,
-        sessions,
+        boots,
         reaches: reaches_from_wire(&request.reaches),
         dropped: dropped_from_wire(&request.dropped),
     };
@@ -96,8 +95,8 @@ pub(crate) async fn answer(
     }
     Ok(HelloResponse {
         recorded_incarnation: recorded.incarnation,
-        recorded_session: recorded.session.map_or(0, |session| session.number),
-        recorded_session_nonce: recorded.session.map_or(0, |session| session.nonce),
+        recorded_session: recorded.boot.map_or(0, |boot| boot.number),
+        recorded_session_nonce: recorded.boot.map_or(0, |boot| boot.nonce),
         promised: reaches_to_wire(&recorded.promised),
         ..response
     })

@@ -24,13 +24,13 @@ struct Running {
 }
 
 impl Running {
-    fn start(me: NodeId, session: u64, listener: TcpListener, peers: &[(NodeId, String)]) -> Self {
+    fn start(me: NodeId, boot: u64, listener: TcpListener, peers: &[(NodeId, String)]) -> Self {
         let stall_monitor = Arc::new(StallMonitor::default());
         let watched = Watched {
             trust: None,
             cluster_id: 77,
             me,
-            session,
+            boot,
             peers: peers.iter().filter(|peer| peer.0 != me).cloned().collect(),
         };
         let detector = Detector::start(watched, stall_monitor.clone()).unwrap();
@@ -124,7 +124,7 @@ fn evidence(suspicions: &Suspicions, subject: NodeId) -> Option<Evidence> {
     Some(suspicions.suspicion(suspicions.me(), subject)?.evidence)
 }
 
-/// Starts one detector for each listener. Node `id` has the session `10 + id`.
+/// Starts one detector for each listener. Node `id` has the boot `10 + id`.
 fn start_all(listeners: Vec<TcpListener>, urls: &[(NodeId, String)]) -> Vec<Running> {
     let start = |(listener, id): (_, NodeId)| Running::start(id, 10 + id, listener, urls);
     listeners.into_iter().zip(1..).map(start).collect()
@@ -154,7 +154,7 @@ fn detectors_meet_see_one_go_and_come_back() {
     let mut running = start_all(listeners, &urls);
     for node in &running {
         node.until("all hear all", |suspicions| {
-            (1..=3).all(|id| suspicions.session(id) == Some(10 + id))
+            (1..=3).all(|id| suspicions.boot(id) == Some(10 + id))
         });
         node.until_reported("all are alive and have a round trip", |reports| {
             reports.iter().all(|report| report.state == State::Alive)
@@ -186,7 +186,7 @@ fn detectors_meet_see_one_go_and_come_back() {
     let again = Running::start(3, 99, TcpListener::bind(address).unwrap(), &urls);
     for node in &running {
         node.until("3 is back", |suspicions| {
-            suspicions.session(3) == Some(99) && suspicions.suspicions().count() == 0
+            suspicions.boot(3) == Some(99) && suspicions.suspicions().count() == 0
         });
     }
     again.until("it hears all", |suspicions| {
@@ -227,7 +227,7 @@ fn a_node_that_stays_out_is_also_gone_for_peers_that_connect_later() {
         evidence(suspicions, 3) == Some(Evidence::Gone)
     });
     running[2].until("3 still hears all nodes", |suspicions| {
-        suspicions.session(1) == Some(99) && (1..=3).all(|id| suspicions.hears(id))
+        suspicions.boot(1) == Some(99) && (1..=3).all(|id| suspicions.hears(id))
     });
     running.into_iter().for_each(Running::stop);
 }
@@ -309,7 +309,7 @@ fn connections_without_a_valid_greeting_are_closed() {
         cluster_id: 77,
         from: 2,
         to: 1,
-        session: 5,
+        boot: 5,
     };
     let wrong = [
         Greeting {
@@ -322,7 +322,7 @@ fn connections_without_a_valid_greeting_are_closed() {
         },
         Greeting { to: 2, ..greeting },
         Greeting {
-            session: 0,
+            boot: 0,
             ..greeting
         },
     ];

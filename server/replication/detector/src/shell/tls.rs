@@ -20,9 +20,9 @@ pub trait PeerTrust: fmt::Debug + Send + Sync {
     fn revocation(&self, _connection: &Connection) -> Revocation {
         Revocation::default()
     }
-    /// Returns whether the process with this session (the id of a process start) is accepted as the peer. A copy of a
+    /// Returns whether the process with this boot (the id of a process start) is accepted as the peer. A copy of a
     /// running node must be refused.
-    fn may_speak_for(&self, _session: u64, _peer: NodeId) -> bool {
+    fn may_speak_for(&self, _boot: u64, _peer: NodeId) -> bool {
         true
     }
 }

@@ -10,10 +10,10 @@ fn at(term: u64, index: u64) -> Reach {
     Reach { term, index }
 }
 
-fn memory(sessions: Sessions, reach: Reach) -> DataSummary {
+fn memory(boots: Boots, reach: Reach) -> DataSummary {
     DataSummary {
         incarnation: 9,
-        sessions,
+        boots,
         reaches: vec![(2, reach)],
         dropped: DroppedGroups::default(),
     }
@@ -26,9 +26,8 @@ fn reading_the_records_does_not_wait_for_the_disk() {
 
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
-    let sessions = Sessions::default().next(1);
-    data.meet_peer(2, &memory(sessions, at(0, 0)), true)
-        .unwrap();
+    let boots = Boots::default().next(1);
+    data.meet_peer(2, &memory(boots, at(0, 0)), true).unwrap();
     data.acked().keep(2, 2, at(3, 10));
     // Opening a pipe for writing blocks until it has a reader.
     let pipe = dir.path().join(format!("{PEERS}.new"));
@@ -63,10 +62,10 @@ fn reading_the_records_does_not_wait_for_the_disk() {
 }
 
 #[test]
-fn a_peer_is_remembered_across_restarts_with_session_and_acknowledgements() {
+fn a_peer_is_remembered_across_restarts_with_boot_and_acknowledgements() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
-    let first = Sessions::default().next(1);
+    let first = Boots::default().next(1);
     data.meet_peer(2, &memory(first.clone(), at(0, 0)), true)
         .unwrap();
     data.acked().keep(2, 2, at(3, 10));
@@ -74,22 +73,22 @@ fn a_peer_is_remembered_across_restarts_with_session_and_acknowledgements() {
     drop(data);
 
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
-    // The peer acknowledged more entries in the recorded session, and then restarted.
+    // The peer acknowledged more entries in the recorded boot, and then restarted.
     let second = first.next(2);
     let whole = memory(second.clone(), at(3, 12));
     let met = data.meet_peer(2, &whole, true).unwrap();
     assert_eq!(
-        (met.session, &met.promised),
+        (met.boot, &met.promised),
         (first.current(), &vec![(2, at(3, 10))])
     );
     assert_eq!(whole.contradicts(&met), None);
 
-    // Two old copies of the peer's directory: one from the first session, and one taken during the second.
+    // Two old copies of the peer's directory: one from the first boot, and one taken during the second.
     let old = memory(first.next(3), at(3, 12));
     let met = data.meet_peer(2, &old, true).unwrap();
     assert_eq!(
         old.contradicts(&met),
-        Some(Contradiction::Session {
+        Some(Contradiction::Boot {
             recorded: 2,
             own: 2
         })
@@ -108,19 +107,16 @@ fn a_peer_is_remembered_across_restarts_with_session_and_acknowledgements() {
         .unwrap();
     let real = memory(second.next(5), at(4, 1));
     let met = data.meet_peer(2, &real, true).unwrap();
-    assert_eq!(
-        (met.session, real.contradicts(&met)),
-        (second.current(), None)
-    );
+    assert_eq!((met.boot, real.contradicts(&met)), (second.current(), None));
 }
 
-/// A peer may introduce itself twice in one session: the answer may be lost, or this node may restart.
+/// A peer may introduce itself twice in one boot: the answer may be lost, or this node may restart.
 #[test]
-fn acknowledgements_of_the_current_session_cause_no_contradiction() {
+fn acknowledgements_of_the_current_boot_cause_no_contradiction() {
     let dir = tempfile::tempdir().unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
-    let sessions = Sessions::default().next(1);
-    let reported = memory(sessions.clone(), at(1, 5));
+    let boots = Boots::default().next(1);
+    let reported = memory(boots.clone(), at(1, 5));
     data.acked().keep(2, 2, at(1, 5));
     assert_eq!(
         reported.contradicts(&data.meet_peer(2, &reported, false).unwrap()),
@@ -138,8 +134,8 @@ fn acknowledgements_of_the_current_session_cause_no_contradiction() {
         reported.contradicts(&data.meet_peer(2, &reported, true).unwrap()),
         None
     );
-    // The peer's next session must contain the acknowledged entries.
-    let next = memory(sessions.next(2), at(1, 5));
+    // The peer's next boot must contain the acknowledged entries.
+    let next = memory(boots.next(2), at(1, 5));
     assert!(
         next.contradicts(&data.meet_peer(2, &next, false).unwrap())
             .is_some()
@@ -153,8 +149,8 @@ fn acknowledgements_in_a_dropped_group_are_not_checked() {
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
     data.acked().keep(2, 2, at(3, 10));
     data.acked().keep(2, 5, at(3, 10));
-    let sessions = Sessions::default().next(1);
-    let mut reported = memory(sessions.clone(), at(3, 10));
+    let boots = Boots::default().next(1);
+    let mut reported = memory(boots.clone(), at(3, 10));
     let met = data.meet_peer(2, &reported, true).unwrap();
     assert!(matches!(
         reported.contradicts(&met),
@@ -166,37 +162,37 @@ fn acknowledgements_in_a_dropped_group_are_not_checked() {
     data.forget_groups(&[5]).unwrap();
     drop(data);
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
-    let next = memory(sessions.next(2), at(3, 10));
+    let next = memory(boots.next(2), at(3, 10));
     let met = data.meet_peer(2, &next, true).unwrap();
     assert_eq!(met.promised, [(2, at(3, 10))]);
 }
 
 #[test]
-fn records_of_versions_before_sessions_are_read() {
+fn records_of_versions_before_boots_are_read() {
     let dir = tempfile::tempdir().unwrap();
     drop(DataDir::open(dir.path(), "c", 7, 1).unwrap());
     std::fs::write(dir.path().join(PEERS), r#"{"2": 9}"#).unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 1).unwrap();
     assert_eq!(data.known_peer(2), Some(9));
-    let reported = memory(Sessions::default(), at(1, 1));
+    let reported = memory(Boots::default(), at(1, 1));
     let met = data.meet_peer(2, &reported, true).unwrap();
-    assert_eq!((reported.contradicts(&met), met.session), (None, None));
+    assert_eq!((reported.contradicts(&met), met.boot), (None, None));
 }
 
 #[test]
 fn a_new_member_refuses_an_old_copy_of_a_peer_that_it_has_never_met() {
     let dir = tempfile::tempdir().unwrap();
-    let old = Sessions::default().next(1);
+    let old = Boots::default().next(1);
     let mut identity = crate::Identity::new("c", 7, 4);
     identity
-        .inherited_sessions
+        .inherited_boots
         .insert(2, old.next(2).current().unwrap());
     crate::replace_identity(dir.path(), identity).unwrap();
     let data = DataDir::open(dir.path(), "c", 7, 0).unwrap();
-    for (sessions, is_refused) in [(old.next(9), true), (old.next(2).next(3), false)] {
-        let reported = memory(sessions.clone(), at(1, 1));
+    for (boots, is_refused) in [(old.next(9), true), (old.next(2).next(3), false)] {
+        let reported = memory(boots.clone(), at(1, 1));
         let met = data.meet_peer(2, &reported, true).unwrap();
         assert_eq!(reported.contradicts(&met).is_some(), is_refused);
-        assert_eq!(data.check_peer(2, 9, sessions).is_some(), is_refused);
+        assert_eq!(data.check_peer(2, 9, boots).is_some(), is_refused);
     }
 }

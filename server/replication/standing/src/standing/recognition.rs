@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_identity::{Contradiction, Sessions};
+use holdfast_identity::{Boots, Contradiction};
 use holdfast_proto::{
     peer::{HelloResponse, History, Presence, RosterNews},
     v1::Roster,
@@ -22,9 +22,9 @@ use crate::{
 };
 
 /// Returns the starts of the node that has sent this presence, if it lists them.
-pub fn sessions_of(presence: Option<&Presence>) -> Option<Sessions> {
+pub fn boots_of(presence: Option<&Presence>) -> Option<Boots> {
     let lineage = presence?.history.as_ref()?;
-    Sessions::from_parts(lineage.session, lineage.session_nonces.clone())
+    Boots::from_parts(lineage.session, lineage.session_nonces.clone())
 }
 
 fn without_lineage(presence: &Presence) -> Presence {
@@ -71,11 +71,11 @@ impl Standing {
         if holdfast_planted::skips_data_loss_checks() {
             return Relation::Member;
         }
-        // A message without a list of sessions seems to lack the recorded one, so only its incarnation counts.
-        let has_sessions = sessions_of(presence).is_some();
+        // A message without a list of boots seems to lack the recorded one, so only its incarnation counts.
+        let has_boots = boots_of(presence).is_some();
         let is_old = match evidence.contradiction {
             Some(Contradiction::Incarnation { .. }) => true,
-            Some(_) => has_sessions,
+            Some(_) => has_boots,
             None => false,
         };
         if is_old {
@@ -93,7 +93,7 @@ impl Standing {
         }
         // Both logs must have been compared.
         let is_compared = evidence.logs_conflict.is_some() && !lineage.is_partial;
-        if is_compared && has_sessions {
+        if is_compared && has_boots {
             Relation::Member
         } else {
             Relation::Unknown
@@ -106,16 +106,16 @@ impl Standing {
             return false;
         };
         // The last entries show it only for a while: both lineages can go on in terms with the same number. So the
-        // verdict holds for the other node's session, and for all that follow from it.
+        // verdict holds for the other node's boot, and for all that follow from it.
         logs_conflict || theirs.differs || self.contacts.has_other_lineage(&theirs.session_nonces)
     }
 
     fn remember_other_lineage(&mut self, presence: Option<&Presence>, evidence: &Evidence) {
         if let Some(lineage) = presence.and_then(|presence| presence.history.as_ref())
             && self.differs(lineage, evidence)
-            && let Some(session) = lineage.session_nonces.last()
+            && let Some(boot) = lineage.session_nonces.last()
         {
-            self.contacts.note_other_lineage(*session);
+            self.contacts.note_other_lineage(*boot);
         }
     }
 
@@ -145,7 +145,7 @@ impl Standing {
         let relation = match known.filter(is_same_process) {
             // A process is classified once. Its later messages have no lineage.
             Some(known) if known.relation != Relation::Unknown => known.relation,
-            // A node that is still opening its log has not recorded its current session.
+            // A node that is still opening its log has not recorded its current boot.
             _ if lineage.is_some_and(|lineage| lineage.is_partial) => Relation::Unknown,
             _ => match self.relation(facts, news.presence.as_ref(), evidence) {
                 Relation::Member if !self.may_trust(facts, news.node_id, &presence) => {
@@ -277,8 +277,8 @@ impl Standing {
             // An unverified node may have met another copy of this one, so its record proves nothing.
             Relation::OtherCluster | Relation::OldCopy => return Verdict::DoesNotCount,
             Relation::OtherLineage => {
-                let session = sessions_of(presence).and_then(|sessions| sessions.current());
-                return session.map_or(Verdict::DoesNotCount, |it| Verdict::OtherLineage(it.nonce));
+                let boot = boots_of(presence).and_then(|boots| boots.current());
+                return boot.map_or(Verdict::DoesNotCount, |it| Verdict::OtherLineage(it.nonce));
             }
         }
         if !answer.duplicate_of.is_empty() {

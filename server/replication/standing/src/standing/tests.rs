@@ -190,7 +190,7 @@ impl Node {
 }
 
 fn objection() -> Verdict {
-    Verdict::Objects(Contradiction::Session {
+    Verdict::Objects(Contradiction::Boot {
         recorded: 2,
         own: 1,
     })

@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(usual(Suspicions::new(1)), 3);
         let gone = Suspicion {
             evidence: Evidence::Gone,
-            session: 7,
+            boot: 7,
             since: Instant::now(),
         };
         assert_eq!(usual(Suspicions::new(1).with_suspicion(1, 3, gone)), 9_000);

@@ -13,7 +13,7 @@ use crate::{
 /// The state of one peer.
 #[derive(Default)]
 pub(super) struct Peer {
-    session: Option<u64>,
+    boot: Option<u64>,
     /// When this node noticed the peer's latest restart.
     restarted_at: Option<Instant>,
     suspected: bool,
@@ -50,11 +50,11 @@ impl Failover {
         }
         for node in suspicions.heard() {
             let peer = peers.entry(node).or_default();
-            let session = suspicions.session(node);
-            if peer.session.is_some() && peer.session != session {
+            let boot = suspicions.boot(node);
+            if peer.boot.is_some() && peer.boot != boot {
                 peer.restarted_at = Some(now);
             }
-            peer.session = session;
+            peer.boot = boot;
         }
         has_returned
     }

@@ -171,7 +171,7 @@ mod tests {
     fn view(me: NodeId, cut: &[(NodeId, NodeId)]) -> View {
         let silent = Suspicion {
             evidence: Evidence::Silent,
-            session: 1,
+            boot: 1,
             since: Instant::now(),
         };
         let mut suspicions = Suspicions::new(me);

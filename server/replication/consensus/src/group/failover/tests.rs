@@ -99,7 +99,7 @@ struct World {
 fn suspicion() -> Suspicion {
     Suspicion {
         evidence: Evidence::Gone,
-        session: 0,
+        boot: 0,
         since: Instant::now(),
     }
 }

@@ -17,7 +17,7 @@ impl Script for OldLeader {
 fn all_suspected() -> Arc<Suspicions> {
     let silent = Suspicion {
         evidence: Evidence::Silent,
-        session: 0,
+        boot: 0,
         since: Instant::now(),
     };
     let suspicions = Suspicions::new(1).with_suspicion(1, OTHER, silent);
