@@ -23,7 +23,10 @@ use crate::{
     evidence::{
         self, Results, compare::Comparison, results::exit_code, scoreboard::Scoreboard, summary,
     },
-    history::jsonl,
+    history::{
+        History,
+        jsonl::{self, ReadError},
+    },
     run::{
         conclusion,
         driver::{HISTORY, run_scenario},
@@ -427,10 +430,19 @@ fn check_again(
     } else {
         (dir.to_owned(), None)
     };
-    let history = if truncated {
-        jsonl::read_prefix(&file)?.0
+    let read = if truncated {
+        jsonl::read_prefix(&file).map(|(history, _)| history)
     } else {
-        jsonl::read(&file)?
+        jsonl::read(&file)
+    };
+    let history = match read {
+        // A program without faults leaves no event. The results say how many there must be.
+        Err(ReadError::Empty { .. })
+            if dir.is_some_and(|dir| dir.join(conclusion::RESULTS).exists()) =>
+        {
+            History::default()
+        }
+        read => read?,
     };
     history
         .operations()

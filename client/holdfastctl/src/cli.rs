@@ -80,7 +80,7 @@ pub enum Command {
     Del(DelArgs),
     /// Run a transaction: compare keys, then read or write atomically
     Txn(TxnArgs),
-    /// Discard the history before a revision
+    /// Discard the old versions before a revision
     #[command(after_help = examples::COMPACT, visible_alias = "compaction")]
     Compact(CompactArgs),
     /// Print the changes of a key or a range of keys

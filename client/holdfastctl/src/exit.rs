@@ -108,14 +108,8 @@ impl Failure {
 
     /// Returns whether a node took the connection, and then closed it.
     pub fn is_hang_up(&self) -> bool {
-        let Failure::Request(error) = self else {
-            return false;
-        };
-        match error.kind() {
-            ErrorKind::Disconnected(_) => true,
-            ErrorKind::Unreachable(why) => why.contains("reset") || why.contains("closed"),
-            _ => false,
-        }
+        // After its retries, an error has the last failure only as text.
+        matches!(self, Failure::Request(error) if error.to_string().contains("connection lost"))
     }
 
     /// Returns whether the reader of the output has closed the pipe, as `head` does. This is not reported as an error.

@@ -1,7 +1,7 @@
 //! Measures watches and leases on etcd and Holdfast, and prints the medians and their ratios.
 //!
 //! The rounds of the two servers alternate, so a machine whose speed changes affects both alike.
-//! `docs/performance.md` describes each load.
+//! `CONTRIBUTING.md` describes each load.
 
 mod leases;
 mod watcher;

@@ -1,4 +1,4 @@
-//! A plain tonic server that stores nothing. Its request rate is the upper limit that the client and gRPC allow.
+//! A plain tonic server that stores nothing. Its request rate shows what the client and tonic allow.
 //!
 //! It acknowledges every put, and answers every get with one fixed value.
 

@@ -180,13 +180,20 @@ impl Rate {
 }
 
 fn line(name: &str, total: Duration, moment: &Moment) -> String {
-    let Counts { ok, fail, info, .. } = moment.counts;
-    let mut line = format!(
-        "{name} {}/{} s  {:.0} ops/s  {ok} ok, {fail} fail, {info} info",
-        moment.elapsed.as_secs(),
-        total.as_secs(),
-        moment.rate,
-    );
+    let Counts {
+        invoked,
+        ok,
+        fail,
+        info,
+    } = moment.counts;
+    let mut line = format!("{name} {}/{} s", moment.elapsed.as_secs(), total.as_secs());
+    // A run with a tester's own program has no operations.
+    if invoked > 0 {
+        line += &format!(
+            "  {:.0} ops/s  {ok} ok, {fail} fail, {info} info",
+            moment.rate
+        );
+    }
     if let Some(stage) = moment.stage {
         line += &format!("  {stage}");
     }

@@ -13,9 +13,7 @@ fn run(dir: &Path, out: &str, command: &str, options: &str) -> (i32, Value, Stri
     harness
         .current_dir(dir)
         .args(["run", "--exec", command, "--out", out]);
-    if !options.contains("--target") {
-        harness.arg("--bin").arg(nodes::holdfast());
-    }
+    harness.arg("--bin").arg(nodes::holdfast());
     let output = harness.args(options.split_whitespace()).output().unwrap();
     println!(
         "{}",
@@ -88,7 +86,6 @@ mod slow {
 mod needs_go {
     use super::*;
 
-    /// `HOLDFAST_TEST_ROUNDS` gives the number of seeds, and `HOLDFAST_TEST_OPTIONS` more options, such as `--target etcd`.
     #[test]
     #[ignore = "needs go in PATH, and etcd's client in GOPATH"]
     fn the_wrong_shop_has_all_three_hazards_and_the_right_one_none() {
@@ -105,27 +102,25 @@ mod needs_go {
             .unwrap();
         assert!(built.status.success(), "{built:?}");
 
-        let more = std::env::var("HOLDFAST_TEST_OPTIONS").unwrap_or_default();
-        for seed in 1..=std::env::var("HOLDFAST_TEST_ROUNDS").map_or(1, |it| it.parse().unwrap()) {
+        let shop = |version, nemesis| {
             let options = format!(
-                "--nemesis application --time 30s --interval 2s --hold 1s --fail-on-unsafe --seed {seed} {more}"
+                "--nemesis {nemesis} --time 30s --interval 1s --hold 1s --fail-on-unsafe --seed 1"
             );
-            let shop = |version| {
-                run(
-                    dir.path(),
-                    &format!("{version}-{seed}"),
-                    &format!("./shop {version} 30"),
-                    &options,
-                )
-            };
-            let (wrong, right) = std::thread::scope(|scope| {
-                let wrong = scope.spawn(|| shop("wrong"));
-                let right = shop("right");
-                (wrong.join().unwrap(), right)
-            });
-            let all = ["repeated-write", "unfenced-write", "watch-gap"];
-            assert_eq!((wrong.0, hazards(&wrong.1)), (1, all.into()), "seed {seed}");
-            assert_eq!((right.0, hazards(&right.1)), (0, [].into()), "seed {seed}");
-        }
+            run(
+                dir.path(),
+                version,
+                &format!("./shop {version} 30"),
+                &options,
+            )
+        };
+        let (wrong, right) = std::thread::scope(|scope| {
+            // Slow answers could keep each holder from writing while its lease ends.
+            let wrong = scope.spawn(|| shop("wrong", "lost-answer,compact-watch,end-lease"));
+            let right = shop("right", "application");
+            (wrong.join().unwrap(), right)
+        });
+        let all = ["repeated-write", "unfenced-write", "watch-gap"];
+        assert_eq!((wrong.0, hazards(&wrong.1)), (1, all.into()));
+        assert_eq!((right.0, hazards(&right.1)), (0, [].into()));
     }
 }

@@ -99,7 +99,7 @@ pub struct MirrorArgs {
     /// What to do with keys that have a lease
     #[arg(long, value_enum, default_value_t = LeaseMode::Copy)]
     leases: LeaseMode,
-    /// When to raise the destination's revision above the source's, which compacts its history
+    /// When to raise the destination's revision above the source's, which compacts it
     #[arg(long, value_enum, default_value_t = RaiseMode::Auto, value_name = "WHEN")]
     raise_revision: RaiseMode,
     /// Store the position in this key of the destination, and resume from it

@@ -306,3 +306,20 @@ fn completions_and_help_need_no_cluster() {
     let help = run(&unreachable, &["--help"], b"");
     assert!(String::from_utf8_lossy(&help.stdout).contains("Exit codes:"));
 }
+
+#[test]
+fn a_port_that_hangs_up_gets_a_hint_about_tls() {
+    let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let urls = [port.local_addr().unwrap().to_string()];
+    // A TLS port reads the first bytes before it closes.
+    std::thread::spawn(move || {
+        for socket in port.incoming() {
+            std::thread::spawn(move || std::io::Read::read_exact(&mut socket?, &mut [0; 100]));
+        }
+    });
+    expect_error(
+        &run(&urls, &["get", "k", "--timeout", "3s"], b""),
+        4,
+        "give --cacert",
+    );
+}

@@ -143,7 +143,10 @@ impl FirstRestore {
                 ..record
             };
             if registry.write_first_restore(&over, 0, deadline()).await? {
-                tracing::warn!("restore.from is ignored, because this cluster has data");
+                tracing::warn!(
+                    "restore.from is ignored, because this cluster has data; to restore, use the flag --replace of holdfastctl, or \
+                     start all nodes with empty directories"
+                );
             }
             return Ok(());
         }

@@ -12,7 +12,7 @@ section! {
     pub struct CompactionConfig in "compaction" {
         /// What the retention measures: periodic for a time, or revision for a number of revisions.
         mode: CompactionMode = CompactionMode::Periodic, Choice(&["periodic", "revision"]), "auto-compaction-mode";
-        /// History that automatic compaction keeps: a time such as 30m, a number of hours, or a number of revisions. 0
+        /// Past revisions that automatic compaction keeps: a time such as 30m, a number of hours, or a number of revisions. 0
         /// keeps all. A keyspace's own setting overrides it. Use the same value on every node.
         #[serde(deserialize_with = "text_or_number")]
         retention: String = "0".to_owned(), Text, "auto-compaction-retention";

@@ -94,6 +94,9 @@ pub struct Member {
     pub peer_url: String,
     /// The URL at which clients reach the member. If it is empty, the member reports it later.
     pub client_url: String,
+    /// The name of the member, if the list has one, as that of etcd does. Otherwise the member reports it later.
+    #[serde(skip)]
+    pub name: Option<String>,
 }
 
 section! {

@@ -11,6 +11,7 @@ fn member(id: u64, zone: &str) -> Member {
         zone: zone.to_owned(),
         peer_url: format!("http://10.0.0.{id}:2380"),
         client_url: format!("http://10.0.0.{id}:2379"),
+        name: None,
     }
 }
 

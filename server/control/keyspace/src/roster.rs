@@ -115,7 +115,10 @@ pub fn configured_role(config: &Config) -> Option<MemberRole> {
 pub fn initial_roster(config: &Config, cluster_id: u64) -> Roster {
     let members = config.cluster.members.iter().map(|member| Member {
         id: member.id,
-        name: changes::default_name(member.id),
+        name: member
+            .name
+            .clone()
+            .unwrap_or_else(|| changes::default_name(member.id)),
         zone: member.zone.clone(),
         peer_url: member.peer_url.clone(),
         client_url: match member.client_url.as_str() {

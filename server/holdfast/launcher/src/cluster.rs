@@ -63,6 +63,7 @@ impl Cluster {
             id,
             zone: zone(id),
             client_url: format!("http://127.0.0.1:{}", ports[0]),
+            name: None,
             peer_url: format!("http://127.0.0.1:{}", ports[1]),
         };
         let members: Vec<Member> = (1..).zip(ports.chunks(2)).map(member).collect();

@@ -49,7 +49,7 @@ impl<S: Subscriber> Layer<S> for Limited {
         let mut line = Line::default();
         metadata.callsite().hash(&mut line.key);
         event.record(&mut line);
-        if metadata.target().starts_with("openraft") && line.text.ends_with(CALLER_LEFT) {
+        if metadata.target().starts_with("openraft") && is_undelivered(&line.text) {
             return false;
         }
         self.repeats
@@ -57,8 +57,12 @@ impl<S: Subscriber> Layer<S> for Limited {
     }
 }
 
-/// The end of the error that openraft logs when a caller has stopped waiting for an answer. That is normal after a timeout.
-const CALLER_LEFT: &str = "to-Raft tx send error";
+/// Returns whether an error of openraft only says that the receiver of a message is gone. That is normal for a caller after
+/// its timeout, and for a group that is dropped or renamed. A group that fails logs its own cause.
+fn is_undelivered(text: &str) -> bool {
+    text.ends_with("to-Raft tx send error")
+        || (text.contains("failed to send") && text.contains(" to RaftCore"))
+}
 
 /// The target of the events that the parent module logs.
 const OWN_TARGET: &str = "holdfast::logging";
@@ -178,9 +182,10 @@ mod tests {
     }
 
     #[test]
-    fn a_cancelled_call_to_openraft_is_no_error() {
+    fn a_message_of_openraft_whose_receiver_is_gone_is_no_error() {
         let lines = passed_through(Limited::default(), || {
             tracing::error!(target: "openraft::raft", "with_raft_state: to-Raft tx send error");
+            tracing::error!(target: "openraft::raft", "failed to send RaftMsg to RaftCore: WithRaftState, error: raft stopped");
             tracing::error!(target: "openraft::raft", "raft stopped");
         });
         assert_eq!(lines, ["raft stopped"]);

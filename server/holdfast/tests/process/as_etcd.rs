@@ -16,8 +16,8 @@ use std::{
 
 use holdfast_client::Client;
 use holdfast_proto::etcdserverpb::{
-    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, StatusRequest,
-    cluster_client::ClusterClient, maintenance_client::MaintenanceClient,
+    Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+    StatusRequest, cluster_client::ClusterClient, maintenance_client::MaintenanceClient,
 };
 use holdfast_testing::{ports::free_address, wait::holds_in};
 
@@ -150,6 +150,39 @@ fn learners_join_a_founder_without_its_token_and_all_restart_with_other_flags() 
             until_ok("the learner is promoted", promote).await;
         }
         all[0].until_lists(&all).await;
+
+        // A fourth member gets no replica. Installers replace a member whose status has an error.
+        let spare = Machine::new("cp-4");
+        let request = MemberAddRequest {
+            peer_ur_ls: vec![spare.peer_url.clone()],
+            is_learner: true,
+        };
+        let id = cluster
+            .clone()
+            .member_add(request)
+            .await
+            .unwrap()
+            .into_inner()
+            .member
+            .unwrap()
+            .id;
+        let flags =
+            initial_cluster(all.iter().chain([&spare])) + " --initial-cluster-state existing";
+        let process = spare.start(dir, &flags);
+        until("the spare is a healthy learner", PATIENCE, async || {
+            let status = MaintenanceClient::new(channel(&spare.client_url))
+                .status(StatusRequest {})
+                .await;
+            let status = status.map_err(|it| it.to_string())?.into_inner();
+            holds_in(status.is_learner && status.errors.is_empty(), status)
+        })
+        .await;
+        drop(process);
+        cluster
+            .clone()
+            .member_remove(MemberRemoveRequest { id })
+            .await
+            .unwrap();
 
         // An upgrade by kubeadm lists each member alone, and drops the state `existing`.
         processes.clear();

@@ -60,7 +60,7 @@ pub struct Settings {
     /// Rate limit of the keyspace on each node; 0 means no limit [default: 0]
     #[arg(long, value_name = "N")]
     pub requests_per_second_max: Option<u64>,
-    /// History to keep: a number of revisions, a time such as 1h, `off` for all, or `default` for the nodes' setting
+    /// Past revisions to keep: a number of revisions, a time such as 1h, `off` for all, or `default` for the nodes' setting
     #[arg(long, value_parser = auto_compaction::parse, value_name = "N|TIME|off|default")]
     pub auto_compaction: Option<auto_compaction::Retention>,
 }

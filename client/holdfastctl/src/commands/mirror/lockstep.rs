@@ -27,17 +27,17 @@ use tokio::time::{Instant, sleep, sleep_until};
 use self::{
     claim::Claim,
     leases::Leases,
-    read::{History, current_revision},
+    read::{Revisions, current_revision},
     switch::Switch,
 };
 use super::{MirrorArgs, TICK, progress::Progress, rollback};
 use crate::exit::{Code, Failure, warn};
 
 /// What to do when the destination cannot follow the source any more.
-const START_AGAIN: &str = "To start again, use an empty Holdfast keyspace, or an etcd that is restored from a new \
-                           snapshot of the source";
+const START_AGAIN: &str = "Start with a Holdfast keyspace that was never written to, or with an etcd that is restored \
+                           from a new snapshot of the source";
 
-/// A running mirror. Both stores have the same history up to `revision`.
+/// A running mirror. Both stores have the same revisions up to `revision`.
 struct Lockstep<'a> {
     args: &'a MirrorArgs,
     progress: Progress<'a>,
@@ -149,7 +149,7 @@ impl Lockstep<'_> {
     }
 
     async fn follow(&mut self, claim: &mut Claim, goal: i64) -> Result<End, Failure> {
-        let mut history = History::after(&self.source, self.revision).await?;
+        let mut revisions = Revisions::after(&self.source, self.revision).await?;
         let mut next_tick = Instant::now();
         loop {
             if Instant::now() >= next_tick || self.revision >= goal {
@@ -159,7 +159,7 @@ impl Lockstep<'_> {
                 next_tick = Instant::now() + TICK;
             }
             tokio::select! {
-                next = history.next() => self.apply(next?).await?,
+                next = revisions.next() => self.apply(next?).await?,
                 () = sleep_until(next_tick) => {}
             }
         }
@@ -257,7 +257,7 @@ fn is_compacted(error: &Error) -> bool {
 fn explain(failure: Failure) -> Failure {
     match failure {
         Failure::Request(error) if is_compacted(&error) => stop(format!(
-            "history that the mirror needs is gone: {error}. {START_AGAIN}"
+            "a revision that the mirror needs is gone: {error}. {START_AGAIN}"
         )),
         other => other,
     }

@@ -73,9 +73,10 @@ impl<'a> Move<'a> {
     }
 
     fn revision(&self, side: &str) -> i64 {
-        let read = format!("{side} get none --prefix -o json");
-        let read = self.cluster.json(&self.script(&read));
-        read["header"]["revision"].as_i64().unwrap()
+        let read = self.script(&format!("{side} get none --prefix -o json || test $? = 5"));
+        self.cluster.json(&read)["header"]["revision"]
+            .as_i64()
+            .unwrap()
     }
 
     fn grant(&self, ttl: u32) -> String {
@@ -245,8 +246,8 @@ mod slow {
         between_two_clusters(|stores| {
             stores.output("src put a 1");
             drop(stores.spawn());
-            let bench = "holdfastctl bench put --concurrency 1 --rate 50 --keys 5 --duration 10m";
-            let writer = stores.cluster.spawn(&format!("{bench} >/dev/null"));
+            let writes = "sh -c 'while holdfastctl put b 1; do sleep 0.1; done'";
+            let writer = stores.cluster.spawn(&format!("{writes} >/dev/null"));
             stores
                 .cluster
                 .until_ok("test $(holdfastctl get '' --prefix --count-only) -gt 1");

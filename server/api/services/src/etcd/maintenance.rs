@@ -14,6 +14,7 @@ use holdfast_proto::etcdserverpb::{
     StatusRequest, StatusResponse, alarm_request::AlarmAction, downgrade_request::DowngradeAction,
     maintenance_server::Maintenance,
 };
+use holdfast_proto::v1::MemberState;
 use tonic::{Request, Response, Status, codegen::BoxStream};
 
 use super::{
@@ -86,11 +87,17 @@ impl MaintenanceService {
             let (leader, age) = self.context.keyspaces.led.leader(group)?;
             (age <= self.context.reporter.patience(limits::PEER_LOST_AFTER)).then_some(leader)
         });
+        // Installers take any error for an unhealthy member. The status of 3.5 keeps this one for scripts that read it.
+        let is_of_3_5 = self.context.config.etcd.reported().of_storage().is_none();
+        let no_replica = Vec::from_iter(is_of_3_5.then(|| why.to_owned()));
+        let roster = self.context.registry.members.now();
+        let own = roster.member(self.context.config.node.id);
         StatusResponse {
             header: Some(header),
             leader: leader.unwrap_or(0),
             raft_term: header.raft_term,
-            errors: [vec![why.to_owned()], self.alarm_lines(keyspace)].concat(),
+            errors: [no_replica, self.alarm_lines(keyspace)].concat(),
+            is_learner: own.is_some_and(|it| it.state() == MemberState::Learner),
             ..self.versions(keyspace)
         }
     }

@@ -144,6 +144,7 @@ fn founders_agree_on_ids_and_members_in_any_order_and_any_zones() {
     assert_eq!((b.node.id, &*b.node.zone), (2, "west"));
     assert_eq!((c.node.id, &*c.node.zone), (3, "east"));
     assert_eq!(b.cluster, c.cluster);
+    assert_eq!(b.cluster.members[2].name.as_deref(), Some("c"));
     assert_ne!(
         b.cluster.name,
         config("--initial-cluster-token a/c").cluster.name

@@ -263,6 +263,13 @@ impl<'a> Translation<'a> {
             return Err(ConfigError::Invalid(self.problems));
         }
         let mut loaded = load_with_warnings(&self.given, self.warnings);
+        // The founders must know each other's names from the start, because their certificates may have nothing else.
+        for founder in loaded
+            .iter_mut()
+            .flat_map(|config| &mut config.cluster.members)
+        {
+            founder.name = Some(founder.zone.clone());
+        }
         if let Err(ConfigError::Invalid(problems)) = &mut loaded {
             for problem in problems {
                 let field = problem.field.split('[').next().unwrap_or_default();

@@ -62,6 +62,7 @@ pub(super) fn complete(config: &mut Config) {
             zone: config.node.zone.clone(),
             peer_url: config.node.advertise_peer_url.clone(),
             client_url: config.node.advertise_client_url.clone(),
+            name: None,
         });
     }
     if config.raft.quorum_loss_probe_interval_ms == 0 {

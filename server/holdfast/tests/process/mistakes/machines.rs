@@ -65,6 +65,7 @@ impl Addresses {
                 id: founder as u64 + 1,
                 zone: zone(founder),
                 client_url: self.client_url(founder),
+                name: None,
                 peer_url: self.peer_url(founder),
             });
             config.cluster.members = founders.collect();

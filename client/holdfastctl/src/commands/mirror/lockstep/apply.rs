@@ -12,7 +12,7 @@ use super::{
     super::copy::successor,
     Lockstep, START_AGAIN, compare, is_compacted,
     plan::{self, Deletions, Step},
-    read::{History, Pages, Revision, current_revision},
+    read::{Pages, Revision, Revisions, current_revision},
     stop,
 };
 use crate::exit::Failure;
@@ -66,8 +66,8 @@ impl Lockstep<'_> {
             )));
         }
         self.read_source_revision().await?;
-        let mut expected = History::after(&self.source, self.revision).await?;
-        let mut found = History::after(&self.destination, self.revision).await?;
+        let mut expected = Revisions::after(&self.source, self.revision).await?;
+        let mut found = Revisions::after(&self.destination, self.revision).await?;
         while self.revision < reached {
             let found = match found.next().await {
                 Err(Failure::Request(error)) if is_compacted(&error) => {

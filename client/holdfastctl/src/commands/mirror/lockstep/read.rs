@@ -1,4 +1,4 @@
-//! Reads a store with flat memory: its keys in pages, and its history one revision at a time.
+//! Reads a store with flat memory: its keys in pages, and its past revisions one at a time.
 
 use std::{collections::VecDeque, io};
 
@@ -97,12 +97,12 @@ pub(super) struct Revision {
 }
 
 /// The revisions of a store, in order. It holds one response of a watch.
-pub(super) struct History {
+pub(super) struct Revisions {
     watch: WatchStream,
     received: VecDeque<Event>,
 }
 
-impl History {
+impl Revisions {
     pub(super) async fn after(store: &Client, revision: i64) -> Result<Self> {
         let watch = store.watch("").prefix().start_revision(revision + 1);
         Ok(Self {
