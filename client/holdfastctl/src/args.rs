@@ -137,7 +137,7 @@ pub struct GetArgs {
     /// Consistency of the read
     #[arg(long, value_enum, default_value_t = Consistency::L)]
     pub consistency: Consistency,
-    /// Accept data that is at most this old (units: ms, s, m, h)
+    /// Accept data that is at most this old (units: ms, s, m, h, d)
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub max_staleness: Option<Duration>,
     /// Print only the raw values, each followed by a newline

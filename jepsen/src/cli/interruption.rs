@@ -53,6 +53,7 @@ async fn handle_signals(mut caught: Signal, asked: watch::Sender<bool>) {
             for line in left_broken() {
                 terminal::note(line);
             }
+            crate::program::process::signal_all(libc::SIGKILL);
             exit(i32::from(EXIT_ERROR));
         }
         terminal::note(

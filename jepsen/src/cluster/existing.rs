@@ -38,6 +38,13 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 /// Timeout for the check whether a node is running.
 const ACCEPT_WITHIN: Duration = Duration::from_secs(2);
 
+fn tls_hint() -> &'static str {
+    if crate::tls::dialer().is_secure() {
+        return "";
+    }
+    ". If it has TLS, give --cacert, --cert and --key"
+}
+
 /// Why the harness cannot connect to an existing cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ExistingError {
@@ -45,7 +52,7 @@ pub enum ExistingError {
     #[error(transparent)]
     File(#[from] FileError),
     /// Some nodes did not answer a status request.
-    #[error("the cluster of {} is not reachable: {}", file.display(), nodes.join("; "))]
+    #[error("the cluster of {} is not reachable: {}{}", file.display(), nodes.join("; "), tls_hint())]
     Unreachable {
         /// Path of the cluster file.
         file: PathBuf,

@@ -21,7 +21,7 @@ pub struct ProgramArgs {
     /// ETCDCTL_ENDPOINTS, and its exit code decides the verdict
     #[arg(long, value_name = "COMMAND", conflicts_with_all = [
         "workload", "beside", "incident", "keyspaces", "backup", "expected", "stop_when_invalid", "log_mib_max",
-        "needs_snapshot",
+        "needs_snapshot", "concurrency", "rate", "keys", "ops_per_key", "value_bytes", "timeout",
     ])]
     pub exec: Option<String>,
     /// The nemeses for applications hit only keys with this prefix [default: all keys]

@@ -15,6 +15,7 @@ pub(crate) struct Seen {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Fact {
     Write(Write),
+    /// A read or an event has shown these keys to the program, as of `revision`.
     Read {
         keys: Keys,
         revision: i64,
@@ -28,16 +29,21 @@ pub(crate) enum Fact {
     WatchBroken(Watch),
     /// The connection has granted or renewed this lease, or attached a key to it.
     UsesLease(i64),
-    /// The program has put `key` into the queue of a lock or an election.
+    /// The program has put `key` into the queue of a lock or an election, at this revision or before.
     Contends {
         lock: Keys,
         key: Keys,
         lease: i64,
+        revision: i64,
     },
     /// The program has taken this key out of a queue through the services Lock or Election.
     Leaves(Keys),
+    /// An event has shown that this key is deleted.
+    Deleted(Keys),
     /// The program has given this lease up.
     Revokes(i64),
+    /// The harness has revoked this lease, without a look at locks.
+    LeaseEnded(i64),
     /// The harness has revoked the lease of a lock's holder at `revision`. Until `until_ns`, no contender could learn that.
     HolderLost {
         lock: Keys,
@@ -52,7 +58,8 @@ pub(crate) enum Fact {
 pub(crate) struct Write {
     pub revision: i64,
     pub changes: Vec<Change>,
-    pub has_comparison: bool,
+    /// The keys in its comparisons.
+    pub compared: Vec<Keys>,
     /// A hash of the request. `None` if it has a retry id, which makes a repeat safe.
     pub request: Option<u64>,
     pub is_answer_lost: bool,

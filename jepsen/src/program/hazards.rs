@@ -8,6 +8,8 @@
 //!
 //! The relay cannot tell the threads of a program apart. So each rule gives up where another thread could explain the facts.
 
+mod fences;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use super::{
@@ -18,6 +20,8 @@ use crate::evidence::program::{Hazard, Line};
 
 /// A request that comes later than this after a failure is no reaction to it.
 const REACTION_NS_MAX: u64 = 10_000_000_000;
+/// Only the newest changes of a gap are checked, because each takes a search.
+const SKIPPED_CHECKED_MAX: usize = 20;
 
 /// Returns all hazards, in the order of their time. `facts` are in that order too.
 pub(crate) fn find(facts: &[Seen]) -> Vec<Hazard> {
@@ -25,7 +29,7 @@ pub(crate) fn find(facts: &[Seen]) -> Vec<Hazard> {
     let mut hazards = [
         repeated_writes(facts),
         watch_gaps(facts),
-        unfenced_writes(facts),
+        fences::unfenced_writes(facts),
     ]
     .concat();
     hazards.sort_by_key(Hazard::at_ns);
@@ -70,16 +74,26 @@ fn lock_keys(facts: &[Seen]) -> BTreeSet<&Keys> {
     keys.collect()
 }
 
+/// Returns the requests that were answered more than once. The program sends them anyway, as it does a heartbeat.
+fn routine_requests(facts: &[Seen]) -> HashSet<u64> {
+    let answered = writes(facts).filter(|(_, write)| !write.is_answer_lost);
+    let mut once = HashSet::new();
+    answered
+        .filter_map(|(_, write)| write.request)
+        .filter(|request| !once.insert(*request))
+        .collect()
+}
+
 fn repeated_writes(facts: &[Seen]) -> Vec<Hazard> {
-    let lock_keys = lock_keys(facts);
-    let (mut answered, mut lost, mut hazards) = (HashSet::new(), HashMap::new(), Vec::new());
+    let (lock_keys, routine) = (lock_keys(facts), routine_requests(facts));
+    let (mut lost, mut hazards) = (HashMap::new(), Vec::new());
     for (seen, write) in writes(facts) {
-        let Some(request) = write.request.filter(|_| !write.has_comparison) else {
+        let Some(request) = write.request.filter(|_| write.compared.is_empty()) else {
             continue;
         };
         let change = &write.changes[0];
-        // Each release of a lock is the same request. So is each heartbeat, which the program sends anyway.
-        if lock_keys.contains(&change.keys) || answered.contains(&request) {
+        // Each release of a lock is the same request.
+        if lock_keys.contains(&change.keys) || routine.contains(&request) {
             continue;
         }
         if let Some((first, revision)) = lost.remove(&request) {
@@ -101,8 +115,6 @@ fn repeated_writes(facts: &[Seen]) -> Vec<Hazard> {
         }
         if write.is_answer_lost {
             lost.insert(request, (seen, write.revision));
-        } else {
-            answered.insert(request);
         }
     }
     hazards
@@ -125,10 +137,7 @@ fn gap_after(
     broken: &Seen,
     watch: &Watch,
 ) -> Option<Hazard> {
-    let (from_ns, to_ns) = (
-        broken.at_ns.saturating_sub(REACTION_NS_MAX),
-        broken.at_ns + REACTION_NS_MAX,
-    );
+    let to_ns = broken.at_ns + REACTION_NS_MAX;
     // Any new watch of these keys may be the resumed one, so the earliest start counts.
     let created = between(facts, broken.at_ns, to_ns)
         .iter()
@@ -140,11 +149,15 @@ fn gap_after(
     if start <= watch.position + 1 {
         return None;
     }
-    // The program may read before it resumes, or soon after.
-    let around = between(facts, from_ns, resumed.at_ns + REACTION_NS_MAX);
-    let was_read = |key: &[u8], written: i64| {
+    let was_shown = |written: &Seen, key: &[u8], at_revision: i64| {
+        // The relay can note a write later than its event. The program may read before it resumes, or soon after.
+        let around = between(
+            facts,
+            written.at_ns.saturating_sub(REACTION_NS_MAX),
+            resumed.at_ns + REACTION_NS_MAX,
+        );
         around.iter().any(|seen| {
-            matches!(&seen.fact, Fact::Read { keys, revision } if *revision >= written && keys.contains(key))
+            matches!(&seen.fact, Fact::Read { keys, revision } if *revision >= at_revision && keys.contains(key))
         })
     };
     let is_wanted = |change: &&Change| {
@@ -157,14 +170,13 @@ fn gap_after(
                 watch.wants_puts
             }
     };
-    // The newest change decides. A read that shows it shows the earlier ones too.
-    let mut skipped = by_revision.range(watch.position + 1..start).rev();
-    let (written, write, change) = skipped.find_map(|(_, (seen, write))| {
+    let skipped = by_revision.range(watch.position + 1..start).rev();
+    let skipped = skipped.filter_map(|(_, (seen, write))| {
         Some((*seen, *write, write.changes.iter().find(is_wanted)?))
-    })?;
-    if was_read(&change.keys.start, write.revision) {
-        return None;
-    }
+    });
+    let (written, write, change) = skipped
+        .take(SKIPPED_CHECKED_MAX)
+        .find(|(seen, write, change)| !was_shown(seen, &change.keys.start, write.revision))?;
     let mut evidence = vec![
         line(written, applied(change, write.revision)),
         line(
@@ -189,98 +201,6 @@ fn gap_after(
         ),
         evidence,
     })
-}
-
-/// The locks as the program believes them to be.
-#[derive(Default)]
-struct Locks<'a> {
-    /// The lock and the lease of each contender, by its key.
-    contenders: BTreeMap<&'a Keys, (&'a Keys, i64)>,
-    /// Pairs of a connection and a lease that it has used.
-    users: HashSet<(u64, i64)>,
-    /// Keys that were written while no one wanted any lock. So no lock guards them.
-    unguarded: BTreeSet<&'a Keys>,
-}
-
-impl<'a> Locks<'a> {
-    fn note(&mut self, seen: &'a Seen) {
-        match &seen.fact {
-            Fact::UsesLease(lease) => _ = self.users.insert((seen.connection, *lease)),
-            Fact::Contends { lock, key, lease } => _ = self.contenders.insert(key, (lock, *lease)),
-            Fact::Leaves(key) => _ = self.contenders.remove(key),
-            Fact::Revokes(ended) => self.contenders.retain(|_, (_, lease)| lease != ended),
-            Fact::Write(write) => {
-                for change in &write.changes {
-                    let is_release =
-                        change.is_delete && self.contenders.remove(&change.keys).is_some();
-                    if !is_release && !write.has_comparison && self.contenders.is_empty() {
-                        self.unguarded.insert(&change.keys);
-                    }
-                }
-            }
-            _ => {}
-        }
-    }
-
-    /// Returns whether `lock` is the only one that a connection's client wants, and it wants it with `lease`.
-    fn is_only_lock(&self, connection: u64, lock: &Keys, lease: i64) -> bool {
-        let own = self
-            .contenders
-            .values()
-            .filter(|(_, lease)| self.users.contains(&(connection, *lease)));
-        own.clone().any(|(_, own)| *own == lease) && own.clone().all(|(other, _)| *other == lock)
-    }
-}
-
-fn unfenced_writes(facts: &[Seen]) -> Vec<Hazard> {
-    let (mut locks, mut last_loss, mut hazards) = (Locks::default(), None, Vec::new());
-    for seen in facts {
-        locks.note(seen);
-        if matches!(seen.fact, Fact::HolderLost { .. }) {
-            last_loss = Some(seen);
-        }
-        let (Fact::Write(write), Some(loss)) = (&seen.fact, last_loss) else {
-            continue;
-        };
-        let Fact::HolderLost {
-            lock,
-            lease,
-            revision,
-            until_ns,
-        } = &loss.fact
-        else {
-            continue;
-        };
-        // In this time no other contender believes that it holds the lock.
-        let is_after_loss = write.revision > *revision && seen.at_ns < *until_ns;
-        if !is_after_loss
-            || write.has_comparison
-            || !locks.is_only_lock(seen.connection, lock, *lease)
-        {
-            continue;
-        }
-        let is_guarded = |change: &&Change| {
-            !change.keys.overlaps(lock) && !locks.unguarded.contains(&change.keys)
-        };
-        let Some(change) = write.changes.iter().find(is_guarded) else {
-            continue;
-        };
-        hazards.push(Hazard {
-            name: "unfenced-write".to_owned(),
-            explanation: format!(
-                "The holder of the lock {lock} wrote {} after its lease had ended, without a fence. Another client can hold \
-                 the lock by then. Write in a transaction that compares the create revision of the holder's key.",
-                change.keys
-            ),
-            evidence: vec![
-                line(loss, format!("the lease {lease:x} of the holder ends at revision {revision}")),
-                line(seen, format!("from a connection that has used that lease, {}", applied(change, write.revision))),
-            ],
-        });
-        // One hazard for each loss is enough.
-        last_loss = None;
-    }
-    hazards
 }
 
 #[cfg(test)]

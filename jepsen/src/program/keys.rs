@@ -54,7 +54,9 @@ impl Keys {
 impl fmt::Display for Keys {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let start = self.start[..self.start.len().min(SHOWN_BYTES_MAX)].escape_ascii();
-        if self.is_one() {
+        if *self == Self::prefix(b"") {
+            f.write_str("all keys")
+        } else if self.is_one() {
             write!(f, "'{start}'")
         } else if *self == Self::prefix(&self.start) {
             write!(f, "'{start}…'")

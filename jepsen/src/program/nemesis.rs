@@ -178,6 +178,8 @@ impl Nemesis {
                     until_ns,
                 },
             );
+        } else {
+            self.board.note(ended_ns, 0, Fact::LeaseEnded(lease));
         }
         self.tell(Phase::Heal, "");
         self.hide(None);

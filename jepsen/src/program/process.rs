@@ -10,7 +10,10 @@ use std::{
     io::{self, BufRead, BufReader, Read},
     os::unix::process::ExitStatusExt,
     path::Path,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicI32, Ordering},
+    },
     time::Duration,
 };
 
@@ -42,6 +45,21 @@ const WITHHELD: [&str; 6] = [
     "HOLDFAST_USER",
     "HOLDFAST_PASSWORD",
 ];
+
+/// With this, the shell does not die of SIGTERM, but waits for the program and exits with its code.
+const PASS_EXIT_CODE_ON: &str = "trap 'exit $?' TERM";
+
+/// The process group of the running program, or 0. Runs never overlap.
+static GROUP: AtomicI32 = AtomicI32::new(0);
+
+/// Signals the running program and the processes that it has started, if there is one.
+pub(crate) fn signal_all(signal: i32) {
+    let group = GROUP.load(Ordering::Relaxed);
+    if group != 0 {
+        // SAFETY: the call touches no memory of ours. It fails harmlessly if the group has no process left.
+        unsafe { libc::killpg(group, signal) };
+    }
+}
 
 /// A running program. Dropping it ends the program and the processes that it has started.
 pub(crate) struct Program {
@@ -87,12 +105,19 @@ impl Program {
         let log = dir.join(OUTPUT_FILE);
         let process = Process::spawn(&Launch {
             program: "/bin/sh".into(),
-            args: vec!["-c".into(), command.into()],
+            args: vec![
+                "-c".into(),
+                format!("{PASS_EXIT_CODE_ON}\n{command}").into(),
+            ],
             withheld: WITHHELD.map(str::to_owned).into(),
             env: variables(endpoints, tls),
             log: log.clone(),
             descriptors_max: None,
         })?;
+        GROUP.store(
+            i32::try_from(process.id()).expect("process ids are positive"),
+            Ordering::Relaxed,
+        );
         Ok(Self {
             process,
             board,
@@ -117,7 +142,7 @@ impl Program {
     pub async fn finish(mut self) -> (Ending, Output) {
         let was_stopped = self.process.is_running();
         for signal in [libc::SIGTERM, libc::SIGKILL] {
-            self.signal_all(signal);
+            signal_all(signal);
             self.follow(STOP_WITHIN).await;
         }
         while self.read_output() {}
@@ -136,13 +161,6 @@ impl Program {
             last: self.last.drain(..).collect(),
         };
         (ending, output)
-    }
-
-    /// Signals the program's process group.
-    fn signal_all(&self, signal: i32) {
-        let group = i32::try_from(self.process.id()).expect("process ids are positive");
-        // SAFETY: the call touches no memory of ours. It fails harmlessly if the group has no process left.
-        unsafe { libc::killpg(group, signal) };
     }
 
     /// Returns whether there may be more to read.
@@ -187,7 +205,8 @@ impl Program {
 impl Drop for Program {
     fn drop(&mut self) {
         if self.process.is_running() {
-            self.signal_all(libc::SIGKILL);
+            signal_all(libc::SIGKILL);
         }
+        GROUP.store(0, Ordering::Relaxed);
     }
 }

@@ -1,11 +1,12 @@
 //! Stands between a program and the nodes, with one port for each node.
 //!
 //! A connection of the program has a connection of its own to the node, and shares its fate. It closes when that one closes,
-//! and answers no ping while the node answers none. HTTP/1 passes as bytes, so the JSON gateway gets no fault for applications.
+//! and answers no ping while the node is silent. HTTP/1 passes as bytes, so the JSON gateway gets no fault for applications.
 
 mod call;
 mod meaning;
 mod members;
+mod silence;
 mod streams;
 mod watches;
 
@@ -17,7 +18,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use h2::{Ping, PingPong};
+use h2::Ping;
 use holdfast_tls::{
     Credentials, Either, Files,
     authority::{self, Authority, Holder},
@@ -27,15 +28,15 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::watch,
     task::JoinSet,
-    time::{sleep, timeout},
+    time::sleep,
 };
 
 use self::{call::Call, members::Addresses};
 use super::switchboard::Switchboard;
 use crate::cluster::Node;
 
-/// The pause between two pings of a node. A node that takes as long for its answer counts as silent.
-const PING_INTERVAL: Duration = Duration::from_millis(500);
+/// The pause after a connection could not be accepted.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// It is so large that the streams which a fault holds up do not block the others.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
@@ -102,23 +103,40 @@ impl Relay {
 
 async fn listen(port: TcpListener, node: String, shared: Arc<Shared>) {
     let mut connections = JoinSet::new();
+    let (is_silent, silence) = watch::channel(false);
+    connections.spawn({
+        let node = node.clone();
+        async move {
+            silence::follow(node, is_silent).await;
+            Ok(())
+        }
+    });
     loop {
         match port.accept().await {
             // A connection that fails is closed, and the program sees that.
-            Ok((socket, _)) => _ = connections.spawn(connect(socket, node.clone(), shared.clone())),
-            Err(_) => sleep(PING_INTERVAL).await,
+            Ok((socket, _)) => {
+                _ = connections.spawn(connect(
+                    socket,
+                    node.clone(),
+                    silence.clone(),
+                    shared.clone(),
+                ))
+            }
+            Err(_) => sleep(ACCEPT_PAUSE).await,
         }
         while connections.try_join_next().is_some() {}
     }
 }
 
-async fn connect(program: TcpStream, node: String, shared: Arc<Shared>) -> io::Result<()> {
+async fn connect(
+    program: TcpStream,
+    node: String,
+    silence: watch::Receiver<bool>,
+    shared: Arc<Shared>,
+) -> io::Result<()> {
     let number = shared.board.count_connection();
-    let socket = TcpStream::connect(&node).await?;
-    socket.set_nodelay(true)?;
+    let mut node = silence::dial(&node).await?;
     program.set_nodelay(true)?;
-    let host = node.rsplit_once(':').map_or(&*node, |(host, _)| host);
-    let mut node = crate::tls::dialer().secure(host, socket).await?;
     let mut program = BufReader::new(match &shared.credentials {
         Some(credentials) => Either::Right(credentials.accept(program).await?),
         None => Either::Left(program),
@@ -129,7 +147,7 @@ async fn connect(program: TcpStream, node: String, shared: Arc<Shared>) -> io::R
             .await
             .map(drop);
     }
-    relay_calls(program, node, number, shared)
+    relay_calls(program, node, number, silence, shared)
         .await
         .map_err(io::Error::other)
 }
@@ -138,6 +156,7 @@ async fn relay_calls(
     program: impl AsyncRead + AsyncWrite + Unpin,
     node: impl AsyncRead + AsyncWrite + Unpin,
     number: u64,
+    mut silence: watch::Receiver<bool>,
     shared: Arc<Shared>,
 ) -> Result<(), h2::Error> {
     let (sender, mut node) = h2::client::Builder::new()
@@ -145,13 +164,12 @@ async fn relay_calls(
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .handshake::<_, Bytes>(node)
         .await?;
-    let pings = node
+    let mut pings = node
         .ping_pong()
         .expect("this is the first use of the connection");
-    let (is_silent, mut silence) = watch::channel(true);
     let serve = async {
         // A node that cannot serve leaves new connections unready.
-        let _ = silence.wait_for(|is_silent| !is_silent).await;
+        pings.ping(Ping::opaque()).await?;
         let mut program = h2::server::Builder::new()
             .initial_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -191,26 +209,5 @@ async fn relay_calls(
     tokio::select! {
         ended = serve => ended,
         ended = node => ended,
-        () = ping(pings, is_silent) => Ok(()),
-    }
-}
-
-/// Keeps `is_silent` up to date, until the node's connection fails.
-async fn ping(mut pings: PingPong, is_silent: watch::Sender<bool>) {
-    let set = |now: bool| is_silent.send_if_modified(|was| std::mem::replace(was, now) != now);
-    loop {
-        let mut pong = std::pin::pin!(pings.ping(Ping::opaque()));
-        let answer = match timeout(PING_INTERVAL, &mut pong).await {
-            Ok(answer) => answer,
-            Err(_) => {
-                set(true);
-                pong.await
-            }
-        };
-        if answer.is_err() {
-            return;
-        }
-        set(false);
-        sleep(PING_INTERVAL).await;
     }
 }

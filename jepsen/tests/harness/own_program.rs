@@ -13,7 +13,9 @@ fn run(dir: &Path, out: &str, command: &str, options: &str) -> (i32, Value, Stri
     harness
         .current_dir(dir)
         .args(["run", "--exec", command, "--out", out]);
-    harness.arg("--bin").arg(nodes::holdfast());
+    if !options.contains("--target") {
+        harness.arg("--bin").arg(nodes::holdfast());
+    }
     let output = harness.args(options.split_whitespace()).output().unwrap();
     println!(
         "{}",
@@ -80,6 +82,26 @@ mod slow {
         );
         assert!(results["faults"]["total"]["seen"].as_u64() > Some(0));
         assert_eq!(hazards(&results), [].into());
+    }
+}
+
+mod needs_etcd {
+    use super::*;
+
+    /// etcd closes a connection that pings often. Each new connection would be counted.
+    #[test]
+    #[ignore = "needs etcd and etcdctl in PATH"]
+    fn an_idle_watch_keeps_its_connection_and_a_program_can_answer_sigterm() {
+        let (_shared, dir) = (MACHINE.blocking_read(), tempdir().unwrap());
+        let script =
+            "sh -c 'trap \"sleep 0.5; exit 0\" TERM; etcdctl --dial-timeout 30s watch key'";
+        let (code, results, _) = run(
+            dir.path(),
+            "run",
+            script,
+            "--target etcd --nodes 1 --time 8s --exec-grace 0s",
+        );
+        assert_eq!((code, &results["program"]["connections"]), (0, &1.into()));
     }
 }
 

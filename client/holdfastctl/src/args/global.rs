@@ -57,7 +57,7 @@ pub struct Global {
     /// Prefer the nodes of this zone [default: the nearest zone]
     #[arg(long, global = true, env = "HOLDFAST_ZONE", value_parser = one_zone, value_name = "ZONE")]
     pub zone: Option<String>,
-    /// Timeout for connecting, and for each request with its retries (units: ms, s, m, h)
+    /// Timeout for connecting, and for each request with its retries (units: ms, s, m, h, d)
     #[arg(long, global = true, default_value = "5s", value_parser = duration, value_name = "TIME")]
     pub timeout: Duration,
     /// Output format [default: plain; table for cluster state on a terminal]

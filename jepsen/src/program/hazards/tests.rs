@@ -14,7 +14,7 @@ fn put(name: &str, revision: i64) -> Write {
             keys: key(name),
             is_delete: false,
         }],
-        has_comparison: false,
+        compared: Vec::new(),
         request: Some(name.bytes().map(u64::from).sum()),
         is_answer_lost: false,
     }
@@ -38,6 +38,7 @@ fn contends(lock: &str, lease: i64) -> Fact {
         lock: Keys::prefix(lock.as_bytes()),
         key: key(&format!("{lock}{lease}")),
         lease,
+        revision: lease,
     }
 }
 
@@ -65,7 +66,7 @@ fn a_repeat_is_unsafe_only_after_a_lost_answer_and_without_protection() {
         &[Fact::Write(put("a", 2)), Fact::Write(put("a", 3))][..],
         &[lost(put("a", 2)), Fact::Write(put("b", 3))],
         &twice(Write {
-            has_comparison: true,
+            compared: vec![key("a")],
             ..put("a", 2)
         }),
         &twice(Write {
@@ -73,8 +74,8 @@ fn a_repeat_is_unsafe_only_after_a_lost_answer_and_without_protection() {
             ..put("a", 2)
         }),
         &[
-            &[Fact::Write(put("heartbeat", 1))][..],
-            &twice(put("heartbeat", 2)),
+            &twice(put("heartbeat", 2))[..],
+            &[Fact::Write(put("heartbeat", 10))],
         ]
         .concat(),
         &[&[contends("lock/", 7)][..], &twice(put("lock/7", 2))].concat(),
@@ -136,46 +137,85 @@ fn a_gap_needs_a_skipped_change_that_no_read_has_shown() {
 }
 
 #[test]
-fn a_write_is_unfenced_only_if_the_former_holder_must_have_sent_it() {
+fn a_write_is_unfenced_only_if_the_lock_seems_to_guard_its_key() {
     let loss = Fact::HolderLost {
         lock: Keys::prefix(b"lock/"),
         lease: 7,
         revision: 5,
-        until_ns: 8_000_000_000,
+        until_ns: 10_000_000_000,
     };
-    let holds = [Fact::UsesLease(7), contends("lock/", 7)];
-    let blind = Fact::Write(put("ledger", 6));
+    // Each of these writes has another value.
+    let blind = |name, revision| {
+        Fact::Write(Write {
+            request: None,
+            ..put(name, revision)
+        })
+    };
+    let fenced = |name| {
+        Fact::Write(Write {
+            compared: vec![key("lock/7")],
+            ..put(name, 6)
+        })
+    };
+    let holds = [Fact::UsesLease(7), contends("lock/", 7), blind("ledger", 3)];
     let run = |before: &[Fact], after: &[Fact]| {
         names(&[before, std::slice::from_ref(&loss), after].concat())
     };
     assert_eq!(
-        run(&holds, &[blind.clone(), blind.clone()]),
+        run(&holds, &[blind("ledger", 6), blind("ledger", 7)]),
         ["unfenced-write"]
     );
 
-    let fenced = Fact::Write(Write {
-        has_comparison: true,
-        ..put("ledger", 6)
-    });
-    let late = [vec![Fact::UsesLease(7); 5], vec![blind.clone()]].concat();
-    let released = [Fact::Leaves(key("lock/7")), blind.clone()];
+    let released = Fact::Leaves(key("lock/7"));
     for after in [
-        &[fenced][..],
-        &[Fact::Write(put("ledger", 4))],
-        &[Fact::Write(put("lock/7", 6))],
-        &late,
-        &released,
+        &[fenced("ledger")][..],
+        &[blind("ledger", 4)],
+        &[blind("new", 6)],
+        &[fenced("data"), blind("ledger", 7)],
+        &[vec![Fact::UsesLease(7); 6], vec![blind("ledger", 6)]].concat(),
+        &[blind("ledger", 6), released, blind("ledger", 7)],
+        &[Fact::Write(put("ledger", 6)), Fact::Write(put("ledger", 7))],
     ] {
         assert_eq!(run(&holds, after), [""; 0], "{after:#?}");
     }
-    let of_another_client = vec![contends("lock/", 7)];
-    let never_guarded = [&[Fact::Write(put("ledger", 2))][..], &holds].concat();
-    let under_another_lock = [&holds[..], &[Fact::UsesLease(8), contends("other/", 8)]].concat();
-    for before in [of_another_client, never_guarded, under_another_lock] {
-        assert_eq!(
-            run(&before, std::slice::from_ref(&blind)),
-            [""; 0],
-            "{before:#?}"
-        );
+    let also_without_lock = [&[blind("ledger", 2)][..], &holds].concat();
+    let under_another_lock = [&holds[..], &[contends("other/", 8)]].concat();
+    for before in [also_without_lock, under_another_lock] {
+        assert_eq!(run(&before, &[blind("ledger", 6)]), [""; 0], "{before:#?}");
     }
+}
+
+#[test]
+fn a_key_that_a_waiting_client_writes_is_not_guarded() {
+    let loss = Fact::HolderLost {
+        lock: Keys::prefix(b"lock/"),
+        lease: 7,
+        revision: 5,
+        until_ns: 99,
+    };
+    let blind = |revision| {
+        Fact::Write(Write {
+            request: None,
+            ..put("status", revision)
+        })
+    };
+    let count = |first_writer| {
+        let facts = [
+            (1, Fact::UsesLease(7)),
+            (2, Fact::UsesLease(7)),
+            (3, contends("lock/", 8)),
+            (1, contends("lock/", 7)),
+            (first_writer, blind(3)),
+            (1, blind(4)),
+            (0, loss.clone()),
+            (2, blind(6)),
+        ];
+        let seen = (1..).zip(facts).map(|(at_ns, (connection, fact))| Seen {
+            at_ns,
+            connection,
+            fact,
+        });
+        find(&Vec::from_iter(seen)).len()
+    };
+    assert_eq!([2, 3].map(count), [1, 0]);
 }

@@ -13,7 +13,7 @@ use h2::{
     client::{ResponseFuture, SendRequest},
     server::SendResponse,
 };
-use holdfast_client::{CLIENT_ID, DEFAULT_KEYSPACE, KEYSPACE, WatchResponse};
+use holdfast_client::{CLIENT_ID, DEFAULT_KEYSPACE, EventType, KEYSPACE, WatchResponse};
 use parking_lot::Mutex;
 use prost::Message;
 use tonic::{
@@ -213,6 +213,14 @@ impl Call {
         caller
             .unless_gone(self.until_lock_is_shown(concerns))
             .await?;
+        for event in &response.events {
+            let Some(kv) = &event.kv else { continue };
+            let (keys, revision) = (Keys::one(&kv.key), kv.mod_revision);
+            if event.r#type() == EventType::Delete {
+                self.note(Fact::Deleted(keys.clone()));
+            }
+            self.note(Fact::Read { keys, revision });
+        }
         let fact = self.watches.lock().answered(&response);
         fact.into_iter().for_each(|fact| self.note(fact));
         Ok(())

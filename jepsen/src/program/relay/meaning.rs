@@ -106,7 +106,7 @@ impl Asked {
                 let mut write = Write {
                     revision: response.header?.revision,
                     changes: Vec::new(),
-                    has_comparison: false,
+                    compared: Vec::new(),
                     request: None,
                     is_answer_lost: false,
                 };
@@ -114,11 +114,12 @@ impl Asked {
                 proved.write = Some(write).filter(|write| !write.changes.is_empty());
             }
             Self::Contend(lock, lease) => {
-                let key = match name {
-                    "Lock" => decode::<LockResponse>(answer)?.key,
-                    _ => decode::<CampaignResponse>(answer)?.leader?.key,
+                let (header, key) = match name {
+                    "Lock" => decode(answer).map(|it: LockResponse| (it.header, it.key))?,
+                    _ => decode(answer)
+                        .and_then(|it: CampaignResponse| Some((it.header, it.leader?.key)))?,
                 };
-                proved.attach(&key, *lease, Some(lock.clone()));
+                proved.attach(&key, *lease, Some(lock.clone()), header?.revision);
             }
             Self::Observe(_) => {}
             Self::Leave(key) => proved.facts.push(Fact::Leaves(key.clone())),
@@ -169,7 +170,7 @@ fn as_txn(method: &str, answer: &Bytes) -> Option<TxnResponse> {
 }
 
 /// Returns the lock for which a put with a lease contends. The libraries create such a key only if it is absent. It is
-/// either `NAME/LEASE` in a queue, or the name of the lock itself.
+/// named `NAME/LEASE`. A key with another name may as well register a service.
 fn lock_of(key: &[u8], lease: i64, comparisons: &[Compare]) -> Option<Keys> {
     let is_absent = |it: &Compare| {
         let is_zero = matches!(
@@ -179,27 +180,32 @@ fn lock_of(key: &[u8], lease: i64, comparisons: &[Compare]) -> Option<Keys> {
         let is_of_existence = matches!(it.target(), CompareTarget::Create | CompareTarget::Version);
         it.key == key && it.result() == CompareResult::Equal && is_of_existence && is_zero
     };
-    let name = key.strip_suffix(format!("/{lease:x}").as_bytes());
-    comparisons
-        .iter()
-        .any(is_absent)
-        .then(|| name.map_or_else(|| Keys::one(key), queue))
+    let name = key.strip_suffix(format!("/{lease:x}").as_bytes())?;
+    comparisons.iter().any(is_absent).then(|| queue(name))
 }
 
 impl Proved {
-    fn attach(&mut self, key: &[u8], lease: i64, lock: Option<Keys>) {
+    fn attach(&mut self, key: &[u8], lease: i64, lock: Option<Keys>, revision: i64) {
         if lease == 0 {
             return;
         }
         let key = Keys::one(key);
         self.leased.push((key.clone(), lease));
         self.facts.push(Fact::UsesLease(lease));
-        self.facts
-            .extend(lock.map(|lock| Fact::Contends { lock, key, lease }));
+        self.facts.extend(lock.map(|lock| Fact::Contends {
+            lock,
+            key,
+            lease,
+            revision,
+        }));
     }
 
     fn add_txn(&mut self, write: &mut Write, txn: &TxnRequest, response: &TxnResponse) {
-        write.has_comparison |= !txn.compare.is_empty();
+        write.compared.extend(
+            txn.compare
+                .iter()
+                .map(|it| Keys::of(&it.key, &it.range_end)),
+        );
         let branch = if response.succeeded {
             &txn.success
         } else {
@@ -226,6 +232,7 @@ impl Proved {
                         &put.key,
                         put.lease,
                         lock_of(&put.key, put.lease, &txn.compare),
+                        write.revision,
                     );
                 }
                 (

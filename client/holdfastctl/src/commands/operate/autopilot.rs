@@ -25,7 +25,7 @@ pub const EXAMPLES: &str = "Examples:
 pub enum AutopilotCommand {
     /// Stop automatic actions for some time
     Pause {
-        /// The length of the pause, from now (units: s, m, h)
+        /// The length of the pause, from now (units: s, m, h, d)
         #[arg(long = "for", value_parser = duration, value_name = "TIME")]
         time: Duration,
     },

@@ -1,0 +1,236 @@
+//! Finds writes of a lock's former holder that have no fence.
+//!
+//! No request says that a lock guards its key. So a key counts as guarded only if a holder has written it before, and
+//! no other client ever does. A client that fences some write is left alone: its other writes may have no lock.
+
+use std::collections::{BTreeSet, HashMap};
+
+use super::{applied, line, routine_requests};
+use crate::{
+    evidence::program::Hazard,
+    program::{
+        facts::{Change, Fact, Seen, Write},
+        keys::Keys,
+    },
+};
+
+/// Groups connections into clients. Two connections that use the same lease belong to one.
+#[derive(Default)]
+struct Clients {
+    /// For a connection, another one of its client with a lower number.
+    earlier: HashMap<u64, u64>,
+    first_user: HashMap<i64, u64>,
+}
+
+impl Clients {
+    fn of(facts: &[Seen]) -> Self {
+        let mut clients = Self::default();
+        for seen in facts {
+            let Fact::UsesLease(lease) = seen.fact else {
+                continue;
+            };
+            let first = *clients.first_user.entry(lease).or_insert(seen.connection);
+            let (one, other) = (
+                clients.of_connection(first),
+                clients.of_connection(seen.connection),
+            );
+            if one != other {
+                clients.earlier.insert(one.max(other), one.min(other));
+            }
+        }
+        clients
+    }
+
+    /// Returns the first connection of the client.
+    fn of_connection(&self, mut connection: u64) -> u64 {
+        while let Some(earlier) = self.earlier.get(&connection) {
+            connection = *earlier;
+        }
+        connection
+    }
+}
+
+struct Contender<'a> {
+    client: u64,
+    lock: &'a Keys,
+    key: &'a Keys,
+    lease: i64,
+    revision: i64,
+    /// Its lease has ended while it held the lock, and it may not know that.
+    is_former_holder: bool,
+}
+
+/// The contenders of all locks, oldest first.
+#[derive(Default)]
+struct Queues<'a>(Vec<Contender<'a>>);
+
+impl<'a> Queues<'a> {
+    fn note(&mut self, client: u64, fact: &'a Fact) {
+        match fact {
+            Fact::Contends {
+                lock,
+                key,
+                lease,
+                revision,
+            } => {
+                self.0
+                    .retain(|it| !(it.is_former_holder && it.client == client && it.lock == lock));
+                if self.0.iter().all(|it| it.key != key) {
+                    // Answers can pass the relay in another order than that of their revisions.
+                    let place = self.0.partition_point(|it| it.revision <= *revision);
+                    self.0.insert(
+                        place,
+                        Contender {
+                            client,
+                            lock,
+                            key,
+                            lease: *lease,
+                            revision: *revision,
+                            is_former_holder: false,
+                        },
+                    );
+                }
+            }
+            Fact::Leaves(key) => self.0.retain(|it| it.key != key),
+            Fact::Revokes(lease) => self.0.retain(|it| it.lease != *lease),
+            Fact::HolderLost { lease, .. } | Fact::LeaseEnded(lease) => {
+                self.end(|it| it.lease == *lease)
+            }
+            Fact::Deleted(key) => self.end(|it| it.key == key),
+            Fact::Write(write) => {
+                let is_deleted = |key: &Keys| {
+                    write
+                        .changes
+                        .iter()
+                        .any(|it| it.is_delete && it.keys == *key)
+                };
+                self.0.retain(|it| !is_deleted(it.key));
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes note that some contenders have lost their places, which they may not know yet.
+    fn end(&mut self, has_ended: impl Fn(&Contender<'a>) -> bool) {
+        let holding = BTreeSet::from_iter(self.holders().map(|it| it.key));
+        self.0
+            .retain(|it| !has_ended(it) || holding.contains(it.key));
+        for contender in &mut self.0 {
+            contender.is_former_holder |= has_ended(contender);
+        }
+    }
+
+    /// Returns the contenders that may believe that they hold their lock.
+    fn holders(&self) -> impl Iterator<Item = &Contender<'a>> {
+        let mut taken = BTreeSet::new();
+        self.0
+            .iter()
+            .filter(move |it| it.is_former_holder || taken.insert(it.lock))
+    }
+}
+
+fn is_fenced(write: &Write, contender: &Contender<'_>) -> bool {
+    let writes_data = write
+        .changes
+        .iter()
+        .any(|it| !it.keys.overlaps(contender.lock));
+    writes_data && write.compared.contains(contender.key)
+}
+
+pub(super) fn unfenced_writes(facts: &[Seen]) -> Vec<Hazard> {
+    let (clients, routine) = (Clients::of(facts), routine_requests(facts));
+    let (mut queues, mut last_loss, mut suspects) = (Queues::default(), None, Vec::new());
+    let (mut of_holders, mut of_others, mut fencing) =
+        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for seen in facts {
+        let client = clients.of_connection(seen.connection);
+        queues.note(client, &seen.fact);
+        if matches!(seen.fact, Fact::HolderLost { .. }) {
+            last_loss = Some(seen);
+        }
+        let Fact::Write(write) = &seen.fact else {
+            continue;
+        };
+        if queues.0.iter().any(|contender| is_fenced(write, contender)) {
+            fencing.insert(client);
+        }
+        let is_routine = write
+            .request
+            .is_some_and(|request| routine.contains(&request));
+        if is_routine || !write.compared.is_empty() {
+            continue;
+        }
+        let held = Vec::from_iter(queues.holders().filter(|it| it.client == client));
+        for change in &write.changes {
+            if held.is_empty() {
+                of_others.insert(&change.keys);
+                continue;
+            }
+            let was_written_before = !of_holders.insert(&change.keys);
+            let is_suspect =
+                |loss: &mut &Seen| was_written_before && follows(loss, seen, write, &held);
+            // One hazard for each loss is enough.
+            suspects.extend(
+                last_loss
+                    .take_if(is_suspect)
+                    .map(|loss| (client, loss, seen, write, change)),
+            );
+        }
+    }
+    suspects.retain(|(client, .., change)| {
+        !fencing.contains(client) && !of_others.contains(&change.keys)
+    });
+    let hazard = |(_, loss, seen, write, change)| describe(loss, seen, write, change);
+    suspects.into_iter().filter_map(hazard).collect()
+}
+
+/// Returns whether a write follows the loss of the only lock that its client holds.
+fn follows(loss: &Seen, seen: &Seen, write: &Write, held: &[&Contender<'_>]) -> bool {
+    let Fact::HolderLost {
+        lock,
+        lease,
+        revision,
+        until_ns,
+    } = &loss.fact
+    else {
+        return false;
+    };
+    // Until then, no other contender believes that it holds the lock.
+    let is_in_time = write.revision > *revision && seen.at_ns < *until_ns;
+    let is_of_loser =
+        held.iter().any(|it| it.lease == *lease) && held.iter().all(|it| it.lock == lock);
+    is_in_time && is_of_loser && write.changes.iter().all(|it| !it.keys.overlaps(lock))
+}
+
+fn describe(loss: &Seen, seen: &Seen, write: &Write, change: &Change) -> Option<Hazard> {
+    let Fact::HolderLost {
+        lock,
+        lease,
+        revision,
+        ..
+    } = &loss.fact
+    else {
+        return None;
+    };
+    Some(Hazard {
+        name: "unfenced-write".to_owned(),
+        explanation: format!(
+            "The holder of the lock {lock} wrote {} after its lease had ended, without a fence. Only holders write this \
+             key. If the lock guards it, write in a transaction that compares the create revision of the holder's key.",
+            change.keys
+        ),
+        evidence: vec![
+            line(
+                loss,
+                format!("the lease {lease:x} of the holder ends at revision {revision}"),
+            ),
+            line(
+                seen,
+                format!(
+                    "from the client of that lease, {}",
+                    applied(change, write.revision)
+                ),
+            ),
+        ],
+    })
+}
