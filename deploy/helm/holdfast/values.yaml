@@ -4,6 +4,8 @@
 # the names cannot change later. The numbers can.
 #   zones: {eu-west-1a: 1, eu-west-1b: 1, eu-west-1c: 1}
 zones: {}
+# Allows one zone or one pod, and runs the pods on machines of any zone. Such a cluster may not survive a failure.
+trial: false
 # Zones whose pods are arbiters, or readers. The three zones above do not count those of readers, which may be added later.
 #   roles: {eu-west-1c: arbiter, us-east-1a: reader}
 roles: {}
@@ -21,11 +23,19 @@ image:
   # Names of Secrets.
   pullSecrets: []
 
-# The volume of each pod. Kubernetes refuses a later change of these values.
+# The volume of each pod.
 storage:
+  # It can grow later, if the class has `allowVolumeExpansion`.
   size: 10Gi
-  # The default is the default class. The class needs `volumeBindingMode: WaitForFirstConsumer`.
+  # It cannot change later. The default is the default class. The class needs `volumeBindingMode: WaitForFirstConsumer`.
   className: ""
+
+# The Services for clients.
+service:
+  type: ClusterIP
+  annotations: {}
+  # Keeps a client in its own zone while that has a ready pod, from Kubernetes 1.31 on. "" spreads clients over all zones.
+  trafficDistribution: PreferClose
 
 tls:
   # TLS on both ports. Each pod reads tls.crt, tls.key and ca.crt from the Secret POD-tls.
@@ -38,15 +48,41 @@ tls:
     kind: Issuer
     group: cert-manager.io
 
+auth:
+  # A Secret with the key `password`. The chart adds the user root with it, and switches authentication on.
+  rootPasswordSecret: ""
+
+backup:
+  # Where the continuous backup goes, such as s3://backups/production?region=eu-west-1.
+  to: ""
+  # A Secret with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. `restoreFrom` uses it too.
+  credentialsSecret: ""
+
 # A backup that a new cluster restores before it serves, such as s3://backups/production?region=eu-west-1. A cluster
-# that has data ignores it. `env` takes the credentials, and `config` the other settings of [restore].
+# that has data ignores it. `config` takes the other settings of [restore].
 restoreFrom: ""
 
 # Further settings, as the text of a TOML file such as deploy/holdfast.toml. The chart sets the name, zone,
 # addresses, data directory and certificates of each node, and the section [cluster].
 config: ""
-# Further environment variables, in the form of Kubernetes. Use them for secrets, such as the keys for backups.
+# Further environment variables, in the form of Kubernetes. Use them for secrets.
 env: []
+# The version of etcd that the nodes report, such as "3.5.30". `newest` is the newest one whose API Holdfast serves.
+etcdVersion: newest
+
+# Jobs that Helm runs with each install, upgrade and rollback.
+hooks:
+  # Checks the image and the settings before an install or upgrade changes anything.
+  check: true
+  # Replaces outdated pods one at a time, waits until all are ready, grows the volumes and switches authentication on.
+  rollout: true
+  # How long the rollout waits for one step before it gives up.
+  waitSeconds: 600
+  resources: {}
+  podAnnotations: {}
+
+# Pods that start from now on keep their volumes, but run no node. This is for `holdfast recover`.
+maintenance: false
 
 # A PodMonitor for the Prometheus Operator. It scrapes port 2381, which has no TLS.
 podMonitor:
@@ -57,8 +93,21 @@ resources:
   requests:
     cpu: 500m
     memory: 1Gi
+# For all objects and pods.
+commonLabels: {}
+podLabels: {}
 podAnnotations: {}
 nodeSelector: {}
+# It is merged into the chart's own, which prefers a machine for each pod.
+affinity: {}
 tolerations: []
 priorityClassName: ""
 serviceAccountName: ""
+# Leaves the user and the groups of the pods to the platform. Otherwise they are 2379.
+openShift: false
+# These are merged into the chart's own, which meet the Pod Security Standard `restricted`.
+podSecurityContext: {}
+securityContext: {}
+# For files that the settings name. The Job that checks the settings mounts them too.
+extraVolumes: []
+extraVolumeMounts: []

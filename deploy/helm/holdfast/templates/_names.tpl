@@ -58,13 +58,36 @@ So a release that was installed without the list stays so, and a list in `config
 {{- end }}
 {{- end }}
 
+{{/* The client URLs of the founders that serve clients, separated by commas. */}}
+{{- define "holdfast.endpoints" -}}
+{{- $scheme := ternary "https" "http" .Values.tls.enabled }}
+{{- $urls := list }}
+{{- range $zone := include "holdfast.votingZones" . | splitList " " }}
+{{- if ne (include "holdfast.role" (list $ $zone)) "arbiter" }}
+{{- $set := include "holdfast.statefulSet" (list $ $zone) }}
+{{- $urls = append $urls (printf "%s://%s-0.%s:2379" $scheme $set (include "holdfast.domain" $)) }}
+{{- end }}
+{{- end }}
+{{- join "," $urls }}
+{{- end }}
+
+{{/* The size in the claim template of a zone. Kubernetes refuses to change it, so the first one stays. Takes (list $ ZONE). */}}
+{{- define "holdfast.firstSize" -}}
+{{- $installed := lookup "apps/v1" "StatefulSet" (first .).Release.Namespace (include "holdfast.statefulSet" .) }}
+{{- if $installed }}
+{{- (first $installed.spec.volumeClaimTemplates).spec.resources.requests.storage }}
+{{- else }}
+{{- (first .).Values.storage.size }}
+{{- end }}
+{{- end }}
+
 {{- define "holdfast.selector" -}}
 app.kubernetes.io/name: holdfast
 app.kubernetes.io/instance: {{ quote .Release.Name }}
 {{- end }}
 
 {{- define "holdfast.labels" -}}
-{{ include "holdfast.selector" . }}
-app.kubernetes.io/managed-by: {{ quote .Release.Service }}
-helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" | quote }}
+{{- $chart := printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
+{{- $own := dict "app.kubernetes.io/managed-by" .Release.Service "helm.sh/chart" $chart }}
+{{- merge (include "holdfast.selector" . | fromYaml) $own (.Values.commonLabels | default dict) | toYaml }}
 {{- end }}

@@ -8,6 +8,7 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: {{ quote $pod }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "holdfast.labels" $ | nindent 4 }}
 spec:

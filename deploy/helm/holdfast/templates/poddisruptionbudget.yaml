@@ -4,6 +4,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ include "holdfast.name" . | quote }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
 spec:

@@ -3,6 +3,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   name: {{ include "holdfast.name" . | quote }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- merge (include "holdfast.labels" . | fromYaml) (.Values.podMonitor.labels | default dict) | toYaml | nindent 4 }}
 spec:
@@ -11,7 +12,7 @@ spec:
       {{- include "holdfast.selector" . | nindent 6 }}
   podMetricsEndpoints:
     - port: metrics
-    # An upgrade restarts no pod, and the pods of an older chart have only this port.
+    # The pods of an older chart have only this port, until they are replaced.
     - port: client
       relabelings:
         - action: drop

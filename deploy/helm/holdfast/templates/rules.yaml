@@ -12,8 +12,11 @@
     {{- fail (printf "roles names the zone %s, which is not in zones" $zone) }}
   {{- end }}
 {{- end }}
-{{- if lt (len (include "holdfast.votingZones" . | splitList " ")) 3 }}
-  {{- fail "zones needs at least three zones that vote, each with its number of pods: --set zones.a=1,zones.b=1,zones.c=1" }}
+{{- if lt (include "holdfast.votingZones" . | splitList " " | compact | len) (empty .Values.trial | ternary 3 1) }}
+  {{- fail "zones needs at least three zones that vote, each with its number of pods: --set zones.a=1,zones.b=1,zones.c=1. For a trial: --set trial=true,zones.a=1" }}
+{{- end }}
+{{- if and (.Values.auth).rootPasswordSecret (not (dig "rollout" true (.Values.hooks | default dict))) }}
+  {{- fail "auth.rootPasswordSecret needs hooks.rollout, because that Job switches authentication on" }}
 {{- end }}
 {{- if and .Values.tls.issuer.name (not .Values.tls.enabled) }}
   {{- fail "tls.issuer.name has no effect without tls.enabled=true" }}

@@ -1,11 +1,26 @@
+{{- define "holdfast.clientService" }}
+{{- $service := .Values.service | default dict }}
+{{- with $service.annotations }}
+  annotations: {{ toJson . }}
+{{- end }}
+spec:
+  type: {{ $service.type | default "ClusterIP" }}
+  {{- $distribution := dig "trafficDistribution" "PreferClose" $service }}
+  {{- if and $distribution (semverCompare ">=1.31.0-0" .Capabilities.KubeVersion.Version) }}
+  # Kubernetes needs most of a minute to notice a lost zone. Until then, it would send clients of other zones there.
+  trafficDistribution: {{ $distribution }}
+  {{- end }}
+{{- end -}}
+
 # For clients. It leads to the pods that are ready, except arbiters and readers.
 apiVersion: v1
 kind: Service
 metadata:
   name: {{ include "holdfast.name" . | quote }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
-spec:
+  {{- include "holdfast.clientService" . }}
   selector:
     {{- include "holdfast.selector" . | nindent 4 }}
   ports:
@@ -17,9 +32,10 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ printf "%s-readers" (include "holdfast.name" .) | quote }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
-spec:
+  {{- include "holdfast.clientService" . }}
   selector:
     {{- include "holdfast.selector" . | nindent 4 }}
   ports:
@@ -31,6 +47,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ printf "%s-peers" (include "holdfast.name" .) | quote }}
+  namespace: {{ quote $.Release.Namespace }}
   labels:
     {{- include "holdfast.labels" . | nindent 4 }}
 spec:
