@@ -10,6 +10,7 @@ spec:
         - name: holdfast-proxy
           image: registry.example.com/holdfast:0.1.0
           restartPolicy: Always
+          # With TLS, mount a Secret, and add --cacert, --cert and --key. The application then needs no certificate.
           args: [proxy, --listen, "127.0.0.1:2379"]
           env:
             # The ConfigMap of the release. In another namespace, give the value that `helm get notes` prints.
