@@ -3,6 +3,7 @@
 //! Exit codes: 0 valid, 1 invalid, 2 unknown or a failure of the harness. If a signal interrupts a run, the run heals
 //! its faults, checks the partial history and writes its report. Its verdict is then *unknown* or *invalid*.
 
+mod check;
 mod interruption;
 mod list;
 
@@ -12,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use self::{interruption::interruption, list::list};
+use self::{check::check, interruption::interruption, list::list};
 use crate::{
     checker::Verdict,
     cluster::{
@@ -20,18 +21,10 @@ use crate::{
         target::Target,
     },
     drill::{DrillArgs, drill},
-    evidence::{
-        self, Results, compare::Comparison, results::exit_code, scoreboard::Scoreboard, summary,
-    },
-    history::{
-        History,
-        jsonl::{self, ReadError},
-    },
+    evidence::{Results, compare::Comparison, results::exit_code, scoreboard::Scoreboard, summary},
     run::{
-        conclusion,
-        driver::{HISTORY, run_scenario},
+        driver::run_scenario,
         heal::heal,
-        judge::judge,
         scenario::{ClusterKind, Scenario, parse_time, spell_time},
     },
     suite::{self, Suite, Surroundings, planted},
@@ -402,71 +395,6 @@ async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
         Verdict::Valid if !complete => Verdict::Unknown,
         verdict => verdict,
     }))
-}
-
-fn check(
-    dir: &Path,
-    truncated: bool,
-    limit: Duration,
-    edn: Option<&Path>,
-) -> anyhow::Result<ExitCode> {
-    let checked = check_again(dir, truncated, limit, edn);
-    if checked.is_err() {
-        terminal::print(summary::verdict(Verdict::Unknown));
-    }
-    checked
-}
-
-/// Checks a finished run again, and rewrites its results and its report. For a single history file, only prints the
-/// findings.
-fn check_again(
-    dir: &Path,
-    truncated: bool,
-    limit: Duration,
-    edn: Option<&Path>,
-) -> anyhow::Result<ExitCode> {
-    let (file, dir) = if dir.is_dir() {
-        (dir.join(HISTORY), Some(dir))
-    } else {
-        (dir.to_owned(), None)
-    };
-    let read = if truncated {
-        jsonl::read_prefix(&file).map(|(history, _)| history)
-    } else {
-        jsonl::read(&file)
-    };
-    let history = match read {
-        // A program without faults leaves no event. The results say how many there must be.
-        Err(ReadError::Empty { .. })
-            if dir.is_some_and(|dir| dir.join(conclusion::RESULTS).exists()) =>
-        {
-            History::default()
-        }
-        read => read?,
-    };
-    history
-        .operations()
-        .with_context(|| format!("{} is not a valid history", file.display()))?;
-    if let Some(edn) = edn {
-        evidence::write_edn(&history, edn)
-            .with_context(|| format!("cannot write {}", edn.display()))?;
-    }
-    let Some(dir) = dir else {
-        let findings = judge(&history, None, limit);
-        terminal::print(summary::of_findings(&findings).trim_end());
-        let worst = findings.iter().map(|finding| finding.verdict).max();
-        let worst = worst.unwrap_or(Verdict::Unknown);
-        terminal::print(summary::verdict(worst));
-        return Ok(code(worst));
-    };
-    let results = conclusion::draw_again(dir, &history, truncated, limit)
-        .with_context(|| format!("{} cannot be judged", dir.display()))?;
-    terminal::print(summary::of_results(&results).trim_end());
-    evidence::write_all(dir, &history, &results)
-        .with_context(|| format!("cannot write the evidence in {}", dir.display()))?;
-    let report = dir.join("report.html");
-    terminal::print(format_args!("report: {}", report.display()));
-    Ok(code(results.verdict()))
 }
 
 fn compare(first: &Path, second: &Path, page: &Path) -> anyhow::Result<ExitCode> {

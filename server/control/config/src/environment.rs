@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::etcd;
+use super::etcd_flags;
 use super::settings::{SETTINGS, Setting};
 
 type Environment = BTreeMap<String, String>;
@@ -56,9 +56,11 @@ fn advice(name: &str) -> Option<String> {
     let field = rest.to_lowercase();
     let flag = field.replace('_', "-");
     let meant = SETTINGS.iter().find(|setting| {
-        setting.flag == flag || etcd::alias(setting.flag) == Some(&flag) || setting.name == field
+        setting.flag == flag
+            || etcd_flags::alias(setting.flag) == Some(&flag)
+            || setting.name == field
     });
-    let tip = || etcd::tip(&flag).map(str::to_owned);
+    let tip = || etcd_flags::tip(&flag).map(str::to_owned);
     let advice = meant.map(|setting| format!("use {}", setting.variable()));
     advice.or_else(tip)
 }

@@ -24,6 +24,8 @@ mod environment;
 mod error;
 pub mod etcd;
 mod etcd_api;
+mod etcd_directory;
+mod etcd_flags;
 mod kind;
 pub mod limits;
 mod load;

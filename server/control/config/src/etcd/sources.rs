@@ -6,9 +6,10 @@ use std::{collections::BTreeMap, fs::File, io::Read, path::Path};
 
 use serde_norway::{Mapping, Value as Yaml};
 
-use super::flags::{self, Effect, Flag};
 use crate::{
-    ConfigError, Origin, Problem, limits,
+    ConfigError, Origin, Problem,
+    etcd_flags::{self as flags, Effect, Flag},
+    limits,
     settings::{Kind, SETTINGS},
 };
 

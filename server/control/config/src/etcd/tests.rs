@@ -183,7 +183,9 @@ fn the_scheme_of_each_client_url_decides_on_tls() {
     refused("--cert-file c --key-file k", "would not be used");
     refused("--listen-client-urls unixs://a:1", "without TLS");
 
-    let only_socket = config("--listen-client-urls unix://a:1");
+    let mut only_socket = config("--listen-client-urls unix://a:1");
+    // The list in a TOML file has no names.
+    only_socket.cluster.members[0].name = None;
     assert_eq!(only_socket.node.client_addrs(), []);
     assert_eq!(
         Config::from_toml(&only_socket.to_toml()).unwrap(),
@@ -196,7 +198,10 @@ fn the_scheme_of_each_client_url_decides_on_tls() {
 #[test]
 fn a_directory_of_etcd_is_refused_for_every_way_of_starting() {
     let dir = tempfile::tempdir().unwrap();
-    let mut own = config(&format!("--data-dir {}", dir.path().display()));
+    let mut own = config(&format!(
+        "--data-dir {} --join http://10.0.0.1:2379",
+        dir.path().display()
+    ));
     fs::create_dir(dir.path().join("member")).unwrap();
     let error = own.clone().resolve().unwrap_err().to_string();
     assert!(error.contains("etcdctl snapshot save"), "{error}");

@@ -5,13 +5,15 @@ use std::{collections::BTreeMap, path::Path};
 use holdfast_settings::value::split;
 
 use super::{
-    CommandLine, directory_problem,
-    flags::Effect,
+    CommandLine,
     sources::{Value, Values},
     urls,
 };
 use crate::{
-    Config, ConfigError, Given, LogConfig, Origin, Problem, load_with_warnings, name_problem,
+    Config, ConfigError, Given, LogConfig, Origin, Problem,
+    etcd_directory::directory_problem,
+    etcd_flags::Effect,
+    load_with_warnings, name_problem,
     settings::{SETTINGS, Setting},
 };
 

@@ -6,7 +6,7 @@ use super::Rules;
 use crate::{
     Config,
     address::{MetricsAddr, UNIX, overlap},
-    etcd, limits,
+    etcd_directory, limits,
 };
 
 const PORT_TAKEN: &str = "is also node.client_addr or node.peer_addr: give it a port of its own";
@@ -60,9 +60,10 @@ impl Rules {
                 "name the directory for the data of this node: --data-dir DIR",
             );
         }
-        // A directory that this program has used may still hold the files of an earlier etcd.
-        if !node.data_dir.join("identity.json").exists()
-            && let Some(remedy) = etcd::directory_problem(&node.data_dir)
+        // A node joins before it opens its directory. One that it has used may still hold the files of an earlier etcd.
+        if config.cluster.joins()
+            && !node.data_dir.join("identity.json").exists()
+            && let Some(remedy) = etcd_directory::directory_problem(&node.data_dir)
         {
             self.refuse("node.data_dir", node.data_dir.display(), remedy);
         }

@@ -13,11 +13,10 @@ use std::time::Duration;
 
 use holdfast_client::{Client, LeaseKeeper, Result};
 
-use super::leases::{grant, granted_ttl, keep, revoke};
+use super::leases::{OF_CLAIM, grant, granted_ttl, keep, revoke};
 
-const HELD: i64 = i64::from_be_bytes(*b"mirror:1");
-const WANTED: i64 = i64::from_be_bytes(*b"mirror:2");
-pub(super) const LEASES: [i64; 2] = [HELD, WANTED];
+const HELD: i64 = OF_CLAIM[0];
+const WANTED: i64 = OF_CLAIM[1];
 
 /// A new mirror waits at most this long for one that was killed.
 const TTL_SECONDS: i64 = 5;

@@ -9,8 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use holdfast_client::{Client, ErrorKind, LeaseKeeper, Result};
 
-use super::{claim, read::current_revision};
+use super::read::current_revision;
 
+/// The leases with which a mirror claims a destination: that of its holder, and that of a mirror which wants it.
+pub(super) const OF_CLAIM: [i64; 2] = [
+    i64::from_be_bytes(*b"mirror:1"),
+    i64::from_be_bytes(*b"mirror:2"),
+];
 /// The time to live of a copy whose original has ended before the mirror has applied its keys.
 const ENDED_TTL_SECONDS: i64 = 60;
 /// Requests about leases that are in flight at the same time.
@@ -19,7 +24,7 @@ const REQUESTS_RUNNING_MAX: usize = 64;
 /// Returns the ids of a store's leases, without those of a mirror's claim.
 pub(super) async fn list(store: &Client) -> Result<BTreeSet<i64>> {
     let ids = store.leases().await?.leases.into_iter().map(|it| it.id);
-    Ok(ids.filter(|id| !claim::LEASES.contains(id)).collect())
+    Ok(ids.filter(|id| !OF_CLAIM.contains(id)).collect())
 }
 
 /// Returns the time to live that a lease was granted, or `None` if it does not exist.

@@ -121,14 +121,14 @@ pub const ROWS: &[Row] = &[
 
 /// A flag in the table.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Flag {
+pub(crate) struct Flag {
     /// The name without the prefix `experimental-`.
     pub name: &'static str,
     pub is_switch: bool,
     pub row: &'static Row,
 }
 
-pub(super) fn find(name: &str) -> Option<Flag> {
+pub(crate) fn find(name: &str) -> Option<Flag> {
     let wanted = name.strip_prefix("experimental-").unwrap_or(name);
     ROWS.iter().find_map(|row| {
         let name = row.names().find(|name| *name == wanted)?;
@@ -138,5 +138,41 @@ pub(super) fn find(name: &str) -> Option<Flag> {
             is_switch,
             row,
         })
+    })
+}
+
+/// Pairs of etcd's flag and the flag of `holdfast start` with the same meaning.
+const ALIASES: &[(&str, &str)] = &[
+    ("listen-client-urls", "client-addr"),
+    ("listen-peer-urls", "peer-addr"),
+    ("advertise-client-urls", "advertise-client-url"),
+    ("initial-advertise-peer-urls", "advertise-peer-url"),
+    ("initial-cluster-token", "cluster-name"),
+    ("heartbeat-interval", "heartbeat-interval-ms"),
+    ("max-request-bytes", "request-bytes-max"),
+    ("max-txn-ops", "txn-ops-max"),
+    (
+        "experimental-watch-progress-notify-interval",
+        "watch-progress-notify-interval",
+    ),
+];
+
+/// Returns etcd's name for a flag of `holdfast start`, if the name differs. Names have no leading dashes.
+pub fn alias(flag: &str) -> Option<&'static str> {
+    ALIASES
+        .iter()
+        .find_map(|(etcd, ours)| (*ours == flag).then_some(*etcd))
+}
+
+/// Returns advice for a flag that etcd has and `holdfast start` refuses.
+pub fn tip(flag: &str) -> Option<&'static str> {
+    let is_alias = ALIASES.iter().any(|(etcd, _)| *etcd == flag);
+    let is_ours = crate::settings::SETTINGS.iter().any(|it| it.flag == flag);
+    if is_alias || is_ours || ["config", "initial-cluster-state"].contains(&flag) {
+        return None;
+    }
+    Some(match find(flag)?.row.effect {
+        Ignored(why) | Refused(why) => why,
+        Same | Renamed(_) | Derived(_) => "only `holdfast etcd` takes it",
     })
 }
