@@ -29,9 +29,18 @@ pub(crate) struct Switchboard {
 
 #[derive(Default)]
 pub(super) struct Switches {
-    pub on: BTreeSet<Fault>,
+    /// The faults that are on, each with the value of `rounds` at its start.
+    pub on: BTreeMap<Fault, u64>,
+    rounds: u64,
     /// While the holder of this lock loses its lease, no answer and no event about the lock reaches the program.
     pub hidden_lock: Option<Keys>,
+}
+
+/// One round of a fault that has hit a call.
+#[derive(Clone, Copy)]
+pub(super) struct Hit {
+    fault: Fault,
+    round: u64,
 }
 
 struct Log {
@@ -120,7 +129,10 @@ impl Switchboard {
 
     pub(super) fn switch_on(&self, fault: Fault) {
         self.hits.send_modify(|hits| _ = hits.remove(&fault));
-        self.switches.send_modify(|it| _ = it.on.insert(fault));
+        self.switches.send_modify(|switches| {
+            switches.rounds += 1;
+            switches.on.insert(fault, switches.rounds);
+        });
     }
 
     /// Returns how often the fault has hit.
@@ -130,19 +142,24 @@ impl Switchboard {
     }
 
     /// Counts a hit, if the fault is on.
-    pub(super) fn hits(&self, fault: Fault) -> bool {
-        let is_on = self.switches.borrow().on.contains(&fault);
-        if is_on {
-            self.hits
-                .send_modify(|hits| *hits.entry(fault).or_default() += 1);
-        }
-        is_on
+    pub(super) fn hit(&self, fault: Fault) -> Option<Hit> {
+        let round = *self.switches.borrow().on.get(&fault)?;
+        self.hits
+            .send_modify(|hits| *hits.entry(fault).or_default() += 1);
+        Some(Hit { fault, round })
     }
 
-    /// Like [`Self::hits`], but after the first call it hits only every second one, by chance. So retries get through.
-    pub(super) fn hits_by_chance(&self, fault: Fault) -> bool {
-        let has_hit = self.hits.borrow().contains_key(&fault);
-        (!has_hit || self.log.lock().rng.random_bool(0.5)) && self.hits(fault)
+    /// Like [`Self::hit`], but after the first call it hits only every second one, by chance. So retries get through.
+    pub(super) fn hit_by_chance(&self, fault: Fault) -> Option<Hit> {
+        let is_spared =
+            self.hits.borrow().contains_key(&fault) && self.log.lock().rng.random_bool(0.5);
+        if is_spared { None } else { self.hit(fault) }
+    }
+
+    /// Waits until the fault that has hit is over. A later round does not hold the call, because it waits for a hit itself.
+    pub(super) async fn until_over(&self, hit: Hit) {
+        self.until(|switches| switches.on.get(&hit.fault) != Some(&hit.round))
+            .await;
     }
 
     pub(super) async fn until_hit(&self, fault: Fault) {
@@ -153,5 +170,29 @@ impl Switchboard {
 
     pub(super) async fn until(&self, holds: impl FnMut(&Switches) -> bool) {
         let _ = self.switches.subscribe().wait_for(holds).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_call_is_held_only_by_the_round_that_has_hit_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let recorder = Recorder::create(&dir.path().join("history.jsonl")).unwrap();
+        let (board, fault) = (
+            Switchboard::new("", 1, Arc::new(recorder)),
+            Fault::BreakWatch,
+        );
+        assert!(board.hit(fault).is_none());
+        board.switch_on(fault);
+        let hit = board.hit(fault).unwrap();
+        assert!(board.until_over(hit).now_or_never().is_none());
+        assert_eq!(board.switch_off(fault), 1);
+        board.switch_on(fault);
+        assert!(board.until_over(hit).now_or_never().is_some());
     }
 }

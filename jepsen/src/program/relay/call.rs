@@ -52,7 +52,9 @@ pub(super) struct Call {
 }
 
 fn silences_watches(switches: &Switches) -> bool {
-    WATCH_FAULTS.iter().any(|fault| switches.on.contains(fault))
+    WATCH_FAULTS
+        .iter()
+        .any(|fault| switches.on.contains_key(fault))
 }
 
 impl Call {
@@ -177,12 +179,12 @@ impl Call {
             () = self.board.until(silences_watches), if can_be_hit => {}
             message = answers.next() => return message.map_err(Cut::by_node),
         }
-        let mut switches = self.board.switches.subscribe();
-        let mut not_counted = WATCH_FAULTS.to_vec();
-        while silences_watches(&switches.borrow_and_update()) {
-            not_counted.retain(|fault| !self.board.hits(*fault));
-            // The sender outlives the call.
-            let _ = switches.changed().await;
+        for hit in WATCH_FAULTS
+            .map(|fault| self.board.hit(fault))
+            .into_iter()
+            .flatten()
+        {
+            self.board.until_over(hit).await;
         }
         Err(Cut::With(Status::unavailable(
             "the harness has broken this stream",
@@ -257,16 +259,14 @@ impl Call {
         caller: &mut Caller,
     ) -> Result<(), Cut> {
         let can_be_hit = asked.touches(&self.board.prefix);
-        if can_be_hit && has_written && self.board.hits_by_chance(Fault::LostAnswer) {
+        if can_be_hit && has_written && self.board.hit_by_chance(Fault::LostAnswer).is_some() {
             // This is how etcd says that a write may have been applied.
             return Err(Cut::With(Status::unavailable(
                 "etcdserver: request timed out",
             )));
         }
-        if can_be_hit && self.board.hits_by_chance(Fault::SlowAnswer) {
-            caller
-                .unless_gone(self.board.until(|it| !it.on.contains(&Fault::SlowAnswer)))
-                .await?;
+        if can_be_hit && let Some(hit) = self.board.hit_by_chance(Fault::SlowAnswer) {
+            caller.unless_gone(self.board.until_over(hit)).await?;
         }
         caller
             .unless_gone(self.until_lock_is_shown(|lock| asked.touches(lock)))
