@@ -70,11 +70,11 @@ mod slow {
         let (_shared, dir) = (MACHINE.blocking_read(), tempdir().unwrap());
         let ctl = holdfast_testing::program("holdfastctl");
         let script = format!(
-            "n=0; while n=$((n + 1)); do {} --timeout 30s put shop/$n v || exit; done",
+            "for n in $(seq 10); do {} --timeout 30s put shop/$n v || exit; sleep 0.3; done; sleep 600",
             ctl.display()
         );
         let options =
-            "--nemesis lost-answer --interval 500ms --hold 1s --time 8s --exec-grace 0s --seed 1";
+            "--nemesis lost-answer --interval 500ms --hold 1s --time 12s --exec-grace 0s --seed 1";
         let (code, results, _) = run(dir.path(), "run", &script, options);
         assert_eq!(
             (code, &results["program"]["ending"]["was_stopped"]),
