@@ -140,6 +140,11 @@ pub(crate) fn judge(status: &Status) -> Verdict {
         (Code::OutOfRange, m) if m.contains("message length too large") => {
             refused(ErrorKind::TooLarge)
         }
+        // The answer is too large for the node. Unlike an overload, that does not pass.
+        (Code::ResourceExhausted, m) if m.starts_with("holdfast: the answer ") => {
+            let message = text.into();
+            refused(ErrorKind::Refused { code, message })
+        }
         // This node does not take part in the cluster, but another node can serve the request.
         (Code::Unavailable, m) if m.starts_with("holdfast: this node") => Verdict {
             cause: m.strip_prefix("holdfast: ").map(Into::into),

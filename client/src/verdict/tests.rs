@@ -30,6 +30,19 @@ fn the_reason_in_the_metadata_becomes_part_of_the_message() {
     }
 }
 
+#[test]
+fn an_answer_that_is_too_large_is_not_asked_for_again() {
+    for message in [
+        "holdfast: the answer and its encoding would take more than 32 MiB of memory",
+        "holdfast: the answer is larger than 4 GiB",
+    ] {
+        let verdict = verdict(Code::ResourceExhausted, message);
+        assert!(!verdict.again, "{message}");
+        assert_eq!((verdict.effect, verdict.fault), (Effect::None, Fault::None));
+        assert_eq!(verdict.kind.to_string(), message);
+    }
+}
+
 /// Checks the error kind, the effect and the retry decision for each error message of etcd.
 #[test]
 fn statuses_of_etcd() {

@@ -60,7 +60,9 @@ fn an_answer_that_cannot_fit_is_refused_before_the_write() {
             .get("large/")
             .prefix()
             .sort(SortTarget::Value, SortOrder::Descend);
-        assert_error(sorted.await, too_large);
+        let refusal = sorted.await;
+        assert_eq!(refusal.as_ref().unwrap_err().attempts(), 1);
+        assert_error(refusal, too_large);
         assert_error(client.delete("large/").prefix().prev_kv().await, too_large);
 
         let last = client.get("large/").prefix().limit(1);
