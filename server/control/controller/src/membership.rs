@@ -462,22 +462,32 @@ impl Membership {
         deadline: Instant,
     ) -> Result<Option<Roster>, MembershipError> {
         let Draft { mut roster, read } = draft;
-        if !self
-            .registry
-            .write_roster(roster.clone(), read.1, deadline)
-            .await?
-        {
-            return Ok(None);
-        }
-        roster.version += 1;
         let name = roster
             .member(id)
             .or(read.0.member(id))
             .map(|member| member.name.clone())
             .filter(|name| !name.is_empty())
             .unwrap_or_else(|| changes::default_name(id));
-        tracing::info!(name, "{text}");
-        self.registry.events.record(Kind::Member, name, text);
-        Ok(Some(roster))
+        let (registry, text) = (self.registry.clone(), text.to_owned());
+        // The write takes effect even if the request is cancelled, so its event must not depend on the request. A joining
+        // node asks all members, and cancels the other requests at the first answer.
+        let write = tokio::spawn(async move {
+            if !registry
+                .write_roster(roster.clone(), read.1, deadline)
+                .await?
+            {
+                return Ok(None);
+            }
+            roster.version += 1;
+            tracing::info!(name, "{text}");
+            registry.events.record(Kind::Member, name, text);
+            Ok(Some(roster))
+        });
+        match write.await {
+            Ok(written) => written,
+            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // The runtime is shutting down, and drops this request too.
+            Err(_) => std::future::pending().await,
+        }
     }
 }
