@@ -35,7 +35,8 @@ pub struct Applied {
 pub enum Asker {
     /// A caller waits for it.
     Waiting,
-    /// Nobody. The answer is then complete only if the retry table keeps it. The records are the same.
+    /// No caller waits on this replica, so the full answer is built only if the retry table stores it. The command
+    /// writes the same records in both cases.
     Absent,
 }
 
