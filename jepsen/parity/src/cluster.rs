@@ -38,8 +38,8 @@ const SHARED_MEMORY_BYTES_MIN: u128 = 6 << 30;
 enum Kind {
     Etcd,
     Holdfast,
-    /// The server that stores nothing and shows the limit of gRPC (`ceiling.rs`). Its nodes are independent.
-    Ceiling,
+    /// The server that stores nothing and shows what tonic costs (`no_op.rs`). Its nodes are independent.
+    NoOp,
 }
 
 /// The place of a node in its cluster.
@@ -75,7 +75,7 @@ impl Seat {
 pub struct Program {
     pub path: PathBuf,
     kind: Kind,
-    /// The first line of `--version`.
+    /// The name and the version, without the commit, which is too long for a chart's legend.
     pub version: String,
     /// Further flags for every node.
     pub flags: Vec<String>,
@@ -88,7 +88,7 @@ impl Program {
         let output = Command::new(path).arg("--version").output();
         let output = output.with_context(|| format!("cannot run {}", path.display()))?;
         let text = String::from_utf8_lossy(&output.stdout);
-        let version = text.lines().next().unwrap_or_default();
+        let version = text.split(['\n', '(']).next().unwrap_or_default().trim();
         let is_etcd = version.starts_with("etcd");
         if !is_etcd && !version.starts_with("holdfast ") {
             bail!("{} is neither etcd nor Holdfast", path.display());
@@ -103,11 +103,11 @@ impl Program {
     }
 
     /// Returns this program in the role of a server that stores nothing.
-    pub fn ceiling() -> Result<Self> {
+    pub fn no_op() -> Result<Self> {
         Ok(Program {
             path: std::env::current_exe()?,
-            kind: Kind::Ceiling,
-            version: "ceiling".to_owned(),
+            kind: Kind::NoOp,
+            version: "no-op".to_owned(),
             flags: Vec::new(),
             has_tls: false,
         })
@@ -122,8 +122,8 @@ impl Program {
         let mut command = Command::new(&self.path);
         remove_settings(&mut command);
         let (id, zone, client, peer) = (seat.id, seat.zone, seat.client, seat.peer);
-        if self.kind == Kind::Ceiling {
-            command.args(["ceiling", &client.to_string()]);
+        if self.kind == Kind::NoOp {
+            command.args(["no-op", &client.to_string()]);
             return command;
         }
         let is_etcd = self.is_etcd();
@@ -308,7 +308,7 @@ impl Node {
                     ..Default::default()
                 };
                 let _: RangeResponse = connection.ask(wire::RANGE, &read).await?;
-                if self.kind == Kind::Ceiling {
+                if self.kind == Kind::NoOp {
                     return Ok(false);
                 }
                 let status: StatusResponse =

@@ -142,9 +142,7 @@ impl Results {
     pub fn add(&mut self, event: &str, server: &Program, report: Report) {
         let now = humantime::format_rfc3339_millis(std::time::SystemTime::now());
         eprintln!("{now} {}, {event}: {report:?}", server.version);
-        // The first two words of `--version` are the server's name and its version number.
-        let version = Vec::from_iter(server.version.split(' ').take(2)).join(" ");
-        let labels = [event.to_owned(), version];
+        let labels = [event.to_owned(), server.version.clone()];
         match self.rows.iter_mut().find(|(known, _)| *known == labels) {
             Some((_, reports)) => reports.push(report),
             None => {
@@ -206,12 +204,12 @@ mod tests {
         let line = r#"{"calls":900,"failed":{"put: no leader":2},"wrong":{},"sessions_lost":1,"write_gap_ms":40}"#;
         let failed = || serde_json::from_str::<Report>(line).unwrap();
         assert!(!failed().is_clean());
-        let (mut results, server) = (Results::default(), Program::ceiling().unwrap());
+        let (mut results, server) = (Results::default(), Program::no_op().unwrap());
         for report in [failed(), Report::default(), failed()] {
             results.add("kill", &server, report);
         }
         let text = results.text();
-        let end = "| kill | ceiling | 1,800 | 4 | 0 | 2 | 40 | 40 |\n     4 x ceiling, kill: put: no leader\n";
+        let end = "| kill | no-op | 1,800 | 4 | 0 | 2 | 40 | 40 |\n     4 x no-op, kill: put: no leader\n";
         assert!(text.ends_with(end), "{text}");
     }
 }

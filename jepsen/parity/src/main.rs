@@ -6,7 +6,6 @@
 mod ageing;
 mod auth;
 mod bench;
-mod ceiling;
 mod changes;
 mod check;
 mod checkers;
@@ -20,6 +19,7 @@ mod go_client;
 mod healing;
 mod keyspaces;
 mod kubernetes;
+mod no_op;
 mod report;
 mod scale;
 mod speed;
@@ -82,15 +82,15 @@ enum Command {
     /// Measure the checkers of holdfast-jepsen
     Checkers(checkers::Options),
     /// Run one node of the server that stores nothing
-    #[command(hide = true)]
-    Ceiling { address: SocketAddr },
+    #[command(hide = true, alias = "ceiling")]
+    NoOp { address: SocketAddr },
 }
 
 impl Command {
     fn runtime(&self) -> Result<Runtime> {
         let workers = match self {
             Command::Speed(options) => options.client_threads.get(),
-            Command::Ceiling { .. } => 1,
+            Command::NoOp { .. } => 1,
             // The workers run the proxies between the nodes.
             Command::Zones(_) | Command::Healing(_) | Command::Faults(_) => 2,
             _ => return Ok(Builder::new_current_thread().enable_all().build()?),
@@ -147,7 +147,7 @@ async fn run(command: Command) -> Result<bool> {
             Command::Faults(options) => faults::run(&options).await,
             Command::Failover(options) => failover::run(&options).await.map(|()| true),
             Command::Checkers(options) => Ok(checkers::run(&options)),
-            Command::Ceiling { address } => ceiling::serve(address).await.map(|()| true),
+            Command::NoOp { address } => no_op::serve(address).await.map(|()| true),
         }
     };
     // Dropping `work` stops the servers.

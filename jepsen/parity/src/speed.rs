@@ -1,6 +1,6 @@
 //! Measures puts and gets through a stock client library, and prints medians and ratios.
 //!
-//! The contenders are Holdfast, etcd and the server of `ceiling.rs`, with three nodes each. Their
+//! The contenders are Holdfast, etcd and the server of `no_op.rs`, with three nodes each. Their
 //! rounds alternate, so a machine whose speed changes affects all alike. After each round, the
 //! program waits for the nodes to finish their background work, which would slow the next contender.
 
@@ -65,7 +65,8 @@ enum Role {
     Holdfast,
     Baseline,
     Etcd,
-    Ceiling,
+    #[value(alias = "ceiling")]
+    NoOp,
     HoldfastTls,
     EtcdTls,
 }
@@ -118,7 +119,7 @@ async fn start(options: &Options) -> Result<Vec<Contender>> {
             (Role::Baseline, Some(path)) => Program::identify(path)?,
             (Role::Baseline, None) => continue,
             (Role::Etcd | Role::EtcdTls, _) => Program::identify(&options.programs.etcd)?,
-            (Role::Ceiling, _) => Program::ceiling()?,
+            (Role::NoOp, _) => Program::no_op()?,
         };
         let name = if role == Role::Baseline {
             "baseline"
@@ -160,7 +161,7 @@ async fn measure(contenders: &[Contender], loads: &[Load], options: &Options) ->
                 let label = format!("{}, round {}, {name}", load.title(), round + 1);
                 let seed = (round * Load::value_variants().len() + load as usize) as u64;
                 let figures = load::round(load, cluster, &clients[at], options.duration, seed);
-                let compacts = *role != Role::Ceiling && !options.compact_every.is_zero();
+                let compacts = *role != Role::NoOp && !options.compact_every.is_zero();
                 let figures = tokio::select! {
                     figures = figures => figures,
                     Err(error) = load::compact(cluster, options.compact_every), if compacts => Err(error),
@@ -216,11 +217,11 @@ impl Results {
             "client's CPU ms per 1,000",
             "rate / etcd",
             "CPU / etcd",
-            "rate / ceiling",
+            "rate / no-op",
         ];
         let mut rows = Vec::new();
         for (load, all) in &self.loads {
-            let ceiling = self.of(Role::Ceiling, all);
+            let no_op = self.of(Role::NoOp, all);
             for (at, ((role, name), own)) in self.contenders.iter().zip(all).enumerate() {
                 let etcd = match role {
                     Role::HoldfastTls | Role::EtcdTls => self.of(Role::EtcdTls, all),
@@ -235,7 +236,7 @@ impl Results {
                     rounded(own.client_cpu_ms),
                     ratio(own.ops_per_second, etcd.map(|etcd| etcd.ops_per_second)),
                     ratio(own.nodes_cpu_ms, etcd.map(|etcd| etcd.nodes_cpu_ms)),
-                    ratio(own.ops_per_second, ceiling.map(|one| one.ops_per_second)),
+                    ratio(own.ops_per_second, no_op.map(|one| one.ops_per_second)),
                 ]);
             }
         }

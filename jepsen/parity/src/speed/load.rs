@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use crate::stock_client::Client;
-use crate::{ceiling::VALUE_BYTES, cluster::Cluster, usage::CpuSample, wire};
+use crate::{cluster::Cluster, no_op::VALUE_BYTES, usage::CpuSample, wire};
 
 pub const CONNECTIONS: usize = 48;
 pub const KEYS: usize = 10_000;

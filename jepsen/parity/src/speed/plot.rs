@@ -37,7 +37,7 @@ fn colour(role: Role) -> &'static str {
         Role::Holdfast => BLUE,
         Role::Baseline => "#56b4e9",
         Role::Etcd => ORANGE,
-        Role::Ceiling => GREY,
+        Role::NoOp => GREY,
         Role::HoldfastTls => "#009e73",
         Role::EtcdTls => "#d55e00",
     }
@@ -76,6 +76,6 @@ pub fn svg(results: &Results) -> String {
         top += group_height + GROUP_GAP;
     }
     let note = "Three nodes each. Each load has its own scale. Ratios are to etcd. \
-                The ceiling is a gRPC server that stores nothing.";
+                The no-op server is built on tonic, and stores nothing.";
     picture("Rate and CPU of puts and gets", &body, top, note)
 }

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, transport::Server};
 /// The size of the value in every answer.
 pub const VALUE_BYTES: usize = 256;
 
-struct Ceiling;
+struct NoOp;
 
 /// Returns a header of the size that a real server sends.
 fn header() -> Option<ResponseHeader> {
@@ -31,7 +31,7 @@ fn header() -> Option<ResponseHeader> {
 }
 
 #[tonic::async_trait]
-impl Kv for Ceiling {
+impl Kv for NoOp {
     async fn range(&self, get: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let pair = KeyValue {
             key: get.into_inner().key,
@@ -59,6 +59,6 @@ impl Kv for Ceiling {
 
 /// Serves until the process is stopped.
 pub async fn serve(address: SocketAddr) -> Result<()> {
-    let router = Server::builder().add_service(KvServer::new(Ceiling));
+    let router = Server::builder().add_service(KvServer::new(NoOp));
     Ok(router.serve(address).await?)
 }
