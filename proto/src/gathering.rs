@@ -26,6 +26,8 @@ use tokio::{
 use tonic::transport::{Channel, Endpoint, server::Connected};
 use tower::util::MapResponse;
 
+use crate::channel::connect_over;
+
 /// The most bytes that a connection buffers. At the limit, the buffer is sent.
 const GATHERED_BYTES_MAX: usize = 16 * 1024;
 
@@ -149,8 +151,11 @@ impl<S: Connected> Connected for Gathering<S> {
 
 /// Returns a channel to `endpoint` that combines small writes. It connects when it is first used.
 pub fn connect_lazy(endpoint: &Endpoint) -> Channel {
-    let gathered = |socket: TokioIo<TcpStream>| TokioIo::new(Gathering::new(socket.into_inner()));
-    endpoint.connect_with_connector_lazy(MapResponse::new(tcp_connector(endpoint), gathered))
+    let gathered = |socket: TokioIo<TcpStream>| Gathering::new(socket.into_inner());
+    connect_over(
+        endpoint,
+        MapResponse::new(tcp_connector(endpoint), gathered),
+    )
 }
 
 /// Returns a connector with the TCP settings of `endpoint`. tonic applies them only to its own connector.

@@ -18,6 +18,8 @@
 )]
 
 #[cfg(feature = "grpc")]
+pub mod channel;
+#[cfg(feature = "grpc")]
 pub mod codec;
 pub mod framing;
 #[cfg(feature = "grpc")]

@@ -2,8 +2,10 @@
 
 mod preface;
 
-use holdfast_proto::gathering::{Gathering, connect_lazy, tcp_connector};
-use hyper_util::rt::TokioIo;
+use holdfast_proto::{
+    channel::connect_over,
+    gathering::{Gathering, connect_lazy, tcp_connector},
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::{
     codegen::StdError,
@@ -24,7 +26,7 @@ impl Dialer {
         if !self.is_secure() {
             return connect_lazy(endpoint);
         }
-        endpoint.connect_with_connector_lazy(self.connector(endpoint).map_response(TokioIo::new))
+        connect_over(endpoint, self.connector(endpoint))
     }
 
     /// Returns the service that opens the connections of a channel, for a caller that wraps them.

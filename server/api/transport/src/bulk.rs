@@ -12,8 +12,8 @@ use std::{
 };
 
 use holdfast_consensus::raft::transport::Progress;
+use holdfast_proto::channel::connect_over;
 use holdfast_tls::Dialer;
-use hyper_util::rt::TokioIo;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     time::{Instant, Interval, MissedTickBehavior, interval},
@@ -29,8 +29,8 @@ pub(super) fn channel(dialer: &Dialer, endpoint: &Endpoint, progress: Arc<Progre
     let endpoint = endpoint
         .clone()
         .keep_alive_timeout(limits::BULK_PING_WAIT_MAX);
-    let watch = move |connection| TokioIo::new(Watched::new(connection, progress.clone()));
-    endpoint.connect_with_connector_lazy(dialer.connector(&endpoint).map_response(watch))
+    let watch = move |connection| Watched::new(connection, progress.clone());
+    connect_over(&endpoint, dialer.connector(&endpoint).map_response(watch))
 }
 
 /// A connection whose reads fail after a time without input and without progress.
