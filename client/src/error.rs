@@ -173,7 +173,7 @@ pub enum ErrorKind {
     },
     /// A watch needs revisions that have been compacted, so it may have missed events.
     #[error(
-        "the watch cannot continue at revision {next_revision}: the history before revision {compact_revision} has \
+        "the watch cannot continue at revision {next_revision}: the revisions before {compact_revision} have \
          been compacted"
     )]
     WatchCompacted {

@@ -42,7 +42,7 @@ fn a_quorum_of_old_copies_does_not_replace_newer_data() {
         // The cluster that runs on old copies gives this machine a new member id, so its real directory looks replaced.
         site.play(Mistake::Empty, &[2]).await;
         site.play(Mistake::PutBack, &[2]).await;
-        site.until_stays_out(2, "has another history").await;
+        site.until_stays_out(2, "of another lineage").await;
         site.finish().await;
     });
 }
@@ -75,7 +75,7 @@ mod slow {
             site.play(Mistake::RollBack, &[0, 1, 2]).await;
             site.write_to_second_cluster(0, 20).await;
             site.play(Mistake::PutBack, &[0]).await;
-            site.until_stays_out(0, "has another history").await;
+            site.until_stays_out(0, "of another lineage").await;
             site.play(Mistake::PutBack, &[1]).await;
             // If both histories go on in the same term, their last entries no longer tell them apart.
             site.keep_serving(&[0, 1]).await;

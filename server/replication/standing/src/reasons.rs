@@ -45,7 +45,7 @@ impl fmt::Display for Conflict {
             ),
             Self::OtherLineage { own_id, peer_url } => write!(
                 f,
-                "the node at {peer_url} is also of cluster {own_id:016x}, but has another history: its data directory \
+                "the node at {peer_url} is also of cluster {own_id:016x}, but of another lineage: its data directory \
                  or this one comes from an old copy. {CHOOSE_A_SIDE}"
             ),
             Self::OtherCluster {

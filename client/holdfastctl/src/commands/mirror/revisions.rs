@@ -53,7 +53,7 @@ impl Mirror<'_> {
         }
         if self.args.raise_revision == RaiseMode::Auto && self.has_other_keys().await? {
             return Ok(Some(
-                "it has other keys, whose history would be compacted; --raise-revision always accepts that",
+                "it has other keys, whose old versions would be compacted; --raise-revision always accepts that",
             ));
         }
         self.raised_to = self.destination.client.raise_revision(above).await?;
