@@ -174,32 +174,41 @@ async fn serve(
 ) {
     let end = match &front.openers {
         Openers::Clients => End::Clients,
-        Openers::Nodes(owners) => {
-            let owners = owners.clone();
-            let found = spawn_blocking(move || owners.opener(from, here)).await;
-            match found.expect("the look-up does not panic") {
-                Ok(node) => End::Node(node),
-                Err(Unattributed::Gone) => {
-                    turned_away.gone.fetch_add(1, Ordering::Relaxed);
-                    return;
-                }
-                Err(reason) => {
-                    turned_away.unattributed.fetch_add(1, Ordering::Relaxed);
-                    let node = front.node;
-                    front.log.tell(&format!(
-                        "the peer proxy {here} of node {node} refused a connection from {from}: \
-                         {reason}"
-                    ));
-                    reset(&opener);
-                    return;
-                }
+        Openers::Nodes(owners) => match look_up(owners.clone(), from, here).await {
+            Ok(node) => End::Node(node),
+            Err(Unattributed::Gone) => {
+                turned_away.gone.fetch_add(1, Ordering::Relaxed);
+                return;
             }
-        }
+            Err(reason) => {
+                turned_away.unattributed.fetch_add(1, Ordering::Relaxed);
+                let node = front.node;
+                front.log.tell(&format!(
+                    "the peer proxy {here} of node {node} refused a connection from {from}: \
+                         {reason}"
+                ));
+                reset(&opener);
+                return;
+            }
+        },
     };
     let node = End::Node(front.node);
     let forth = front.links.state(end, node);
     let back = front.links.state(node, end);
     carry(opener, front.addr, &forth, &back, rng).await;
+}
+
+/// Finds the node that opened a connection, on a thread that may block.
+async fn look_up(
+    owners: Owners,
+    from: SocketAddr,
+    here: SocketAddr,
+) -> Result<NodeId, Unattributed> {
+    match spawn_blocking(move || owners.opener(from, here)).await {
+        // The runtime is shutting down, and the connection ends with it.
+        Err(error) if error.is_cancelled() => Err(Unattributed::Gone),
+        found => found.expect("the look-up does not panic"),
+    }
 }
 
 #[cfg(test)]

@@ -558,3 +558,13 @@ async fn faults_that_come_and_go_lose_nothing() {
     }
     println!("all there {:?} after healing", begun.elapsed());
 }
+
+#[test]
+fn a_connection_that_arrives_during_the_shutdown_is_dropped() {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let handle = runtime.handle().clone();
+    drop(runtime);
+    let address = "127.0.0.1:1".parse().unwrap();
+    let found = handle.block_on(look_up(Owners::default(), address, address));
+    assert!(matches!(found, Err(Unattributed::Gone)));
+}
