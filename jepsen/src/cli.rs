@@ -88,7 +88,7 @@ enum Command {
     Run {
         #[command(flatten)]
         scenario: Box<Scenario>,
-        /// Directory for the history, logs and report. It must not contain another run [default:
+        /// Directory for the recording, logs and report. It must not contain another run [default:
         /// holdfast-jepsen-runs/TIME-WORKLOAD]
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
@@ -100,17 +100,17 @@ enum Command {
     /// Checks that the cluster is steady, injects the faults of a plan, and always heals at the end.
     /// Exits with 0 if the drill passed, with 1 if it failed, and with 2 if it was refused or aborted.
     Drill(DrillArgs),
-    /// Check the history of an earlier run again
+    /// Check the recording of an earlier run again
     Check {
         /// Directory of the run, or a history.jsonl
         dir: PathBuf,
-        /// Accept a history that was cut off, and check the part that exists
+        /// Accept a recording that was cut off, and check the part that exists
         #[arg(long)]
         truncated: bool,
         /// Time limit for each checker. After it, the verdict is `unknown`
         #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_time)]
         check_limit: Duration,
-        /// Also write the history to this file in Jepsen's EDN format
+        /// Also write the recording to this file in Jepsen's EDN format
         #[arg(long, value_name = "FILE")]
         edn: Option<PathBuf>,
     },
@@ -156,7 +156,7 @@ struct SuiteArgs {
     /// Path of the server program [default: `holdfast` next to this program or in PATH; `etcd` in PATH]
     #[arg(long, value_name = "FILE")]
     bin: Option<PathBuf>,
-    /// Run every scenario with a continuous backup, and compare its restores with the history
+    /// Run every scenario with a continuous backup, and compare its restores with the recording
     #[arg(long)]
     backup: bool,
     /// Round trip between the zones of each local cluster, in milliseconds

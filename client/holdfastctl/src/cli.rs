@@ -172,7 +172,7 @@ pub enum Command {
     /// Measure throughput and latency
     ///
     /// Every workload writes keys under a new random prefix and deletes them at the end, also after Ctrl-C. Their
-    /// history takes space until the next compaction. The workloads also run against etcd.
+    /// old versions take space until the next compaction. The workloads also run against etcd.
     #[command(after_help = examples::BENCH)]
     Bench(BenchCommand),
     /// Commands for tests and measurements

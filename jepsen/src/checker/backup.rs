@@ -1,4 +1,4 @@
-//! Compares what a continuous backup restores with the history.
+//! Compares what a continuous backup restores with the recording.
 //!
 //! ```text
 //!   history ─▶ for each key: its writes, and what clients saw at which revisions ─┐

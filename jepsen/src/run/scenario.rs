@@ -152,7 +152,7 @@ pub struct Scenario {
     #[arg(long)]
     pub needs_snapshot: bool,
     /// Back up continuously. At the end, restore the newest state and three random revisions of each keyspace,
-    /// and compare them with the history. Needs holdfastctl. Holdfast only
+    /// and compare them with the recording. Needs holdfastctl. Holdfast only
     #[arg(long)]
     pub backup: bool,
     /// Extra conditions for a pass, separated by commas.
