@@ -36,7 +36,7 @@ fn watch_prints_events_and_runs_commands() {
     assert!(
         compacted
             .stderr
-            .contains("before revision 5 has been compacted"),
+            .contains("the revisions before 5 have been compacted"),
         "{compacted:?}"
     );
 }
