@@ -23,7 +23,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Connection for S {}
 
 /// Returns a channel that calls `connector` when it is first used, and after each lost connection.
 ///
-/// The connect timeout of `endpoint` covers all that `connector` does. Each of its failures is a [`ConnectError`], which
+/// The connect timeout of `endpoint` covers the whole call of `connector`. A failed call is a [`ConnectError`], which
 /// tells a caller that the request was not sent.
 pub fn connect_over<C>(endpoint: &Endpoint, connector: C) -> Channel
 where
