@@ -66,8 +66,8 @@ struct Text {
 impl Text {
     /// Returns whether the file contains only tests.
     fn is_test(&self) -> bool {
-        let stem = self.path.trim_end_matches(".rs");
-        stem.ends_with("/tests") || stem.ends_with("_tests") || stem.contains("/tests/")
+        let mut names = self.path.trim_end_matches(".rs").split('/');
+        names.any(|name| name == "tests" || name.ends_with("_tests"))
     }
 
     fn defines_bounds(&self) -> bool {

@@ -13,6 +13,8 @@ pub mod limits;
 pub mod lsm_engine;
 #[cfg(any(test, feature = "testing"))]
 pub mod memory_engine;
+#[cfg(test)]
+mod model_tests;
 mod panic_guard;
 mod retry;
 pub mod sled_engine;
@@ -20,3 +22,5 @@ pub mod snapshot_file;
 pub mod state;
 #[cfg(test)]
 mod test_support;
+#[cfg(test)]
+mod write_pauses;

@@ -109,6 +109,15 @@ impl Lsm {
             table_bytes: limits::LSM_TABLE_BYTES,
         }
     }
+
+    /// Sets the size of a full table, so that little data fills several levels.
+    #[cfg(test)]
+    pub(crate) fn with_table_bytes(self, table_bytes: u64) -> Self {
+        Lsm {
+            table_bytes,
+            ..self
+        }
+    }
 }
 
 impl Default for Lsm {

@@ -17,11 +17,13 @@ use holdfast_testing::wait;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
-    merge_tests::{KIB, leave_free, memory_dir, open},
-    tests::noise,
+    merge_tests::{KIB, leave_free, open},
     *,
 };
-use crate::engine::{PREFIX_BYTES, range_of};
+use crate::{
+    engine::{PREFIX_BYTES, range_of},
+    test_support::{memory_dir, noise},
+};
 
 const GROUP: Prefix = [1; PREFIX_BYTES];
 

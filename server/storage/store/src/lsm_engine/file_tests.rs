@@ -9,11 +9,8 @@ use std::{
 use holdfast_host::Cause;
 use lsm_tree::{AbstractTree as _, AnyTree, Config, SeqNo, SequenceNumberCounter};
 
-use super::{
-    tests::{noise, open},
-    *,
-};
-use crate::test_support::{assert_mentions, put};
+use super::{tests::open, *};
+use crate::test_support::{assert_mentions, noise, put};
 
 /// Creates and closes a tree with one table. Returns its directory and the path of its list of tables.
 fn small_tree() -> (tempfile::TempDir, PathBuf) {

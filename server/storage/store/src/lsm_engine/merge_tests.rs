@@ -5,27 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use holdfast_host::Cause;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use super::{tests::noise, *};
-use crate::test_support::{delete, put};
+use super::*;
+use crate::test_support::{delete, memory_dir, noise, put};
 
 pub(super) const KIB: u64 = 1024;
 
-/// Returns a temporary directory in RAM if possible, because thousands of tiny tables need thousands of syncs.
-pub(super) fn memory_dir() -> tempfile::TempDir {
-    tempfile::tempdir_in("/dev/shm")
-        .or_else(|_| tempfile::tempdir())
-        .unwrap()
-}
-
 pub(super) fn open(dir: &Path, table_bytes: u64) -> LsmEngine {
-    LsmEngine::open(
-        dir,
-        &Lsm {
-            table_bytes,
-            ..Lsm::default()
-        },
-    )
-    .unwrap()
+    LsmEngine::open(dir, &Lsm::default().with_table_bytes(table_bytes)).unwrap()
 }
 
 /// Applies a batch and waits for its merges. Like a real node's batch, it spans the whole key range.

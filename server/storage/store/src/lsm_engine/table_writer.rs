@@ -80,6 +80,8 @@ impl<'a> TableWriter<'a> {
 
     /// Adds a record, which must sort after all records before it.
     pub(super) fn write(&mut self, record: InternalValue) -> Result<(), EngineError> {
+        #[cfg(test)]
+        crate::write_pauses::at_record(&self.tree.dir);
         let bytes = record_bytes(&record);
         self.record_bytes = (7 * self.record_bytes + bytes) / 8;
         let block_bytes = (self.record_bytes * limits::LSM_BLOCK_RECORDS)

@@ -5,7 +5,7 @@ use holdfast_testing::wait;
 use proptest::prelude::*;
 
 use super::*;
-use crate::test_support::{delete, put};
+use crate::test_support::{delete, noise, put};
 
 pub(super) fn open(dir: &Path) -> Result<LsmEngine, EngineError> {
     LsmEngine::open(dir, &Lsm::new(8 << 20, 32))
@@ -15,18 +15,6 @@ fn new_engine() -> (tempfile::TempDir, LsmEngine) {
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path()).unwrap();
     (dir, engine)
-}
-
-/// Returns an incompressible value.
-pub(super) fn noise(seed: u64, bytes: usize) -> Vec<u8> {
-    let mut state = seed;
-    let next = || {
-        state = state
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        (state >> 56) as u8
-    };
-    std::iter::repeat_with(next).take(bytes).collect()
 }
 
 /// Generates short keys and keys near the length threshold for long keys. Several long keys share their first 32 KiB.
