@@ -105,6 +105,10 @@ pub const LSM_MERGE_INPUT_BYTES_MAX: u64 = 384 * MIB;
 pub const LSM_MERGE_STEP_TABLES: u64 = 4;
 /// Tables of the next level that one output table of a merge may overlap. At the bound: a new table starts.
 pub const LSM_OVERLAPPED_TABLES_MAX: usize = 16;
+/// Small tables that are joined at a time. A table is small if this many of them do not fill one table.
+pub const LSM_TABLES_JOINED: usize = 8;
+/// Size of a joined table, as a multiple of its first part. Below the bound: the tables wait for more neighbours.
+pub const LSM_JOIN_GROWTH_MIN: u64 = 3;
 /// Space that a merge leaves free on the disk, in full tables. At the bound: the merge is abandoned.
 pub const LSM_MERGE_RESERVE_TABLES: u64 = 2;
 /// Time between two checks whether a postponed merge can run.
@@ -144,8 +148,6 @@ pub const LSM_LOW_SPACE_BYTES: u64 = GIB;
 
 /// Smallest version whose value is stored apart from its key. A smaller one costs a scan less than a second look-up.
 pub const LSM_SEPARATE_VALUE_BYTES_MIN: usize = 512;
-/// Small tables of values that are joined at a time. A table is small if this many of them fill at most one table.
-pub const LSM_VALUE_TABLES_JOINED: usize = 8;
 /// Tables are rewritten without their garbage if that is one part in this many.
 pub const LSM_GARBAGE_ONE_IN: u64 = 4;
 /// The mark of a key that has left its lease counts as this many records of garbage.

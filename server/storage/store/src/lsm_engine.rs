@@ -37,6 +37,7 @@ mod plan;
 mod schedule;
 mod sifter;
 mod size;
+mod small_tables;
 mod stem_filters;
 mod survey;
 mod table;
@@ -295,7 +296,10 @@ impl Engine for LsmEngine {
     }
 
     fn separate_values(&self) {
-        self.tree.separates_values.store(true, Ordering::Relaxed);
+        let was_allowed = self.tree.separates_values.swap(true, Ordering::Relaxed);
+        // The survey finds the large values that lie beside their keys.
+        self.tree.garbage.lock().is_survey_wanted |= !was_allowed;
+        self.compactor.wake();
     }
 
     fn set_floor(&self, group: Prefix, floor: Floor) -> bool {

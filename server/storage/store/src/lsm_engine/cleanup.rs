@@ -8,6 +8,7 @@
 //! ```
 //!
 //! A rewrite must remove a fixed share of what it reads. So the work follows the garbage, and not the size of the tree.
+//! The same rewrites move the large values out that were written before the tree could keep them apart.
 //! Each step is one bounded job, and ordinary merges run between them.
 
 use std::{

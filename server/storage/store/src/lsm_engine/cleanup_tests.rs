@@ -1,5 +1,7 @@
 //! Tests of garbage and of large values. A real state machine writes the records, and the tables are tiny.
 
+mod file_counts;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
@@ -389,6 +391,24 @@ fn older_programs_can_read_a_tree_until_it_may_separate_values() {
         keyspace.list(&keyspace, false),
         keyspace.list(&keyspace.copy, false)
     );
+}
+
+#[test]
+fn existing_values_move_by_themselves_however_few_they_are() {
+    for large in [1, 100] {
+        let mut keyspace = Keyspace::new(1_024 * KIB);
+        (0..500).for_each(|key| keyspace.put(format!("small/{key}"), 100, 0));
+        (0..large).for_each(|key| keyspace.put(format!("large/{key}"), 1_000, 0));
+        keyspace.compact_all();
+        keyspace.reclaim();
+        keyspace.engine.separate_values();
+        wait::until_blocking("the values have moved", wait::PATIENCE, || {
+            let tables = &keyspace.engine.tree.levels().values;
+            let moved: u64 = tables.iter().map(|it| it.table.metadata.item_count).sum();
+            wait::holds_in(moved == large, moved)
+        });
+        assert!(keyspace.snapshot(&keyspace) == keyspace.snapshot(&keyspace.copy));
+    }
 }
 
 #[test]

@@ -22,7 +22,7 @@ use super::{
     levels::{self, Levels, Record, Run, covering, overlapping, read_table},
     output::{Output, Written},
     pace::{Pace, Pauses},
-    plan::Job,
+    plan::{self, Job},
     sifter::Sifter,
     stem_filters,
     table::{first_key, last_key},
@@ -39,6 +39,12 @@ pub(super) fn run(tree: &Tree, pace: &Pace, job: Job) -> Result<u64, EngineError
         Job::Merge { upper, level } => Merge::new(tree, pace, level, &upper).merge(&upper),
         Job::Move { run, level } => {
             Merge::new(tree, pace, level, std::slice::from_ref(&run)).move_in(&run)
+        }
+        Job::Join { run, level } => {
+            let upper = [run];
+            let mut merge = Merge::new(tree, pace, level, &upper);
+            merge.output = Output::undivided(tree);
+            merge.merge(&upper)
         }
         Job::Values { tables } => value_merge::rewrite(tree, pace, &tables),
         Job::Gather { runs } => gather(tree, &runs),
@@ -156,14 +162,6 @@ impl<'a> Merge<'a> {
     fn new(tree: &'a Tree, pace: &'a Pace, level: usize, upper: &[Run]) -> Self {
         let levels = tree.levels();
         let deeper = levels.merged[level + 1..].to_vec();
-        // Each new table overlaps few tables of the next level. This bounds the size of its later merge into that
-        // level.
-        let next = deeper.first().map_or(&[][..], |run| run);
-        let cuts = next
-            .iter()
-            .step_by(limits::LSM_OVERLAPPED_TABLES_MAX)
-            .skip(1)
-            .rev();
         let inputs = upper
             .iter()
             .chain([&levels.merged[level]])
@@ -181,7 +179,7 @@ impl<'a> Merge<'a> {
             rewritten: None,
             output: Output::new(tree),
             replaced: Vec::new(),
-            cuts: cuts.map(|table| first_key(table).into()).collect(),
+            cuts: plan::cuts(&levels, level).into_iter().rev().collect(),
             deeper,
             written_bytes: 0,
             checked_at_bytes: 0,

@@ -17,6 +17,8 @@ use crate::{engine::EngineError, limits};
 pub(super) struct Output<'a> {
     tree: &'a Tree,
     keys: TableWriter<'a>,
+    /// Whether a full table of keys ends by itself.
+    divides_keys: bool,
     stems: Stems,
     key_tables: Vec<(Entry, Filter)>,
     values: TableWriter<'a>,
@@ -36,11 +38,21 @@ impl<'a> Output<'a> {
         Output {
             tree,
             keys: TableWriter::new(tree, Misses::Usual),
+            divides_keys: true,
             stems: Stems::default(),
             key_tables: Vec::new(),
             values: TableWriter::new(tree, Misses::Rare),
             value_bytes: 0,
             value_tables: Vec::new(),
+        }
+    }
+
+    /// Returns a writer for a join, which must leave fewer tables than it takes. The size of an open table is only an
+    /// estimate, so it could seem full too early.
+    pub(super) fn undivided(tree: &'a Tree) -> Self {
+        Output {
+            divides_keys: false,
+            ..Self::new(tree)
         }
     }
 
@@ -60,7 +72,7 @@ impl<'a> Output<'a> {
         }
         self.stems.add(&record.key.user_key);
         self.keys.write(record)?;
-        if self.keys.is_full()? {
+        if self.divides_keys && self.keys.is_full()? {
             self.end_table()?;
         }
         Ok(())

@@ -5,6 +5,7 @@
 //!    that level, its runs only merge with each other, so that a few writes do not rewrite the tree.
 //! 3. Tables with many tombstones merge into the next level, until the tombstones meet their records.
 //!    Otherwise deleted records would take space and slow scans down until enough new data arrives.
+//! 4. Small neighbouring tables are joined, by the rule of [`small_tables`].
 //!
 //! If the disk has no space for these merges, [`gather`] keeps the number of runs low.
 
@@ -15,6 +16,7 @@ use lsm_tree::{Slice, Table};
 use super::{
     levels::{self, BOTTOM, Levels, Run, bytes, overlapping},
     merge_space::MergeSpace,
+    small_tables,
     table::{first_key, last_key},
     values::ValueTable,
 };
@@ -28,6 +30,8 @@ pub(super) enum Job {
     Move { run: Run, level: usize },
     /// Merges neighbouring runs of level 0 into one run of level 0.
     Gather { runs: Vec<Run> },
+    /// Rewrites neighbouring tables of a level below level 0 as one.
+    Join { run: Run, level: usize },
     /// Rewrites neighbouring tables of values as one.
     Values { tables: Vec<ValueTable> },
 }
@@ -158,6 +162,44 @@ fn by_tombstones(
         None => merge_oldest(levels, space),
         Some((level, table)) => push_down(levels, level, table),
     })
+}
+
+/// Plans a join of small tables of values, or else of keys.
+pub(super) fn join_small(levels: &Levels, space: &MergeSpace) -> Option<Job> {
+    let of_keys = || (1..=BOTTOM).find_map(|level| join_keys(levels, space, level));
+    let job = join_values(levels, space).or_else(of_keys);
+    job.filter(|_| space.bytes() > 0)
+}
+
+fn join_values(levels: &Levels, space: &MergeSpace) -> Option<Job> {
+    let sizes = file_sizes(levels.values.iter().map(|it| &it.table));
+    let neighbours = small_tables::to_join(&sizes, space.table_bytes)?;
+    let tables = levels.values[neighbours].to_vec();
+    Some(Job::Values { tables })
+}
+
+fn join_keys(levels: &Levels, space: &MergeSpace, level: usize) -> Option<Job> {
+    // A join across a cut would be divided again, and so be due forever.
+    let cuts = cuts(levels, level);
+    let section = |key: &[u8]| cuts.partition_point(|cut| &cut[..] <= key);
+    let is_uncut = |a: &Table, b: &Table| section(first_key(a)) == section(last_key(b));
+    levels.merged[level].chunk_by(is_uncut).find_map(|tables| {
+        let neighbours = small_tables::to_join(&file_sizes(tables), space.table_bytes)?;
+        let run = tables[neighbours].into();
+        Some(Job::Join { run, level })
+    })
+}
+
+fn file_sizes<'a>(tables: impl IntoIterator<Item = &'a Table>) -> Vec<u64> {
+    tables.into_iter().map(|it| it.metadata.file_size).collect()
+}
+
+/// Returns the keys at which a new table of `level` must start, in ascending order. Each table then overlaps few tables
+/// of the next level, which bounds the size of its later merge into that level.
+pub(super) fn cuts(levels: &Levels, level: usize) -> Vec<Slice> {
+    let next = levels.merged.get(level + 1).map_or(&[][..], |run| run);
+    let starts = next.iter().step_by(limits::LSM_OVERLAPPED_TABLES_MAX);
+    starts.skip(1).map(|it| first_key(it).into()).collect()
 }
 
 /// Plans a merge of the newest runs into one run. It takes as many as fit into one table and into half of the free

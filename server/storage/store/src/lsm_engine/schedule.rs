@@ -10,7 +10,6 @@ use super::{
     pace::Pace,
     plan::{self, Job},
     tree::Tree,
-    value_merge,
 };
 use crate::{engine::EngineError, limits};
 
@@ -115,10 +114,9 @@ impl Schedule {
                 next => return Ok(next),
             }
         }
-        let join = || value_merge::small_neighbours(&levels, space);
         let due = plan::by_size(&levels, space).map_err(failed(&tree.dir))?;
         let due = due.or_else(|| plan::by_tombstone_share(&levels, space));
-        if let Some(job) = due.or_else(|| join().map(|tables| Job::Values { tables })) {
+        if let Some(job) = due.or_else(|| plan::join_small(&levels, space)) {
             self.has_merged = true;
             return Ok(Next::Merge(job));
         }

@@ -28,6 +28,8 @@ struct Tally {
     garbage: Amount,
     /// The marks of keys that have left a lease. A revocation walks all of its lease's, whatever else the tree holds.
     detachments: u64,
+    /// Whether a large value lies beside its key. Each value moves only once, so one is enough for a rewrite.
+    has_value_to_move: bool,
 }
 
 impl Tally {
@@ -41,8 +43,9 @@ impl Tally {
     }
 
     /// Garbage costs space by its bytes, and slows scans by its records.
-    fn has_garbage(&self, one_in: u64) -> bool {
-        is_share(self.garbage.bytes, self.all.bytes, one_in)
+    fn is_dirty(&self, one_in: u64) -> bool {
+        self.has_value_to_move
+            || is_share(self.garbage.bytes, self.all.bytes, one_in)
             || is_share(self.garbage.records, self.all.records, one_in)
             || is_share(
                 self.detachments * limits::LSM_DETACHMENT_WEIGHT,
@@ -99,10 +102,9 @@ impl Survey {
             let (key, bytes) = (&record.key.user_key, values::whole_bytes(&record));
             let is_hidden = self.previous.as_ref() == Some(key) || record.is_tombstone();
             let verdict = (!is_hidden).then(|| self.sifter.judge(&record));
-            // A merge also moves a large value out, which an older version of the program did not do.
-            let is_garbage = verdict != Some(Verdict::Keep) || tree.head_to_keep(&record).is_some();
+            let is_garbage = verdict != Some(Verdict::Keep);
+            let must_move = tree.head_to_keep(&record).is_some();
             let is_detachment = verdict == Some(Verdict::Delete);
-            self.whole.add(bytes, is_garbage, is_detachment);
             let is_passed = |table| last_key(table) < &key[..];
             while self
                 .bottom
@@ -112,7 +114,10 @@ impl Survey {
                 self.ranges.push(Tally::default());
             }
             let range = self.ranges.last_mut().expect("there is a first range");
-            range.add(bytes, is_garbage, is_detachment);
+            for tally in [&mut self.whole, range] {
+                tally.add(bytes, is_garbage, is_detachment);
+                tally.has_value_to_move |= must_move;
+            }
             if let Some(origin) = values::origin_of(&record) {
                 self.values
                     .holders(key, origin)
@@ -123,13 +128,14 @@ impl Survey {
         Ok(true)
     }
 
-    /// If one part in `one_in` of the tree is garbage, returns the ids of the bottom tables that are worth a rewrite.
+    /// If one part in `one_in` of the tree is garbage, or a value must move, returns the ids of the bottom tables that are
+    /// worth a rewrite.
     pub(super) fn dirty_keys(&self, one_in: u64) -> Option<BTreeSet<u64>> {
         let tables = self.bottom.iter().zip(&self.ranges);
         // The bar for a table is lower, so that the rewrites take the whole tree well below its own.
-        let dirty = tables.filter(|(_, range)| range.has_garbage(one_in.saturating_mul(2)));
+        let dirty = tables.filter(|(_, range)| range.is_dirty(one_in.saturating_mul(2)));
         let ids = dirty.map(|(table, _)| table.id());
-        self.whole.has_garbage(one_in).then(|| ids.collect())
+        self.whole.is_dirty(one_in).then(|| ids.collect())
     }
 
     /// Returns the tables of values to which nothing points.

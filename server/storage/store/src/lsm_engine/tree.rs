@@ -41,7 +41,7 @@ use crate::{
 pub(super) struct GarbageRequests {
     /// The keyspaces that may have new garbage.
     pub(super) suspects: BTreeSet<Prefix>,
-    /// Whether values may be unused, however small the suspects are.
+    /// Whether values may be unused or have yet to move, however small the suspects are.
     pub(super) is_survey_wanted: bool,
     /// The callers that wait until all garbage is gone.
     pub(super) waiting: Vec<oneshot::Sender<()>>,

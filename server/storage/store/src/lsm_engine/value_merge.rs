@@ -6,33 +6,14 @@ use lsm_tree::{InternalValue, merge::Merger};
 
 use super::{
     failed,
-    levels::{Levels, read_table},
+    levels::read_table,
     list::ValueEntry,
-    merge_space::MergeSpace,
     pace::{Pace, Pauses},
     table_writer::{Misses, TableWriter, record_bytes},
     tree::Tree,
     values::ValueTable,
 };
-use crate::{engine::EngineError, limits};
-
-/// Returns neighbouring small tables that are worth joining. None of them is a large part of the result, so a value is
-/// rewritten only a few times before its table stops being small.
-pub(super) fn small_neighbours(levels: &Levels, space: &MergeSpace) -> Option<Vec<ValueTable>> {
-    let joined = limits::LSM_VALUE_TABLES_JOINED;
-    let bytes = |it: &ValueTable| it.table.metadata.file_size;
-    let is_large = |it: &ValueTable| bytes(it) * joined as u64 >= space.table_bytes;
-    let mut windows = levels
-        .values
-        .split(is_large)
-        .flat_map(|it| it.windows(joined));
-    let is_even = |window: &&[ValueTable]| {
-        let total: u64 = window.iter().map(bytes).sum();
-        window.iter().all(|it| bytes(it) * 3 <= total)
-    };
-    let even = windows.find(is_even).filter(|_| space.bytes() > 0);
-    even.map(<[_]>::to_vec)
-}
+use crate::engine::EngineError;
 
 /// Replaces neighbouring tables by one that holds their values which are still needed. Returns its bytes.
 pub(super) fn rewrite(tree: &Tree, pace: &Pace, old: &[ValueTable]) -> Result<u64, EngineError> {
