@@ -7,3 +7,5 @@
 
 pub mod a6b908e;
 mod d7db7c0;
+#[path = "32f224f2.rs"]
+mod release_32f224f2;
