@@ -15,6 +15,7 @@ mod sources;
 mod tests;
 mod translate;
 mod urls;
+mod yaml;
 
 pub use self::{sources::CommandLine, translate::load};
 

@@ -4,8 +4,7 @@
 
 use std::{collections::BTreeMap, fs::File, io::Read, path::Path};
 
-use serde_norway::{Mapping, Value as Yaml};
-
+use super::yaml;
 use crate::{
     ConfigError, Origin, Problem,
     etcd_flags::{self as flags, Effect, Flag},
@@ -178,76 +177,30 @@ fn read_file(path: &Path, warnings: &mut Vec<String>) -> Result<Values, ConfigEr
             path: path.to_owned(),
             source,
         })?;
-    let entries = parse_yaml(&bytes).map_err(|message| ConfigError::File {
+    let refusal = |message| ConfigError::File {
         path: path.to_owned(),
         message,
-    })?;
+    };
     let mut values = Values::new();
-    for (name, text) in entries {
-        match flags::find(&name) {
-            Some(flag) => insert(&mut values, flag, &text, Origin::File(path.to_owned())),
-            None => warnings.push(format!(
-                "{name} in {} is ignored: etcd has no such flag",
-                path.display()
-            )),
+    for (name, text) in yaml::parse(&bytes).map_err(refusal)? {
+        let Some(flag) = flags::find(&name) else {
+            let path = path.display();
+            warnings.push(format!(
+                "{name} in {path} is ignored: etcd has no such flag"
+            ));
+            continue;
+        };
+        if text.trim().is_empty() {
+            continue;
+        }
+        // Several keys can mean one flag, and etcd does not choose between them by their order.
+        let earlier = values.remove(flag.name);
+        insert(&mut values, flag, &text, Origin::File(path.to_owned()));
+        if earlier.is_some_and(|earlier| earlier.text != values[flag.name].text) {
+            return Err(refusal(format!(
+                "{name} has two different values; remove one"
+            )));
         }
     }
     Ok(values)
-}
-
-/// Returns the entries of the file, each with the name of its flag.
-fn parse_yaml(bytes: &[u8]) -> Result<Vec<(String, String)>, String> {
-    if bytes.len() as u64 > limits::ETCD_FILE_BYTES_MAX {
-        return Err("it is larger than 1 MiB".to_owned());
-    }
-    let text = holdfast_settings::decode(bytes).map_err(|error| error.to_string())?;
-    let is_bent_quote = |c| "“”‘’".contains(c);
-    let has_bent_quote = |line: &str| {
-        line.split('#')
-            .next()
-            .is_some_and(|it| it.contains(is_bent_quote))
-    };
-    if let Some(index) = text.lines().position(has_bent_quote) {
-        return Err(format!(
-            "line {} has a typographic quote; use ' or \"",
-            index + 1
-        ));
-    }
-    let top: Option<Mapping> = serde_norway::from_str(&text).map_err(|it| it.to_string())?;
-    let mut entries = Vec::new();
-    for (key, value) in top.iter().flatten() {
-        let key = text_of(key);
-        match (key.strip_suffix("-transport-security"), value) {
-            (Some(port), Yaml::Mapping(section)) => {
-                let entry = |(key, value)| (tls_flag(port, &text_of(key)), text_of(value));
-                entries.extend(section.iter().map(entry));
-            }
-            (Some(_), Yaml::Null) => {}
-            (Some(_), _) => return Err(format!("{key} must have indented entries")),
-            (None, _) => entries.push((key, text_of(value))),
-        }
-    }
-    Ok(entries)
-}
-
-/// Returns the flag for an entry of the section `client-transport-security` or `peer-transport-security`.
-fn tls_flag(port: &str, key: &str) -> String {
-    match port {
-        _ if key.starts_with("allowed-") => format!("{port}-cert-{key}"),
-        "client" => key.to_owned(),
-        _ => format!("{port}-{key}"),
-    }
-}
-
-/// Returns a value as it would be written in a flag.
-fn text_of(value: &Yaml) -> String {
-    match value {
-        Yaml::Null => String::new(),
-        Yaml::Bool(switch) => switch.to_string(),
-        Yaml::Number(number) => number.to_string(),
-        Yaml::String(text) => text.clone(),
-        Yaml::Sequence(items) => Vec::from_iter(items.iter().map(text_of)).join(","),
-        Yaml::Mapping(entries) => Vec::from_iter(entries.keys().map(text_of)).join(","),
-        Yaml::Tagged(tagged) => text_of(&tagged.value),
-    }
 }

@@ -82,11 +82,47 @@ fn flags_with_one_or_two_dashes_variables_and_the_file_mean_the_same() {
 }
 
 #[test]
+fn each_form_that_etcd_follows_closes_the_client_port() {
+    let start = "listen-client-urls: https://127.0.0.1:1\n\
+        x-open: &open {cert-file: c, key-file: k, trusted-ca-file: ca, client-cert-auth: false}\n\
+        x-closed: &closed {<<: *open, client-cert-auth: true}\n";
+    let files = "cert-file: c, key-file: k, trusted-ca-file: ca";
+    let expected = config(
+        "--listen-client-urls https://127.0.0.1:1 --cert-file c --key-file k --trusted-ca-file ca --client-cert-auth",
+    );
+    for form in [
+        "client-transport-security: *closed",
+        "client-transport-security: {<<: *closed}",
+        "client-transport-security: {!!merge <<: *closed}",
+        "client-transport-security: {<<: [*closed, *open]}",
+        "client-transport-security: {cert-file: c, <<: *closed}",
+        "client-transport-security: {<<: *open, client-cert-auth: On}",
+        "client-transport-security: *closed\nclient-cert-auth:\ntrusted-ca-file: ''",
+        "<<: {client-transport-security: *closed}",
+        &format!("Client-Transport-Security: {{{files}, CLIENT-CERT-AUTH: true}}"),
+    ] {
+        let loaded = with_file(format!("{start}{form}"), "").expect(form);
+        assert_eq!(loaded.0, expected, "{form}");
+    }
+}
+
+#[test]
 fn a_wrong_file_is_refused_with_its_cause() {
     let large = "#".repeat(2 << 20);
     for (text, more, why) in [
         ("name: [a", "", "line 1"),
         ("name: a\nname: b", "", "duplicate"),
+        ("name: a\n<<: {name: b}", "", "put << first"),
+        ("<<: a", "", "needs a mapping"),
+        ("&a {<<: *a}", "", "limit exceeded"),
+        ("name: a\n---\nname: b", "", "more than one document"),
+        ("!!binary bmFtZQ==: a", "", "!!binary"),
+        ("ClientTLSInfo: {CRLFile: a}", "", "client-crl-file"),
+        (
+            "client-transport-security: {client-cert-auth: true}\nclient-cert-auth: false",
+            "",
+            "two different values",
+        ),
         ("name: “a”", "", "typographic quote"),
         ("[node]\nid = 1", "", "is refused"),
         (&large, "", "larger than"),
