@@ -132,7 +132,7 @@ struct Call<'a, R> {
     core: &'a Core,
     request: R,
     scope: &'a Scope,
-    ticket: Option<Ticket<'a>>,
+    ticket: Option<Ticket>,
     deadline: Instant,
     retry_until: Option<Instant>,
     /// The time after which a read is also sent to a second endpoint. Always `None` for writes.
@@ -204,12 +204,12 @@ impl Core {
     }
 
     /// Returns a retry id for a write, or `None` if retry ids are disabled or the server does not support them.
-    async fn ticket<'a>(
+    pub(crate) async fn ticket(
         self: &Arc<Self>,
-        scope: &'a Arc<Scope>,
+        scope: &Arc<Scope>,
         deadline: Instant,
         limits: Limits,
-    ) -> Result<Option<Ticket<'a>>> {
+    ) -> Result<Option<Ticket>> {
         if !self.policy.retry_ids {
             return Ok(None);
         }
@@ -265,7 +265,7 @@ impl<'a, R: Rpc> Call<'a, R> {
         core: &'a Core,
         request: R,
         scope: &'a Scope,
-        ticket: Option<Ticket<'a>>,
+        ticket: Option<Ticket>,
         deadline: Instant,
         limits: Limits,
         attempts: u32,

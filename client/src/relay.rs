@@ -14,6 +14,7 @@
 
 mod exchange;
 mod lasting;
+mod retry_id;
 
 use std::{collections::HashMap, error::Error as _, sync::Arc, time::Duration};
 
@@ -33,6 +34,7 @@ use self::exchange::{Relayed, send};
 pub use self::{
     exchange::{ending_in_status, read_ahead},
     lasting::Lasting,
+    retry_id::RetryId,
 };
 pub use crate::rpc::{Class, class_of_txn};
 use crate::{
@@ -58,6 +60,16 @@ pub struct Patience {
     pub deadline: Option<Instant>,
     /// How long failed attempts are repeated. `None` repeats them until the deadline.
     pub retry_for: Option<Duration>,
+}
+
+impl Patience {
+    fn limits(self, now: Instant) -> Limits {
+        Limits {
+            timeout: self.deadline.map_or(TIMEOUT_DEFAULT, |it| it - now),
+            hedge_after: None,
+            retry_until: self.retry_for.map(|time| now + time),
+        }
+    }
 }
 
 /// Sends the calls of other clients to the nodes. [`ClientBuilder::relay`](crate::ClientBuilder::relay) creates it.
@@ -92,11 +104,7 @@ impl Relay {
         patience: Patience,
     ) -> Result<Response<Body>, Status> {
         let (now, scope) = (Instant::now(), self.scope(&headers));
-        let limits = Limits {
-            timeout: patience.deadline.map_or(TIMEOUT_DEFAULT, |it| it - now),
-            hedge_after: None,
-            retry_until: patience.retry_for.map(|time| now + time),
-        };
+        let limits = patience.limits(now);
         let request = Relayed {
             has_retry_id: headers.contains_key(CLIENT_ID),
             head: Arc::new((path, headers)),

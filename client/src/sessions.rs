@@ -102,16 +102,16 @@ impl Window {
 }
 
 /// The result of requesting a retry id for a write.
-pub(crate) enum Claim<'a> {
+pub(crate) enum Claim {
     /// The retry id for the write.
-    Ticket(Ticket<'a>),
+    Ticket(Ticket),
     /// The caller must register a further client id, and then request a retry id again.
     Open(Opening),
 }
 
 /// The retry id of one write. Dropping it marks the write as ended, so that the window of sequence numbers can advance.
-pub(crate) struct Ticket<'a> {
-    sessions: &'a Sessions,
+pub(crate) struct Ticket {
+    sessions: Arc<Sessions>,
     session: Session,
     seq: u64,
 }
@@ -136,7 +136,7 @@ impl Sessions {
         })
     }
 
-    fn try_claim(self: &Arc<Self>) -> Option<Claim<'_>> {
+    fn try_claim(self: &Arc<Self>) -> Option<Claim> {
         for (at, lane) in self.lanes.iter().enumerate() {
             let mut lane = lane.lock();
             match &mut *lane {
@@ -144,7 +144,7 @@ impl Sessions {
                     if let Some(seq) = window.take() {
                         let id = window.id.clone();
                         return Some(Claim::Ticket(Ticket {
-                            sessions: self,
+                            sessions: self.clone(),
                             session: Session { lane: at, id },
                             seq,
                         }));
@@ -167,7 +167,7 @@ impl Sessions {
 
     /// Returns a new retry id, or asks the caller to register a further client id. Waits while all client ids have the
     /// maximum of writes in flight, or one is being registered.
-    pub(crate) async fn claim(self: &Arc<Self>) -> Claim<'_> {
+    pub(crate) async fn claim(self: &Arc<Self>) -> Claim {
         if let Some(claim) = self.try_claim() {
             return claim;
         }
@@ -194,7 +194,7 @@ impl Sessions {
     }
 }
 
-impl Ticket<'_> {
+impl Ticket {
     pub(crate) fn session(&self) -> &Session {
         &self.session
     }
@@ -208,7 +208,7 @@ impl Ticket<'_> {
     }
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for Ticket {
     fn drop(&mut self) {
         // If this write's client id has been replaced, its sequence number is not in the window of the new id.
         if let Lane::Open(window) = &mut *self.sessions.lanes[self.session.lane].lock()

@@ -1,4 +1,4 @@
-//! Chooses the nodes for a relayed call that may last for ever, such as a watch or the wait for a lock.
+//! Chooses the nodes for a relayed call that may last for ever, such as a watch or the observer of an election.
 //!
 //! ```text
 //!   open ─▶ the caller reads the response ─▶ it fails, or `hung` ─▶ fail_over ─▶ open, on another node
@@ -9,12 +9,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use holdfast_proto::metadata::TIMEOUT;
+use holdfast_proto::metadata::{HAS_LEADER, TIMEOUT};
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{
     Status,
     body::Body,
-    codegen::http::{HeaderMap, Response, Uri},
+    codegen::http::{HeaderMap, HeaderValue, Response, Uri},
 };
 
 use super::{
@@ -33,6 +33,9 @@ use crate::{
 
 /// How long a new stream probes its silent node. A stream that has lasted this long also resets the backoff.
 const YOUNG_FOR: Duration = Duration::from_secs(1);
+/// How long a stream must last before the nodes that failed earlier get another turn. A node that is cut off can accept
+/// a stream, and look for a replica for 7 s. Two such nodes must not pass the call back and forth.
+const SERVED_AFTER: Duration = Duration::from_secs(10);
 
 /// The successive streams of one call.
 pub struct Lasting {
@@ -71,6 +74,20 @@ impl Lasting {
             failures: 0,
             failing_since: None,
         }
+    }
+
+    /// Makes the call leave a node that answers, but is cut off from the keyspace's leader. As in etcd, the call outlasts
+    /// a lost quorum, unless its caller has sent `hasleader`.
+    #[must_use]
+    pub fn following_leader(mut self) -> Self {
+        // A node that is cut off ends a stream only if it has this metadata.
+        let of_caller = self
+            .headers
+            .insert(HAS_LEADER, HeaderValue::from_static("true"));
+        if of_caller.is_none_or(|value| value != "true") {
+            self.patience.retry_for = None;
+        }
+        self
     }
 
     /// Sends the request to one node after another, until one sends the headers of a response. `body` makes the request
@@ -115,7 +132,6 @@ impl Lasting {
         sent.to.heard();
         sent.to.breaker.lock().served(sent.pass);
         self.failing_since = None;
-        self.tried.clear();
         Ok(response)
     }
 
@@ -161,6 +177,9 @@ impl Lasting {
             }
         }
         self.failures = self.failures.saturating_add(1);
+        if now - begun >= SERVED_AFTER {
+            self.tried.clear();
+        }
         self.tried.push(sent.to);
         if !self.cluster.has_answering(&self.tried) {
             self.tried.clear();

@@ -11,14 +11,14 @@ fn id(name: &str) -> MetadataValue<Ascii> {
 
 impl Sessions {
     /// Returns a retry id if one is available without waiting or registering.
-    fn try_ticket(self: &Arc<Self>) -> Option<Ticket<'_>> {
+    fn try_ticket(self: &Arc<Self>) -> Option<Ticket> {
         match self.try_claim()? {
             Claim::Ticket(ticket) => Some(ticket),
             Claim::Open(_) => None,
         }
     }
 
-    async fn ticket(self: &Arc<Self>) -> Ticket<'_> {
+    async fn ticket(self: &Arc<Self>) -> Ticket {
         match self.claim().await {
             Claim::Ticket(ticket) => ticket,
             Claim::Open(_) => panic!("all lanes are open"),
@@ -188,7 +188,7 @@ fn numbers_in_flight_never_span_the_window() {
     println!("seed {seed}");
     let mut rng = StdRng::seed_from_u64(seed);
     let sessions = open();
-    let mut held: Vec<Ticket<'_>> = Vec::new();
+    let mut held: Vec<Ticket> = Vec::new();
     for _ in 0..20_000 {
         if rng.random_bool(0.52)
             && let Some(ticket) = sessions.try_ticket()

@@ -251,13 +251,15 @@ pub async fn propose(
     op: command::Op,
     deadline: Instant,
 ) -> Result<Option<Answer>, GroupError> {
+    let mut command = Command {
+        op: Some(op),
+        ..Command::default()
+    };
     let proposed = if rand::random_bool(0.3) {
-        group.propose_own(&mut group.own_write(op), deadline).await
+        let id = group.own_retry_id(deadline).await?;
+        (command.client_id, command.request_seq) = (id.client_id.clone(), id.seq);
+        group.propose(command, deadline).await
     } else {
-        let command = Command {
-            op: Some(op),
-            ..Command::default()
-        };
         group.propose(command, deadline).await
     };
     Ok(proposed?.answer.result)

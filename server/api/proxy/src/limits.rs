@@ -38,6 +38,12 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = 17 << 20;
 /// Operations of a transaction for which a JSON request has room. At the bound: refused.
 pub(crate) const JSON_OPERATIONS_MAX: usize = 4096;
 
+/// Time between two uses of the token of a caller that waits for a lock. It is far below the default lifetime of a token.
+pub(crate) const WAITER_TOKEN_USED_EVERY: Duration = Duration::from_secs(10);
+/// The distance that the proxy assumes for another call that waits with the same lease. It is fixed because the proxy
+/// cannot measure the round trips between the nodes. It covers an event, a read and a write between continents.
+pub(crate) const WAITER_DISTANCE: Duration = Duration::from_secs(1);
+
 /// Keep-alives of one stream that go to a node in one call. At the bound: the others wait for the next call.
 pub(crate) const KEEP_ALIVE_BATCH_MAX: usize = 1024;
 /// Watches of one stream whose creation the node has not answered. At the bound: further requests are not read.

@@ -12,11 +12,7 @@ use std::{convert::Infallible, pin::pin};
 
 use futures_util::StreamExt;
 use holdfast_client::relay::Lasting;
-use holdfast_proto::{
-    etcdserverpb::{WatchRequest, WatchResponse},
-    metadata::HAS_LEADER,
-};
-use http::HeaderValue;
+use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use tokio::{
@@ -34,17 +30,7 @@ use crate::{
 
 pub(crate) fn serve(mut call: Call) -> Reply {
     let requests = call.messages()?;
-    let (mut metadata, mut patience) = (call.metadata(), call.patience());
-    // A node that is cut off ends the stream only if it has this metadata.
-    metadata.insert(HAS_LEADER, HeaderValue::from_static("true"));
-    if !call.wants_leader() {
-        // As in etcd, the application's stream outlasts a lost quorum.
-        patience.retry_for = None;
-    }
-    let lasting = call
-        .context
-        .relay
-        .lasting(call.head.uri.clone(), metadata, patience);
+    let lasting = call.lasting().following_leader();
     Ok(call.stream(|_, output| {
         let task = StreamTask {
             requests: Some(requests),

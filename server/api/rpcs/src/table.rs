@@ -73,20 +73,20 @@ pub const fn declared(rpc: Rpc) -> Declaration {
         Rpc::LeaseLeases =>
             row(User, Read,  forward(Unserved, Safe, Large),   Unary(Always),      Brief,   &["lease/leases", "kv/lease/leases"]),
 
-        Rpc::Lock       => row(User, Write, forward(Unserved, OfLock, Small), Own(Lock),   Lasting, &["lock/lock"]),
+        Rpc::Lock       => row(User, Write, forward(AsTxn, OfLock, Small),    Own(Lock),   Lasting, &["lock/lock"]),
         Rpc::LockUnlock => row(User, Write, forward(AsTxn, Once, Small),      Own(Unlock), Brief,   &["lock/unlock"]),
 
         Rpc::ElectionCampaign =>
-            row(User, Write, forward(Unserved, OfCampaign, Small), Own(Campaign),     Lasting, &["election/campaign"]),
+            row(User, Write, forward(AsTxn, OfCampaign, Small),    Own(Campaign),     Lasting, &["election/campaign"]),
         Rpc::ElectionProclaim =>
             row(User, Write, forward(AsTxn, Once, Small),          Own(Proclaim),     Brief,   &["election/proclaim"]),
         // It names the revision that created its key, so a late copy cannot end a later leadership.
         Rpc::ElectionResign =>
             row(User, Write, forward(AsTxn, Once, Small),          Unary(Idempotent), Brief,   &["election/resign"]),
         Rpc::ElectionLeader =>
-            row(User, Read,  forward(Unserved, Onlooker, Small),   Unary(Always),     Brief,   &["election/leader"]),
+            row(User, Read,  forward(AsTxn, Onlooker, Small),      Unary(Always),     Brief,   &["election/leader"]),
         Rpc::ElectionObserve =>
-            row(User, Read,  forward(Unserved, Onlooker, Stream),  Own(Observe),      Lasting, &["election/observe"]),
+            row(User, Read,  forward(AsTxn, Onlooker, Stream),     Own(Observe),      Lasting, &["election/observe"]),
 
         // A registration is safe to repeat, because an unused client id is eventually evicted.
         Rpc::SessionsRegister => row(User, Status, forward(Unserved, Safe, Small), Unary(Always), Brief, &[]),

@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Starts three nodes that node 1 leads. Returns its links to the nodes 2 and 3.
-async fn start(rng: &mut StdRng, role_of_third: Role) -> (Cluster, [Arc<LinkState>; 2]) {
+pub async fn start(rng: &mut StdRng, role_of_third: Role) -> (Cluster, [Arc<LinkState>; 2]) {
     let (mut cluster, links) = (Cluster::down(rng, |_| {}), <[Arc<LinkState>; 2]>::default());
     cluster
         .node_mut(3)
@@ -34,7 +34,7 @@ async fn until_written(client: &Client, value: &[u8]) {
     .await;
 }
 
-fn cut() -> LinkFault {
+pub fn cut() -> LinkFault {
     LinkFault {
         cut: true,
         ..Default::default()

@@ -1,5 +1,7 @@
 //! The Lock and Election services on real nodes.
 
+pub mod failover;
+
 use std::time::{Duration, Instant};
 
 use holdfast_proto::{
@@ -23,7 +25,7 @@ use crate::{
 };
 
 /// Grants the leases `1..=count` in a keyspace.
-async fn grant(node: &Node, keyspace: &str, count: i64) {
+pub async fn grant(node: &Node, keyspace: &str, count: i64) {
     let leases = LeaseClient::new(channel(&node.client_url()));
     for id in 1..=count {
         until_ok("a lease is granted", async || {
@@ -40,7 +42,7 @@ fn lock(node: &Node, lease: i64) -> JoinHandle<Result<LockResponse, Status>> {
     tokio::spawn(async move { within(PATIENCE, locks.lock(LockRequest { name, lease })).await })
 }
 
-async fn until_contenders(node: &Node, expected: &[&str]) {
+pub async fn until_contenders(node: &Node, expected: &[&str]) {
     until("the queue is as expected", PATIENCE, async || {
         let all = range_request("job/", "job0");
         let found = node.kv().range(all).await.map_err(|e| e.to_string())?;

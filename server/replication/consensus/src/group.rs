@@ -30,7 +30,7 @@ mod leases;
 mod links;
 mod log_budget;
 mod offer;
-mod own_write;
+mod own_retry_id;
 mod propose;
 mod quorum_read;
 mod quota;
@@ -68,7 +68,6 @@ pub use self::{
     hand_over::HandOverError,
     housekeeping::Retention,
     log_budget::keep_log_within,
-    own_write::OwnWrite,
     quota::{KeyspaceLimits, RaisedAlarms},
     retry_ids::{RetryId, RetryIds},
     staleness::TooStale,

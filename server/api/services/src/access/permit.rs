@@ -78,10 +78,7 @@ impl Access {
         request: &(impl UsesKeys + Sync),
         reads: &LargeReads,
     ) -> Result<(), Status> {
-        if let (Some(log), Some(entry)) = (&self.audit, &caller.entry) {
-            let entry = &mut entry.lock();
-            request.uses(&mut |used| log.note(entry, used));
-        }
+        self.audit_request(caller, request);
         if !self.policies.known().is_enabled() {
             return Ok(());
         }
@@ -199,6 +196,14 @@ impl Access {
     /// Returns whether the audit log needs the keys of the caller's request.
     pub(crate) fn audits_keys(&self, caller: &Caller) -> bool {
         caller.entry.is_some() && self.audit.as_ref().is_some_and(|log| log.needs_keys())
+    }
+
+    /// Adds the keys of a request to its audit line.
+    pub(crate) fn audit_request(&self, caller: &Caller, request: &impl UsesKeys) {
+        if let (Some(log), Some(entry)) = (&self.audit, &caller.entry) {
+            let entry = &mut entry.lock();
+            request.uses(&mut |used| log.note(entry, used));
+        }
     }
 
     /// Adds keys to the audit line of a request that does not name them itself.

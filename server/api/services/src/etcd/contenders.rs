@@ -1,154 +1,59 @@
-//! The queue of contenders that implements a lock or an election.
+//! Takes the steps of a lock, an election or an observer to their keyspace. `holdfast-locks` has the queue itself.
 //!
-//! Each contender has the key `NAME/LEASE`, with its lease id in hexadecimal. The key with the lowest create revision
-//! holds the lock. etcd's client libraries use the same keys, so they can share a queue with this service. A contender
-//! watches only its predecessor, so a release wakes one waiter.
+//! The call stays on the node that received it. Like a keep-alive, each step uses the local replica while that is
+//! healthy, and otherwise another node. So a call outlasts a replica that is cut off, stalls or moves.
 
-mod contender;
-
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
+use holdfast_access::Identity;
 use holdfast_consensus::{
-    group::Group,
-    watch::{Feed, KeyRange, Update, Watch},
+    group::{Group, GroupError, RetryId},
+    watch::{KeyRange, Watch},
 };
+use holdfast_locks::{Change, Keyspace, as_in_etcd};
 use holdfast_mvcc::validate;
 use holdfast_proto::{
+    command::{Command, answer::Result as Outcome, command::Op},
     etcdserverpb::{
-        Compare, DeleteRangeRequest, LeaseGrantRequest, RangeRequest, RequestOp, ResponseHeader,
-        TxnRequest, TxnResponse,
-        compare::{CompareResult, CompareTarget, TargetUnion},
-        lease_server::Lease,
-        range_request::{SortOrder, SortTarget},
-        request_op::Request as Operation,
-        response_op::Response as Answer,
+        LeaseGrantRequest, LeaseGrantResponse, TxnRequest, TxnResponse, lease_server::Lease,
     },
-    metadata::KEYSPACE,
-    mvccpb::{Event, KeyValue},
+    metadata::{HAS_LEADER, KEYSPACE, OUTCOME, outcome},
 };
+use holdfast_rpcs::Rpc;
 use holdfast_transport::Forwarded;
+use http::HeaderValue;
 use prost::Message;
-use tokio::sync::oneshot;
 use tonic::{Code, Request, Status};
 
-use self::contender::Contender;
-use super::{kv::KvService, lease::LeaseService, watch::replica_lost};
+use super::{
+    kv::{KvService, mismatch},
+    lease::LeaseService,
+    watch::{OwnWatch, Target},
+};
 use crate::{
-    access::Caller,
     context::{self, ServiceContext},
     forward::no_replica::Elsewhere,
-    limits, status,
+    limits,
+    port::phase::Phase,
+    status,
 };
 
-/// The TTL of the lease that is granted to a lock or election request without a lease, as in etcd.
-const OWN_LEASE_TTL_SECONDS: i64 = 60;
-
-/// Gives one caller access to the lock and election queues of a keyspace that has a replica on this node.
-#[derive(Clone)]
-pub(crate) struct Queues {
-    context: Arc<ServiceContext>,
-    group: Arc<Group>,
-    caller: Arc<Caller>,
+/// Gives one caller access to the lock and election queues of a keyspace, wherever its replicas are.
+pub(super) struct Queues {
+    pub target: Target,
 }
 
-/// The contender that holds a lock or leads an election.
-pub(crate) struct Holder {
-    pub header: Option<ResponseHeader>,
-    pub key: Bytes,
-    pub create_revision: i64,
-    pub lease: i64,
-}
-
-/// Returns the key range of all contenders for the lock or election `name`.
-pub(crate) fn keys_of(name: &[u8]) -> KeyRange {
-    KeyRange {
-        key: [name, b"/"].concat().into(),
-        end: [name, b"0"].concat().into(),
-    }
-}
-
-/// Builds the request that reads the oldest contender for the lock or election `name`.
-pub(crate) fn first_of(name: &[u8]) -> RangeRequest {
-    let keys = keys_of(name);
-    RangeRequest {
-        key: keys.key,
-        range_end: keys.end,
-        limit: 1,
-        sort_order: SortOrder::Ascend.into(),
-        sort_target: SortTarget::Create.into(),
-        ..Default::default()
-    }
-}
-
-/// Builds a comparison that is true if the key was created at `revision`.
-pub(crate) fn created_at(key: &Bytes, revision: i64) -> Compare {
-    let expected = TargetUnion::CreateRevision(revision);
-    equal(key, CompareTarget::Create, expected)
-}
-
-fn equal(key: &Bytes, target: CompareTarget, expected: TargetUnion) -> Compare {
-    Compare {
-        result: CompareResult::Equal.into(),
-        target: target.into(),
-        key: key.clone(),
-        range_end: Bytes::new(),
-        target_union: Some(expected),
-    }
-}
-
-pub(crate) fn delete(key: &Bytes) -> Operation {
-    Operation::RequestDeleteRange(DeleteRangeRequest {
-        key: key.clone(),
-        ..Default::default()
-    })
-}
-
-/// Returns the first key-value pair that the transaction's operation at `position` read.
-pub(crate) fn found(answer: &TxnResponse, position: usize) -> Option<&KeyValue> {
-    match &answer.responses.get(position)?.response {
-        Some(Answer::ResponseRange(range)) => range.kvs.first(),
-        _ => None,
-    }
-}
-
-fn revision(answer: &TxnResponse) -> i64 {
-    answer.header.map_or(0, |header| header.revision)
-}
-
-/// Changes the code of a client error to `Unknown`, as etcd's Lock and Election services do. Retryable codes are kept.
-fn as_in_etcd(status: Status) -> Status {
-    let is_wrong_request = matches!(
-        status.code(),
-        Code::InvalidArgument | Code::NotFound | Code::PermissionDenied
-    );
-    if is_wrong_request && status.message().starts_with("etcdserver:") {
-        return Status::unknown(status.message());
-    }
-    status
-}
-
-fn txn_of(
-    condition: Option<Compare>,
-    operations: impl IntoIterator<Item = Operation>,
-) -> TxnRequest {
-    let operations = operations.into_iter().map(Some);
-    TxnRequest {
-        compare: condition.into_iter().collect(),
-        success: operations.map(|request| RequestOp { request }).collect(),
-        failure: Vec::new(),
-    }
-}
-
-/// Runs the one write that a call stands for, if the condition holds. It is a transaction with the metadata of the
-/// call. So it has the call's deadline and retry id, and it is forwarded if this node has no usable replica.
-pub(crate) async fn write<T>(
+/// Runs the one write that a call stands for. It is a transaction with the metadata of the call. So it has the call's
+/// deadline and retry id, and it is forwarded if this node has no usable replica.
+pub(super) async fn write<T>(
     context: &Arc<ServiceContext>,
     request: Request<T>,
-    condition: Option<Compare>,
-    operation: Operation,
+    txn: TxnRequest,
 ) -> Result<TxnResponse, Status> {
-    let txn = txn_of(condition, [operation]);
     let deadline = context::deadline(request.metadata());
     let may_forward = request.extensions().get::<Forwarded>().is_none();
     let kv = KvService::new(context.clone(), context.reads.clone());
@@ -162,146 +67,237 @@ pub(crate) async fn write<T>(
     answer.map_err(as_in_etcd)
 }
 
+fn step_deadline() -> Instant {
+    Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT
+}
+
 impl Queues {
     /// Opens the lock and election queues of the keyspace that a request names.
     pub async fn of<T: Sync>(
         context: &Arc<ServiceContext>,
         request: &Request<T>,
     ) -> Result<Self, Status> {
-        let group = context.group(request).await?;
-        let context = context.clone();
-        let caller = Caller::of(request.extensions()).clone();
-        Ok(Queues {
-            context,
-            group,
-            caller,
-        })
+        let mut target = Target::of(context, request).await?;
+        // A node of an older version forwards the whole call. Its steps must still get around this replica.
+        target.is_relayed = false;
+        if target.wants_leader && target.healthy_replica().is_none() {
+            let mut headers = context.own_headers();
+            headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
+            let elsewhere = Elsewhere::new(&target.keyspace, headers);
+            let nothing = TxnRequest::default();
+            let deadline = context::deadline(request.metadata());
+            context
+                .txn_elsewhere(&elsewhere, &nothing, deadline)
+                .await?;
+        }
+        Ok(Self { target })
+    }
+
+    /// Waits until this node sends its clients away. Returns a status that makes the client try another node.
+    pub fn interrupted(&self) -> impl Future<Output = Status> + use<> {
+        let port = self.target.context.port.clone();
+        async move {
+            port.until(|phase| phase > Phase::Serving).await;
+            Status::unavailable(status::SERVER_STOPPED)
+        }
     }
 
     fn request<T>(&self, message: T) -> Request<T> {
         let mut request = Request::new(message);
-        let name = self.group.keyspace().parse();
+        let name = self.target.keyspace.parse();
         let name = name.expect("the name of a keyspace is ASCII");
         request.metadata_mut().insert(KEYSPACE, name);
-        request.extensions_mut().insert(self.caller.clone());
+        request.extensions_mut().insert(self.target.caller.clone());
         request
     }
 
-    /// Runs the operations in one transaction, if the condition holds.
-    pub async fn txn(
+    /// Runs a step on the local replica. Returns `None` if another node must take the step, because the replica has
+    /// failed meanwhile.
+    async fn while_healthy<T>(
         &self,
-        condition: Option<Compare>,
-        operations: impl IntoIterator<Item = Operation>,
-    ) -> Result<TxnResponse, Status> {
-        let txn = txn_of(condition, operations);
-        // The call may have waited long for the lock, so check that the auth policy is still fresh.
-        self.context.access.policies.confirm().await?;
-        let kv = KvService::new(self.context.clone(), self.context.reads.clone());
-        let answer = kv.answer_txn(self.request(txn)).await;
-        Ok(answer.map_err(as_in_etcd)?.into_inner())
+        group: &Group,
+        step: impl Future<Output = Result<T, Status>>,
+    ) -> Option<Result<T, Status>> {
+        let result = tokio::select! {
+            biased;
+            result = step => result,
+            () = group.until_degraded() => return None,
+        };
+        let is_for_others = result.as_ref().is_err_and(|status| {
+            let is_lost = self.target.healthy_replica().is_none();
+            Elsewhere::of(status).is_some() || (is_lost && status.code() == Code::Unavailable)
+        });
+        (!is_for_others).then_some(result)
+    }
+
+    /// Returns the metadata of a step for another node. It has no client address, so only this node audits the call.
+    fn elsewhere(&self, identity: &Identity) -> Result<Elsewhere, Status> {
+        self.target.check_not_replaced()?;
+        let context = &self.target.context;
+        let mut headers = context.own_headers();
+        context.access.policies.sign(identity, &mut headers);
+        Ok(Elsewhere::new(&self.target.keyspace, headers))
     }
 
     /// Checks a write like one that the caller has sent itself.
-    async fn admit(&self, txn: TxnRequest) -> Result<(), Status> {
-        let limits = &self.context.config.limits;
-        validate::txn(&txn, limits.txn_ops_max).map_err(status::invalid)?;
+    async fn admit(&self, group: &Group, txn: &TxnRequest) -> Result<(), Status> {
+        let context = &self.target.context;
+        let limits = &context.config.limits;
+        validate::txn(txn, limits.txn_ops_max).map_err(status::invalid)?;
         validate::size(txn.encoded_len(), limits.request_bytes_max).map_err(status::invalid)?;
-        self.context.access.policies.confirm().await?;
-        self.context.permitted_group(&self.request(txn)).await?;
-        self.group.admit_request().map_err(|e| status::group(&e))?;
-        self.group.count_write();
+        context.access.policies.confirm().await?;
+        context.permitted_group(&self.request(txn.clone())).await?;
+        group.admit_request().map_err(|e| status::group(&e))?;
+        group.count_write();
         Ok(())
     }
 
-    /// Joins the queue of a lock or election and waits until this contender is first. If the call fails or is dropped,
-    /// the contender leaves the queue.
-    pub async fn acquire(
-        self,
-        name: Bytes,
-        mut lease: i64,
-        value: Bytes,
-    ) -> Result<Holder, Status> {
-        if lease == 0 {
-            let grant = self.request(LeaseGrantRequest {
-                ttl: OWN_LEASE_TTL_SECONDS,
-                id: 0,
-            });
-            let leases = LeaseService::new(self.context.clone());
-            lease = leases.lease_grant(grant).await?.get_ref().id;
-        }
-        let stopping = self.context.stopping.subscribe();
-        let mut contender = Contender::new(self, name, lease, value);
-        let (mut call, answer) = oneshot::channel();
-        let (taken, is_taken) = oneshot::channel();
-        // Use a task, because the contender's key must be deleted even after the call is dropped.
-        holdfast_host::task::spawn(async move {
-            match contender.acquire(&mut call).await {
-                Ok(holder) => {
-                    // The call can still be dropped while the answer is in the channel.
-                    if call.send(Ok(holder)).is_err() || is_taken.await.is_err() {
-                        contender.leave().await;
-                    }
-                }
-                Err(status) => {
-                    let leaving = holdfast_host::task::spawn(contender.leave());
-                    // A stopping node waits for its open calls, but not for its tasks.
-                    let is_stopping = *stopping.borrow();
-                    if is_stopping {
-                        let _ =
-                            tokio::time::timeout(limits::lease::LOCK_LEAVE_AT_STOP_MAX, leaving)
-                                .await;
-                    }
-                    let _ = call.send(Err(as_in_etcd(status)));
-                }
-            }
-        });
-        let answer = answer.await;
-        let _ = taken.send(());
-        answer.map_err(|_| Status::internal("holdfast: waiting for the lock failed"))?
-    }
-
-    pub fn feed(&self, watches: impl IntoIterator<Item = Watch>) -> Feed {
-        let past_reads = self.context.watches.past_reads.clone();
-        let mut feed = Feed::new(self.group.watch_hub(), past_reads);
-        for (id, watch) in (0..).zip(watches) {
-            feed.add(id, watch);
-        }
-        feed
-    }
-
-    /// Waits for events of the queue `name`. `None` if the caller must read the keys again: events were lost to a
-    /// compaction, or permissions have changed.
-    pub async fn next_events(
+    async fn propose(
         &self,
-        name: &[u8],
-        feed: &mut Feed,
-    ) -> Result<Option<Vec<Event>>, Status> {
-        let access = &self.context.access;
-        let (mut all, mut policies) = (Vec::new(), access.policies.changes());
-        while all.is_empty() {
-            tokio::select! {
-                () = feed.ready() => {}
-                _ = policies.changed() => return Ok(None),
-                status = self.lost() => return Err(status),
+        group: &Group,
+        txn: &TxnRequest,
+        id: Option<&RetryId>,
+    ) -> Result<TxnResponse, Status> {
+        let context = &self.target.context;
+        let command = Command {
+            client_id: id.map(|id| id.client_id.clone()).unwrap_or_default(),
+            request_seq: id.map_or(0, |id| id.seq),
+            op: Some(Op::Txn(txn.clone())),
+            ..Default::default()
+        };
+        let proposed = group.propose(command, step_deadline()).await;
+        let proposed = proposed
+            .inspect_err(|_| context.metrics.proposals_failed.inc())
+            .map_err(|e| status::group(&e))?;
+        match proposed.answer.result {
+            Some(Outcome::Txn(mut answer)) => {
+                context.complete(&mut answer.header, proposed.term);
+                Ok(answer)
             }
-            for update in feed.updates().await.map_err(status::not_served)? {
-                let Update::Events { events, .. } = update else {
-                    return Ok(None);
-                };
-                let decode = |event| Event::decode(event).expect("this node has encoded it");
-                all.extend(events.messages().map(decode));
-            }
+            Some(Outcome::Error(error)) => Err(status::answered(&error)),
+            Some(other) => Err(mismatch(&other)),
+            None => Err(Status::internal("holdfast: the command has no answer")),
         }
-        access.policies.confirm().await?;
-        let permitted = access
-            .permit_keys(&self.caller, self.group.keyspace(), &first_of(name))
-            .await;
-        Ok(permitted.ok().map(|()| all))
     }
 
-    /// Waits until this node no longer serves the keyspace. Returns a status that makes the client try another node.
-    pub async fn lost(&self) -> Status {
-        replica_lost(self.context.clone(), self.group.clone()).await;
-        Status::unavailable(status::SERVER_STOPPED)
+    /// Runs a transaction on another node, with the caller's rights.
+    async fn forward(&self, txn: &TxnRequest, id: Option<&RetryId>) -> Result<TxnResponse, Status> {
+        let (context, caller) = (&self.target.context, &self.target.caller);
+        context.access.audit_request(caller, txn);
+        let elsewhere = self.elsewhere(&caller.identity)?;
+        context.step_elsewhere(Rpc::KvTxn, elsewhere, txn, id).await
+    }
+}
+
+#[tonic::async_trait]
+impl Keyspace for Queues {
+    type RetryId = RetryId;
+
+    /// If two attempts take effect, the unused lease expires.
+    async fn grant(&self, request: LeaseGrantRequest) -> Result<i64, Status> {
+        let context = &self.target.context;
+        if let Some(group) = self.target.healthy_replica() {
+            let leases = LeaseService::new(context.clone());
+            let grant = leases.lease_grant(self.request(request));
+            if let Some(granted) = self.while_healthy(&group, grant).await {
+                return Ok(granted?.get_ref().id);
+            }
+        }
+        let elsewhere = self.elsewhere(&self.target.caller.identity)?;
+        let grant = context.step_elsewhere(Rpc::LeaseGrant, elsewhere, &request, None);
+        let granted: LeaseGrantResponse = grant.await?;
+        Ok(granted.id)
+    }
+
+    async fn read(&self, txn: &TxnRequest) -> Result<TxnResponse, Status> {
+        let context = &self.target.context;
+        if let Some(group) = self.target.healthy_replica() {
+            // The call may have waited long for the lock, so check that the auth policy is still fresh.
+            context.access.policies.confirm().await?;
+            let kv = KvService::new(context.clone(), context.reads.clone());
+            let read = kv.answer_txn(self.request(txn.clone()));
+            if let Some(answer) = self.while_healthy(&group, read).await {
+                return Ok(answer?.into_inner());
+            }
+        }
+        self.forward(txn, None).await
+    }
+
+    async fn retry_id(&self) -> Result<RetryId, Status> {
+        if let Some(group) = self.target.healthy_replica() {
+            let take = async {
+                let id = group.own_retry_id(step_deadline()).await;
+                id.map_err(|e| status::group(&e))
+            };
+            if let Some(id) = self.while_healthy(&group, take).await {
+                return id;
+            }
+        }
+        let (context, elsewhere) = (&self.target.context, self.elsewhere(&Identity::Node)?);
+        let id = context.take_retry_id(&elsewhere, step_deadline()).await;
+        id.ok_or_else(status::no_leader)
+    }
+
+    fn forget(&self, id: RetryId) {
+        id.evicted();
+    }
+
+    async fn write(&self, txn: &TxnRequest, id: &RetryId) -> Result<TxnResponse, Status> {
+        let Some(group) = self.target.healthy_replica() else {
+            return self.forward(txn, Some(id)).await;
+        };
+        let write = async {
+            self.admit(&group, txn).await?;
+            self.propose(&group, txn, Some(id)).await
+        };
+        if let Some(answer) = self.while_healthy(&group, write).await {
+            return answer;
+        }
+        // The local attempt may have taken effect. Only the state machine can say that it has not.
+        let answer = self.forward(txn, Some(id)).await;
+        answer.map_err(|status| match status.metadata().get(OUTCOME) {
+            Some(said) if said == outcome::REFUSED => status,
+            _ => status::group(&GroupError::LeaderLost),
+        })
+    }
+
+    /// Runs as this node, because the caller may have lost its permissions.
+    async fn clean_up(
+        &self,
+        txn: &TxnRequest,
+        id: Option<&RetryId>,
+    ) -> Result<TxnResponse, Status> {
+        if let Some(group) = self.target.healthy_replica() {
+            let write = self.propose(&group, txn, id);
+            if let Some(answer) = self.while_healthy(&group, write).await {
+                return answer;
+            }
+        }
+        let elsewhere = self.elsewhere(&Identity::Node);
+        let elsewhere = elsewhere.map_err(|_| status::unknown_keyspace(&self.target.keyspace))?;
+        let context = &self.target.context;
+        context.step_elsewhere(Rpc::KvTxn, elsewhere, txn, id).await
+    }
+
+    async fn wait_for(&self, change: Change) -> Result<(), Status> {
+        let keys = [(change.predecessor, true), (change.own, false)];
+        let watches = keys.map(|(key, no_put)| Watch {
+            range: KeyRange {
+                key,
+                end: Bytes::new(),
+            },
+            next: change.from_revision,
+            no_put,
+            ..Watch::default()
+        });
+        OwnWatch::new(&self.target, watches).next().await.map(drop)
+    }
+
+    fn outlasts_outage(&self) -> bool {
+        !self.target.wants_leader && self.target.check_not_replaced().is_ok()
+    }
+
+    fn with_distance(&self, time: Duration) -> Duration {
+        self.target.context.reporter.patience(time)
     }
 }

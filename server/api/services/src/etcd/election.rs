@@ -1,70 +1,83 @@
 //! The Election service: a lock whose holder publishes a value.
 
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use holdfast_consensus::watch::Watch;
+use holdfast_consensus::watch::{KeyRange, Watch};
+use holdfast_locks::{Keyspace, as_in_etcd, limits::LOCK_RETRY_PAUSE, requests};
 use holdfast_proto::{
-    etcdserverpb::{PutRequest, ResponseHeader, request_op::Request as Operation},
+    etcdserverpb::ResponseHeader,
     mvccpb::{KeyValue, event::EventType},
     v3electionpb::{
-        CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse,
-        ProclaimRequest, ProclaimResponse, ResignRequest, ResignResponse,
-        election_server::Election,
+        CampaignRequest, CampaignResponse, LeaderRequest, LeaderResponse, ProclaimRequest,
+        ProclaimResponse, ResignRequest, ResignResponse, election_server::Election,
     },
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, codegen::BoxStream};
+use tonic::{Code, Request, Response, Status, codegen::BoxStream};
 
-use super::contenders::{self, Queues, created_at};
+use super::{
+    contenders::{self, Queues},
+    watch::OwnWatch,
+};
 use crate::context::ServiceContext;
 use crate::status::Reply;
 
 /// Serves etcd's Election API.
 pub(crate) struct ElectionService(pub Arc<ServiceContext>);
 
-fn required(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
-    leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
-}
-
 /// Reads the current leader of an election. `kv` is empty if there is none.
 async fn leader(queues: &Queues, name: &[u8]) -> Result<LeaderResponse, Status> {
-    let first = Operation::RequestRange(contenders::first_of(name));
-    let answer = queues.txn(None, [first]).await?;
+    let answer = queues.read(&requests::leader(name)).await;
+    let answer = answer.map_err(as_in_etcd)?;
     Ok(LeaderResponse {
         header: answer.header,
-        kv: contenders::found(&answer, 0).cloned(),
+        kv: requests::found(&answer, 0).cloned(),
     })
 }
 
-/// Streams the election's current leader, each value that it proclaims, and then each later leader.
-async fn observe(
-    queues: &Queues,
-    name: &[u8],
-    observer: &mpsc::Sender<LeaderResponse>,
-) -> Result<Infallible, Status> {
-    let mut sent_revision = 0;
-    let mut send = async |header: ResponseHeader, kv: &KeyValue| {
-        if std::mem::replace(&mut sent_revision, kv.mod_revision) != kv.mod_revision {
-            let (header, kv) = (Some(header), Some(kv.clone()));
+/// The client of one `Observe`.
+struct Observer<'a> {
+    responses: &'a mpsc::Sender<LeaderResponse>,
+    /// The revision at which the last value that the client got was written.
+    sent_revision: i64,
+}
+
+impl Observer<'_> {
+    async fn send(&mut self, header: ResponseHeader, kv: KeyValue) {
+        if std::mem::replace(&mut self.sent_revision, kv.mod_revision) != kv.mod_revision {
+            let (header, kv) = (Some(header), Some(kv));
             // Ignore the error: the calling task detects a closed stream.
-            let _ = observer.send(LeaderResponse { header, kv }).await;
+            let _ = self.responses.send(LeaderResponse { header, kv }).await;
         }
-    };
-    'leaders: loop {
+    }
+
+    /// Streams the current or next leader, and each value that it proclaims. Returns when the leader must be read again.
+    async fn follow_leader(&mut self, queues: &Queues, name: &[u8]) -> Result<(), Status> {
         let LeaderResponse { header, kv } = leader(queues, name).await?;
         let header = header.unwrap_or_default();
-        if let Some(kv) = &kv {
-            send(header, kv).await;
+        let mut leader_key = kv.as_ref().map(|kv| kv.key.clone());
+        if let Some(kv) = kv {
+            self.send(header, kv).await;
         }
-        let mut leader_key = kv.map(|kv| kv.key);
-        let mut feed = queues.feed([Watch {
-            range: contenders::keys_of(name),
+        let keys = requests::first_of(name);
+        let candidates = Watch {
+            range: KeyRange {
+                key: keys.key.clone(),
+                end: keys.range_end.clone(),
+            },
             next: header.revision + 1,
             ..Watch::default()
-        }]);
-        while let Some(events) = queues.next_events(name, &mut feed).await? {
+        };
+        let (target, access) = (&queues.target, &queues.target.context.access);
+        let mut watch = OwnWatch::new(target, [candidates]);
+        while let Some(events) = watch.next().await? {
+            access.policies.confirm().await?;
+            let permitted = access.permit_keys(&target.caller, &target.keyspace, &keys);
+            if permitted.await.is_err() {
+                break;
+            }
             for event in events {
                 let is_deletion = event.r#type() == EventType::Delete;
                 let kv = event.kv.unwrap_or_default();
@@ -72,11 +85,30 @@ async fn observe(
                     continue;
                 }
                 if is_deletion {
-                    continue 'leaders;
+                    return Ok(());
                 }
                 let revision = kv.mod_revision;
-                send(ResponseHeader { revision, ..header }, &kv).await;
+                let sent = self.send(ResponseHeader { revision, ..header }, kv);
+                watch.pause_for(sent).await;
             }
+        }
+        Ok(())
+    }
+}
+
+/// Streams the election's current leader, each value that it proclaims, and then each later leader.
+async fn observe(queues: &Queues, name: &[u8], responses: &mpsc::Sender<LeaderResponse>) -> Status {
+    let mut observer = Observer {
+        responses,
+        sent_revision: 0,
+    };
+    loop {
+        match observer.follow_leader(queues, name).await {
+            Ok(()) => {}
+            Err(status) if status.code() == Code::Unavailable && queues.outlasts_outage() => {
+                tokio::time::sleep(LOCK_RETRY_PAUSE).await;
+            }
+            Err(status) => return status,
         }
     }
 }
@@ -85,35 +117,15 @@ async fn observe(
 impl Election for ElectionService {
     async fn campaign(&self, request: Request<CampaignRequest>) -> Reply<CampaignResponse> {
         let queues = Queues::of(&self.0, &request).await?;
-        let CampaignRequest { name, lease, value } = request.into_inner();
-        let holder = queues.acquire(name.clone(), lease, value).await?;
-        Ok(Response::new(CampaignResponse {
-            header: holder.header,
-            leader: Some(LeaderKey {
-                name,
-                key: holder.key,
-                rev: holder.create_revision,
-                lease: holder.lease,
-            }),
-        }))
+        let interrupted = queues.interrupted();
+        let elected = holdfast_locks::campaign(queues, request.into_inner(), interrupted);
+        elected.await.map(Response::new)
     }
 
     async fn proclaim(&self, request: Request<ProclaimRequest>) -> Reply<ProclaimResponse> {
-        let ProclaimRequest { leader, value } = request.get_ref().clone();
-        let leader = required(leader)?;
-        let leads = created_at(&leader.key, leader.rev);
-        let put = Operation::RequestPut(PutRequest {
-            key: leader.key,
-            value,
-            lease: leader.lease,
-            ..Default::default()
-        });
-        let answer = contenders::write(&self.0, request, Some(leads), put).await?;
-        if !answer.succeeded {
-            return Err(Status::unknown("election: not leader"));
-        }
-        let header = answer.header;
-        Ok(Response::new(ProclaimResponse { header }))
+        let put = requests::proclaim(request.get_ref())?;
+        let answer = contenders::write(&self.0, request, put).await?;
+        requests::proclaimed(&answer).map(Response::new)
     }
 
     async fn leader(&self, request: Request<LeaderRequest>) -> Reply<LeaderResponse> {
@@ -134,8 +146,8 @@ impl Election for ElectionService {
         let (observer, leaders) = mpsc::channel(1);
         let task = holdfast_host::task::spawn(async move {
             tokio::select! {
-                Err(status) = observe(&queues, &name, &observer) => status,
-                status = queues.lost() => status,
+                status = observe(&queues, &name, &observer) => status,
+                status = queues.interrupted() => status,
                 () = observer.closed() => Status::cancelled("etcdserver: request canceled"),
             }
         });
@@ -148,10 +160,8 @@ impl Election for ElectionService {
     }
 
     async fn resign(&self, request: Request<ResignRequest>) -> Reply<ResignResponse> {
-        let leader = required(request.get_ref().leader.clone())?;
-        let leads = created_at(&leader.key, leader.rev);
-        let delete = contenders::delete(&leader.key);
-        let answer = contenders::write(&self.0, request, Some(leads), delete).await?;
+        let delete = requests::resign(request.get_ref())?;
+        let answer = contenders::write(&self.0, request, delete).await?;
         let header = answer.header;
         Ok(Response::new(ResignResponse { header }))
     }

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use holdfast_locks::requests;
 use holdfast_proto::v3lockpb::{
     LockRequest, LockResponse, UnlockRequest, UnlockResponse, lock_server::Lock,
 };
 use tonic::{Request, Response};
 
-use super::contenders::{self, Holder, Queues};
+use super::contenders::{self, Queues};
 use crate::context::ServiceContext;
 use crate::status::Reply;
 
@@ -18,16 +18,14 @@ pub(crate) struct LockService(pub Arc<ServiceContext>);
 impl Lock for LockService {
     async fn lock(&self, request: Request<LockRequest>) -> Reply<LockResponse> {
         let queues = Queues::of(&self.0, &request).await?;
-        let LockRequest { name, lease } = request.into_inner();
-        let Holder { header, key, .. } = queues.acquire(name, lease, Bytes::new()).await?;
-        Ok(Response::new(LockResponse { header, key }))
+        let interrupted = queues.interrupted();
+        let locked = holdfast_locks::lock(queues, request.into_inner(), interrupted);
+        locked.await.map(Response::new)
     }
 
     async fn unlock(&self, request: Request<UnlockRequest>) -> Reply<UnlockResponse> {
-        let delete = contenders::delete(&request.get_ref().key);
-        let header = contenders::write(&self.0, request, None, delete)
-            .await?
-            .header;
+        let delete = requests::unlock(request.get_ref());
+        let header = contenders::write(&self.0, request, delete).await?.header;
         Ok(Response::new(UnlockResponse { header }))
     }
 }

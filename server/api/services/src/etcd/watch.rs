@@ -11,6 +11,7 @@
 mod body;
 pub(crate) mod budget;
 mod outbox;
+mod own;
 mod relay;
 mod source;
 mod task;
@@ -19,17 +20,11 @@ use std::sync::Arc;
 
 use futures_util::stream;
 use holdfast_proto::etcdserverpb::{WatchRequest, WatchResponse, watch_server::Watch};
-use holdfast_transport::Forwarded;
 use tonic::{Request, Response, Status, Streaming, codegen::BoxStream};
 
-use self::{body::WatchBody, source::Target, task::StreamTask};
-pub(crate) use self::{body::with_own_body, source::replica_lost};
-
-use crate::{
-    access::Caller,
-    context::{self, ServiceContext},
-    forward::no_replica::Elsewhere,
-};
+use self::{body::WatchBody, task::StreamTask};
+pub(crate) use self::{body::with_own_body, own::OwnWatch, source::Target};
+use crate::context::ServiceContext;
 
 /// Serves etcd's Watch API. Its server must be wrapped in [`with_own_body`].
 pub(crate) struct WatchService {
@@ -39,25 +34,6 @@ pub(crate) struct WatchService {
 impl WatchService {
     pub(crate) fn new(context: Arc<ServiceContext>) -> Self {
         Self { context }
-    }
-
-    async fn target(&self, request: &Request<()>) -> Result<Target, Status> {
-        let headers = request.metadata().as_ref();
-        let keyspace = self.context.named(headers, request.extensions())?;
-        let is_relayed = request.extensions().get::<Forwarded>().is_some();
-        let group_id = match self.context.group(request).await {
-            Ok(group) => group.id(),
-            Err(refusal) if is_relayed || Elsewhere::of(&refusal).is_none() => return Err(refusal),
-            Err(refusal) => source::group_id(&self.context, keyspace).ok_or(refusal)?,
-        };
-        Ok(Target {
-            context: self.context.clone(),
-            keyspace: keyspace.to_owned(),
-            group_id,
-            caller: Caller::of(request.extensions()).clone(),
-            wants_leader: context::wants_leader(headers),
-            is_relayed,
-        })
     }
 }
 
@@ -69,7 +45,7 @@ impl Watch for WatchService {
     ) -> Result<Response<BoxStream<WatchResponse>>, Status> {
         let (metadata, extensions, requests) = request.into_parts();
         let request = Request::from_parts(metadata, extensions, ());
-        let target = self.target(&request).await?;
+        let target = Target::of(&self.context, &request).await?;
         let (budget, counted) = (
             &self.context.watches,
             self.context.metrics.open_watch_stream(),

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use holdfast_access::Identity;
+use holdfast_consensus::group::{GroupError, RetryId};
 use holdfast_proto::{
     etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse},
     framing::{PREFIX_BYTES, framed},
@@ -15,7 +16,7 @@ use prost::Message;
 use tonic::{Code, Status, body::Body};
 
 use super::no_replica::Elsewhere;
-use crate::{context::ServiceContext, limits, port::protocol};
+use crate::{context::ServiceContext, limits, port::protocol, status};
 
 /// Decodes the only message of an uncompressed response, or returns its error.
 pub(super) async fn decoded<A: Message + Default>(answer: Response<Body>) -> Result<A, Status> {
@@ -61,6 +62,29 @@ impl ServiceContext {
                 .await,
         )
         .await
+    }
+
+    /// Runs one step of a lasting call on a node with a replica. The call's own deadline does not apply, so a step that
+    /// takes too long fails with `Unavailable`.
+    pub(crate) async fn step_elsewhere<A: Message + Default>(
+        &self,
+        rpc: Rpc,
+        mut elsewhere: Elsewhere,
+        request: &impl Message,
+        id: Option<&RetryId>,
+    ) -> Result<A, Status> {
+        if let Some(id) = id {
+            let marked = self.marked_with(id, &elsewhere);
+            elsewhere =
+                marked.ok_or_else(|| Status::internal("holdfast: the client id is not text"))?;
+        }
+        let frame = framed(request).expect("a request is far below 4 GiB");
+        let step = async {
+            let answer = self.forward(rpc, &elsewhere, frame, None).await;
+            decoded(status::without_retry_id(answer)).await
+        };
+        let answer = tokio::time::timeout(limits::REQUEST_TIMEOUT_DEFAULT, Box::pin(step)).await;
+        answer.unwrap_or_else(|_| Err(status::group(&GroupError::TimedOut)))
     }
 
     /// Makes a call with this node's own rights to a node that has a replica of the keyspace.

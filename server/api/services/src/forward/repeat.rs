@@ -79,7 +79,11 @@ impl ServiceContext {
     }
 
     /// Returns a retry id that no other write uses. Registers with the keyspace if necessary.
-    async fn take_retry_id(&self, elsewhere: &Elsewhere, deadline: Instant) -> Option<RetryId> {
+    pub(crate) async fn take_retry_id(
+        &self,
+        elsewhere: &Elsewhere,
+        deadline: Instant,
+    ) -> Option<RetryId> {
         let ids = self.retry_ids_of(elsewhere.keyspace())?;
         let register = async {
             let mut headers = self.own_headers();
@@ -114,7 +118,7 @@ impl ServiceContext {
 
     /// Adds a retry id to the metadata of a request. The replica accepts a client id only from the user who owns it, so
     /// this node signs it for the caller.
-    fn marked_with(&self, id: &RetryId, elsewhere: &Elsewhere) -> Option<Elsewhere> {
+    pub(super) fn marked_with(&self, id: &RetryId, elsewhere: &Elsewhere) -> Option<Elsewhere> {
         let (mut headers, policy) = (elsewhere.headers().clone(), self.access.policies.known());
         let caller = headers
             .get(CALLER)

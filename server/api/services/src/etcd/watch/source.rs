@@ -12,13 +12,21 @@ use holdfast_consensus::{
     raft::GroupId,
     watch::{Charge, Feed, Update, Watch},
 };
-use tonic::Status;
+use holdfast_transport::Forwarded;
+use tonic::{Request, Status};
 
 use super::relay::{Broken, Relay};
-use crate::{access::Caller, context::ServiceContext, limits, port::phase::Phase, status};
+use crate::{
+    access::Caller,
+    context::{self, ServiceContext},
+    forward::no_replica::Elsewhere,
+    limits,
+    port::phase::Phase,
+    status,
+};
 
-/// The keyspace, caller and options of a watch stream.
-pub(super) struct Target {
+/// The keyspace, caller and options of a watch stream, or of another call that waits for events.
+pub(crate) struct Target {
     pub context: Arc<ServiceContext>,
     pub keyspace: String,
     /// The keyspace's group id. A keyspace that is recreated with the same name has another id and other revisions.
@@ -30,13 +38,13 @@ pub(super) struct Target {
 }
 
 /// Looks up a keyspace's group id in this node's copy of the registry.
-pub(super) fn group_id(context: &ServiceContext, keyspace: &str) -> Option<GroupId> {
+fn group_id(context: &ServiceContext, keyspace: &str) -> Option<GroupId> {
     let contents = context.registry.known()?;
     contents.keyspaces.get(keyspace).map(|known| known.group_id)
 }
 
 /// Waits until a group no longer serves clients on this node.
-pub(crate) async fn replica_lost(context: Arc<ServiceContext>, group: Arc<Group>) {
+async fn replica_lost(context: Arc<ServiceContext>, group: Arc<Group>) {
     let mut changes = context.keyspaces.changes();
     let removed = changes.wait_for(|_| {
         let serving = context.keyspaces.by_name(group.keyspace());
@@ -75,6 +83,49 @@ pub(super) enum Source {
 }
 
 impl Target {
+    /// Finds the keyspace of a request. It need not have a replica on this node.
+    pub async fn of<T: Sync>(
+        context: &Arc<ServiceContext>,
+        request: &Request<T>,
+    ) -> Result<Target, Status> {
+        let headers = request.metadata().as_ref();
+        let keyspace = context.named(headers, request.extensions())?;
+        let is_relayed = request.extensions().get::<Forwarded>().is_some();
+        let group_id = match context.group(request).await {
+            Ok(group) => group.id(),
+            Err(refusal) if is_relayed || Elsewhere::of(&refusal).is_none() => return Err(refusal),
+            Err(refusal) => group_id(context, keyspace).ok_or(refusal)?,
+        };
+        Ok(Target {
+            context: context.clone(),
+            keyspace: keyspace.to_owned(),
+            group_id,
+            caller: Caller::of(request.extensions()).clone(),
+            wants_leader: context::wants_leader(headers),
+            is_relayed,
+        })
+    }
+
+    /// Returns the local replica, unless other nodes should answer for it.
+    pub fn healthy_replica(&self) -> Option<Arc<Group>> {
+        healthy_replica(&self.context, &self.keyspace, self.group_id)
+    }
+
+    /// Fails if the keyspace was dropped, or if another one has its name now.
+    pub fn check_not_replaced(&self) -> Result<(), Status> {
+        let Some(contents) = self.context.registry.known() else {
+            return Ok(());
+        };
+        match contents.keyspaces.get(&self.keyspace) {
+            Some(keyspace) if keyspace.group_id == self.group_id => Ok(()),
+            // After this retryable error, the client resumes its watches and gets the compaction error.
+            Some(successor) if successor.restored_revision > 0 => Err(status::not_served(
+                "the keyspace was restored from a backup",
+            )),
+            _ => Err(status::unknown_keyspace(&self.keyspace)),
+        }
+    }
+
     /// Waits until `bytes` of events have room, and reserves them. Returns `None` if the node stops first.
     pub async fn wait_for_memory(&self, bytes: usize) -> Option<Charge> {
         let memory = self.context.watches.memory();
@@ -88,32 +139,21 @@ impl Target {
     }
 
     /// Opens a source of events: the local replica, or a relay to another node. Retries until a timeout.
-    pub async fn open(&self) -> Result<Source, Status> {
+    pub(super) async fn open(&self) -> Result<Source, Status> {
         let context = &self.context;
         let begun = Instant::now();
         loop {
             if context.port.phase() >= Phase::Out {
                 return Err(status::not_served("this node is stopping or stays out"));
             }
-            if let Some(group) = healthy_replica(context, &self.keyspace, self.group_id) {
+            if let Some(group) = self.healthy_replica() {
                 let feed = Feed::new(group.watch_hub(), context.watches.past_reads.clone());
                 return Ok(Source::Local { feed, group });
             }
             if self.is_relayed {
                 return Err(status::not_served("the keyspace has left this node"));
             }
-            if let Some(contents) = context.registry.known()
-                && group_id(context, &self.keyspace) != Some(self.group_id)
-            {
-                let successor = contents.keyspaces.get(&self.keyspace);
-                if successor.is_some_and(|keyspace| keyspace.restored_revision > 0) {
-                    // After this retryable error, the client resumes its watches and gets the compaction error.
-                    return Err(status::not_served(
-                        "the keyspace was restored from a backup",
-                    ));
-                }
-                return Err(status::unknown_keyspace(&self.keyspace));
-            }
+            self.check_not_replaced()?;
             if let Some(relay) = Relay::open(context, &self.keyspace).await {
                 return Ok(Source::Relay(Box::new(relay)));
             }

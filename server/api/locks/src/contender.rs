@@ -1,0 +1,285 @@
+//! One call of `Lock` or `Campaign`: how it joins the queue, gets the lock, or leaves.
+//!
+//! Calls with the same lease share one key. They overlap when a client calls again, and the node of its first call has
+//! not noticed that the client has left. The call that wrote the key last *owns* it.
+//!
+//! - Only the owner gets the lock. So no other call has got it while the key is unchanged.
+//! - A call that gives up deletes the key only if it is unchanged, and only if no earlier call can hold the lock.
+//! - A waiter whose key was taken over takes it back. A call that took a key over leaves time for that before it
+//!   deletes the key.
+//! - Only the first write of a call sets the value or creates the key. So an old waiter undoes no `Proclaim` and no
+//!   `Unlock`.
+//! - A write without an answer is cancelled when its call ends. If it is too late for that, the call learns the outcome.
+
+use bytes::Bytes;
+use holdfast_proto::{
+    etcdserverpb::{
+        Compare, PutRequest, RangeRequest, ResponseHeader, TxnRequest, TxnResponse,
+        range_request::SortOrder, request_op::Request as Operation,
+    },
+    metadata::{OUTCOME, outcome},
+    v3electionpb::{CampaignRequest, LeaderKey},
+};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::{Code, Status};
+
+use crate::{
+    Change, Holder, Keyspace, limits,
+    requests::{created_at, delete, first_of, found, get, modified_at, operations, revision, txn},
+};
+
+/// The state of one call.
+pub(crate) struct Contender<K: Keyspace> {
+    keyspace: K,
+    request: CampaignRequest,
+    key: Bytes,
+    /// The revision of this call's last write of the key, and the time from which the call may delete that version.
+    written: Option<(i64, Instant)>,
+    /// A write whose outcome is not known yet.
+    unsettled: Option<(K::RetryId, Purpose)>,
+}
+
+/// Why a call writes its key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    /// The key does not exist.
+    Create,
+    /// Another call owns the key, which is not first in the queue.
+    Wait,
+    /// Another call owns the key, and may hold the lock.
+    Hold,
+}
+
+/// What a call has to do next.
+enum Step {
+    Return(Option<ResponseHeader>),
+    /// Rewrite the key, which another call with the same lease wrote last, if the queue is still as it was read.
+    TakeOver(Vec<Compare>, Purpose),
+    /// Create the key again, because another call with the same lease deleted it before this one could rewrite it.
+    Join,
+}
+
+fn has_outcome(status: &Status, expected: &str) -> bool {
+    let said = status.metadata().get(OUTCOME);
+    said.is_some_and(|said| said == expected)
+}
+
+/// Returns whether a request is refused in a way that no repeat can change.
+fn is_refused(status: &Status) -> bool {
+    let is_wrong_request = matches!(
+        status.code(),
+        Code::InvalidArgument
+            | Code::OutOfRange
+            | Code::NotFound
+            | Code::PermissionDenied
+            | Code::Unauthenticated
+    );
+    is_wrong_request
+        || has_outcome(status, outcome::REFUSED)
+        || has_outcome(status, outcome::CLIENT_UNKNOWN)
+}
+
+impl<K: Keyspace> Contender<K> {
+    pub(crate) fn new(keyspace: K, request: CampaignRequest) -> Self {
+        let sign = if request.lease < 0 { "-" } else { "" };
+        let suffix = format!("/{sign}{:x}", request.lease.unsigned_abs());
+        Self {
+            keyspace,
+            key: [&request.name[..], suffix.as_bytes()].concat().into(),
+            request,
+            written: None,
+            unsettled: None,
+        }
+    }
+
+    /// Joins the queue and waits for the lock. If this fails or is cancelled, [`Self::leave`] must follow.
+    pub(crate) async fn acquire(&mut self) -> Result<Holder, Status> {
+        let mut create_revision = self.join().await?;
+        let header = loop {
+            match self.next_step(create_revision).await {
+                Ok(Step::Return(header)) => break header,
+                Ok(Step::Join) => create_revision = self.join().await?,
+                Ok(Step::TakeOver(conditions, purpose)) => {
+                    let answer = self.write(conditions, purpose).await?;
+                    if answer.succeeded && purpose == Purpose::Hold {
+                        break answer.header;
+                    }
+                }
+                Err(status) if self.outlasts(&status) => sleep(limits::LOCK_RETRY_PAUSE).await,
+                Err(status) => return Err(status),
+            }
+        };
+        debug_assert!(self.unsettled.is_none(), "a write can still take effect");
+        let leader = LeaderKey {
+            name: self.request.name.clone(),
+            key: self.key.clone(),
+            rev: create_revision,
+            lease: self.request.lease,
+        };
+        Ok(Holder { header, leader })
+    }
+
+    /// Returns whether the call goes on after a failed read or watch. A call that has not written its value does not,
+    /// because that write could then come long after its client has left.
+    fn outlasts(&self, status: &Status) -> bool {
+        status.code() == Code::Unavailable
+            && self.written.is_some()
+            && self.keyspace.outlasts_outage()
+    }
+
+    /// Creates the key unless it exists. Returns its create revision, which is its place in the queue.
+    async fn join(&mut self) -> Result<i64, Status> {
+        debug_assert!(self.written.is_none(), "a call joins the queue once");
+        let is_missing = vec![created_at(&self.key, 0)];
+        let answer = self.write(is_missing, Purpose::Create).await?;
+        Ok(found(&answer, 0).map_or(revision(&answer), |kv| kv.create_revision))
+    }
+
+    /// Writes the key if the conditions hold, and otherwise reads it.
+    async fn write(
+        &mut self,
+        conditions: Vec<Compare>,
+        purpose: Purpose,
+    ) -> Result<TxnResponse, Status> {
+        let value = self.written.is_none().then(|| self.request.value.clone());
+        let put = Operation::RequestPut(PutRequest {
+            key: self.key.clone(),
+            ignore_value: value.is_none(),
+            value: value.unwrap_or_default(),
+            lease: self.request.lease,
+            ..Default::default()
+        });
+        let write = TxnRequest {
+            failure: operations([get(&self.key)]),
+            ..txn(conditions, [put])
+        };
+        loop {
+            let id = self.keyspace.retry_id().await?;
+            let (id, _) = self.unsettled.insert((id, purpose));
+            let status = match self.keyspace.write(&write, id).await {
+                Ok(answer) => {
+                    self.settle(&answer);
+                    return Ok(answer);
+                }
+                Err(status) => status,
+            };
+            let has_no_effect = is_refused(&status) || has_outcome(&status, outcome::NOT_APPENDED);
+            match self.unsettled.take_if(|_| has_no_effect) {
+                Some((id, _)) if has_outcome(&status, outcome::CLIENT_UNKNOWN) => {
+                    self.keyspace.forget(id);
+                }
+                _ => return Err(status),
+            }
+        }
+    }
+
+    /// Records the answer to the unsettled write.
+    fn settle(&mut self, answer: &TxnResponse) {
+        let (_, purpose) = self.unsettled.take().expect("a write has been sent");
+        if !answer.succeeded {
+            return;
+        }
+        let now = Instant::now();
+        let kept_until = match purpose {
+            Purpose::Create => Some(now),
+            Purpose::Wait => Some(now + self.keyspace.with_distance(limits::LOCK_SHARED_KEPT_FOR)),
+            Purpose::Hold => None,
+        };
+        self.written = kept_until.map(|time| (revision(answer), time));
+    }
+
+    /// Waits until this call has something to do.
+    async fn next_step(&self, create_revision: i64) -> Result<Step, Status> {
+        let before_me = Operation::RequestRange(RangeRequest {
+            sort_order: if holdfast_planted::waits_only_for_holder() {
+                SortOrder::Ascend.into()
+            } else {
+                SortOrder::Descend.into()
+            },
+            max_create_revision: create_revision - 1,
+            keys_only: true,
+            ..first_of(&self.request.name)
+        });
+        let still_there = created_at(&self.key, create_revision);
+        let read = txn([still_there], [get(&self.key), before_me]);
+        let written_at = self.written.map(|(revision, _)| revision);
+        loop {
+            let answer = self.keyspace.read(&read).await?;
+            let me = match found(&answer, 0) {
+                Some(me) => me,
+                None if written_at.is_none() => return Ok(Step::Join),
+                None => return Err(Status::unknown("mutex: session is expired")),
+            };
+            let is_owner = written_at == Some(me.mod_revision);
+            let unchanged = modified_at(&self.key, me.mod_revision);
+            let before = match found(&answer, 1) {
+                Some(before) => before,
+                None if is_owner => return Ok(Step::Return(answer.header)),
+                None => return Ok(Step::TakeOver(vec![unchanged], Purpose::Hold)),
+            };
+            if !is_owner {
+                if written_at.is_some() {
+                    // Two waiting calls with the same lease rewrite their shared key in turn. The pause limits the
+                    // rate.
+                    sleep(limits::LOCK_RECLAIM_AFTER).await;
+                }
+                let still_waits = created_at(&before.key, before.create_revision);
+                return Ok(Step::TakeOver(vec![unchanged, still_waits], Purpose::Wait));
+            }
+            let change = Change {
+                // A copy, so that a long wait does not keep the buffer of the read.
+                predecessor: Bytes::copy_from_slice(&before.key),
+                own: self.key.clone(),
+                from_revision: revision(&answer) + 1,
+            };
+            drop(answer);
+            self.keyspace.wait_for(change).await?;
+            holdfast_planted::planted!(LockWithTwoHolders => return Ok(Step::Return(self.keyspace.read(&read).await?.header)));
+        }
+    }
+
+    /// Deletes the key if this call owns it.
+    pub(crate) async fn leave(mut self) {
+        let why = match timeout(limits::LOCK_LEAVE_MAX, self.try_leave()).await {
+            Ok(Ok(())) => return,
+            // The key has ended with its lease or its keyspace.
+            Ok(Err(status)) if status.code() == Code::NotFound => return,
+            Ok(Err(status)) => status.message().to_owned(),
+            Err(_) => "its keyspace is unavailable".to_owned(),
+        };
+        tracing::warn!(
+            lease = format!("{:x}", self.request.lease),
+            why,
+            "a waiter for a lock could not be removed; its key stays until its lease ends"
+        );
+    }
+
+    async fn try_leave(&mut self) -> Result<(), Status> {
+        if let Some((id, _)) = &self.unsettled {
+            // No key has this revision, so the transaction only uses up the retry id. If the write came first, the
+            // retry table gives its answer instead.
+            let answer = self.delete_version(-1, Some(id)).await?;
+            self.settle(&answer);
+        }
+        if let Some((written_at, kept_until)) = self.written {
+            sleep_until(kept_until).await;
+            self.delete_version(written_at, None).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the key if it was last written at `revision`. Repeats that until it is answered or refused.
+    async fn delete_version(
+        &self,
+        revision: i64,
+        id: Option<&K::RetryId>,
+    ) -> Result<TxnResponse, Status> {
+        let delete = txn([modified_at(&self.key, revision)], [delete(&self.key)]);
+        loop {
+            match self.keyspace.clean_up(&delete, id).await {
+                Err(status) if !is_refused(&status) => sleep(limits::LOCK_RETRY_PAUSE).await,
+                result => return result,
+            }
+        }
+    }
+}

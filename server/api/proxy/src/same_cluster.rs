@@ -1,0 +1,24 @@
+//! Ends a stream whose cluster was replaced. The revisions and leases of the stream belong to the former one.
+
+use holdfast_proto::etcdserverpb::ResponseHeader;
+use tonic::Status;
+
+/// The cluster that has first answered on a stream of an application.
+#[derive(Default)]
+pub(crate) struct SameCluster(Option<u64>);
+
+impl SameCluster {
+    /// Fails if a response comes from another cluster. etcd's clients do not resume a watch after this error.
+    pub(crate) fn check(&mut self, header: Option<&ResponseHeader>) -> Result<(), Status> {
+        let Some(id) = header.map(|it| it.cluster_id).filter(|id| *id != 0) else {
+            return Ok(());
+        };
+        let first = *self.0.get_or_insert(id);
+        if id == first {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(format!(
+            "holdfast: cluster {id:x} has replaced cluster {first:x}; read the keys again, and open a new stream"
+        )))
+    }
+}
