@@ -424,6 +424,10 @@ impl Node {
                     tracing::warn!(error = %e, "the final checkpoint failed; the log still has all writes");
                 }
             }
+            let database = self.inner.database.lock().clone();
+            if let Some(database) = database {
+                tokio::task::block_in_place(|| database.close());
+            }
             step.send_replace(Step::CloseLog);
             let log = self.inner.log.lock().take();
             if let Some(log) = log {

@@ -15,10 +15,10 @@ use rand::{Rng, rngs::StdRng};
 
 use crate::harness::{Cluster, History, PATIENCE, POLL_INTERVAL, run, within};
 
-/// Returns the data file of each sled database of a node.
+/// Returns the journal of each sled database of a node.
 fn databases(data_dir: &Path) -> Vec<PathBuf> {
     let databases = fs::read_dir(data_dir.join("state")).unwrap();
-    let paths = databases.map(|entry| entry.unwrap().path().join("db"));
+    let paths = databases.map(|entry| entry.unwrap().path().join("journal"));
     paths.filter(|path| path.is_file()).collect()
 }
 
@@ -29,8 +29,7 @@ fn overwrite_with_garbage(path: &Path, rng: &mut StdRng) {
     fs::write(path, garbage).unwrap();
 }
 
-/// Writes two batches of keys, and waits for a flush of the state between them. The files that the second batch leaves
-/// beside the database then lack the first, so they cannot replace a damaged database.
+/// Writes two batches of keys, and waits for a flush of the state between them.
 async fn two_checkpoints(cluster: &mut Cluster, writes: u64) -> History {
     let mut history = cluster.write(64, writes / 2).await;
     cluster.until_caught_up(&[1, 2, 3]).await;

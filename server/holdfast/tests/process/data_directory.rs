@@ -69,6 +69,20 @@ fn only_the_owner_can_read_the_data() {
     });
 }
 
+/// Otherwise the next start would build them again, and an older program would refuse the directory.
+#[test]
+fn a_node_that_stops_leaves_the_files_of_sled() {
+    run(async |rng| {
+        let mut cluster = single_node(rng, |config| config.storage.engine = EngineName::Sled);
+        cluster.start_all_and_wait().await;
+        cluster.client(1).await.put("key", "value").await.unwrap();
+        let database = cluster.node(1).data_dir().join("state/db-1");
+        assert!(database.join("snap.in-use").exists());
+        cluster.node_mut(1).stop().await;
+        assert!(database.join("db").exists() && !database.join("snap.in-use").exists());
+    });
+}
+
 /// Waits until the node has prepared its second log segment. After that, an idle node creates and renames no file.
 async fn until_next_segment_is_prepared(cluster: &Cluster) {
     let next = cluster

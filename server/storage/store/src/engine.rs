@@ -12,7 +12,8 @@
 //!
 //! A scan is not a snapshot. While a batch is applied, a reader may see some of its records. This is safe for two
 //! reasons. The records that matter to readers are versioned, and the store keeps the batch's table in front of the
-//! engine until the batch is durable.
+//! engine until the batch is durable. An older view lacks that table. So each part of a batch that a reader can see must
+//! be a valid state: a tombstone is never removed before the versions that it hides.
 
 use std::{
     io,
@@ -120,6 +121,10 @@ pub trait Engine: Send + Sync {
 
     /// Makes everything applied so far durable.
     fn sync(&self) -> Result<(), EngineError>;
+
+    /// Prepares the files for the next opening, in a process that may end without dropping the engine. Later calls may
+    /// fail. No guarantee depends on it.
+    fn close(&self) {}
 
     /// Returns the path of a database file that was deleted or replaced while the engine was open, if there is one.
     fn lost_file(&self) -> Option<PathBuf> {

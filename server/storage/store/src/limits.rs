@@ -166,5 +166,32 @@ pub const LSM_SURVEY_STEP_RECORDS: usize = 32 * 1024;
 /// Smallest value that a read shares with its page in sled. A smaller value is copied.
 pub const SLED_SHARED_VALUE_BYTES_MIN: usize = 32 * KIB as usize;
 /// Longest wait for the lock of a sled database that was just closed. sled's threads release it shortly after the
-/// last handle is dropped. At the bound: opening fails.
+/// last handle is dropped. At the bound: opening or closing fails.
 pub const SLED_LOCK_WAIT_MAX: Duration = Duration::from_secs(5);
+/// Longest wait for the last reads of a sled database that closes. At the bound: the next start builds its files again.
+pub const SLED_READERS_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Time between two checks whether a sled database is still locked or read.
+pub const SLED_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Bytes of changes that sled may buffer. At the bound: the writer waits until sled has written them.
+pub const SLED_UNFLUSHED_BYTES_MAX: u64 = 4 * MIB;
+/// Bytes of changes in one frame of sled's journal, unless one change is larger. At the bound: a new frame starts.
+pub const SLED_FRAME_BYTES: usize = 256 * KIB as usize;
+/// Bytes of the largest frame. Escaping can double a key. A larger frame is refused when appended, and counts as damage
+/// when read.
+pub const SLED_FRAME_BYTES_MAX: u64 = 4 * REQUEST_BYTES_CEILING;
+/// Records that are sampled to estimate the garbage. At the bound: about half of them are dropped.
+pub const SLED_SAMPLES_MAX: usize = 2048;
+/// A sled database is rewritten if one part in this many is garbage. So a rewrite copies no more than it frees.
+pub const SLED_GARBAGE_ONE_IN: u64 = 2;
+/// Replaces [`SLED_GARBAGE_ONE_IN`] if the free space is less than twice the database.
+pub const SLED_GARBAGE_ONE_IN_AT_LOW_SPACE: u64 = 8;
+/// Least garbage that justifies the fixed cost of a rewrite.
+pub const SLED_GARBAGE_BYTES_MIN: u64 = 2 * MIB;
+/// Bytes that one step of a rewrite reads if no batch came before it. Batches wait during a step.
+pub const SLED_REWRITE_STEP_BYTES: u64 = MIB;
+/// A rewrite leaves the size of the disk divided by this number free. At the bound: the rewrite is abandoned.
+pub const SLED_REWRITE_RESERVE_FRACTION: u64 = 16;
+/// The most space that a rewrite leaves free.
+pub const SLED_REWRITE_RESERVE_BYTES_MAX: u64 = 128 * MIB;
+/// Time after which an abandoned rewrite is tried again.
+pub const SLED_REWRITE_RETRY_AFTER: Duration = Duration::from_secs(10);

@@ -1,8 +1,6 @@
-//! The redo file. It holds one batch, and is durable before the batch's first record enters the database.
+//! The redo file of older programs, which have no journal. They sync each batch to it before they change sled.
 //!
-//! Each batch overwrites the file from its start, so a sync changes no metadata once the file has grown. The header
-//! is written last. It names the batch and holds the checksum of the body. So a header with the body of another
-//! batch, left by a crash during the write, is detected.
+//! Each batch overwrites the file. The header is written last, so a crash can leave it with the body of the next batch.
 //!
 //! ```text
 //!   0   magic "HFREDO01"
@@ -10,227 +8,81 @@
 //!   16  bytes of the body          u64 le
 //!   24  crc32c of the body         u32 le
 //!   28  crc32c of bytes 0..28      u32 le
-//!   32  body: per record  key length u32 le, value length u32 le (all ones: delete), key, value
+//!   32  body: the changes
 //! ```
+//!
+//! sled stores the numbers of the last batch that was begun, and of the last that was done.
 
 #[cfg(test)]
 mod fuzz;
 
-use std::{
-    fs::{File, OpenOptions},
-    io::{self, BufWriter, Read as _, Seek as _, SeekFrom, Write as _},
-    os::unix::fs::FileExt as _,
-    path::{Path, PathBuf},
-};
+use bytes::{Buf as _, BufMut as _, Bytes};
 
-use bytes::{Buf as _, Bytes};
-
-use crate::engine::{Batch, EngineError};
+use super::changes;
+use crate::engine::{Batch, Change};
 
 const MAGIC: &[u8; 8] = b"HFREDO01";
-const HEADER_LEN: usize = 32;
-const DELETED: u32 = u32::MAX;
-/// Size of the buffer for writes to the redo file.
-const WRITE_BYTES: usize = 256 * 1024;
+const HEADER_BYTES: usize = 32;
 
-pub(super) struct RedoFile {
-    file: File,
-    path: PathBuf,
+/// The contents of a redo file. The default stands for a file without a valid header.
+#[derive(Debug, Default)]
+pub(super) struct Redo {
+    pub(super) number: u64,
+    /// `None` if the body is incomplete or damaged.
+    batch: Option<Batch>,
 }
 
-impl RedoFile {
-    pub(super) fn open(dir: &Path) -> Result<Self, EngineError> {
-        let path = dir.join("redo");
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(&path)
-            .map_err(|e| EngineError::io(&path, e))?;
-        Ok(RedoFile { file, path })
-    }
-
-    /// Overwrites the redo file with batch `number`, and syncs it.
-    pub(super) fn write(&mut self, number: u64, batch: &Batch) -> Result<(), EngineError> {
-        self.try_write(number, batch)
-            .map_err(|e| EngineError::io(&self.path, e))
-    }
-
-    fn try_write(&mut self, number: u64, batch: &Batch) -> io::Result<()> {
-        let mut file = &self.file;
-        file.seek(SeekFrom::Start(HEADER_LEN as u64))?;
-        let mut body = Body {
-            out: BufWriter::with_capacity(WRITE_BYTES, file),
-            len: 0,
-            crc: 0,
-        };
-        for (key, value) in batch {
-            body.put(&length(key)?.to_le_bytes())?;
-            let value_len = match value {
-                Some(value) => length(value)?,
-                None => DELETED,
-            };
-            body.put(&value_len.to_le_bytes())?;
-            body.put(key)?;
-            body.put(value.as_deref().unwrap_or_default())?;
+impl Redo {
+    pub(super) fn encode(number: u64, batch: &[Change]) -> Vec<u8> {
+        let mut body = Vec::new();
+        for change in batch {
+            changes::encode(change, &mut body);
         }
-        body.out.flush()?;
-        let mut header = Vec::with_capacity(HEADER_LEN);
-        header.extend_from_slice(MAGIC);
-        header.extend_from_slice(&number.to_le_bytes());
-        header.extend_from_slice(&body.len.to_le_bytes());
-        header.extend_from_slice(&body.crc.to_le_bytes());
-        header.extend_from_slice(&crc32c::crc32c(&header).to_le_bytes());
-        self.file.write_all_at(&header, 0)?;
-        self.file.sync_data()
+        let mut out = MAGIC.to_vec();
+        out.put_u64_le(number);
+        out.put_u64_le(body.len() as u64);
+        out.put_u32_le(crc32c::crc32c(&body));
+        out.put_u32_le(crc32c::crc32c(&out));
+        out.put_slice(&body);
+        out
     }
 
-    /// Returns the batch number in the header without checking the body, or 0 if there is no valid header.
-    pub(super) fn number(&self) -> Result<u64, EngineError> {
-        let mut header = [0; HEADER_LEN];
-        match self.file.read_exact_at(&mut header, 0) {
-            Err(e) if e.kind() == io::ErrorKind::UnexpectedEof => return Ok(0),
-            result => result.map_err(|e| EngineError::io(&self.path, e))?,
+    pub(super) fn decode(contents: &Bytes) -> Option<Self> {
+        let (header, rest) = contents.split_at_checked(HEADER_BYTES)?;
+        let mut fields = header.strip_prefix(MAGIC)?;
+        let number = fields.get_u64_le();
+        let body_bytes = usize::try_from(fields.get_u64_le()).ok()?;
+        let body_crc = fields.get_u32_le();
+        if fields.get_u32_le() != crc32c::crc32c(&header[..HEADER_BYTES - 4]) {
+            return None;
         }
-        Ok(Header::decode(&header).map_or(0, |header| header.number))
+        let body = rest.get(..body_bytes);
+        let body = body.filter(|body| crc32c::crc32c(body) == body_crc);
+        let batch = body.and_then(|body| changes::decode(contents.slice_ref(body)));
+        Some(Redo { number, batch })
     }
 
-    /// Reads batch `number`. Reports damage if the file holds another batch or an incomplete one.
-    pub(super) fn read(&self, number: u64) -> Result<Batch, EngineError> {
-        let damaged = |reason: String| EngineError::Corrupt {
-            path: self.path.clone(),
-            reason,
-        };
-        let io = |e| EngineError::io(&self.path, e);
-
-        let mut contents = Vec::new();
-        (&self.file).seek(SeekFrom::Start(0)).map_err(io)?;
-        (&self.file).read_to_end(&mut contents).map_err(io)?;
-        let contents = Bytes::from(contents);
-        let Some(header) = contents.get(..HEADER_LEN).and_then(Header::decode) else {
-            return Err(damaged(format!("batch {number} expected, found no header")));
-        };
-        if header.number != number {
-            let found = header.number;
-            return Err(damaged(format!(
-                "batch {number} expected, found batch {found}"
-            )));
+    /// Returns the changes that a sled database with these counters may lack, or the reason why it is damaged.
+    pub(super) fn unfinished(self, begun: u64, done: u64) -> Result<Batch, String> {
+        let due = done + 1;
+        if begun != done && begun != due {
+            return Err(format!(
+                "batch {begun} was started, but the last completed batch is {done}"
+            ));
         }
-        let body = usize::try_from(header.len)
-            .ok()
-            .and_then(|len| HEADER_LEN.checked_add(len))
-            .filter(|&end| end <= contents.len())
-            .map(|end| contents.slice(HEADER_LEN..end))
-            .filter(|body| crc32c::crc32c(body) == header.crc);
-        body.and_then(decode)
-            .ok_or_else(|| damaged(format!("batch {number} is incomplete or damaged")))
-    }
-}
-
-/// The header of the redo file, after its checksum was verified.
-struct Header {
-    number: u64,
-    /// The length of the body in bytes.
-    len: u64,
-    crc: u32,
-}
-
-impl Header {
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut fields = bytes.strip_prefix(MAGIC)?;
-        let number = fields.try_get_u64_le().ok()?;
-        let len = fields.try_get_u64_le().ok()?;
-        let crc = fields.try_get_u32_le().ok()?;
-        let header_crc = fields.try_get_u32_le().ok()?;
-        (crc32c::crc32c(&bytes[..28]) == header_crc).then_some(Header { number, len, crc })
-    }
-}
-
-/// A writer of the redo file's body that computes its length and checksum.
-struct Body<'a> {
-    out: BufWriter<&'a File>,
-    len: u64,
-    crc: u32,
-}
-
-impl Body<'_> {
-    fn put(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.len += bytes.len() as u64;
-        self.crc = crc32c::crc32c_append(self.crc, bytes);
-        self.out.write_all(bytes)
-    }
-}
-
-fn length(bytes: &Bytes) -> io::Result<u32> {
-    match u32::try_from(bytes.len()) {
-        Ok(len) if len != DELETED => Ok(len),
-        _ => Err(io::Error::new(
-            io::ErrorKind::InvalidInput,
-            "a record of 4 GiB or more",
-        )),
-    }
-}
-
-fn decode(mut body: Bytes) -> Option<Batch> {
-    let mut batch = Vec::new();
-    while body.has_remaining() {
-        let key_len = body.try_get_u32_le().ok()? as usize;
-        let value_len = body.try_get_u32_le().ok()?;
-        let mut take = |len: usize| (len <= body.len()).then(|| body.split_to(len));
-        let key = take(key_len)?;
-        let value = match value_len {
-            DELETED => None,
-            len => Some(take(len as usize)?),
-        };
-        batch.push((key, value));
-    }
-    Some(batch)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn batch(n: u8) -> Batch {
-        vec![
-            (Bytes::from(vec![n]), Some(Bytes::from(vec![n; 100]))),
-            (Bytes::from(vec![n, 1]), None),
-            (Bytes::from(vec![n, 2]), Some(Bytes::new())),
-        ]
-    }
-
-    #[test]
-    fn gives_back_the_last_batch_only() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut redo = RedoFile::open(dir.path()).unwrap();
-        redo.write(1, &[batch(1), batch(2)].concat()).unwrap();
-        redo.write(2, &batch(3)).unwrap();
-        let redo = RedoFile::open(dir.path()).unwrap();
-        assert_eq!(redo.number().unwrap(), 2);
-        assert_eq!(redo.read(2).unwrap(), batch(3));
-        assert!(redo.read(1).unwrap_err().is_damage());
-        assert!(redo.read(3).unwrap_err().is_damage());
-    }
-
-    #[test]
-    fn every_damaged_byte_is_noticed() {
-        let dir = tempfile::tempdir().unwrap();
-        let mut redo = RedoFile::open(dir.path()).unwrap();
-        redo.write(7, &batch(1)).unwrap();
-        let path = dir.path().join("redo");
-        let good = std::fs::read(&path).unwrap();
-        for at in 0..good.len() {
-            let mut bad = good.clone();
-            bad[at] ^= 0x40;
-            std::fs::write(&path, &bad).unwrap();
-            let error = RedoFile::open(dir.path()).unwrap().read(7).unwrap_err();
-            assert!(error.is_damage(), "byte {at}: {error}");
+        // A batch enters the redo file only after the previous one is durable. sled truncates its log where it cannot
+        // read, and would present an old state as the latest.
+        if self.number > due {
+            let durable = self.number - 1;
+            return Err(format!("ends at batch {done}, but {durable} was durable"));
         }
-        for len in 0..good.len() {
-            std::fs::write(&path, &good[..len]).unwrap();
-            let error = RedoFile::open(dir.path()).unwrap().read(7).unwrap_err();
-            assert!(error.is_damage(), "cut to {len}: {error}");
+        match self.batch {
+            Some(batch) if self.number == due => Ok(batch),
+            // The next batch was never written to the redo file, or the crash interrupted that write.
+            _ if begun == done => Ok(Batch::new()),
+            _ => Err(format!(
+                "batch {due} was started, but the redo file does not hold all of it"
+            )),
         }
     }
 }

@@ -1,39 +1,89 @@
-use super::*;
-use crate::test_support::{assert_mentions, delete, put};
+use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt as _, time::Duration};
 
-fn open(dir: &Path) -> Result<SledEngine, EngineError> {
-    SledEngine::open(
-        dir,
-        &Sled {
-            cache_bytes: 8 << 20,
-        },
-    )
+use super::{
+    files::Temporary,
+    journal::Journal,
+    redo::Redo,
+    working_copy::{WorkingCopy, call, open_sled},
+    *,
+};
+use crate::{
+    clock,
+    engine::Change,
+    panic_guard::guarded,
+    test_support::{assert_mentions, delete, put},
+};
+
+const CACHE_BYTES: u64 = 8 << 20;
+
+pub(super) type Model = BTreeMap<Bytes, Bytes>;
+
+pub(super) fn update(model: &mut Model, batch: &[Change]) {
+    for (key, value) in batch {
+        match value {
+            Some(value) => model.insert(key.clone(), value.clone()),
+            None => model.remove(key),
+        };
+    }
 }
 
-fn new_engine() -> (tempfile::TempDir, SledEngine) {
-    let dir = tempfile::tempdir().unwrap();
-    let engine = open(dir.path()).unwrap();
-    (dir, engine)
+fn model(batch: &[Change]) -> Model {
+    let mut model = Model::new();
+    update(&mut model, batch);
+    model
 }
 
-fn contents(engine: &SledEngine) -> Vec<(Bytes, Bytes)> {
-    engine.scan(&[], &[0xff; 8]).map(Result::unwrap).collect()
+/// Returns a directory in memory if the system has one, because these tests sync often.
+pub(super) fn new_dir() -> tempfile::TempDir {
+    tempfile::tempdir_in("/dev/shm")
+        .or_else(|_| tempfile::tempdir())
+        .unwrap()
 }
 
-/// Simulates a crash after `inserted` records of a batch. It leaves the redo file, sled's counter of begun batches, and
-/// those records.
-fn cut_short(engine: &SledEngine, batch: &Batch, inserted: usize) {
-    let mut writer = engine.writer.lock();
-    let number = writer.done + 1;
-    writer.redo.write(number, batch).unwrap();
-    engine.batches.insert(BEGUN, &number.to_be_bytes()).unwrap();
-    engine.insert(batch[..inserted].to_vec()).unwrap();
-    engine.db.flush().unwrap();
+pub(super) fn open(dir: &Path) -> Result<Database, EngineError> {
+    Database::open(dir, CACHE_BYTES)
+}
+
+pub(super) fn contents(database: &Database) -> Model {
+    database
+        .working_copy()
+        .unwrap()
+        .scan(..)
+        .map(Result::unwrap)
+        .collect()
+}
+
+/// Acts as a program without a journal, which stops after `inserted` records of a batch. Returns the records that it
+/// has found.
+pub(super) fn older_program(dir: &Path, batch: &[Change], inserted: usize) -> Model {
+    let work = Temporary(dir.join("older"));
+    fs::create_dir(&work.0).unwrap();
+    directory::move_sled(dir, &work.0).unwrap();
+    let copy = Arc::new(WorkingCopy::open(work, CACHE_BYTES).unwrap());
+    let (begun, done) = copy.counters().unwrap();
+    let redo = Redo::decode(&fs::read(dir.join("redo")).unwrap_or_default().into());
+    assert_eq!(redo.unwrap_or_default().unfinished(begun, done), Ok(vec![]));
+    let found = copy.scan(..).map(Result::unwrap).collect();
+    fs::write(dir.join("redo"), Redo::encode(done + 1, batch)).unwrap();
+    copy.apply(&batch[..inserted]).unwrap();
+    let (is_begun, is_done) = (inserted > 0, inserted == batch.len());
+    copy.set_counters(done + u64::from(is_begun), done + u64::from(is_done))
+        .unwrap();
+    let closed = copy.close().unwrap();
+    directory::move_sled(&closed.0, dir).unwrap();
+    found
+}
+
+fn edit(path: PathBuf, edit: impl FnOnce(&mut Vec<u8>)) {
+    let mut bytes = fs::read(&path).unwrap();
+    edit(&mut bytes);
+    fs::write(path, bytes).unwrap();
 }
 
 #[test]
 fn scans_are_ordered_and_bounded() {
-    let (_dir, engine) = new_engine();
+    let dir = new_dir();
+    let engine = Sled::default().open(dir.path()).unwrap();
     engine
         .apply_batch(vec![put("a", "1"), put("b", "2"), put("c", "3")])
         .unwrap();
@@ -56,136 +106,125 @@ fn scans_are_ordered_and_bounded() {
 }
 
 #[test]
-fn a_batch_cut_short_anywhere_is_completed_on_opening() {
-    let batch = vec![
-        put("a", "new"),
-        delete("b"),
-        put("c", "new"),
-        put("d", vec![7; 1_500_000]),
-    ];
-    for inserted in 0..=batch.len() {
-        let (dir, engine) = new_engine();
-        engine
-            .apply_batch(vec![put("a", "old"), put("b", "old"), put("e", "old")])
-            .unwrap();
-        engine.sync().unwrap();
-        cut_short(&engine, &batch, inserted);
-        drop(engine);
-
-        let engine = open(dir.path()).unwrap();
-        let expected: Batch = vec![
-            put("a", "new"),
-            put("c", "new"),
-            put("d", vec![7; 1_500_000]),
-            put("e", "old"),
-        ];
-        let found: Batch = contents(&engine)
-            .into_iter()
-            .map(|(k, v)| (k, Some(v)))
-            .collect();
-        assert_eq!(found, expected, "cut after {inserted}");
-        // The batch numbers continue after the recovery.
-        engine.apply_batch(vec![put("f", "next")]).unwrap();
-        drop(engine);
-        let engine = open(dir.path()).unwrap();
-        assert_eq!(engine.get(b"f").unwrap().unwrap(), "next");
-        assert_eq!(engine.writer.lock().done, 3);
-    }
-}
-
-#[test]
-fn an_unstarted_batch_is_replayed_only_if_its_redo_file_is_complete() {
-    for (cut, expected) in [(0, "new"), (1, "old")] {
-        let (dir, engine) = new_engine();
-        engine.apply_batch(vec![put("a", "old")]).unwrap();
-        engine.sync().unwrap();
-        engine
-            .writer
-            .lock()
-            .redo
-            .write(2, &vec![put("a", "new")])
-            .unwrap();
-        drop(engine);
-        let path = dir.path().join("redo");
-        let bytes = std::fs::read(&path).unwrap();
-        std::fs::write(&path, &bytes[..bytes.len() - cut]).unwrap();
-        let engine = open(dir.path()).unwrap();
-        assert_eq!(engine.get(b"a").unwrap().unwrap(), expected);
-        engine.apply_batch(vec![put("a", "newest")]).unwrap();
-        drop(engine);
-        assert_eq!(
-            open(dir.path()).unwrap().get(b"a").unwrap().unwrap(),
-            "newest"
+fn a_batch_that_an_older_program_left_unfinished_is_completed() {
+    let first = [put("a", "old"), put("b", "old"), put("e", "old")];
+    let second = [put("a", "new"), delete("b"), put("d", vec![7; 1_500_000])];
+    for inserted in 0..=second.len() {
+        let dir = new_dir();
+        older_program(dir.path(), &first, first.len());
+        older_program(dir.path(), &second, inserted);
+        let found = contents(&open(dir.path()).unwrap());
+        assert!(
+            found == model(&[&first[..], &second].concat()),
+            "cut after {inserted}"
         );
     }
 }
 
 #[test]
-fn a_database_that_lost_durable_batches_is_damaged() {
-    let (dir, engine) = new_engine();
-    for n in 0..5 {
-        engine.apply_batch(vec![put("a", [n])]).unwrap();
-        engine.sync().unwrap();
-    }
-    engine.batches.insert(BEGUN, &2u64.to_be_bytes()).unwrap();
-    engine.batches.insert(DONE, &2u64.to_be_bytes()).unwrap();
-    drop(engine);
+fn a_torn_redo_file_is_damage_only_if_its_batch_was_begun() {
+    let open_torn = |inserted| {
+        let dir = new_dir();
+        older_program(dir.path(), &[put("a", "old")], 1);
+        older_program(dir.path(), &[put("a", "new"), put("b", "new")], inserted);
+        edit(dir.path().join("redo"), |bytes| _ = bytes.pop());
+        open(dir.path()).map(|database| contents(&database))
+    };
+    assert_eq!(open_torn(0).unwrap(), model(&[put("a", "old")]));
+    let error = open_torn(1).unwrap_err();
+    assert!(error.is_damage(), "{error}");
+    assert_mentions(&error, "redo");
+}
+
+#[test]
+fn an_outdated_journal_does_not_replace_what_an_older_program_has_lost() {
+    let dir = new_dir();
+    open(dir.path()).unwrap().apply(&[put("a", "1")]).unwrap();
+    older_program(dir.path(), &[put("a", "2")], 1);
+    fs::write(dir.path().join("redo"), Redo::encode(5, &[])).unwrap();
     let error = open(dir.path()).err().unwrap();
     assert!(error.is_damage());
-    assert!(
-        error
-            .to_string()
-            .ends_with("ends at batch 2, but 4 was durable"),
-        "{error}"
-    );
+    assert_mentions(&error, "ends at batch 3, but 4 was durable");
+    fs::remove_file(dir.path().join("db")).unwrap();
+    assert!(open(dir.path()).err().unwrap().is_damage());
 }
 
 #[test]
-fn a_missing_or_damaged_redo_file_of_a_begun_batch_is_damage() {
-    for damage in ["missing", "cut", "changed"] {
-        let (dir, engine) = new_engine();
-        cut_short(&engine, &vec![put("a", "1"), put("b", "2")], 1);
-        drop(engine);
-        let path = dir.path().join("redo");
-        let mut bytes = std::fs::read(&path).unwrap();
-        match damage {
-            "missing" => std::fs::remove_file(&path).unwrap(),
-            "cut" => std::fs::write(&path, &bytes[..bytes.len() - 1]).unwrap(),
-            _ => {
-                *bytes.last_mut().unwrap() ^= 1;
-                std::fs::write(&path, &bytes).unwrap();
-            }
-        }
-        let error = open(dir.path()).err().unwrap();
-        assert!(error.is_damage(), "{damage}: {error}");
-        assert_mentions(&error, "redo");
+fn an_older_program_and_this_one_see_the_writes_of_each_other() {
+    let dir = new_dir();
+    let mut expected = Model::new();
+    for round in 0..3 {
+        let database = open(dir.path()).unwrap();
+        assert!(contents(&database) == expected, "round {round}");
+        let batch = [put([1, round], vec![round; 600_000]), put("last", "new")];
+        database.apply(&batch).unwrap();
+        update(&mut expected, &batch);
+        drop(database);
+        let batch = [put([2, round], "small"), put("last", "old")];
+        assert!(
+            older_program(dir.path(), &batch, 2) == expected,
+            "round {round}"
+        );
+        update(&mut expected, &batch);
     }
 }
 
 #[test]
-fn large_values_survive_in_files_that_are_synced() {
-    let (dir, engine) = new_engine();
-    let value = |n: u8| vec![n; 1_572_864];
-    for n in 0..12 {
-        engine
-            .apply_batch(vec![put([n], value(n)), put([n, 1], value(n))])
-            .unwrap();
-        engine.sync().unwrap();
-    }
-    let blobs: HashSet<OsString> = std::fs::read_dir(dir.path().join("blobs"))
-        .unwrap()
-        .map(|entry| entry.unwrap().file_name())
-        .collect();
-    assert!(
-        !blobs.is_empty(),
-        "values of this size are stored in blob files"
-    );
-    assert!(blobs.is_subset(&engine.writer.lock().synced_blobs));
-    drop(engine);
-    let engine = open(dir.path()).unwrap();
-    for n in 0..12 {
-        assert_eq!(engine.get(&[n]).unwrap().unwrap(), value(n));
-        assert_eq!(engine.get(&[n, 1]).unwrap().unwrap(), value(n));
+fn an_older_program_refuses_a_database_that_was_not_closed() {
+    let dir = new_dir();
+    let database = open(dir.path()).unwrap();
+    database.apply(&[put("a", "1")]).unwrap();
+    database.sync().unwrap();
+    let killed = power_cut_tests::after_kill(dir.path());
+    let error = call(killed.path(), || open_sled(killed.path(), CACHE_BYTES)).unwrap_err();
+    assert!(!error.is_damage(), "{error}");
+    assert_eq!(contents(&open(killed.path()).unwrap()), contents(&database));
+}
+
+#[test]
+fn the_files_of_a_closed_sled_are_reused_unless_they_have_changed() {
+    let dir = new_dir();
+    let batch = [put("large", vec![7; 1_500_000]), put("small", "1")];
+    open(dir.path()).unwrap().apply(&batch).unwrap();
+    let data = dir.path().join("db");
+    let is_reused = || {
+        let before = fs::File::open(&data).unwrap();
+        assert!(contents(&open(dir.path()).unwrap()) == model(&batch));
+        before.metadata().unwrap().nlink() > 0
+    };
+    assert!(is_reused());
+    edit(data.clone(), |bytes| bytes[100] ^= 1);
+    // The clock of the file system may not have moved since the close.
+    let later = std::time::SystemTime::now() + Duration::from_secs(1);
+    fs::File::open(&data).unwrap().set_modified(later).unwrap();
+    assert!(!is_reused());
+    fs::remove_dir_all(dir.path().join("blobs")).unwrap();
+    assert!(!is_reused());
+    assert!(is_reused());
+}
+
+#[test]
+fn every_damaged_or_missing_byte_of_a_journal_is_noticed() {
+    let dir = new_dir();
+    let mut journal = Journal::create(dir.path()).unwrap();
+    journal.append(&[put("a", "1"), delete("b")]).unwrap();
+    journal.append(&[put("c", "")]).unwrap();
+    journal.commit(None).unwrap();
+    journal.publish().unwrap();
+    let path = dir.path().join("journal");
+    let good = fs::read(&path).unwrap();
+    let read = |bytes: &[u8]| {
+        fs::write(&path, bytes).unwrap();
+        Journal::open(dir.path())?.0.replay(|_| Ok(()))
+    };
+    read(&[&good[..], b"not committed"].concat()).unwrap();
+    for at in 0..good.len() {
+        let mut bad = good.clone();
+        bad[at] ^= 0x40;
+        assert!(read(&bad).unwrap_err().is_damage(), "byte {at}");
+        bad[at..].fill(0);
+        assert!(read(&bad).unwrap_err().is_damage(), "zeros from {at}");
+        assert!(read(&good[..at]).unwrap_err().is_damage(), "cut to {at}");
     }
 }
 
@@ -201,11 +240,10 @@ fn a_panic_is_an_error() {
 
 #[test]
 fn a_locked_database_is_not_a_damaged_one() {
-    let error = failed(Path::new("db"))(sled::Error::Io(io::Error::other(
-        "could not acquire lock on \"db\": busy",
-    )));
+    let failed = |error| call::<()>(Path::new("db"), || Err(sled::Error::Io(error))).unwrap_err();
+    let error = failed(io::Error::other("could not acquire lock on \"db\": busy"));
     assert!(!error.is_damage(), "{error}");
-    let error = failed(Path::new("db"))(sled::Error::Io(io::ErrorKind::NotFound.into()));
+    let error = failed(io::ErrorKind::NotFound.into());
     assert!(error.is_damage(), "{error}");
 }
 

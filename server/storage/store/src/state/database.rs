@@ -247,6 +247,12 @@ impl Database {
         lost.or_else(|| shared.engine.lost_file())
     }
 
+    /// Ends all writes and closes the engine, even if clones of the database are left. Flushes nothing. Blocks on I/O.
+    pub fn close(&self) {
+        self.inner.shared.health.close();
+        self.inner.shared.engine.close();
+    }
+
     /// Marks the database as damaged, so that the next opening moves it aside. Blocks on I/O.
     pub fn mark_damaged(&self, reason: &str) -> std::io::Result<()> {
         mark_damaged(&self.inner.shared.dir, reason)

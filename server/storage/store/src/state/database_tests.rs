@@ -475,11 +475,10 @@ async fn a_state_of_the_older_layout_is_imported() {
                 Some(format!("of {group}").into()),
             ),
         ];
-        // Write several batches, so that the redo file, which holds only the last one, cannot repair the damage.
-        for _ in 0..3 {
-            engine.apply_batch(records.clone()).unwrap();
-            engine.sync().unwrap();
-        }
+        engine.apply_batch(records).unwrap();
+        drop(engine);
+        // The programs of this layout had no journal.
+        std::fs::remove_file(home.join("gen-3/journal")).unwrap();
     }
     // Damage the database of group 1. It must be kept, not deleted.
     let damaged = dir.path().join("group-1/gen-3/db");

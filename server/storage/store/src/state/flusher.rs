@@ -34,7 +34,7 @@ pub(super) fn flush_tables(shared: &Shared, keeps_waiting: bool) {
     while let Some(tables) = next(shared, keeps_waiting) {
         let began = Instant::now();
         let Ok(written) = flush(shared, &tables) else {
-            // The database has failed, and the error was already reported.
+            // The database is closed, or its failure was already reported.
             return;
         };
         shared.flush_durations.record(began.elapsed());

@@ -12,7 +12,7 @@ pub(super) fn run(shared: &Shared) {
     while let Some((group, generation)) = shared.garbage.next() {
         match remove(shared, group, generation) {
             Ok(()) => tracing::debug!(group, generation, "old state removed"),
-            // The database has failed, and the error was already reported.
+            // The database is closed, or its failure was already reported.
             Err(_) => return,
         }
     }

@@ -24,7 +24,7 @@ use crate::{
     engine::{Batch, Engine, EngineError, OpenEngine},
     limits,
     lsm_engine::Lsm,
-    sled_engine::Sled,
+    sled_engine::{self, Sled},
 };
 
 /// Returns the opener of the engine with this name, or `None` if the name is unknown.
@@ -109,13 +109,9 @@ pub(super) fn older_layout(dir: &Path, target: &dyn Engine) -> Result<(), StateE
 
 /// Opens a sled database. sled would create a missing one, and that empty copy would replace the real data.
 fn open_existing(dir: &Path) -> Result<Box<dyn Engine>, EngineError> {
-    let path = dir.join("db");
-    if !path
-        .try_exists()
-        .map_err(|error| EngineError::io(&path, error))?
-    {
+    if !sled_engine::holds_database(dir)? {
         return Err(EngineError::Corrupt {
-            path,
+            path: dir.join("db"),
             reason: "the file is missing, but CURRENT names it".into(),
         });
     }

@@ -40,12 +40,12 @@ fn effects(index: u64) -> Vec<(u64, Option<(usize, u64)>)> {
         .collect()
 }
 
-/// Returns a fingerprint that changes with every batch: the header of sled's redo file, or the LSM table names.
+/// Returns a fingerprint that changes with every batch: the length of sled's journal, or the LSM table names.
 fn batch_mark(dir: &Path) -> Option<Vec<u8>> {
     let current = std::fs::read_to_string(dir.join("CURRENT")).ok()?;
     let database = dir.join(current.split_once(' ')?.0);
-    if let Ok(redo) = std::fs::read(database.join("redo")) {
-        return redo.get(..32).map(<[u8]>::to_vec);
+    if let Ok(journal) = std::fs::metadata(database.join("journal")) {
+        return Some(journal.len().to_le_bytes().to_vec());
     }
     let tables = std::fs::read_dir(database.join("tables")).ok()?;
     let mut names: Vec<_> = tables

@@ -1,38 +1,42 @@
-//! Fuzzes the decoder with intact and damaged redo files. The checksum stops most mutations early, so the body is
+//! Tests the decoder with intact and damaged redo files. The checksum stops most mutations early, so the body is
 //! also decoded without it.
-
-use std::fs;
 
 use holdfast_testing::fuzz;
 
 use super::*;
+use crate::test_support::{delete, put};
+
+fn batch() -> Batch {
+    vec![put("empty", ""), delete("gone"), put("key", "value")]
+}
+
+fn read(bytes: &[u8]) -> Result<Batch, String> {
+    let redo = Redo::decode(&Bytes::copy_from_slice(bytes));
+    redo.unwrap_or_default().unfinished(7, 6)
+}
 
 #[test]
 fn fuzz_redo_files() {
-    let dir = tempfile::tempdir().unwrap();
-    let batch = vec![
-        (
-            Bytes::from_static(b"key"),
-            Some(Bytes::from_static(b"value")),
-        ),
-        (Bytes::from_static(b"gone"), None),
-    ];
-    RedoFile::open(dir.path())
-        .unwrap()
-        .write(7, &batch)
-        .unwrap();
-    let path = dir.path().join("redo");
-    let written = fs::read(&path).unwrap();
-    fuzz::check("redo-file", [written], |bytes| {
-        if let Some(body) = bytes.get(HEADER_LEN..) {
-            let _ = decode(Bytes::copy_from_slice(body));
+    fuzz::check("redo-file", [Redo::encode(7, &batch())], |bytes| {
+        if let Some(body) = bytes.get(HEADER_BYTES..) {
+            let _ = changes::decode(Bytes::copy_from_slice(body));
         }
-        fs::write(&path, bytes).unwrap();
-        let redo = RedoFile::open(dir.path()).unwrap();
-        let _ = redo.number().unwrap();
-        match redo.read(7) {
-            Ok(read) => assert_eq!(read, batch),
-            Err(error) => assert!(error.is_damage(), "{error}"),
+        if let Ok(read) = read(bytes) {
+            assert_eq!(read, batch());
         }
     });
+}
+
+#[test]
+fn every_damaged_byte_is_noticed() {
+    let good = Redo::encode(7, &batch());
+    let with_older_tail = [&good[..], b"of a longer batch"].concat();
+    assert_eq!(read(&with_older_tail), Ok(batch()));
+    assert!(read(&Redo::encode(6, &batch())).is_err());
+    for at in 0..good.len() {
+        let mut bad = good.clone();
+        bad[at] ^= 0x40;
+        assert!(read(&bad).is_err(), "byte {at}");
+        assert!(read(&good[..at]).is_err(), "cut to {at}");
+    }
 }

@@ -172,7 +172,7 @@ async fn a_temporary_failure_to_open_moves_nothing() {
 }
 
 #[tokio::test]
-async fn a_damaged_sled_database_is_moved_aside_or_read_right() {
+async fn a_damaged_sled_database_without_a_journal_is_moved_aside_or_read_right() {
     let options = options(SLED);
     let good = tempfile::tempdir().unwrap();
     let store = open(good.path(), &options);

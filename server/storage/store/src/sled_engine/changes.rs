@@ -1,0 +1,41 @@
+//! The encoding of changes in the journal and in the redo file.
+//!
+//! ```text
+//!   key length u32 le, value length u32 le (all ones: delete), key, value
+//! ```
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+
+use crate::engine::{Batch, Change};
+
+const DELETED: u32 = u32::MAX;
+
+/// Returns the length of the encoded change.
+pub(super) fn bytes((key, value): &Change) -> u64 {
+    (8 + key.len() + value.as_ref().map_or(0, Bytes::len)) as u64
+}
+
+pub(super) fn encode((key, value): &Change, out: &mut Vec<u8>) {
+    let length = |bytes: &Bytes| u32::try_from(bytes.len()).expect("a record fits into a request");
+    out.put_u32_le(length(key));
+    out.put_u32_le(value.as_ref().map_or(DELETED, length));
+    out.put_slice(key);
+    out.put_slice(value.as_deref().unwrap_or_default());
+}
+
+/// Decodes a sequence of changes. Returns `None` if the last one is incomplete.
+pub(super) fn decode(mut body: Bytes) -> Option<Batch> {
+    let mut batch = Vec::new();
+    while body.has_remaining() {
+        let key_len = body.try_get_u32_le().ok()? as usize;
+        let value_len = body.try_get_u32_le().ok()?;
+        let mut take = |len: usize| (len <= body.len()).then(|| body.split_to(len));
+        let key = take(key_len)?;
+        let value = match value_len {
+            DELETED => None,
+            len => Some(take(len as usize)?),
+        };
+        batch.push((key, value));
+    }
+    Some(batch)
+}

@@ -1,0 +1,296 @@
+//! The files of a database, and which of them an opening may trust.
+//!
+//! ```text
+//!   open, or after a crash                     after a clean close
+//!   journal                                    journal, with a seal
+//!   sled-3/         the working copy           db, conf, blobs/, snap.*    the same files, synced
+//!   snap.in-use/    empty                      redo                        an empty batch
+//!   journal.new, sled-4/    a rewrite
+//! ```
+//!
+//! Older programs know only sled's files and `redo`. They can open a closed database, and do not update its journal.
+//! They refuse a database that is in use. So neither program serves an outdated state.
+//!
+//! | an opening finds | it trusts |
+//! | --- | --- |
+//! | `snap.in-use` | the journal |
+//! | the seal's batch in `redo` | the journal, and sled's files if they are unchanged |
+//! | anything else: an older program has written | sled's files, from which it writes a new journal |
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Instant,
+};
+
+use super::{
+    estimate::Estimate,
+    files::{self, Temporary, at, damaged},
+    journal::{JOURNAL, JOURNAL_NEW, Journal, Seal},
+    records::Records,
+    redo::Redo,
+    working_copy::{DATA, WorkingCopy},
+};
+use crate::{
+    clock,
+    engine::{Batch, EngineError},
+    limits,
+};
+
+/// The sled of an older program takes this directory for its newest snapshot file. The read fails with an error that
+/// is no damage, so that program stops and moves nothing aside.
+const IN_USE: &str = "snap.in-use";
+const REDO: &str = "redo";
+const BLOBS: &str = "blobs";
+
+/// Returns whether `dir` holds a database, so that an opening would not create an empty one.
+pub(crate) fn holds_database(dir: &Path) -> Result<bool, EngineError> {
+    Ok(files::exists(&dir.join(DATA))? || files::exists(&dir.join(JOURNAL))?)
+}
+
+/// The locked directory of a database.
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    /// Holds the lock.
+    handle: File,
+    cache_bytes: u64,
+}
+
+impl Directory {
+    pub(super) fn lock(path: &Path, cache_bytes: u64) -> Result<Self, EngineError> {
+        clock::check(path)?;
+        Ok(Directory {
+            path: path.to_path_buf(),
+            handle: files::lock(path)?,
+            cache_bytes,
+        })
+    }
+
+    pub(super) fn sync(&self) -> Result<(), EngineError> {
+        files::sync_open(&self.handle, &self.path)
+    }
+
+    /// Opens or creates the records, and makes them durable.
+    pub(super) fn open(&self) -> Result<Records, EngineError> {
+        self.remove(|name| name == JOURNAL_NEW || name.starts_with("sled-"))?;
+        if self.has(IN_USE)? {
+            return self.recover(Journal::open(&self.path)?.0, None);
+        }
+        let redo = self.read_redo()?;
+        if self.has(JOURNAL)? {
+            let (journal, seal) = Journal::open(&self.path)?;
+            let is_sealed = seal.is_some_and(|seal| seal.batch == redo.number);
+            // A crash during the creation leaves only the journal. So does a copy that omits empty directories.
+            let is_alone = redo.number == 0 && !self.has(DATA)?;
+            if is_sealed || is_alone {
+                return self.recover(journal, seal);
+            }
+        }
+        self.import(redo)
+    }
+
+    /// Opens the records of the journal.
+    fn recover(&self, journal: Journal, seal: Option<Seal>) -> Result<Records, EngineError> {
+        // This also verifies the journal, before any other copy of the records is touched.
+        let mut estimate = Estimate::default();
+        journal.replay(|batch| {
+            estimate.add(batch);
+            Ok(())
+        })?;
+        journal.trim()?;
+        self.mark_in_use()?;
+        journal.commit(None)?;
+        let reused = seal.and_then(|seal| {
+            let unused = |error: &EngineError| tracing::info!(%error, "sled's files are not used");
+            self.reuse(seal).inspect_err(unused).ok()
+        });
+        self.remove(is_of_closed_database)?;
+        let copy = match reused {
+            Some(copy) => copy,
+            None => self.rebuild(&journal)?,
+        };
+        Ok(Records {
+            journal,
+            copy: Arc::new(copy),
+            estimate,
+        })
+    }
+
+    fn reuse(&self, seal: Seal) -> Result<WorkingCopy, EngineError> {
+        if self.checksum()? != seal.checksum {
+            return Err(damaged(
+                &self.path,
+                "sled's files have changed since they were closed",
+            ));
+        }
+        let dir = self.create_temporary()?;
+        move_sled(&self.path, &dir.0)?;
+        let copy = WorkingCopy::open(dir, self.cache_bytes)?;
+        if copy.counters()? != (seal.batch, seal.batch) {
+            return Err(damaged(&self.path, "sled has not recovered its last write"));
+        }
+        Ok(copy)
+    }
+
+    fn rebuild(&self, journal: &Journal) -> Result<WorkingCopy, EngineError> {
+        let began = Instant::now();
+        tracing::info!(path = %self.path.display(), "building sled's files from the journal");
+        let copy = WorkingCopy::open(self.create_temporary()?, self.cache_bytes)?;
+        journal.replay(|batch| copy.apply(batch))?;
+        tracing::info!(elapsed = ?began.elapsed(), "sled's files built");
+        Ok(copy)
+    }
+
+    /// Writes a journal from the files of an older program. Without such files, the journal is empty.
+    fn import(&self, redo: Redo) -> Result<Records, EngineError> {
+        // That program may have been killed. sled also writes while it opens, so it gets a copy. The files thus survive
+        // a power cut until the journal is complete.
+        self.sync_closed_database()?;
+        let dir = self.create_temporary()?;
+        fs::create_dir(dir.0.join(BLOBS)).map_err(at(&dir.0))?;
+        for name in self.files_of_sled()? {
+            let target = dir.0.join(&name);
+            fs::copy(self.path.join(name), &target).map_err(at(&target))?;
+        }
+        let mut records = self.with_new_journal(dir)?;
+        let (begun, done) = records.copy.counters()?;
+        let unfinished = redo.unfinished(begun, done);
+        let unfinished = unfinished.map_err(|reason| damaged(&self.path, reason))?;
+        records.copy.apply(&unfinished)?;
+
+        let mut scan = records.copy.scan(..).peekable();
+        while scan.peek().is_some() {
+            let (mut batch, mut bytes) = (Batch::new(), 0);
+            while bytes < limits::SLED_FRAME_BYTES
+                && let Some((key, value)) = scan.next().transpose()?
+            {
+                bytes += key.len() + value.len();
+                batch.push((key, Some(value)));
+            }
+            records.journal.append(&batch)?;
+            records.estimate.add(&batch);
+        }
+        records.journal.commit(None)?;
+        records.journal.publish()?;
+        self.mark_in_use()?;
+        self.remove(is_of_closed_database)?;
+        Ok(records)
+    }
+
+    /// Creates empty records, which a restart ignores until their journal is published.
+    pub(super) fn create_records(&self) -> Result<Records, EngineError> {
+        self.with_new_journal(self.create_temporary()?)
+    }
+
+    fn with_new_journal(&self, dir: Temporary) -> Result<Records, EngineError> {
+        Ok(Records {
+            copy: Arc::new(WorkingCopy::open(dir, self.cache_bytes)?),
+            journal: Journal::create(&self.path)?,
+            estimate: Estimate::default(),
+        })
+    }
+
+    /// Leaves sled's files for the next opening, or for an older program. A failure has the effect of a crash.
+    pub(super) fn close(&self, records: Records) -> Result<(), EngineError> {
+        let copy = records.copy;
+        // If sled loses its last writes, an older program finds the redo file more than one batch ahead.
+        let batch = copy.counters()?.1 + 2;
+        copy.set_counters(batch, batch)?;
+        move_sled(&copy.close()?.0, &self.path)?;
+        let redo = self.path.join(REDO);
+        fs::write(&redo, Redo::encode(batch, &[])).map_err(at(&redo))?;
+        self.sync_closed_database()?;
+        let checksum = self.checksum()?;
+        records.journal.commit(Some(Seal { batch, checksum }))?;
+        files::remove(&self.path.join(IN_USE))?;
+        self.sync()
+    }
+
+    fn mark_in_use(&self) -> Result<(), EngineError> {
+        // The mark must not survive without the name of the journal.
+        self.sync()?;
+        fs::create_dir_all(self.path.join(IN_USE)).map_err(at(&self.path))?;
+        self.sync()
+    }
+
+    fn create_temporary(&self) -> Result<Temporary, EngineError> {
+        // A process never uses a name twice, because a closed sled can still delete obsolete files by their paths.
+        static NEXT: AtomicU64 = AtomicU64::new(1);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let path = self.path.join(format!("sled-{number}"));
+        fs::create_dir(&path).map_err(at(&path))?;
+        Ok(Temporary(path))
+    }
+
+    fn read_redo(&self) -> Result<Redo, EngineError> {
+        let path = self.path.join(REDO);
+        match fs::read(&path) {
+            Ok(contents) => Ok(Redo::decode(&contents.into()).unwrap_or_default()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Redo::default()),
+            Err(error) => Err(at(&path)(error)),
+        }
+    }
+
+    /// Returns the relative paths of the files of a closed sled database.
+    fn files_of_sled(&self) -> Result<Vec<PathBuf>, EngineError> {
+        let mut paths = files::names(&self.path, |name| is_of_sled(name) && name != BLOBS)?;
+        if self.has(BLOBS)? {
+            let blobs = files::names(&self.path.join(BLOBS), |_| true)?;
+            paths.extend(blobs.iter().map(|name| Path::new(BLOBS).join(name)));
+        }
+        Ok(paths)
+    }
+
+    fn sync_closed_database(&self) -> Result<(), EngineError> {
+        let others = files::names(&self.path, |name| name == BLOBS || name == REDO)?;
+        for name in self.files_of_sled()?.iter().chain(&others) {
+            files::sync(&self.path.join(name))?;
+        }
+        self.sync()
+    }
+
+    /// Returns a checksum of the names, sizes and times of sled's files. A node that stops has no time to read them.
+    fn checksum(&self) -> Result<u32, EngineError> {
+        let mut crc = 0;
+        for name in self.files_of_sled()? {
+            let path = self.path.join(&name);
+            let file = fs::metadata(&path).map_err(at(&path))?;
+            let (name, bytes) = (name.display(), file.len());
+            let line = format!("{name} {bytes} {} {}\n", file.mtime(), file.mtime_nsec());
+            crc = crc32c::crc32c_append(crc, line.as_bytes());
+        }
+        Ok(crc)
+    }
+
+    fn has(&self, name: &str) -> Result<bool, EngineError> {
+        files::exists(&self.path.join(name))
+    }
+
+    fn remove(&self, unwanted: fn(&str) -> bool) -> Result<(), EngineError> {
+        for name in files::names(&self.path, unwanted)? {
+            files::remove(&self.path.join(name))?;
+        }
+        Ok(())
+    }
+}
+
+fn is_of_sled(name: &str) -> bool {
+    matches!(name, DATA | BLOBS | "conf") || (name.starts_with("snap.") && name != IN_USE)
+}
+
+fn is_of_closed_database(name: &str) -> bool {
+    is_of_sled(name) || name == REDO
+}
+
+pub(super) fn move_sled(from: &Path, to: &Path) -> Result<(), EngineError> {
+    for name in files::names(from, is_of_sled)? {
+        fs::rename(from.join(&name), to.join(&name)).map_err(at(from))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,143 @@
+//! Estimates how much of a journal is garbage, without reading from the disk.
+//!
+//! It sees every change, and keeps a bounded random sample of the records. Each sample stands for a number of bytes.
+//! It learns when its record is overwritten, deleted or hidden by a newer version. A floor then decides the rest.
+
+use std::{collections::BTreeMap, ops::Bound};
+
+use bytes::Bytes;
+use holdfast_mvcc::{Floor, Sieve, Verdict, split_version_key};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::changes;
+use crate::{
+    engine::{Change, PREFIX_BYTES, Prefix},
+    limits,
+};
+
+/// The bytes that a sample keeps of its value, and of each end of a long key. A [`Sieve`] needs no more.
+const KEPT_BYTES: usize = 32;
+
+/// The floor of each keyspace that has one, by the prefix of its keys.
+pub(super) type Floors = BTreeMap<Prefix, Floor>;
+
+/// The estimate for one journal.
+///
+/// - A sample counts as garbage only if a rewrite drops its record. So a rewrite never causes another one.
+#[derive(Default)]
+pub(super) struct Estimate {
+    /// By shortened key.
+    samples: BTreeMap<Vec<u8>, Sample>,
+    /// A record of this size is always sampled. A smaller one is sampled in proportion, and stands for this size.
+    threshold_bytes: u64,
+    total_bytes: u64,
+    /// The bytes of deletions, and of the records that were deleted or overwritten.
+    replaced_bytes: u64,
+    /// The shortened key of the last put.
+    previous: Vec<u8>,
+}
+
+struct Sample {
+    bytes: u64,
+    /// The sample is kept while the threshold is not above this.
+    priority: u64,
+    value_start: Vec<u8>,
+    /// The revision of the next version of the same key.
+    hidden_at: Option<i64>,
+}
+
+impl Estimate {
+    pub(super) fn add(&mut self, batch: &[Change]) {
+        for change @ (key, value) in batch {
+            let key = shortened(key);
+            let bytes = changes::bytes(change);
+            self.total_bytes += bytes;
+            if let Some(replaced) = self.samples.remove(&key) {
+                self.replaced_bytes += replaced.bytes.max(self.threshold_bytes);
+            }
+            let Some(value) = value else {
+                self.replaced_bytes += bytes;
+                continue;
+            };
+            self.hide_older_version(&key);
+            self.draw(&key, value, bytes);
+            self.previous = key;
+        }
+    }
+
+    /// Only the newest sample of a key needs this. A newer version has already hidden the others.
+    fn hide_older_version(&mut self, key: &[u8]) {
+        let after = (Bound::Excluded(key), Bound::Unbounded);
+        if let Some((next, sample)) = self.samples.range_mut::<[u8], _>(after).next()
+            && let Some(revision) = hides(key, next)
+        {
+            sample.hidden_at = Some(revision.min(sample.hidden_at.unwrap_or(i64::MAX)));
+        }
+    }
+
+    fn draw(&mut self, key: &[u8], value: &Bytes, bytes: u64) {
+        let random = xxh3_64(&self.total_bytes.to_le_bytes()) as f64 / u64::MAX as f64;
+        let priority = (bytes as f64 / random) as u64;
+        if priority < self.threshold_bytes {
+            return;
+        }
+        let sample = Sample {
+            bytes,
+            priority,
+            value_start: value[..value.len().min(KEPT_BYTES)].to_vec(),
+            // Within a batch, the versions of a key come newest first.
+            hidden_at: hides(&self.previous, key),
+        };
+        self.samples.insert(key.to_vec(), sample);
+        while self.samples.len() > limits::SLED_SAMPLES_MAX {
+            self.threshold_bytes = 2 * self.threshold_bytes.max(1);
+            self.samples
+                .retain(|_, sample| sample.priority >= self.threshold_bytes);
+        }
+    }
+
+    /// Returns the exact bytes of all changes.
+    pub(super) fn total_bytes(&self) -> u64 {
+        self.total_bytes
+    }
+
+    /// Estimates the bytes that a rewrite with these floors drops.
+    pub(super) fn garbage_bytes(&self, floors: &Floors) -> u64 {
+        let mut bytes = self.replaced_bytes;
+        for (key, sample) in &self.samples {
+            if let Some((group, key)) = key.split_first_chunk::<PREFIX_BYTES>()
+                && let Some(&floor) = floors.get(group)
+                && sample.is_garbage(key, floor)
+            {
+                bytes += sample.bytes.max(self.threshold_bytes);
+            }
+        }
+        bytes.min(self.total_bytes)
+    }
+}
+
+impl Sample {
+    fn is_garbage(&self, key: &[u8], floor: Floor) -> bool {
+        let is_hidden = self.hidden_at.is_some_and(|at| at <= floor.compact);
+        let alone = Sieve::new(floor).judge(key, &self.value_start);
+        is_hidden || alone.is_ok_and(|verdict| verdict != Verdict::Keep)
+    }
+}
+
+/// Returns the revision of `newer` if it is a later version of the same key as `older`.
+fn hides(newer: &[u8], older: &[u8]) -> Option<i64> {
+    let (newer_key, newer_at) = split_version_key(newer.get(PREFIX_BYTES..)?)?;
+    let (older_key, older_at) = split_version_key(older.get(PREFIX_BYTES..)?)?;
+    let is_same_key = newer[..PREFIX_BYTES] == older[..PREFIX_BYTES] && newer_key == older_key;
+    (is_same_key && newer_at.main > older_at.main).then_some(newer_at.main)
+}
+
+/// Replaces the middle of a long key with its hash. The group, the kind of the record and its revision stay.
+fn shortened(key: &[u8]) -> Vec<u8> {
+    if key.len() <= 3 * KEPT_BYTES {
+        return key.to_vec();
+    }
+    let (rest, end) = key.split_at(key.len() - KEPT_BYTES);
+    let (start, middle) = rest.split_at(KEPT_BYTES);
+    [start, &xxh3_64(middle).to_le_bytes(), end].concat()
+}

@@ -1,0 +1,134 @@
+//! A rewrite copies the records that readers still need into a new journal and a new working copy. Only this frees
+//! space, because sled's files hardly ever shrink.
+//!
+//! ```text
+//!   keys   ├──── copied ────┤ next ├──── not yet copied ────┤
+//!   batch    goes to both           goes to the old records only
+//! ```
+//!
+//! Steps and batches take turns. So the new records are complete as soon as the last key is copied.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use holdfast_mvcc::{Sieve, Verdict};
+
+use super::{changes, estimate::Floors, records::Records, working_copy::WorkingCopy};
+use crate::{
+    engine::{Batch, Change, EngineError, PREFIX_BYTES, Prefix},
+    limits,
+};
+
+/// The sizes that decide whether a rewrite starts by itself.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Usage {
+    pub(super) journal_bytes: u64,
+    /// The part of the journal that a rewrite drops.
+    pub(super) garbage_bytes: u64,
+    /// The journal and the working copy together.
+    pub(super) disk_bytes: u64,
+    pub(super) free_bytes: u64,
+}
+
+impl Usage {
+    pub(super) fn is_rewrite_due(self) -> bool {
+        // A rewrite needs space for a second copy. So it starts early if that may soon no longer fit.
+        let one_in = if self.free_bytes < 2 * self.disk_bytes {
+            limits::SLED_GARBAGE_ONE_IN_AT_LOW_SPACE
+        } else {
+            limits::SLED_GARBAGE_ONE_IN
+        };
+        self.garbage_bytes >= limits::SLED_GARBAGE_BYTES_MIN.max(self.journal_bytes / one_in)
+    }
+
+    /// Returns the least space that a rewrite takes: each kept record is in the journal and in the working copy.
+    pub(super) fn needed_bytes(self) -> u64 {
+        2 * (self.journal_bytes - self.garbage_bytes)
+    }
+}
+
+/// A rewrite in progress. Dropping it removes its files.
+pub(super) struct Rewrite {
+    pub(super) target: Records,
+    /// Their floors stay fixed, so that a tombstone and the versions that it hides are dropped together.
+    sieves: BTreeMap<Prefix, Sieve>,
+    /// The first key that is not copied yet.
+    next: Bytes,
+    /// The bytes of the batches since the last step.
+    written_bytes: u64,
+}
+
+impl Rewrite {
+    pub(super) fn new(target: Records, floors: &Floors) -> Self {
+        let sieves = floors
+            .iter()
+            .map(|(&group, &floor)| (group, Sieve::new(floor)));
+        Rewrite {
+            target,
+            sieves: sieves.collect(),
+            next: Bytes::new(),
+            written_bytes: 0,
+        }
+    }
+
+    /// Keeps all further records with this prefix, because another state may get it.
+    pub(super) fn forget_floor(&mut self, group: Prefix) {
+        self.sieves.remove(&group);
+    }
+
+    /// Follows a batch that the source has applied.
+    pub(super) fn follow(&mut self, batch: &[Change]) -> Result<(), EngineError> {
+        self.written_bytes += batch.iter().map(changes::bytes).sum::<u64>();
+        let copied = batch.partition_point(|(key, _)| *key < self.next);
+        self.target.apply(&batch[..copied])
+    }
+
+    /// Reads at least `bytes` of the source, and commits what it keeps. Returns true if the copy is complete.
+    pub(super) fn step(
+        &mut self,
+        source: &Arc<WorkingCopy>,
+        bytes: u64,
+    ) -> Result<bool, EngineError> {
+        // Reading more than was written ends the rewrite under any load.
+        let mut left_bytes = bytes + 2 * std::mem::take(&mut self.written_bytes);
+        let mut is_complete = false;
+        while left_bytes > 0 && !is_complete {
+            let part_bytes = left_bytes.min(limits::SLED_REWRITE_STEP_BYTES);
+            is_complete = self.copy(source, part_bytes)?;
+            left_bytes -= part_bytes;
+        }
+        // A single sync at the end would delay batches for long.
+        self.target.journal.commit(None)?;
+        Ok(is_complete)
+    }
+
+    fn copy(&mut self, source: &Arc<WorkingCopy>, bytes: u64) -> Result<bool, EngineError> {
+        let mut kept = Batch::new();
+        let mut read_bytes = 0;
+        let mut is_complete = true;
+        for record in source.scan(&self.next[..]..) {
+            let (key, value) = record?;
+            if read_bytes >= bytes {
+                self.next = key;
+                is_complete = false;
+                break;
+            }
+            read_bytes += (key.len() + value.len()) as u64;
+            if self.judge(&key, &value) == Verdict::Keep {
+                kept.push((key, Some(value)));
+            }
+        }
+        self.target.apply(&kept)?;
+        Ok(is_complete)
+    }
+
+    /// What cannot be decoded is kept, so that the read which needs it reports the damage.
+    fn judge(&mut self, key: &[u8], value: &[u8]) -> Verdict {
+        if let Some((group, key)) = key.split_first_chunk::<PREFIX_BYTES>()
+            && let Some(sieve) = self.sieves.get_mut(group)
+        {
+            return sieve.judge(key, value).unwrap_or(Verdict::Keep);
+        }
+        Verdict::Keep
+    }
+}
