@@ -17,10 +17,10 @@ use std::{
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::{
-    tests::{Model, contents, new_dir, older_program, open, update},
+    tests::{Model, contents, older_program, open, update},
     *,
 };
-use crate::test_support::{delete, put};
+use crate::test_support::{delete, memory_dir, put};
 
 const SECTOR_BYTES: usize = 512;
 
@@ -83,7 +83,7 @@ impl Disk {
 
     /// Returns what a power cut leaves of `dir`. `survives` decides about each change that was not synced.
     fn cut(&self, dir: &Path, survives: &mut dyn FnMut() -> bool) -> tempfile::TempDir {
-        let image = new_dir();
+        let image = memory_dir();
         self.cut_directory(&File::open(dir).unwrap(), dir, image.path(), survives);
         image
     }
@@ -200,7 +200,7 @@ impl Machine {
 }
 
 fn with_power_cuts(seed: u64, life: impl FnOnce(&Path, &RefCell<Machine>)) {
-    let dir = new_dir();
+    let dir = memory_dir();
     let machine = Rc::new(RefCell::new(Machine {
         dir: dir.path().to_path_buf(),
         disk: Disk::default(),

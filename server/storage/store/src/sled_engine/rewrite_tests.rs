@@ -10,12 +10,12 @@ use super::{
     estimate::{Estimate, Floors},
     power_cut_tests::{BEFORE_SYNC, after_kill},
     rewrite::Usage,
-    tests::{Model, contents, new_dir, open, update},
+    tests::{Model, contents, open, update},
     *,
 };
 use crate::{
     engine::{Change, PREFIX_BYTES},
-    test_support::{delete, put},
+    test_support::{delete, memory_dir, put},
 };
 
 const GROUP: Prefix = [1; PREFIX_BYTES];
@@ -53,7 +53,7 @@ fn deleted_key(name: &str) -> Batch {
 
 #[test]
 fn a_reader_never_sees_a_version_without_the_tombstone_that_hides_it() {
-    let dir = new_dir();
+    let dir = memory_dir();
     let engine = Sled::default().open(dir.path()).unwrap();
     let records = deleted_key("a");
     let read_until_gone = || {
@@ -81,7 +81,7 @@ fn a_reader_never_sees_a_version_without_the_tombstone_that_hides_it() {
 #[test]
 fn a_rewrite_drops_only_garbage_and_keeps_the_batches_between_its_steps() {
     let mut random = StdRng::seed_from_u64(1);
-    let dir = new_dir();
+    let dir = memory_dir();
     let database = open(dir.path()).unwrap();
     database.apply(&deleted_key("a")).unwrap();
     database.set_floor(GROUP, Floor::at(1_001));
@@ -110,7 +110,7 @@ fn a_rewrite_drops_only_garbage_and_keeps_the_batches_between_its_steps() {
 
 #[test]
 fn the_floor_of_a_removed_state_does_not_apply_to_the_next_with_its_prefix() {
-    let dir = new_dir();
+    let dir = memory_dir();
     let database = open(dir.path()).unwrap();
     database.set_floor(GROUP, Floor::at(9));
     database.begin_rewrite().unwrap();
@@ -124,7 +124,7 @@ fn the_floor_of_a_removed_state_does_not_apply_to_the_next_with_its_prefix() {
 
 #[test]
 fn the_space_of_compacted_versions_returns_by_itself_also_after_a_restart() {
-    let dir = new_dir();
+    let dir = memory_dir();
     let names = || (0..400).map(|number| format!("{number:03}"));
     let engine = Sled::default().open(dir.path()).unwrap();
     let versions = names().map(|name| version(&name, 1, 10_000));
@@ -211,7 +211,7 @@ fn a_full_disk_only_postpones_a_rewrite_but_stops_the_batches() {
         BEFORE_SYNC.set(None);
         error
     };
-    let dir = new_dir();
+    let dir = memory_dir();
     let names = || files::names(dir.path(), |_| true).unwrap();
     let database = open(dir.path()).unwrap();
     let before = names();

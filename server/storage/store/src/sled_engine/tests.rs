@@ -11,7 +11,7 @@ use crate::{
     clock,
     engine::Change,
     panic_guard::guarded,
-    test_support::{assert_mentions, delete, put},
+    test_support::{assert_mentions, delete, memory_dir, put},
 };
 
 const CACHE_BYTES: u64 = 8 << 20;
@@ -31,13 +31,6 @@ fn model(batch: &[Change]) -> Model {
     let mut model = Model::new();
     update(&mut model, batch);
     model
-}
-
-/// Returns a directory in memory if the system has one, because these tests sync often.
-pub(super) fn new_dir() -> tempfile::TempDir {
-    tempfile::tempdir_in("/dev/shm")
-        .or_else(|_| tempfile::tempdir())
-        .unwrap()
 }
 
 pub(super) fn open(dir: &Path) -> Result<Database, EngineError> {
@@ -82,7 +75,7 @@ fn edit(path: PathBuf, edit: impl FnOnce(&mut Vec<u8>)) {
 
 #[test]
 fn scans_are_ordered_and_bounded() {
-    let dir = new_dir();
+    let dir = memory_dir();
     let engine = Sled::default().open(dir.path()).unwrap();
     engine
         .apply_batch(vec![put("a", "1"), put("b", "2"), put("c", "3")])
@@ -110,7 +103,7 @@ fn a_batch_that_an_older_program_left_unfinished_is_completed() {
     let first = [put("a", "old"), put("b", "old"), put("e", "old")];
     let second = [put("a", "new"), delete("b"), put("d", vec![7; 1_500_000])];
     for inserted in 0..=second.len() {
-        let dir = new_dir();
+        let dir = memory_dir();
         older_program(dir.path(), &first, first.len());
         older_program(dir.path(), &second, inserted);
         let found = contents(&open(dir.path()).unwrap());
@@ -124,7 +117,7 @@ fn a_batch_that_an_older_program_left_unfinished_is_completed() {
 #[test]
 fn a_torn_redo_file_is_damage_only_if_its_batch_was_begun() {
     let open_torn = |inserted| {
-        let dir = new_dir();
+        let dir = memory_dir();
         older_program(dir.path(), &[put("a", "old")], 1);
         older_program(dir.path(), &[put("a", "new"), put("b", "new")], inserted);
         edit(dir.path().join("redo"), |bytes| _ = bytes.pop());
@@ -138,7 +131,7 @@ fn a_torn_redo_file_is_damage_only_if_its_batch_was_begun() {
 
 #[test]
 fn an_outdated_journal_does_not_replace_what_an_older_program_has_lost() {
-    let dir = new_dir();
+    let dir = memory_dir();
     open(dir.path()).unwrap().apply(&[put("a", "1")]).unwrap();
     older_program(dir.path(), &[put("a", "2")], 1);
     fs::write(dir.path().join("redo"), Redo::encode(5, &[])).unwrap();
@@ -151,7 +144,7 @@ fn an_outdated_journal_does_not_replace_what_an_older_program_has_lost() {
 
 #[test]
 fn an_older_program_and_this_one_see_the_writes_of_each_other() {
-    let dir = new_dir();
+    let dir = memory_dir();
     let mut expected = Model::new();
     for round in 0..3 {
         let database = open(dir.path()).unwrap();
@@ -171,7 +164,7 @@ fn an_older_program_and_this_one_see_the_writes_of_each_other() {
 
 #[test]
 fn an_older_program_refuses_a_database_that_was_not_closed() {
-    let dir = new_dir();
+    let dir = memory_dir();
     let database = open(dir.path()).unwrap();
     database.apply(&[put("a", "1")]).unwrap();
     database.sync().unwrap();
@@ -183,7 +176,7 @@ fn an_older_program_refuses_a_database_that_was_not_closed() {
 
 #[test]
 fn the_files_of_a_closed_sled_are_reused_unless_they_have_changed() {
-    let dir = new_dir();
+    let dir = memory_dir();
     let batch = [put("large", vec![7; 1_500_000]), put("small", "1")];
     open(dir.path()).unwrap().apply(&batch).unwrap();
     let data = dir.path().join("db");
@@ -205,7 +198,7 @@ fn the_files_of_a_closed_sled_are_reused_unless_they_have_changed() {
 
 #[test]
 fn every_damaged_or_missing_byte_of_a_journal_is_noticed() {
-    let dir = new_dir();
+    let dir = memory_dir();
     let mut journal = Journal::create(dir.path()).unwrap();
     journal.append(&[put("a", "1"), delete("b")]).unwrap();
     journal.append(&[put("c", "")]).unwrap();

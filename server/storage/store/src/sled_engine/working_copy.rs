@@ -88,6 +88,8 @@ impl WorkingCopy {
     }
 
     fn change(&self, change: &Change) -> sled::Result<()> {
+        #[cfg(test)]
+        crate::write_pauses::at_record(&self.dir.0);
         match change {
             (key, Some(value)) => self.db.insert(key, &**value)?,
             (key, None) => self.db.remove(key)?,
