@@ -85,6 +85,32 @@ fn a_node_outside_the_zones_of_a_keyspace_has_no_complaint() {
 }
 
 #[test]
+fn a_standby_site_gets_its_copy_back_and_can_be_lost() {
+    let mut cluster = Cluster::start(&["main", "main", "main", "standby", "standby"]);
+    cluster.until_ok("holdfastctl keyspace alter default --zones main");
+    cluster.until("holdfastctl status --check -o table", |ran| {
+        ran.code == 0 && ran.stdout.contains("main has the only copies of default")
+    });
+
+    cluster.until_ok("holdfastctl autopilot pause --for 10m");
+    cluster.until_ok("holdfastctl keyspace alter default --zones ''");
+    cluster.until("holdfastctl status --check", |ran| {
+        ran.code == 6 && ran.stdout.contains("its loss would lose the data")
+    });
+    cluster.until_ok("holdfastctl autopilot resume");
+    cluster.until("holdfastctl status --check -o json", |ran| {
+        let compact = String::from_iter(ran.stdout.split_whitespace());
+        ran.code == 0 && !compact.contains(r#""voters":[1,2,3]"#)
+    });
+
+    cluster.until_ok("holdfastctl what-if --lose standby --check");
+    cluster.exits(6, "holdfastctl what-if --lose main --check");
+    cluster.stop_node(4);
+    cluster.stop_node(5);
+    cluster.until_ok("holdfastctl put key value");
+}
+
+#[test]
 fn a_voter_of_a_keyspace_without_a_quorum_can_go_only_after_that_keyspace() {
     // Commands go to node 1, so it must survive.
     let mut cluster = Cluster::start(&["b", "b", "a", "a", "c"]);

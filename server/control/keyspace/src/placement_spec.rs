@@ -107,6 +107,7 @@ pub fn of(name: &str, settings: &KeyspaceSettings, cluster: &Cluster) -> Placeme
             SurvivalGoal::Zone => Survive::Zone,
             SurvivalGoal::Unspecified => possible_goal(&settings.zones, cluster),
         },
+        is_goal_stated: settings.survive() != SurvivalGoal::Unspecified,
         replicas: usize::try_from(settings.replicas).ok().filter(|n| *n > 0),
     }
 }
@@ -191,7 +192,11 @@ pub fn place(
     contents: &Contents,
 ) -> Result<Keyspace, ChangeError> {
     check_feature(settings, contents)?;
-    let spec = of(name, settings, cluster);
+    // The goal becomes a setting below.
+    let spec = PlacementSpec {
+        is_goal_stated: true,
+        ..of(name, settings, cluster)
+    };
     let mut settings = settings.clone();
     let id = contents.next_group();
     let choice =
@@ -212,7 +217,7 @@ pub fn place(
         name: name.to_owned(),
         group_id: id,
         found_home: match spec.home {
-            Home::Auto => home,
+            Home::Auto | Home::Found(_) => home,
             Home::Zone(_) => String::new(),
         },
         settings: Some(settings),

@@ -1,10 +1,10 @@
 //! Chooses the voters of a keyspace: first the number of voters in each zone, then the nodes within each zone.
 //!
 //! ```text
-//!   spec ─▶ zones in order: home, failover as listed, the others (those with voters first, then the nearest)
+//!   spec ─▶ zones in order: main zone, home, failover as listed, the others (with voters first, then the nearest)
 //!        ─▶ without those that are not allowed, or much farther away than needed
 //!        ─▶ how many voters each: goal zone  one each in turn, home two of five, never a quorum in a zone
-//!                                 goal node  as many as fit, zone after zone: a quorum near home
+//!                                 goal node  zone after zone: a quorum near home, and a copy elsewhere (shape.rs)
 //!        ─▶ which nodes of a zone: those that vote already, then the fittest with the fewest replicas
 //! ```
 //!
@@ -16,13 +16,17 @@
 //!   best possible voters when the goal cannot be met.
 
 mod distance;
+mod shares;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::shares::{capacity, fill, spread};
 use crate::{
     Cluster, KeyspaceId, NodeId, PlacementSpec, Survive, Unmet,
     index::{Index, State},
     order::tie_breaker,
+    quorum::majority,
+    shape::Shape,
 };
 
 /// A voter of a keyspace, with the reason for its placement.
@@ -60,7 +64,7 @@ impl Load {
 /// A set of voters that satisfies a [`PlacementSpec`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Choice {
-    /// The home zone. For a new keyspace with an automatic home, a hash of the keyspace id selects it.
+    /// The home zone. For a new keyspace with an automatic home, it is the larger of two zones, or a hash selects it.
     pub home: String,
     /// The voters, in the order of their zones.
     pub voters: Vec<Placed>,
@@ -123,6 +127,8 @@ pub(crate) enum Why {
     Home,
     /// The second voter of the home zone.
     HomeAgain,
+    /// A voter in the zone that has the majority, while an automatic home is elsewhere.
+    Main,
     Failover(usize),
     /// An additional voter in a zone that still holds no quorum.
     Again,
@@ -146,6 +152,7 @@ impl Why {
             Self::HomeAgain => format!(
                 "home {zone} once more, so that the loss of one node does not move leadership out of home"
             ),
+            Self::Main => format!("{zone}, which keeps the majority while no home is named"),
             Self::Failover(place) => format!("failover {place}: {zone}"),
             Self::Again => format!("{zone} once more, which gives it no quorum"),
             Self::Spread => format!("{zone}, so that no zone holds a quorum"),
@@ -157,6 +164,8 @@ impl Why {
 /// The role of a zone in the placement spec of a keyspace.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Role {
+    /// The zone that has the majority, while an automatic home is elsewhere.
+    Main,
     Home,
     Failover(usize),
     Other,
@@ -182,9 +191,14 @@ struct Shares {
 }
 
 impl ChoiceInput<'_> {
-    /// Returns the home zone. If it is not known yet, a hash of the keyspace id selects one.
-    pub(crate) fn home_or_hashed<'b>(&'b self, index: &Index<'b>) -> Option<&'b str> {
-        self.home.or_else(|| hashed_home(index, self.keyspace))
+    /// Returns the home zone. If it is not known yet, it is the main zone, or a hash of the keyspace id selects one.
+    pub(crate) fn home_or_hashed<'b>(&'b self, index: &'b Index<'b>) -> Option<&'b str> {
+        let known = self.home.or_else(|| self.shape(index).main_zone());
+        known.or_else(|| hashed_home(index, self.keyspace))
+    }
+
+    fn shape<'b>(&'b self, index: &'b Index<'b>) -> Shape<'b> {
+        Shape::new(index, self.spec, self.voters)
     }
 
     /// Returns voters that satisfy the spec, or the reason why there are none.
@@ -192,7 +206,7 @@ impl ChoiceInput<'_> {
         let index = &*index.for_spec(self.spec);
         self.check_zones(index)?;
         let mut order = self.order(index);
-        let replicas = self.replicas(index, &order);
+        let replicas = self.replicas(index);
         let usable = index.usable();
         let survive = self.spec.survive;
         if replicas < 3 {
@@ -213,14 +227,14 @@ impl ChoiceInput<'_> {
                 usable,
             });
         }
-        self.drop_far_zones(index, &mut order, replicas);
+        let cap = self.zone_cap(index, &order, replicas);
+        self.drop_far_zones(index, &mut order, replicas, cap);
         let counts = match survive {
-            Survive::Node => fill(index, &order, replicas, self.voters.is_empty()),
+            Survive::Node => fill(index, &order, replicas, cap, self.voters.is_empty()),
             Survive::Zone => {
-                let minority = (replicas - 1) / 2;
-                spread(index, &order, replicas, minority).ok_or_else(|| Unmet::ZonesTooSmall {
+                spread(index, &order, replicas, cap).ok_or_else(|| Unmet::ZonesTooSmall {
                     replicas,
-                    capacity: capacity(index, minority),
+                    capacity: capacity(index, cap),
                 })?
             }
         };
@@ -233,7 +247,7 @@ impl ChoiceInput<'_> {
         let index = &*index.for_spec(self.spec);
         let mut order = self.order(index);
         let usable = index.usable();
-        let mut replicas = self.replicas(index, &order).max(3);
+        let mut replicas = self.replicas(index).max(3);
         replicas -= 1 - replicas % 2;
         if usable < 3 {
             return None;
@@ -241,10 +255,11 @@ impl ChoiceInput<'_> {
         while replicas > usable {
             replicas -= 2;
         }
-        self.drop_far_zones(index, &mut order, replicas);
+        let cap = self.zone_cap(index, &order, replicas);
+        self.drop_far_zones(index, &mut order, replicas, cap);
         let counts = match self.spec.survive {
-            Survive::Node => fill(index, &order, replicas, self.voters.is_empty()),
-            Survive::Zone => spread(index, &order, replicas, (replicas - 1) / 2)
+            Survive::Node => fill(index, &order, replicas, cap, self.voters.is_empty()),
+            Survive::Zone => spread(index, &order, replicas, cap)
                 .or_else(|| spread(index, &order, replicas, replicas))?,
         };
         Some(self.pick(index, &Shares { order, counts }, load))
@@ -269,7 +284,7 @@ impl ChoiceInput<'_> {
         for (role, zone) in named {
             let zone = zone.to_owned();
             // Only an automatic home may also appear in the failover order, because the owner did not choose it.
-            let is_found = role == "home" && self.spec.home == crate::Home::Auto;
+            let is_found = role == "home" && !matches!(self.spec.home, crate::Home::Zone(_));
             if !is_found && seen.contains(&zone) {
                 return Err(Unmet::RepeatedZone { zone });
             }
@@ -290,12 +305,17 @@ impl ChoiceInput<'_> {
         Ok(())
     }
 
-    /// Returns the zones with usable nodes in order of preference: the home, the failover zones, the zones that have
-    /// voters already, and then the zones nearest to the home.
+    /// Returns the zones with usable nodes in order of preference: the main zone, the home, the failover zones, the zones
+    /// that have voters already, and then the zones nearest to the home.
     fn order(&self, index: &Index<'_>) -> Vec<(usize, Role)> {
         let mut order: Vec<(usize, Role)> = Vec::with_capacity(index.zones.len());
         let home = self.home_or_hashed(index);
-        let named = home.map(|zone| (zone, Role::Home)).into_iter();
+        let main = self
+            .shape(index)
+            .main_zone()
+            .filter(|zone| Some(*zone) != home);
+        let named = main.map(|zone| (zone, Role::Main)).into_iter();
+        let named = named.chain(home.map(|zone| (zone, Role::Home)));
         let failover = self.spec.failover.iter().enumerate();
         let named = named.chain(failover.map(|(at, zone)| (&**zone, Role::Failover(at + 1))));
         for (name, role) in named {
@@ -343,16 +363,25 @@ impl ChoiceInput<'_> {
         order
     }
 
-    /// Returns the number of voters in the spec. The default is 5 for goal `zone` if the zones allow it, and 3
-    /// otherwise.
-    fn replicas(&self, index: &Index<'_>, order: &[(usize, Role)]) -> usize {
-        if let Some(replicas) = self.spec.replicas {
-            return replicas;
+    /// Returns the number of voters that the spec and the usable nodes give.
+    fn replicas(&self, index: &Index<'_>) -> usize {
+        let sizes = index
+            .zones
+            .iter()
+            .map(|zone| (zone.name, zone.usable.len()));
+        self.shape(index).voter_count(&sizes.collect())
+    }
+
+    /// Returns the most voters that a zone gets while other zones have room.
+    fn zone_cap(&self, index: &Index<'_>, order: &[(usize, Role)], replicas: usize) -> usize {
+        let first_size = order
+            .first()
+            .map_or(0, |(zone, _)| index.zones[*zone].usable.len());
+        match self.spec.survive {
+            Survive::Zone => (replicas - 1) / 2,
+            Survive::Node if first_size >= replicas && self.shape(index).may_be_local() => replicas,
+            Survive::Node => majority(replicas),
         }
-        let five = self.spec.survive == Survive::Zone
-            && index.usable() >= 5
-            && spread(index, order, 5, 2).is_some();
-        if five { 5 } else { 3 }
     }
 
     /// Picks the nodes within each zone. It prefers nodes that may lead, then current voters, then healthy nodes, then
@@ -388,6 +417,7 @@ impl ChoiceInput<'_> {
 
     fn why(&self, role: Role, place: usize) -> Why {
         match (self.spec.survive, role, place) {
+            (_, Role::Main, _) => Why::Main,
             (Survive::Node, Role::Home, _) | (_, Role::Home, 0) => Why::Home,
             (_, Role::Home, 1) => Why::HomeAgain,
             (Survive::Node, Role::Failover(n), _) | (_, Role::Failover(n), 0) => Why::Failover(n),
@@ -403,56 +433,6 @@ pub(crate) fn hashed_home<'a>(index: &Index<'a>, keyspace: KeyspaceId) -> Option
     let count = index.possible_homes().count();
     let at = tie_breaker(keyspace, 0).checked_rem(count as u64)?;
     index.possible_homes().nth(at as usize)
-}
-
-/// Returns the number of voters per zone, filling each zone completely before the next. A new keyspace needs a quorum
-/// at once, so it uses nodes that are down only after all other nodes.
-fn fill(index: &Index<'_>, order: &[(usize, Role)], replicas: usize, is_new: bool) -> Vec<usize> {
-    let comes_last = |at: usize| is_new && !index.nodes[at].state.votes();
-    let mut counts = vec![0; order.len()];
-    let mut left = replicas;
-    for is_last in [false, true] {
-        for (count, (zone, _)) in counts.iter_mut().zip(order) {
-            let nodes = index.zones[*zone].usable.iter();
-            let capacity = nodes.filter(|at| comes_last(**at) == is_last).count();
-            let more = left.min(capacity);
-            *count += more;
-            left -= more;
-        }
-    }
-    counts
-}
-
-/// Returns the number of voters per zone, assigned round-robin with at most `cap` in a zone. With five or more
-/// replicas, the home starts with two. Returns `None` if the voters do not fit.
-fn spread(
-    index: &Index<'_>,
-    order: &[(usize, Role)],
-    replicas: usize,
-    cap: usize,
-) -> Option<Vec<usize>> {
-    let capacity = |at: usize| cap.min(index.zones[order[at].0].usable.len());
-    let mut counts = vec![0; order.len()];
-    let mut left = replicas;
-    if replicas >= 5 && order.first().is_some_and(|(_, role)| *role == Role::Home) {
-        counts[0] = capacity(0).min(2);
-        left -= counts[0];
-    }
-    for level in 1..=cap {
-        for (at, count) in counts.iter_mut().enumerate() {
-            if left > 0 && *count < level && level <= capacity(at) {
-                *count += 1;
-                left -= 1;
-            }
-        }
-    }
-    (left == 0).then_some(counts)
-}
-
-/// Returns how many voters fit in the cluster with at most `cap` in each zone.
-fn capacity(index: &Index<'_>, cap: usize) -> usize {
-    let zones = index.zones.iter();
-    zones.map(|zone| zone.usable.len().min(cap)).sum()
 }
 
 #[cfg(test)]

@@ -23,6 +23,7 @@ use crate::{
     memory::{NodeRecord, Record},
     order::tie_breaker,
     quorum::{Shortage, guard, guard_present, is_fit},
+    survival::is_weaker,
 };
 
 #[derive(Clone, Copy)]
@@ -223,8 +224,18 @@ impl Subject<'_> {
         let mut new = target.clone();
         let mut reason = Reason::Promote;
         if voters.contains(&leader) && !target.contains(&leader) {
+            new.insert(leader);
+            // The leader as an extra voter can give its zone half of the votes. Then a voter that stays leads meanwhile.
+            let index = self.view.index;
+            let must_vote_now = is_weaker(index, &new, target);
             let successors = target.iter().filter(|node| self.is_fit(**node));
-            let successor = successors.min_by_key(|node| self.preference(**node))?;
+            let successor = successors.min_by_key(|node| {
+                (
+                    index.is_arbiter(**node),
+                    must_vote_now && !voters.contains(node),
+                    self.preference(**node),
+                )
+            })?;
             if voters.contains(successor) {
                 return Some(Proposal {
                     class,
@@ -235,7 +246,6 @@ impl Subject<'_> {
                     reason: Reason::LeaderLeaves,
                 });
             }
-            new.insert(leader);
             reason = Reason::BesideLeader;
         }
         if new == *voters {

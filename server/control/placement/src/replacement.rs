@@ -7,9 +7,15 @@
 //! - A single voter gets a second one only at an operator's request or if it is an arbiter, because the loss of either then stops the keyspace.
 //! - Arbiters are not left as the only voters while another node may vote, because they are not meant to lead.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
-use crate::{NodeId, Observation, Survive, index::Index};
+use crate::{
+    NodeId, Observation, Survive,
+    index::Index,
+    quorum::quorum_zone,
+    shape::{Shape, odd},
+    survival::is_weaker,
+};
 
 /// Returns the voters that the keyspace should have after its next change. `ideal` is the final target, or `None` if
 /// fewer than three nodes are usable.
@@ -66,24 +72,38 @@ pub(crate) fn next_voters(
 
 /// Returns how many voters the keyspace would get if no node were dead.
 fn wanted_count(observation: &Observation, index: &Index<'_>) -> usize {
-    let spec = &observation.spec;
-    let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
-    for (_, node) in index
-        .cluster
-        .candidates()
-        .filter(|(_, it)| spec.allows(&it.zone))
-    {
-        *zones.entry(&node.zone).or_default() += 1;
+    let shape = Shape::new(index, &observation.spec, &observation.voters);
+    odd(shape
+        .voter_count(&shape.members)
+        .min(shape.members.values().sum()))
+}
+
+/// Returns whether a change to the voters `next` would make the keyspace weaker, although no operator asked for it.
+pub(crate) fn weakens_unasked(
+    next: &BTreeSet<NodeId>,
+    observation: &Observation,
+    index: &Index<'_>,
+) -> bool {
+    let Observation { spec, voters, .. } = observation;
+    // Fewer than three voters survive no failure, so growth comes first.
+    if next == voters || voters.len() < 3 {
+        return false;
     }
-    let can_spread_five = zones.values().map(|nodes| *nodes.min(&2)).sum::<usize>() >= 5;
-    let default = if spec.survive == Survive::Zone && can_spread_five {
-        5
-    } else {
-        3
-    };
-    let count = spec.replicas.unwrap_or(default).min(zones.values().sum());
-    // An even number of voters tolerates no more failures than one voter fewer.
-    count.saturating_sub(1 - count % 2)
+    let must_leave =
+        |node: &NodeId| !index.cluster.may_vote(*node) || !spec.allows(index.zone_of(*node));
+    if voters.iter().any(must_leave) {
+        return false;
+    }
+    let states_count = spec.is_goal_stated || spec.replicas.is_some();
+    if states_count && next.len() < odd(voters.len()) {
+        return false;
+    }
+    // The goal `node` asks for a majority in one zone, and `Shape` says in which.
+    let holder = |voters: &BTreeSet<NodeId>| quorum_zone(index, voters.iter().copied());
+    if spec.survive == Survive::Node && holder(next) != holder(voters) {
+        return false;
+    }
+    is_weaker(index, next, voters)
 }
 
 fn spares<'a>(

@@ -100,10 +100,20 @@ pub(crate) fn risks_of(
         learners: &observation.learners,
         leader: observation.leader,
     };
-    if let Err(unmet) = choice_input.strict(index, &|_| Load::default()) {
-        risks.push(format!(
+    match choice_input.strict(index, &|_| Load::default()) {
+        Ok(wanted) => {
+            let wanted = wanted.iter().map(|(node, _)| *node);
+            if let Some(zone) = zone_of_all_copies(index, observation)
+                && only_zone(index, wanted).is_none()
+            {
+                risks.push(format!(
+                    "{zone} has the only copies; its loss would lose the data"
+                ));
+            }
+        }
+        Err(unmet) => risks.push(format!(
             "the current nodes cannot satisfy this placement: {unmet}"
-        ));
+        )),
     }
     let replicas = voters.union(&observation.learners).copied();
     let outside: Vec<NodeId> = replicas
@@ -120,6 +130,21 @@ pub(crate) fn risks_of(
         risks.push(format!("sick voters: {}", nodes(&sick)));
     }
     risks
+}
+
+/// Returns the zone that has all copies of a keyspace, if one has. A learner that still catches up is no copy.
+fn zone_of_all_copies<'a>(index: &Index<'a>, observation: &Observation) -> Option<&'a str> {
+    let lag_max = index.cluster.policy.lag_entries_max;
+    let is_caught_up =
+        |node: &&NodeId| observation.lag_of(**node).is_some_and(|lag| lag <= lag_max);
+    let learners = observation.learners.iter().filter(is_caught_up);
+    only_zone(index, observation.voters.iter().chain(learners).copied())
+}
+
+fn only_zone<'a>(index: &Index<'a>, nodes: impl Iterator<Item = NodeId>) -> Option<&'a str> {
+    let mut zones = nodes.map(|node| index.zone_of(node));
+    let first = zones.next()?;
+    zones.all(|zone| zone == first).then_some(first)
 }
 
 /// Returns the zones or nodes whose loss would leave fewer voters than a quorum.

@@ -13,6 +13,8 @@ pub enum Home {
     Zone(String),
     /// The leader should be in the zone that gives the writers the lowest latency.
     Auto,
+    /// An automatic home that is fixed at this zone. No operator has named it.
+    Found(String),
 }
 
 /// The survival goal: the failure that a keyspace must survive without data loss, and with no outage longer than an
@@ -47,7 +49,9 @@ pub struct PlacementSpec {
     pub zones: Vec<String>,
     /// The survival goal: the loss of one node, or of one zone.
     pub survive: Survive,
-    /// The number of voters: odd, and at least 3. `None` means 3, or 5 for the goal `zone` if the nodes allow it.
+    /// Whether the settings name the goal. Otherwise `survive` is only the best goal that the zones allow.
+    pub is_goal_stated: bool,
+    /// The number of voters: odd, and at least 3. With `None`, it follows from the goal and the nodes.
     pub replicas: Option<usize>,
 }
 
@@ -60,6 +64,7 @@ impl PlacementSpec {
             failover: Vec::new(),
             zones: Vec::new(),
             survive: Survive::Zone,
+            is_goal_stated: true,
             replicas: None,
         }
     }
@@ -72,7 +77,7 @@ impl PlacementSpec {
     /// Returns the configured home zone, or `auto_home` if the home is automatic.
     pub fn home_zone<'a>(&'a self, auto_home: Option<&'a str>) -> Option<&'a str> {
         match &self.home {
-            Home::Zone(zone) => Some(zone),
+            Home::Zone(zone) | Home::Found(zone) => Some(zone),
             Home::Auto => auto_home,
         }
     }

@@ -64,6 +64,10 @@ pub enum Broken {
     Quorum,
     /// The keyspace has no known leader now, so the loss cannot be shown to be safe.
     Unverified,
+    /// The members are changing. A quorum of the old and of the new voters is needed, and the two sets are not known.
+    Changing,
+    /// Each surviving voter has a broken link, so they may be unable to elect a leader.
+    Links,
     /// Writes would stall for longer than the recovery time objective allows.
     Rto {
         /// The longest allowed stall of writes.
@@ -84,6 +88,10 @@ impl std::fmt::Display for Broken {
         match self {
             Self::Quorum => f.write_str("no quorum: writes and linearizable reads stop"),
             Self::Unverified => f.write_str("no leader now: replication cannot be checked"),
+            Self::Changing => f.write_str("its members are changing now: ask again"),
+            Self::Links => {
+                f.write_str("the remaining voters have broken links, and may find no quorum")
+            }
             Self::Rto {
                 objective,
                 expected: Some(expected),
@@ -179,7 +187,7 @@ fn outlook(
         leader_then: then,
         quorum,
         latencies: latencies.collect(),
-        broken: broken(index, observation, then),
+        broken: broken(index, observation, &left, then),
         voters_left: left,
     }
 }
@@ -207,7 +215,12 @@ fn successor(
     })
 }
 
-fn broken(index: &Index<'_>, observation: &Observation, then: Option<NodeId>) -> Vec<Broken> {
+fn broken(
+    index: &Index<'_>,
+    observation: &Observation,
+    left: &BTreeSet<NodeId>,
+    then: Option<NodeId>,
+) -> Vec<Broken> {
     let objectives = &observation.objectives;
     let stays = then.is_some() && then == observation.leader;
     let expected = if stays {
@@ -220,6 +233,10 @@ fn broken(index: &Index<'_>, observation: &Observation, then: Option<NodeId>) ->
         broken.push(Broken::Quorum);
     } else if observation.leader.is_none() {
         broken.push(Broken::Unverified);
+    } else if observation.changing {
+        broken.push(Broken::Changing);
+    } else if left.is_subset(&observation.poorly_linked) {
+        broken.push(Broken::Links);
     }
     if let Some(objective) = objectives.rto
         && expected.is_none_or(|expected| expected > objective)

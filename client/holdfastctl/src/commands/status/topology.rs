@@ -57,7 +57,32 @@ pub(super) fn show(
         screen.rows(&["from", "round trip to"], distances)?;
     }
     screen.line("")?;
+    for (zone, names) in only_copies(placement) {
+        screen.line(format!(
+            "{zone} has the only copies of {}",
+            naming::some_of(&names)
+        ))?;
+    }
     show_risks(&placement.keyspaces, screen)
+}
+
+/// Returns the keyspaces whose replicas are all in one zone, by that zone. A single voter has its own line.
+fn only_copies(placement: &OverviewResponse) -> BTreeMap<&str, Vec<String>> {
+    let mut by_zone: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for keyspace in placement.keyspaces.iter().filter(|k| k.voters.len() > 1) {
+        let replicas = [&keyspace.voters, &keyspace.learners, &keyspace.readers];
+        let has_replica = |node: &&PlacedNode| replicas.iter().any(|ids| ids.contains(&node.id));
+        let mut nodes = placement.nodes.iter().filter(has_replica);
+        if let Some(first) = nodes.next()
+            && nodes.all(|node| node.zone == first.zone)
+        {
+            by_zone
+                .entry(&first.zone)
+                .or_default()
+                .push(keyspace.name.clone());
+        }
+    }
+    by_zone
 }
 
 /// Formats the health of a node, as seen by the node that answered the placement request.

@@ -252,7 +252,7 @@ impl Reports {
 /// An unspecified survival goal becomes the best goal that the voters meet.
 fn complete_spec(seen: &mut Observation, keyspace: &Keyspace, cluster: &Cluster) {
     if seen.spec.home == Home::Auto && cluster.can_lead(&keyspace.found_home) {
-        seen.spec.home = Home::Zone(keyspace.found_home.clone());
+        seen.spec.home = Home::Found(keyspace.found_home.clone());
     }
     let asked = keyspace.settings.as_ref().map(|s| s.survive());
     if asked.is_none_or(|goal| goal == SurvivalGoal::Unspecified) {
@@ -302,7 +302,7 @@ fn placed(keyspace: &Keyspace, seen: &Observation, risks: Vec<String>) -> Placed
         group_id: keyspace.group_id,
         owner: owner(keyspace),
         home: match &seen.spec.home {
-            Home::Zone(zone) => zone.clone(),
+            Home::Zone(zone) | Home::Found(zone) => zone.clone(),
             Home::Auto => String::new(),
         },
         leader: seen.leader.unwrap_or(0),

@@ -78,7 +78,7 @@ pub(crate) fn settle_home(observed: &mut Observed) {
         }
     }
     if let Some((zone, _)) = zones.into_iter().max_by_key(|(_, rank)| *rank) {
-        seen.spec.home = Home::Zone(zone.to_owned());
+        seen.spec.home = Home::Found(zone.to_owned());
     }
 }
 

@@ -22,7 +22,7 @@ pub(crate) fn settle_homes(observed: &mut Observed) {
     system::settle_home(observed);
     for seen in observed.keyspaces.values_mut() {
         if let (Home::Auto, Some(home)) = (&seen.spec.home, &seen.found_home) {
-            seen.spec.home = Home::Zone(home.clone());
+            seen.spec.home = Home::Found(home.clone());
         }
     }
 }

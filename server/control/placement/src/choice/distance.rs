@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{ChoiceInput, Load, Role};
-use crate::{Survive, index::Index, latency::predict};
+use crate::{index::Index, latency::predict};
 
 impl ChoiceInput<'_> {
     /// Removes the zones that are much farther from the home than needed for `replicas` voters. After a failure, a
@@ -13,6 +13,7 @@ impl ChoiceInput<'_> {
         index: &Index<'_>,
         order: &mut Vec<(usize, Role)>,
         replicas: usize,
+        per_zone_max: usize,
     ) {
         let nodes = |zone: usize| index.zones[zone].usable.iter().map(|at| index.nodes[*at]);
         let home = self.home_or_hashed(index);
@@ -21,10 +22,6 @@ impl ChoiceInput<'_> {
                 .cluster
                 .round_trips
                 .between(home?, index.zones[zone].name)
-        };
-        let per_zone_max = match self.spec.survive {
-            Survive::Zone => (replicas - 1) / 2,
-            Survive::Node => replicas,
         };
         let fits_within = |radius: &Duration| {
             let near = order.iter().filter(|(zone, role)| {

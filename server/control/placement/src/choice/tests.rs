@@ -188,7 +188,7 @@ fn a_new_keyspace_with_goal_node_has_a_quorum_although_nodes_at_home_are_down() 
     assert_eq!(per_zone(&choice), BTreeMap::from([("a", 1), ("b", 2)]));
     assert!(choice.nodes().contains(&1), "{choice:?}");
 
-    // An existing keyspace stays in its home zone, or moves there, although nodes there are down.
+    // The majority of an existing keyspace stays at home, or moves there, although nodes there are down.
     let index = Index::new(&cluster);
     for voters in [BTreeSet::from([1, 2, 3]), choice.nodes()] {
         let choice_input = ChoiceInput {
@@ -200,8 +200,8 @@ fn a_new_keyspace_with_goal_node_has_a_quorum_although_nodes_at_home_are_down() 
             leader: None,
         };
         let picked = choice_input.strict(&index, &|_| Load::default()).unwrap();
-        let picked: BTreeSet<NodeId> = picked.into_iter().map(|(node, _)| node).collect();
-        assert_eq!(picked, [1, 2, 3].into());
+        let zones = picked.into_iter().map(|(node, _)| index.zone_of(node));
+        assert_eq!(Vec::from_iter(zones), ["a", "a", "b"]);
     }
 
     // Too few nodes are up, so nodes that are down get the remaining voters.

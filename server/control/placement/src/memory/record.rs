@@ -12,7 +12,7 @@ use crate::{
     choice::{ChoiceInput, hashed_home},
     index::{Index, State},
     quorum::is_fit,
-    replacement::next_voters,
+    replacement::{next_voters, weakens_unasked},
     wanted_readers,
 };
 
@@ -39,6 +39,8 @@ struct Basis {
     changes: Changes,
     home: Option<String>,
     voters: BTreeSet<NodeId>,
+    /// Whether a move is held back, because it would weaken the keyspace. Any change of health may release it.
+    is_held: bool,
 }
 
 /// The planner's state for one keyspace.
@@ -116,6 +118,7 @@ impl Record {
             None => {
                 self.is_quiet
                     && self.basis.changes.usable == changes.usable
+                    && (!self.basis.is_held || self.basis.changes == changes)
                     && observation.leader == self.settled
             }
         };
@@ -174,14 +177,16 @@ impl Record {
             && self.spec == observation.spec
             // After one voter is replaced, the next one may need a replacement too.
             && basis.voters == observation.voters
-            && (self.target == observation.voters || basis.changes == changes);
+            && ((self.target == observation.voters && !basis.is_held) || basis.changes == changes);
         if !is_chosen {
             let load = |node: NodeId| {
                 nodes
                     .get(&node)
                     .map_or(Load::default(), |record| record.seats)
             };
-            let (target, swap) = self.choose(keyspace, observation, index, &load);
+            let chosen = self.choose(keyspace, observation, index, &load);
+            let is_held = chosen.is_none();
+            let (target, swap) = chosen.unwrap_or_else(|| (observation.voters.clone(), None));
             self.swap = swap;
             let seats = self.seats_of(&target, &observation.spec, index);
             self.retarget(target, seats, nodes);
@@ -189,6 +194,7 @@ impl Record {
                 changes,
                 home: self.home(&observation.spec).map(str::to_owned),
                 voters: observation.voters.clone(),
+                is_held,
             };
             if self.spec != observation.spec {
                 self.spec = observation.spec.clone();
@@ -220,13 +226,14 @@ impl Record {
     }
 
     /// Returns the target voters of the keyspace, and its running move for load balance if that is still valid.
+    /// Returns `None` if the voters must stay, because the move would weaken the keyspace.
     fn choose(
         &self,
         keyspace: KeyspaceId,
         observation: &Observation,
         index: &Index<'_>,
         load: &dyn Fn(NodeId) -> Load,
-    ) -> (BTreeSet<NodeId>, Option<Swap>) {
+    ) -> Option<(BTreeSet<NodeId>, Option<Swap>)> {
         let ideal = |voters: &BTreeSet<NodeId>| {
             let choice_input = self.choice_input(keyspace, observation, voters);
             let picked = choice_input.strict(index, load).ok();
@@ -243,11 +250,22 @@ impl Record {
             if ideal(&without).as_ref() == Some(&without) {
                 without.remove(&from);
                 without.insert(to);
-                return (without, self.swap);
+                return Some((without, self.swap));
             }
         }
-        let voters = next_voters(ideal(&observation.voters), observation, index);
-        (voters, None)
+        // A leader that stayed only to hand over is not a copy that the keyspace must keep.
+        let is_handing_over = observation.voters.len() == self.target.len() + 1
+            && observation
+                .voters
+                .iter()
+                .all(|node| index.state(*node).votes())
+            && observation.voters.is_superset(&self.target)
+            && ideal(&self.target).as_ref() == Some(&self.target);
+        if is_handing_over {
+            return Some((self.target.clone(), None));
+        }
+        let next = next_voters(ideal(&observation.voters), observation, index);
+        (!weakens_unasked(&next, observation, index)).then_some((next, None))
     }
 
     pub(crate) fn choice_input<'a>(
@@ -285,7 +303,8 @@ impl Record {
                 .get(&node)
                 .map_or(Load::default(), |record| record.seats)
         };
-        (record.target, record.swap) = record.choose(keyspace, observation, index, &load);
+        let chosen = record.choose(keyspace, observation, index, &load);
+        (record.target, record.swap) = chosen.unwrap_or_else(|| (observation.voters.clone(), None));
         record.readers = wanted_readers(index.cluster, observation);
         record.settled = record.settled_leader(observation, index);
         record

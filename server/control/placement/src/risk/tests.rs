@@ -74,3 +74,19 @@ fn a_lost_quorum_a_sick_voter_and_a_goal_that_cannot_be_met_are_told() {
     assert!(texts[1].contains("needs 3 zones with nodes"), "{texts:?}");
     assert_eq!(texts[2], "7: sick voters: 1");
 }
+
+#[test]
+fn the_only_copies_in_one_zone_are_a_risk_unless_the_settings_ask_for_that() {
+    let only_copies = ["7: a has the only copies; its loss would lose the data"];
+    let mut world = World::new("a: 1 2 3, b: 4 5");
+    world.keyspace(7, spec(Survive::Node, "a"), &[1, 2, 3]);
+    world
+        .keyspace(8, spec(Survive::Node, "a"), &[1, 2, 3])
+        .spec
+        .zones = vec!["a".into()];
+    assert_eq!(texts(&world), only_copies);
+    world.seen(7).learners.insert(4);
+    assert_eq!(texts(&world), only_copies);
+    world.seen(7).lag.insert(4, 0);
+    assert_eq!(texts(&world), [""; 0]);
+}

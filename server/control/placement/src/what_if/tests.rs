@@ -139,3 +139,20 @@ fn no_loss_is_approved_without_a_leader() {
     world.seen(7).leader = None;
     assert_eq!(lost(&world, &[], &[5]).broken, [Broken::Unverified]);
 }
+
+#[test]
+fn no_loss_is_called_safe_while_the_voters_change() {
+    let mut world = far_apart();
+    world.seen(7).changing = true;
+    assert_eq!(lost(&world, &["c"], &[]).broken, [Broken::Changing]);
+}
+
+#[test]
+fn a_leader_that_alone_reaches_the_others_cannot_be_lost() {
+    let mut world = World::new("a: 1, b: 2, c: 3");
+    world
+        .keyspace(7, spec(Survive::Zone, "a"), &[1, 2, 3])
+        .poorly_linked = [2, 3].into();
+    assert_eq!(lost(&world, &["a"], &[]).broken, [Broken::Links]);
+    assert_eq!(lost(&world, &["b"], &[]).broken, []);
+}

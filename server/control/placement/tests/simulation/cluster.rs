@@ -458,7 +458,7 @@ impl Sim {
 
     pub fn home<'a>(&'a self, id: KeyspaceId, observation: &'a Observation) -> &'a str {
         match &observation.spec.home {
-            Home::Zone(zone) => zone,
+            Home::Zone(zone) | Home::Found(zone) => zone,
             Home::Auto => self.memory.auto_home(id).unwrap(),
         }
     }

@@ -106,3 +106,23 @@ fn json_has_every_field() {
         r#"{"answered_by":1,"decided_by":3,"distances":[],"keyspaces":[{"group_id":0,"home":"","lags":[{"entries":40,"node_id":2}],"leader":1,"learners":[],"name":"orders","owner":"shop@a.b","readers":[],"risks":["zone"],"voters":[1,2,3]}],"nodes":[{"down_ms":12000,"health":"down","id":2,"role":"full","zone":"b"}]}"#
     );
 }
+
+#[test]
+fn a_zone_with_the_only_copies_is_named() {
+    let nodes = (1..).zip(["a", "a", "a", "b"]);
+    let mut response = OverviewResponse {
+        nodes: nodes
+            .map(|(id, zone)| node(id, zone, NodeHealth::Healthy))
+            .collect(),
+        keyspaces: ["local", "spread", "read"]
+            .map(|name| keyspace(name, 1, &[]))
+            .into(),
+        ..Default::default()
+    };
+    response.keyspaces[1].voters = vec![1, 2, 4];
+    response.keyspaces[2].readers = vec![4];
+    assert_eq!(
+        only_copies(&response),
+        [("a", vec!["local".to_owned()])].into()
+    );
+}

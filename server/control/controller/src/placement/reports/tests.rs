@@ -117,7 +117,7 @@ fn the_recorded_home_counts_and_not_the_zone_of_the_current_leader() {
     let state = state_of(cluster(&["a", "b", "c"]), vec![follows]);
     assert_eq!(
         state.seen(&state.keyspaces[0]).spec.home,
-        Home::Zone("b".into())
+        Home::Found("b".into())
     );
     let then = what_if(&state.observed, &BTreeSet::new(), &[1].into());
     assert_eq!(then.keyspaces[&7].leader_then, Some(2));

@@ -1,0 +1,61 @@
+//! Measures which losses a set of voters survives, so that two sets can be compared.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{NodeId, index::Index, quorum::majority};
+
+/// The losses that a set of voters survives.
+pub(crate) struct Survival<'a> {
+    /// The number of nodes that it can lose with a quorum.
+    nodes: usize,
+    /// The zones whose loss leaves no quorum.
+    needed_for_quorum: BTreeSet<&'a str>,
+    /// The zones whose loss leaves no copy.
+    needed_for_copy: BTreeSet<&'a str>,
+}
+
+impl<'a> Survival<'a> {
+    /// Measures `voters`, of which only those for which `is_up` holds have a vote and a copy.
+    pub(crate) fn of(
+        index: &Index<'a>,
+        voters: &BTreeSet<NodeId>,
+        is_up: impl Fn(NodeId) -> bool,
+    ) -> Self {
+        let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
+        for node in voters.iter().filter(|node| is_up(**node)) {
+            *zones.entry(index.zone_of(*node)).or_default() += 1;
+        }
+        let up: usize = zones.values().sum();
+        let needed_for = |needed: usize| {
+            let fatal = zones.iter().filter(|(_, lost)| up - **lost < needed);
+            fatal.map(|(zone, _)| *zone).collect()
+        };
+        let quorum = majority(voters.len());
+        Self {
+            nodes: up.saturating_sub(quorum),
+            needed_for_quorum: needed_for(quorum),
+            needed_for_copy: needed_for(1),
+        }
+    }
+
+    pub(crate) fn survives_any_zone(&self) -> bool {
+        self.needed_for_quorum.is_empty()
+    }
+}
+
+/// Returns whether `other` survives a loss that `voters` does not, while the nodes that are down stay down.
+pub(crate) fn is_weaker(
+    index: &Index<'_>,
+    voters: &BTreeSet<NodeId>,
+    other: &BTreeSet<NodeId>,
+) -> bool {
+    let is_up = |node| index.state(node).votes();
+    let own = Survival::of(index, voters, is_up);
+    let other = Survival::of(index, other, is_up);
+    own.nodes < other.nodes
+        || !own.needed_for_quorum.is_subset(&other.needed_for_quorum)
+        || !own.needed_for_copy.is_subset(&other.needed_for_copy)
+}
+
+#[cfg(test)]
+mod tests;
