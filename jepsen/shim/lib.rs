@@ -5,11 +5,12 @@
 //!   program ──▶ fsync, fdatasync ────────────▶ delay, EIO ─┐
 //!           ──▶ write…, ftruncate, fallocate ──────────────┴▶ journal ──▶ kernel
 //!           ──▶ clock_gettime, gettimeofday, time ──▶ clock ──▶ C library
+//!           ──▶ getaddrinfo ──▶ names ──▶ C library
 //! ```
 //!
 //! The shim reads the faults from a control file that it shares with the harness (see `layout`), so they take effect at
-//! once. Without a fault, a call costs only a few more memory loads. A program without a control file is not affected.
-//! Neither is a program that makes system calls directly, as Go programs do.
+//! once. Without a fault, a call costs only a few more memory loads. A program without a control file gets no fault.
+//! Neither does a program that makes system calls directly, as Go programs do.
 //!
 //! The intercepted calls do not allocate, and hold no lock across a call that can wait for another process. A signal
 //! handler must not write to a data file, because it could interrupt a write to the same file.
@@ -19,6 +20,7 @@ mod control;
 mod journal;
 #[allow(dead_code, reason = "shared with the harness, which uses the rest")]
 mod layout;
+mod names;
 mod sys;
 mod true_clock;
 

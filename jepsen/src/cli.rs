@@ -6,6 +6,7 @@
 mod check;
 mod interruption;
 mod list;
+mod suites;
 
 use std::{
     path::{Path, PathBuf},
@@ -13,22 +14,27 @@ use std::{
     time::Duration,
 };
 
-use self::{check::check, interruption::interruption, list::list};
+use self::{
+    check::check,
+    interruption::interruption,
+    list::list,
+    suites::{SuiteArgs, run_suite},
+};
 use crate::{
     checker::Verdict,
     cluster::{
+        disk_image,
         netns::{self, Entered},
         target::Target,
     },
     drill::{DrillArgs, drill},
-    evidence::{Results, compare::Comparison, results::exit_code, scoreboard::Scoreboard, summary},
+    evidence::{Results, compare::Comparison, results::exit_code, summary},
     run::{
         driver::run_scenario,
         heal::heal,
         scenario::{ClusterKind, Scenario, parse_time, spell_time},
     },
-    suite::{self, Suite, Surroundings, planted},
-    terminal,
+    suite, terminal,
     tls::TlsArgs,
     users::UserArgs,
 };
@@ -137,49 +143,6 @@ enum Command {
     List,
 }
 
-#[derive(clap::Args)]
-struct SuiteArgs {
-    /// The suite to run
-    suite: Suite,
-    /// Directory for the runs and the scoreboard [default: holdfast-jepsen-runs/TIME-SUITE]
-    #[arg(long, value_name = "DIR")]
-    out: Option<PathBuf>,
-    /// Seed from which each scenario's seed is derived [default: random, and printed]
-    #[arg(long, value_name = "N")]
-    seed: Option<u64>,
-    /// Run only the scenarios whose names contain one of these comma-separated words
-    #[arg(long, value_name = "WORDS", value_delimiter = ',')]
-    only: Vec<String>,
-    /// Server to test: holdfast, or etcd (3.4 or later)
-    #[arg(long, value_name = "NAME", default_value_t = Target::Holdfast)]
-    target: Target,
-    /// Path of the server program [default: `holdfast` next to this program or in PATH; `etcd` in PATH]
-    #[arg(long, value_name = "FILE")]
-    bin: Option<PathBuf>,
-    /// Run every scenario with a continuous backup, and compare its restores with the recording
-    #[arg(long)]
-    backup: bool,
-    /// Round trip between the zones of each local cluster, in milliseconds
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=1_000))]
-    rtt_ms: Option<u64>,
-    /// Give each local cluster with an odd number of nodes an arbiter and a reader, except for incidents
-    #[arg(long)]
-    roles: bool,
-    /// For `planted`: number of seeds to run for each bug and for the server without bugs
-    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
-    seeds: u64,
-    /// For `planted`: checkout of Holdfast in which cargo builds the server with bugs [default: the
-    /// checkout of this program, or the current one]
-    #[arg(long, value_name = "DIR")]
-    source: Option<PathBuf>,
-    /// For `planted`: a server that was built with the feature `planted-bugs`, so that none is built
-    #[arg(long, value_name = "FILE", conflicts_with = "source")]
-    planted_bin: Option<PathBuf>,
-    /// List the scenarios without running them
-    #[arg(long)]
-    list: bool,
-}
-
 /// Parses the command line, runs the command and returns the exit code.
 pub fn main() -> ExitCode {
     let cli = Cli::parse();
@@ -231,6 +194,10 @@ fn dispatch(
                 && let Entered::Done(code) = netns::enter(scenario.nodes as usize)?
             {
                 return Ok(ExitCode::from(code));
+            }
+            if scenario.set_up.disk_images {
+                disk_image::make_mounts_private()
+                    .context("--disk-images needs root and loop devices")?;
             }
             runtime()?.block_on(run(&scenario, out))
         }
@@ -289,112 +256,6 @@ async fn run(scenario: &Scenario, out: Option<PathBuf>) -> anyhow::Result<ExitCo
     ));
     terminal::print(format_args!("again:  {}", results.run.command));
     Ok(code(results.verdict()))
-}
-
-async fn run_suite(args: SuiteArgs) -> anyhow::Result<ExitCode> {
-    if args.backup && args.target != Target::Holdfast {
-        bail!("--backup needs --target holdfast");
-    }
-    if args.suite == Suite::Planted {
-        if args.backup {
-            bail!(
-                "the suite planted takes no --backup; it enables the backup for each bug that needs it"
-            );
-        }
-        if args.rtt_ms.is_some() || args.roles {
-            bail!("the suite planted takes no --rtt-ms and no --roles");
-        }
-        let hunt = planted::Hunt {
-            source: args.source,
-            planted_bin: args.planted_bin,
-            bin: args.bin,
-            seeds: args.seeds,
-            seed: drawn(args.seed),
-            only: args.only,
-            out: args.out.unwrap_or_else(|| suite::default_dir("planted")),
-            list: args.list,
-        };
-        return Ok(code(planted::hunt(hunt, interruption()?).await?));
-    }
-    let mut entries = suite::scenarios(args.suite, args.target);
-    if entries.is_empty() {
-        bail!(
-            "the suite {} does not support {}",
-            args.suite.name(),
-            args.target
-        );
-    }
-    if !args.only.is_empty() {
-        entries.retain(|entry| args.only.iter().any(|word| entry.name.contains(word)));
-        if entries.is_empty() {
-            bail!(
-                "no scenario of {} has {:?} in its name; see --list",
-                args.suite.name(),
-                args.only
-            );
-        }
-    }
-    for entry in &mut entries {
-        entry.scenario.bin.clone_from(&args.bin);
-        entry.scenario.backup |= args.backup;
-        let is_local = entry.scenario.cluster == ClusterKind::Local;
-        entry.scenario.rtt_ms = args.rtt_ms.filter(|_| is_local);
-        let allows_roles = entry.scenario.incident.is_none() && entry.scenario.nodes % 2 == 1;
-        entry.scenario.roles = args.roles && is_local && allows_roles;
-    }
-    if args.list {
-        for entry in &entries {
-            terminal::print(&entry.name);
-        }
-        return Ok(ExitCode::SUCCESS);
-    }
-    entries.retain(|entry| match suite::impossible(entry) {
-        None => true,
-        Some(why) => {
-            terminal::note(format_args!("left out: {}: {why}", entry.name));
-            false
-        }
-    });
-    // Report a missing server program before any scenario runs.
-    let bin = args.target.find(args.bin.as_deref())?;
-    let version = args.target.version(&bin).await?;
-    let seed = drawn(args.seed);
-    let out = args
-        .out
-        .unwrap_or_else(|| suite::default_dir(args.suite.name()));
-    terminal::note(format_args!(
-        "suite {}: {} scenarios, seed {seed}, evidence in {}",
-        args.suite.name(),
-        entries.len(),
-        out.display()
-    ));
-    let surroundings = Surroundings::here();
-    let scoreboard = Scoreboard {
-        suite: match args.target {
-            Target::Holdfast if args.backup => format!("{}, with backup", args.suite.name()),
-            Target::Holdfast => args.suite.name().to_owned(),
-            other => format!("{}, {other}", args.suite.name()),
-        },
-        started_at: surroundings.time,
-        tested: suite::program(&version, &bin),
-        commit: surroundings.commit,
-        machine: surroundings.machine,
-        rows: Vec::new(),
-    };
-    let scoreboard = suite::run_all(&entries, seed, &out, scoreboard, interruption()?)
-        .await
-        .with_context(|| format!("cannot write the scoreboard in {}", out.display()))?;
-    terminal::print(scoreboard.terminal());
-    terminal::print(format_args!(
-        "scoreboard: {}",
-        out.join("scoreboard.html").display()
-    ));
-    let complete = scoreboard.rows.len() == entries.len();
-    let verdict = suite::verdict(&scoreboard);
-    Ok(code(match verdict {
-        Verdict::Valid if !complete => Verdict::Unknown,
-        verdict => verdict,
-    }))
 }
 
 fn compare(first: &Path, second: &Path, page: &Path) -> anyhow::Result<ExitCode> {

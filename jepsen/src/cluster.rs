@@ -6,6 +6,7 @@
 
 pub mod attribution;
 pub mod damage;
+pub mod disk_image;
 pub mod existing;
 pub mod local;
 mod machine;
@@ -167,6 +168,14 @@ pub trait Cluster: Send + Sync {
         Err(FaultError::unsupported("add a node"))
     }
 
+    /// Returns the nodes that have the program of an earlier release.
+    fn outdated(&self) -> Vec<NodeId> {
+        Vec::new()
+    }
+
+    /// Gives a node the program under test, from its next start on.
+    fn upgrade(&self, _node: NodeId) {}
+
     /// Sends SIGKILL and waits until the process has exited.
     async fn kill(&self, node: NodeId) -> Result<(), FaultError>;
 
@@ -231,6 +240,11 @@ pub trait Cluster: Send + Sync {
 
     /// Returns the program that the nodes run, if the harness starts them in its own network namespace.
     fn program(&self) -> Option<PathBuf> {
+        None
+    }
+
+    /// Returns the library that the harness preloads into the nodes of a local cluster.
+    fn preloaded(&self) -> Option<PathBuf> {
         None
     }
 

@@ -19,6 +19,7 @@ pub mod expected;
 pub mod keyspaces;
 pub mod leadership;
 mod page;
+pub mod pairs;
 pub mod program;
 pub mod progress;
 pub mod report;

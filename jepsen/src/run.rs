@@ -10,11 +10,14 @@
 //!   down or refuses writes is a finding, not an error of the harness.
 //! - In every case, the history is on disk and the caller shuts the cluster down.
 
+mod audit;
 pub(crate) mod backup;
 mod clients;
 pub mod conclusion;
 mod coordination;
 pub mod driver;
+mod enough_faults;
+pub mod entrances;
 #[cfg(test)]
 mod fake_node;
 mod footprint;
@@ -40,8 +43,14 @@ use tokio::{
 };
 
 use self::{
-    clients::Clients, conclusion::Aftermath, footprint::Footprint, judge::judge,
-    keyspaces::Holders, leaders::Leaders, worker::Processes,
+    clients::Clients,
+    conclusion::Aftermath,
+    entrances::{Entrances, Way},
+    footprint::Footprint,
+    judge::judge,
+    keyspaces::Holders,
+    leaders::Leaders,
+    worker::Processes,
 };
 use crate::{
     checker::Verdict,
@@ -85,6 +94,12 @@ pub struct Options {
     pub keyspaces: Vec<Keyspace>,
     /// Whether stock clients select their keyspace by host name. Otherwise all clients use metadata.
     pub names_by_host: bool,
+    /// How the load reaches its keyspaces.
+    pub way: Way,
+    /// Whether the cluster itself is checked too.
+    pub audit: bool,
+    /// The load lasts until each nemesis has injected this many faults.
+    pub faults_min: u64,
     /// The nemeses that inject faults. They run concurrently.
     pub nemeses: Vec<Nemesis>,
     /// A fixed sequence of faults that replaces the nemeses. The load lasts until the sequence ends.
@@ -145,9 +160,6 @@ pub enum RunError {
     /// A client could not be created.
     #[error("cannot create a client: {0}")]
     Client(#[from] holdfast_client::Error),
-    /// The client that duplicates requests could not be created.
-    #[error("cannot create the client that duplicates requests: {0}")]
-    Repeater(tonic::transport::Error),
     /// The address of a node cannot be used.
     #[error("the address of a node cannot be used: {0}")]
     Address(tonic::transport::Error),
@@ -245,16 +257,9 @@ pub async fn run(
     }
     let shared = nemeses(options, &cluster, &recorder)?;
     let processes = Arc::new(Processes::after(options.settings.concurrency));
-    let clients = Clients {
-        options,
-        nodes: &nodes,
-        recorder: &recorder,
-        processes: &processes,
-        knows_retry_ids: is_holdfast,
-    };
     let observer = shared.active.observer();
-    keyspaces::make(&options.keyspaces, &nodes, observer).await?;
-    if clients.knows_retry_ids {
+    keyspaces::make(&options.keyspaces, &nodes, observer, options.way).await?;
+    if is_holdfast {
         let led = leaders::until_all_are_led(observer).await;
         led.map_err(RunError::Setup)?;
     }
@@ -262,8 +267,22 @@ pub async fn run(
     if options.names_by_host && !options.settings.workload.retries() {
         keyspaces::are_named_by_host(&options.keyspaces, &nodes, observer).await?;
     }
-    clients.set_up().await?;
     let keyspaces_at_first = keyspaces::with_voters(&options.keyspaces, &nodes, observer).await;
+    let entrances = Entrances::open(options, &*cluster, &keyspaces_at_first).await?;
+    let mut audits = Vec::new();
+    if options.audit {
+        let begun = audit::begin(&*cluster, &entrances).await;
+        audits = begun.map_err(|error| RunError::Setup(format!("--audit: {error}")))?;
+    }
+    let clients = Clients {
+        options,
+        nodes: &nodes,
+        entrances: &entrances,
+        recorder: &recorder,
+        processes: &processes,
+        knows_retry_ids: is_holdfast,
+    };
+    clients.set_up().await?;
 
     let (stop_load, load_stopped) = watch::channel(false);
     let (stop_nemeses, nemeses_stopped) = watch::channel(false);
@@ -296,6 +315,7 @@ pub async fn run(
             Some(incident) => shortcomings.extend(incidents::play(&shared, incident).await.err()),
             None => sleep(options.time.saturating_sub(calm)).await,
         }
+        shortcomings.extend(enough_faults::wait(options, &shared).await.err());
     };
     let ended = tokio::select! {
         () = faults => Ended::TimeIsUp,
@@ -411,6 +431,7 @@ pub async fn run(
             healing,
             forwarders: held.forwarders,
             backups: Vec::new(),
+            audits,
         },
         keyspaces: held.keyspaces,
         leaders,

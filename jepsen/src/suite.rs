@@ -7,6 +7,7 @@ mod checkout;
 mod elsewhere;
 mod healing;
 mod matrix;
+pub mod mixed;
 pub mod planted;
 mod surroundings;
 
@@ -87,7 +88,7 @@ pub async fn run_all(
             }
             _ => run_scenario(&entry.scenario, seed, &dir, interrupted.clone()).await,
         };
-        let row = row(entry, seed, &dir, begun.elapsed(), concluded);
+        let row = row(&entry.name, seed, &dir, begun.elapsed(), concluded);
         let note = if row.note.is_empty() { "" } else { ": " };
         let verdict = verdict_word(row.verdict);
         terminal::note(format_args!("        {verdict}{note}{}", row.note));
@@ -127,18 +128,18 @@ fn discard_data(dir: &Path) {
 }
 
 fn row(
-    entry: &Entry,
+    name: &str,
     seed: u64,
     dir: &Path,
     took: Duration,
     concluded: Result<Results, DriverError>,
 ) -> Row {
     match concluded {
-        Ok(results) => Row::new(&entry.name, Verdict::Valid, &results, dir),
+        Ok(results) => Row::new(name, Verdict::Valid, &results, dir),
         Err(error) => Row {
-            scenario: entry.name.clone(),
-            workload: entry.scenario.workload.to_string(),
-            nemesis: entry.scenario.faults(),
+            scenario: name.to_owned(),
+            workload: String::new(),
+            nemesis: String::new(),
             verdict: Verdict::Unknown,
             expected: Verdict::Valid,
             checked: 0,

@@ -10,7 +10,10 @@ use holdfast_tls::{
 use tempfile::TempDir;
 use tonic::{service::interceptor::InterceptedService, transport};
 
-use crate::users::{self, WithToken};
+use crate::{
+    history::keyspace_name,
+    users::{self, WithToken},
+};
 
 static CHOSEN: OnceLock<Chosen> = OnceLock::new();
 
@@ -19,6 +22,8 @@ struct Chosen {
     dialer: Dialer,
     /// The CA of the nodes that the harness starts.
     authority: Option<Authority>,
+    /// With `--revocation`: the files of a revoked client, and the list that names it.
+    revoked: Option<(Files, PathBuf)>,
 }
 
 /// The options for TLS.
@@ -28,6 +33,9 @@ pub struct TlsArgs {
     /// Start the local cluster with TLS on all ports, and with certificates of a new CA
     #[arg(long, global = true, conflicts_with_all = ["cacert", "cert", "key"])]
     pub tls: bool,
+    /// With --tls: revoke the certificate of one client, and give all nodes and proxies the list
+    #[arg(long, global = true, requires = "tls")]
+    revocation: bool,
     /// For an existing cluster: use TLS, and trust the CAs in this file
     #[arg(long, global = true, value_name = "FILE")]
     cacert: Option<PathBuf>,
@@ -54,12 +62,19 @@ impl TlsArgs {
                 ca: self.cacert,
             },
         };
+        let mut revoked = None;
+        if let (true, Some(authority), Some(dir)) = (self.revocation, &authority, &dir) {
+            let files = authority.issue("revoked", Holder::Client, until())?;
+            authority.revoke_name("revoked")?;
+            revoked = Some((files, dir.path().join(authority::LIST_FILE)));
+        }
         if files != Files::default() {
             let dialer = Dialer::ToHost(Credentials::load(files.clone())?);
             CHOSEN.get_or_init(|| Chosen {
                 files,
                 dialer,
                 authority,
+                revoked,
             });
         }
         Ok(dir)
@@ -80,12 +95,12 @@ pub fn client() -> ClientBuilder {
     }
 }
 
-/// A gRPC channel for requests that bypass `holdfast-client`. It adds the operator's token.
+/// A gRPC channel for requests that bypass `holdfast-client`. It adds a token.
 pub type Channel = InterceptedService<transport::Channel, WithToken>;
 
-/// Creates a channel that connects on first use.
+/// Creates a channel with the operator's token. It connects on first use.
 pub fn channel(endpoint: &transport::Endpoint) -> Channel {
-    InterceptedService::new(dialer().channel(endpoint), WithToken)
+    InterceptedService::new(dialer().channel(endpoint), WithToken::OfOperator)
 }
 
 /// Returns the dialer for connections that bypass `holdfast-client`.
@@ -110,6 +125,7 @@ pub fn client_flags() -> Vec<OsString> {
 /// Returns the `holdfast-jepsen` flags that reproduce the current TLS settings.
 pub fn own_flags() -> Vec<OsString> {
     match CHOSEN.get() {
+        Some(chosen) if chosen.revoked.is_some() => vec!["--tls".into(), "--revocation".into()],
         Some(chosen) if chosen.authority.is_some() => vec!["--tls".into()],
         _ => client_flags(),
     }
@@ -121,7 +137,43 @@ pub fn node_flags(name: &str) -> Result<Vec<OsString>, FileError> {
     let Some(ca) = CHOSEN.get().and_then(|chosen| chosen.authority.as_ref()) else {
         return Ok(Vec::new());
     };
-    let mut flags = authority::node_flags(&ca.issue(name, Holder::Node(&[]), until())?);
-    flags.extend(["--name".into(), name.into()]);
+    // A proxy can reach the node under the host name of the first keyspace.
+    let hosts = [format!("{}.localhost", keyspace_name(1))];
+    let mut flags = authority::node_flags(&ca.issue(name, Holder::Node(&hosts), until())?);
+    flags.extend(revocation_flag("--client-crl-file"));
+    flags.extend(revocation_flag("--peer-crl-file"));
     Ok(flags)
+}
+
+/// Issues a certificate for a proxy, and returns the TLS flags for both of its sides.
+pub fn proxy_flags(name: &str) -> Result<Vec<OsString>, FileError> {
+    let mut flags = client_flags();
+    // A proxy has the flags of a node's client port.
+    for flag_and_value in node_flags(name)?.chunks(2) {
+        if !flag_and_value[0].to_string_lossy().starts_with("--peer-") {
+            flags.extend_from_slice(flag_and_value);
+        }
+    }
+    Ok(flags)
+}
+
+fn revocation_flag(flag: &str) -> Vec<OsString> {
+    let revoked = CHOSEN.get().and_then(|chosen| chosen.revoked.as_ref());
+    revoked.map_or_else(Vec::new, |(_, list)| vec![flag.into(), list.into()])
+}
+
+/// Returns the clients that every port of a cluster with `--tls` must refuse, each with its description.
+pub fn strangers() -> Vec<(&'static str, Files)> {
+    let Some(chosen) = CHOSEN.get().filter(|chosen| chosen.authority.is_some()) else {
+        return Vec::new();
+    };
+    let anonymous = Files {
+        ca: chosen.files.ca.clone(),
+        ..Files::default()
+    };
+    let mut strangers = vec![("without a certificate", anonymous)];
+    if let Some((files, _)) = &chosen.revoked {
+        strangers.push(("with a revoked certificate", files.clone()));
+    }
+    strangers
 }

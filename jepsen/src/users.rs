@@ -20,14 +20,14 @@ const TOKEN_RENEWED_AFTER: Duration = Duration::from_secs(60);
 static ARGS: OnceLock<UserArgs> = OnceLock::new();
 static RUN: Mutex<Run> = Mutex::new(Run {
     password: None,
-    token: None,
+    tokens: [None, None],
 });
 
 struct Run {
     /// The password of both `root` and `load`, if this run created them.
     password: Option<String>,
-    /// The operator's token, for requests that bypass `holdfast-client`.
-    token: Option<AsciiMetadataValue>,
+    /// The tokens for requests that bypass `holdfast-client`, indexed by [`WithToken`].
+    tokens: [Option<AsciiMetadataValue>; 2],
 }
 
 /// The options for users.
@@ -96,6 +96,13 @@ pub async fn admit_load(operator: &Client) -> Result<(), Error> {
     operator.role_grant_permission(LOAD, permission).await
 }
 
+/// Makes `keyspace` the default keyspace of the user that runs the load.
+pub async fn direct_load_to(operator: &Client, keyspace: &str) -> Result<(), Error> {
+    operator
+        .user_set_default_keyspace(LOAD, Some(keyspace))
+        .await
+}
+
 /// Announces a node that is about to join. A cluster with users requires that of a node without a certificate.
 pub async fn announce(endpoints: Vec<String>, peer_url: &str) -> Result<(), Error> {
     if RUN.lock().password.is_none() {
@@ -109,7 +116,7 @@ pub async fn announce(endpoints: Vec<String>, peer_url: &str) -> Result<(), Erro
     Ok(())
 }
 
-/// Keeps the operator's token fresh during one run. Dropping it clears the run's password and token.
+/// Keeps the tokens fresh during one run. Dropping it clears the run's password and tokens.
 #[derive(Default)]
 pub struct SignedIn {
     renewing: JoinSet<()>,
@@ -139,13 +146,12 @@ impl SignedIn {
         };
         let client = cluster.user(&name, &password).connect_lazy()?;
         if client.auth_status().await?.enabled {
-            RUN.lock().token = client.authenticate(&name, &password).await?.parse().ok();
+            renew_tokens(&client).await?;
             signed_in.renewing.spawn(async move {
                 loop {
                     tokio::time::sleep(TOKEN_RENEWED_AFTER).await;
-                    if let Ok(token) = client.authenticate(&name, &password).await {
-                        RUN.lock().token = token.parse().ok();
-                    }
+                    // After a failure, the old tokens work until the next attempt.
+                    let _ = renew_tokens(&client).await;
                 }
             });
         }
@@ -153,20 +159,35 @@ impl SignedIn {
     }
 }
 
+async fn renew_tokens(client: &Client) -> Result<(), Error> {
+    for (whose, user) in [(WithToken::OfOperator, ROOT), (WithToken::OfLoad, LOAD)] {
+        if let Some((name, password)) = login(user) {
+            let token = client.authenticate(&name, &password).await?;
+            RUN.lock().tokens[whose as usize] = token.parse().ok();
+        }
+    }
+    Ok(())
+}
+
 impl Drop for SignedIn {
     fn drop(&mut self) {
         let run = &mut *RUN.lock();
-        (run.password, run.token) = (None, None);
+        (run.password, run.tokens) = Default::default();
     }
 }
 
-/// Adds the operator's token to a request.
+/// Adds a token to a request.
 #[derive(Clone, Copy)]
-pub struct WithToken;
+pub enum WithToken {
+    /// The token of the user that administers the cluster.
+    OfOperator,
+    /// The token of the user that runs the load.
+    OfLoad,
+}
 
 impl Interceptor for WithToken {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(token) = RUN.lock().token.clone() {
+        if let Some(token) = RUN.lock().tokens[*self as usize].clone() {
             request.metadata_mut().insert(TOKEN, token);
         }
         Ok(request)

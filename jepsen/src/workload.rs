@@ -14,8 +14,9 @@
 //! | `watch` | changes of a few keys, watched through every node | that events are ordered, unique and complete |
 //! | `lease` | grants, keep-alives, revocations, reads of leased keys | that leases end neither early nor late |
 //! | `lock` | locks of the Lock service, writes with fencing tokens | mutual exclusion |
+//! | `election` | campaigns and locks with renewed leases, proclamations, observers | that each living waiter gets its turn, and no call is undone |
 //!
-//! The last three have their own clients, in `run/coordination.rs`, so they can run together with any other workload.
+//! The last four have their own clients, in `run/coordination.rs`, so they can run together with any other workload.
 //! If one of them is the main workload, the workers run `register`.
 
 mod generate;
@@ -48,11 +49,13 @@ pub enum Workload {
     Lease,
     /// Takes locks and writes with fencing tokens, to check mutual exclusion.
     Lock,
+    /// Candidates that renew their leases wait for their turn, and proclaim values.
+    Election,
 }
 
 impl Workload {
     /// Every workload, in the order in which `holdfast-jepsen list` prints them.
-    pub const ALL: [Workload; 9] = [
+    pub const ALL: [Workload; 10] = [
         Workload::Register,
         Workload::Set,
         Workload::Append,
@@ -62,10 +65,16 @@ impl Workload {
         Workload::Watch,
         Workload::Lease,
         Workload::Lock,
+        Workload::Election,
     ];
 
     /// The workloads that have their own clients, and so can run together with another workload.
-    pub const COORDINATION: [Workload; 3] = [Workload::Watch, Workload::Lease, Workload::Lock];
+    pub const COORDINATION: [Workload; 4] = [
+        Workload::Watch,
+        Workload::Lease,
+        Workload::Lock,
+        Workload::Election,
+    ];
 
     /// Returns the name of the workload on the command line.
     pub fn name(self) -> &'static str {
@@ -79,6 +88,7 @@ impl Workload {
             Workload::Watch => "watch",
             Workload::Lease => "lease",
             Workload::Lock => "lock",
+            Workload::Election => "election",
         }
     }
 
@@ -94,6 +104,9 @@ impl Workload {
             Workload::Watch => "watches that resume: every event once and in order",
             Workload::Lease => "leases with keys: none ends early or late",
             Workload::Lock => "locks with fencing tokens: one holder at a time",
+            Workload::Election => {
+                "an election: each living waiter gets its turn, and no value is undone"
+            }
         }
     }
 
@@ -111,7 +124,7 @@ impl Workload {
             Workload::Bank => 8,
             Workload::CounterRetry => 4,
             Workload::Stale | Workload::Watch | Workload::Lease => 10,
-            Workload::Lock => 1,
+            Workload::Lock | Workload::Election => 1,
         }
     }
 }
@@ -148,8 +161,8 @@ pub struct Settings {
     /// Workers switch to new keys after about this many operations per key, which bounds the linearizability search. 0
     /// means never. Accounts and counters are never replaced.
     pub operations_per_key: u64,
-    /// Minimum size of a value in bytes. Lists are not padded.
-    pub value_bytes: usize,
+    /// The sizes of values and registers. Lists are not padded.
+    pub shape: store::Shape,
     /// How long a request may take.
     pub timeout: Duration,
 }
@@ -184,7 +197,8 @@ pub fn last_write(settings: &Settings, node: NodeId, attempt: u64) -> Option<Op>
         | Workload::Stale
         | Workload::Watch
         | Workload::Lease
-        | Workload::Lock => Op::Write { key, value },
+        | Workload::Lock
+        | Workload::Election => Op::Write { key, value },
         Workload::Set => Op::Add {
             set: key,
             element: value,
@@ -234,7 +248,11 @@ pub fn final_reads<'a>(
     let everywhere = |op: Op| nodes.iter().map(move |node| (*node, op.clone()));
     let keys = keys.into_iter();
     match settings.workload {
-        Workload::Register | Workload::Watch | Workload::Lease | Workload::Lock => {
+        Workload::Register
+        | Workload::Watch
+        | Workload::Lease
+        | Workload::Lock
+        | Workload::Election => {
             let serializable = false;
             let reads = keys.map(|key| Op::Read { key, serializable });
             reads.flat_map(everywhere).collect()

@@ -185,7 +185,7 @@ pub fn local_options(program: &Path, dir: &Path, flags: &str) -> LocalOptions {
         bin: Some(program.to_owned()),
         nodes: 3,
         zones: None,
-        roles: false,
+        set_up: Default::default(),
         dir: dir.to_owned(),
         extra_args: flags.split(' ').map(str::to_owned).collect(),
         env: Vec::new(),

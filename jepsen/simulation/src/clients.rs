@@ -107,7 +107,7 @@ impl Clients {
             concurrency: WORKERS_PER_NODE * self.network.layout.zones.len() as u64,
             keys: KEYS,
             operations_per_key: 0,
-            value_bytes: 0,
+            shape: Default::default(),
             timeout: Duration::MAX,
         };
         self.is_working.store(true, Ordering::Relaxed);

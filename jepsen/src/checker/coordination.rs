@@ -1,7 +1,8 @@
-//! The checkers of the workloads `watch`, `lease` and `lock`, and their shared view of a history.
+//! The checkers of the workloads `watch`, `lease`, `lock` and `election`, and their shared view of a history.
 //!
 //! Each checker returns *unknown* if the history has too few operations to prove anything.
 
+pub mod election;
 pub mod lease;
 pub mod lock;
 #[cfg(test)]

@@ -14,6 +14,8 @@
 //! - `dir/cluster.log` lists the connections that the proxies refused, in addition to the events of the [`Machine`].
 
 mod faults;
+mod launch;
+mod set_up;
 
 use std::{
     collections::BTreeSet,
@@ -27,13 +29,15 @@ use std::{
 
 use parking_lot::Mutex;
 
+pub use self::set_up::SetUp;
 use super::{
-    Cluster, End, FaultError, Link, Node, machine,
+    Cluster, End, FaultError, Link, Node,
+    disk_image::DiskImage,
+    machine,
     machine::{Machine, zone_name},
     ports,
-    process::Launch,
     proxy::{Front, Links, Openers, Proxy},
-    target::{BinaryError, Member, NodeArguments, Target},
+    target::{BinaryError, Member, Target},
 };
 use crate::history::NodeId;
 
@@ -42,9 +46,9 @@ const STARTS_MAX: usize = 5;
 /// Part of a message that all targets log when a port is taken, in lower case.
 const PORT_TAKEN: &str = "address already in use";
 
-/// The zone whose nodes are arbiters, in a cluster that is started with `--roles`.
+/// The zone whose nodes are arbiters, in a cluster that is started with `--arbiter`.
 pub const ARBITER_ZONE: &str = "zone-c";
-/// The zone of the reader (a node with non-voting replicas), in a cluster that is started with `--roles`.
+/// The zone of the reader (a node with non-voting replicas), in a cluster that is started with `--reader`.
 pub const READER_ZONE: &str = "zone-far";
 /// Time limit for the reader to get its replica of the default keyspace.
 const READS_WITHIN: Duration = Duration::from_secs(60);
@@ -60,8 +64,8 @@ pub struct LocalOptions {
     pub nodes: usize,
     /// Number of zones. Nodes are assigned to them round-robin. The default is one zone per node.
     pub zones: Option<usize>,
-    /// Whether the nodes of [`ARBITER_ZONE`] are arbiters, and one further node is a reader in [`READER_ZONE`].
-    pub roles: bool,
+    /// The distance, the roles, the disks and the way to start.
+    pub set_up: SetUp,
     /// Directory for data and logs. It is created if needed, and must not hold another cluster's data.
     pub dir: PathBuf,
     /// Additional command-line arguments for every node.
@@ -80,9 +84,9 @@ pub struct LocalOptions {
 }
 
 impl LocalOptions {
-    /// Returns the number of nodes that run from the start, including the extra reader node of `--roles`.
+    /// Returns the number of nodes that run from the start, including the reader.
     fn members(&self) -> usize {
-        self.nodes + usize::from(self.roles)
+        self.nodes + usize::from(self.set_up.reader)
     }
 }
 
@@ -126,6 +130,8 @@ pub struct LocalCluster {
     plans: Vec<Plan>,
     /// Nodes that are started with `--join`. All other nodes are initial members.
     joined: Mutex<BTreeSet<NodeId>>,
+    /// Nodes that are started with the earlier release.
+    outdated: Mutex<BTreeSet<NodeId>>,
     machine: Machine,
     links: Arc<Links>,
     proxies: Mutex<Vec<Proxy>>,
@@ -158,11 +164,12 @@ impl LocalCluster {
                 known.join(", ")
             )));
         }
-        if options.roles && (zones < 3 || options.nodes.is_multiple_of(2)) {
-            // Faults count the non-voting reader like a voter. A minority of all nodes is also a minority of the voters
-            // only if the number of voters is odd.
-            let why = "--roles needs three zones or more, and an odd number of nodes";
+        if options.set_up.arbiter && zones < 3 {
+            let why = "an arbiter needs three zones or more";
             return Err(StartError::Options(why.to_owned()));
+        }
+        if let Some(old_bin) = &mut options.set_up.old_bin {
+            *old_bin = options.target.find(Some(old_bin))?;
         }
         let bin = options.target.find(options.bin.as_deref())?;
         let version = options.target.version(&bin).await?;
@@ -203,6 +210,11 @@ impl LocalCluster {
         let links = Arc::new(Links::new(&ids));
         let (mut plans, mut proxies) = (Vec::new(), Vec::new());
         let zones = options.zones.unwrap_or(options.nodes);
+        let peer_host = if options.set_up.peer_names {
+            "localhost"
+        } else {
+            "127.0.0.1"
+        };
         let mut held = held.into_iter();
         let mut next = || held.next().expect("four ports were reserved for each node");
         for (index, id) in ids.iter().enumerate() {
@@ -239,17 +251,22 @@ impl LocalCluster {
                     id: *id,
                     zone,
                     client_url: format!("http://{client_proxy}"),
-                    peer_url: format!("http://{peer_proxy}"),
+                    peer_url: format!("http://{peer_host}:{}", peer_proxy.port()),
                 },
                 client_addr,
                 peer_addr,
             });
         }
         if options.preload {
-            let loaded = machine.load_libraries(options.power_cuts);
+            let loaded = machine.load_libraries(options.power_cuts && !options.set_up.disk_images);
             loaded.map_err(StartError::Io)?;
         }
+        let mut outdated = BTreeSet::new();
+        if options.set_up.old_bin.is_some() {
+            outdated.extend((1..=options.nodes as NodeId).step_by(2));
+        }
         Ok(Self {
+            outdated: Mutex::new(outdated),
             options,
             bin: bin.to_owned(),
             version: version.to_owned(),
@@ -263,6 +280,13 @@ impl LocalCluster {
 
     /// Starts the founders and the reader, and waits until they serve.
     async fn come_up(&self) -> Result<(), String> {
+        for disk in self.nodes().iter().filter_map(|node| self.disk(node.id)) {
+            let created = disk.create().await;
+            created.map_err(|error| format!("cannot create a disk image: {error}"))?;
+        }
+        // Placement depends on the distances that the nodes measure at their founding.
+        let round_trip = Duration::from_millis(self.options.set_up.rtt_ms.unwrap_or(0));
+        self.set_round_trips(|_, _| round_trip);
         let founders = &self.machine.nodes[..self.options.nodes];
         for node in founders {
             self.spawn(node.id).map_err(|error| error.to_string())?;
@@ -317,55 +341,17 @@ impl LocalCluster {
         Ok(plan.expect("every node has a plan"))
     }
 
-    fn spawn(&self, node: NodeId) -> Result<(), FaultError> {
-        let plan = self.plan(node)?;
-        let data_dir = self.machine.node_dir(node);
-        let mut members: Vec<Member> = self.plans.iter().map(|plan| plan.member.clone()).collect();
-        let has_joined = self.joined.lock().contains(&node);
-        if !has_joined {
-            members.truncate(self.options.nodes);
+    /// Returns the image that holds the data of a node, if the cluster has such disks.
+    fn disk(&self, node: NodeId) -> Option<DiskImage> {
+        let has_images = self.options.set_up.disk_images;
+        has_images.then(|| DiskImage::at(&self.machine.node_dir(node)))
+    }
+
+    fn node_data(&self, node: NodeId) -> PathBuf {
+        match self.disk(node) {
+            Some(disk) => disk.data_dir(),
+            None => self.machine.node_dir(node),
         }
-        let target = self.options.target;
-        let mut env: Vec<_> = self
-            .options
-            .env
-            .iter()
-            .map(|(name, value)| (name.into(), value.into()))
-            .collect();
-        if let Some(preload) = &self.machine.preload {
-            env.extend(preload.environment(node, &data_dir));
-        }
-        let arguments = NodeArguments {
-            node: &plan.member,
-            data_dir: &data_dir,
-            client_addr: plan.client_addr,
-            peer_addr: plan.peer_addr,
-            members: &members,
-            extra: &self.options.extra_args,
-        };
-        let mut launch = Launch {
-            program: self.bin.clone(),
-            args: if has_joined {
-                arguments.to_join()
-            } else {
-                target.arguments(&arguments)
-            },
-            withheld: vec![target.variables().to_owned()],
-            env,
-            log: self.machine.output(node),
-            descriptors_max: self.options.nofile,
-        };
-        match &*plan.member.zone {
-            ARBITER_ZONE if self.options.roles => launch.args.push("--role=arbiter".into()),
-            READER_ZONE => launch.args.push("--role=reader".into()),
-            _ => {}
-        }
-        // A joining node gets a new member id, so its default name differs from its number in the harness.
-        let name = format!("{}-{node}", if has_joined { "spare" } else { "node" });
-        let tls = crate::tls::node_flags(&name);
-        let tls = tls.map_err(|error| FaultError::Failed(error.to_string()))?;
-        launch.args.extend(tls);
-        self.machine.spawn(node, &launch)
     }
 
     fn lacks_ports(&self) -> bool {

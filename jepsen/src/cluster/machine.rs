@@ -321,7 +321,7 @@ impl Machine {
     }
 
     /// Sends SIGKILL to all these nodes at once, and waits until they have exited.
-    async fn kill_together(&self, nodes: &[NodeId]) -> Result<(), FaultError> {
+    pub(super) async fn kill_together(&self, nodes: &[NodeId]) -> Result<(), FaultError> {
         let mut running = Vec::new();
         for node in nodes {
             let process = self.process(*node)?.filter(|process| process.is_running());

@@ -155,6 +155,11 @@ impl Preload {
         ]
     }
 
+    /// Returns the path of the library, if it was built for this platform.
+    pub fn library(&self) -> Option<PathBuf> {
+        self.library.clone()
+    }
+
     /// Sets a node's sync fault. It takes effect at once and lasts across restarts. A sync that is already waiting uses
     /// the new delay.
     pub fn set_syncs(&self, node: NodeId, fault: SyncFault) -> Result<(), FaultError> {

@@ -91,6 +91,18 @@ impl NodeArguments<'_> {
         words
     }
 
+    /// Returns the arguments with which Holdfast founds a cluster in etcd's place. There, a URL's scheme decides on TLS.
+    pub fn as_etcd(&self, is_secure: bool) -> Vec<OsString> {
+        let mut words = vec!["etcd".into(), format!("--zone={}", self.node.zone).into()];
+        for word in Target::Etcd.arguments(self) {
+            words.push(match word.to_str() {
+                Some(text) if is_secure => text.replace("http://", "https://").into(),
+                _ => word,
+            });
+        }
+        words
+    }
+
     /// Returns the flags that a Holdfast node needs both to found a cluster and to join one.
     fn of_holdfast(&self) -> [(&'static str, OsString); 6] {
         let node = self.node;

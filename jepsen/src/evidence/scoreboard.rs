@@ -14,6 +14,7 @@ pub use super::page::verdict_word;
 use super::{
     Results,
     page::{badge, count, duration, duration_or_dash, page},
+    pairs::{self, Pairs},
     results::lost_words,
 };
 use crate::checker::{Verdict, loss::Certainty};
@@ -172,6 +173,9 @@ pub struct Scoreboard {
     pub machine: String,
     /// One row per run, in the order of execution.
     pub rows: Vec<Row>,
+    /// For the suite `mixed`: which of its values have run together.
+    #[serde(default, skip_serializing_if = "Pairs::is_empty")]
+    pub pairs: Pairs,
 }
 
 impl Scoreboard {
@@ -268,6 +272,9 @@ impl Scoreboard {
         }
         text.push_str(&self.summary());
         text.push('\n');
+        if !self.pairs.is_empty() {
+            text += &format!("{}\n", pairs::summary(&self.pairs));
+        }
         text
     }
 
@@ -306,6 +313,10 @@ impl Scoreboard {
                 markdown_escaped(&row.scenario),
                 markdown_escaped(&row.note)
             );
+        }
+        if !self.pairs.is_empty() {
+            text += &format!("\n## Pairs\n\n{}.\n\n", pairs::summary(&self.pairs));
+            text.extend(pairs::lines(&self.pairs).map(|line| format!("- {line}\n")));
         }
         text
     }
@@ -348,6 +359,11 @@ impl Scoreboard {
                     }
                 }
             } }
+            @if !self.pairs.is_empty() {
+                h2 { "Pairs" }
+                p { (pairs::summary(&self.pairs)) "." }
+                ul { @for line in pairs::lines(&self.pairs) { li { (line) } } }
+            }
         };
         page(&format!("Suite {}", self.suite), &body)
     }

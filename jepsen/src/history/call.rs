@@ -1,4 +1,4 @@
-//! The operations of the workloads `watch`, `lease` and `lock`, and their answers.
+//! The operations of the workloads `watch`, `lease`, `lock` and `election`, and their answers.
 //!
 //! The numbers of changes, watches and leases are unique within a keyspace of a run.
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Key, Value, Version};
 
-/// An operation of the workloads `watch`, `lease` and `lock`.
+/// An operation of the workloads `watch`, `lease`, `lock` and `election`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(tag = "call", rename_all = "kebab-case")]
 pub enum Call {
@@ -90,6 +90,37 @@ pub enum Call {
         /// The lease that identifies the lock's holder.
         lease: u64,
     },
+    /// Grants the lease of a candidate. Replies with [`Answer::Ttl`].
+    Session {
+        /// The unique number of the new lease.
+        lease: u64,
+    },
+    /// Waits until a candidate leads, with the value 0.
+    Campaign {
+        /// The lease that identifies the candidate. Each lease has one campaign.
+        lease: u64,
+        /// If true, the candidate waits in the Lock service, and steps down with [`Call::Unlock`].
+        by_lock: bool,
+    },
+    /// Changes the value of a leader.
+    Proclaim {
+        /// The lease that identifies the leader.
+        lease: u64,
+        /// The new value. Each leader counts from 1.
+        value: i64,
+    },
+    /// Ends a leadership.
+    Resign {
+        /// The lease that identifies the leader.
+        lease: u64,
+    },
+    /// Asks which candidate is first. Replies with [`Answer::Elected`].
+    Leader,
+    /// Receives one message of an observer. Replies with [`Answer::Elected`].
+    Observe {
+        /// The unique number of the observer's stream.
+        stream: u64,
+    },
 }
 
 /// The reply to a [`Call`].
@@ -111,6 +142,21 @@ pub enum Answer {
     },
     /// A fencing token.
     Token(i64),
+    /// The first candidate of the election.
+    Elected(Elected),
+}
+
+/// The key of the first candidate of an election.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Elected {
+    /// The lease that identifies the candidate.
+    pub lease: u64,
+    /// The proclaimed value, or 0 for that of the campaign.
+    pub value: i64,
+    /// The revision at which the candidate joined the queue.
+    pub create: i64,
+    /// The revision at which the value was written.
+    pub modified: i64,
 }
 
 /// One event of a watch.
@@ -143,6 +189,12 @@ impl Call {
             Call::Token { .. } => "lock-token",
             Call::Guarded { .. } => "lock-write",
             Call::Unlock { .. } => "unlock",
+            Call::Session { .. } => "election-session",
+            Call::Campaign { .. } => "election-campaign",
+            Call::Proclaim { .. } => "election-proclaim",
+            Call::Resign { .. } => "election-resign",
+            Call::Leader => "election-leader",
+            Call::Observe { .. } => "election-observe",
         }
     }
 }
@@ -159,7 +211,7 @@ impl fmt::Display for Call {
             Call::Watch { watch, from } => write!(f, "open watch {watch} from revision {from}"),
             Call::Next { watch } => write!(f, "message of watch {watch}"),
             Call::Finish { watch } => write!(f, "last read for watch {watch}"),
-            Call::Grant { lease, .. } => write!(f, "grant lease {lease}"),
+            Call::Grant { lease, .. } | Call::Session { lease } => write!(f, "grant lease {lease}"),
             Call::Attach { lease } => write!(f, "put the keys of lease {lease}"),
             Call::KeepAlive { lease } => write!(f, "keep lease {lease} alive"),
             Call::Revoke { lease } => write!(f, "revoke lease {lease}"),
@@ -170,6 +222,15 @@ impl fmt::Display for Call {
                 write!(f, "write under lock {lock} with token {token}")
             }
             Call::Unlock { lease } => write!(f, "unlock with lease {lease}"),
+            Call::Campaign {
+                lease,
+                by_lock: true,
+            } => write!(f, "lock with lease {lease}"),
+            Call::Campaign { lease, .. } => write!(f, "campaign with lease {lease}"),
+            Call::Proclaim { lease, value } => write!(f, "proclaim {value} with lease {lease}"),
+            Call::Resign { lease } => write!(f, "resign with lease {lease}"),
+            Call::Leader => f.write_str("read the leader"),
+            Call::Observe { stream } => write!(f, "message of observer {stream}"),
         }
     }
 }
@@ -188,6 +249,12 @@ impl fmt::Display for Answer {
             Answer::Ttl(seconds) => write!(f, "{seconds} s to live"),
             Answer::Leased { term, leases } => write!(f, "leases {leases:?} in term {term}"),
             Answer::Token(token) => write!(f, "token {token}"),
+            Answer::Elected(Elected {
+                lease,
+                value,
+                modified,
+                ..
+            }) => write!(f, "lease {lease} with value {value} of revision {modified}"),
         }
     }
 }

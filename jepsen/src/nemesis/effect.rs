@@ -122,7 +122,7 @@ impl Kind {
             | Fault::LaggingCandidate
             | Fault::Power(_)
             | Fault::PowerStalled => Kind::Ends,
-            Fault::Restart(_) => Kind::Restarts,
+            Fault::Restart(_) | Fault::Upgrade => Kind::Restarts,
             Fault::Pause(_) => Kind::Hangs,
             Fault::IsolateOne
             | Fault::PartitionOne
@@ -162,6 +162,7 @@ impl Kind {
             | Fault::OldCopyLeader => Kind::Hidden("only the node can observe its files"),
             Fault::BusyMachine => Kind::Hidden("nodes do not report the load of their machine"),
             Fault::Compact
+            | Fault::Defrag
             | Fault::MoveLeader
             | Fault::MoveHome
             | Fault::ChangeVoters

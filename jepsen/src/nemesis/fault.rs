@@ -67,7 +67,9 @@ pub enum Fault {
     LoseLog,
     OldCopyFollower,
     OldCopyLeader,
+    Upgrade,
     Compact,
+    Defrag,
     MoveLeader,
     MoveHome,
     ChangeVoters,
@@ -94,6 +96,11 @@ impl Fault {
     /// and a correct store may lose data if a second copy is unavailable too. A membership change alters which nodes
     /// are a minority.
     pub(super) fn wants_to_be_alone(self) -> bool {
+        self.damages_files() || matches!(self, Fault::Join | Fault::Remove)
+    }
+
+    /// Returns whether this fault destroys data that a node has synced.
+    pub fn damages_files(self) -> bool {
         matches!(
             self,
             Fault::TearLog
@@ -103,8 +110,6 @@ impl Fault {
                 | Fault::LoseLog
                 | Fault::OldCopyFollower
                 | Fault::OldCopyLeader
-                | Fault::Join
-                | Fault::Remove
         )
     }
 
@@ -128,6 +133,7 @@ impl Fault {
                 | Fault::DirectionFromLeader
                 | Fault::DirectionToLeader
                 | Fault::Compact
+                | Fault::Defrag
                 | Fault::MoveLeader
                 | Fault::MoveHome
                 | Fault::ChangeVoters
@@ -147,6 +153,7 @@ impl Fault {
             | Fault::SlowDisksFailover
             | Fault::LaggingCandidate
             | Fault::Restart(_)
+            | Fault::Upgrade
             | Fault::Power(_)
             | Fault::PowerStalled
             | Fault::SlowInstall
@@ -189,6 +196,7 @@ impl Fault {
             | Fault::StallDisk(_)
             | Fault::IdleConnections
             | Fault::Compact
+            | Fault::Defrag
             | Fault::MoveLeader
             | Fault::BusyMachine => SetsBack::NoNode,
         }

@@ -60,6 +60,8 @@ pub(super) async fn inject(
         Fault::LoseLog => state_loss::lose_log(active, rng).await,
         Fault::OldCopyFollower => state_loss::old_copy_follower(active, rng).await,
         Fault::OldCopyLeader => state_loss::old_copy_leader(active, rng).await,
+        Fault::Upgrade => process::upgrade(active, rng).await,
+        Fault::Defrag => process::defrag(active, rng).await,
         Fault::Compact => process::compact(active).await,
         Fault::MoveLeader => process::move_leader(active, rng).await,
         Fault::MoveHome => placement::move_home(active, rng).await,

@@ -312,6 +312,12 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
         "the leader restarts with an old copy of its files",
     ),
     ("compact", Fault::Compact, "old versions are compacted away"),
+    ("defrag", Fault::Defrag, "one node frees its unused space"),
+    (
+        "upgrade",
+        Fault::Upgrade,
+        "a node of the earlier release restarts with the program under test (see --old-bin)",
+    ),
     (
         "move-leader",
         Fault::MoveLeader,

@@ -1,15 +1,19 @@
-//! The nemeses for processes: kill, pause, restart and power cut. Also compaction and leader transfer, which disturb a
-//! cluster too.
+//! The nemeses for processes: kill, pause, restart, upgrade and power cut. Also compaction, `defrag` and leader
+//! transfer, which disturb a cluster too.
 
 use std::time::Duration;
 
-use rand::{rngs::StdRng, seq::SliceRandom};
+use rand::{
+    rngs::StdRng,
+    seq::{IndexedRandom, SliceRandom},
+};
 
 use super::{
     ActiveFaults,
     fault::{LAGS, LEADERLESS},
     injected::{Healing, Injected, named},
     network,
+    observe::OPERATOR_WAITS,
     target::Target,
 };
 use crate::{
@@ -296,6 +300,43 @@ pub(super) async fn restart(
         }
     }
     let detail = format!("{}{} restarted", named(&nodes), suffix(target));
+    Ok(Injected::new(nodes, detail, Healing::None))
+}
+
+/// Restarts one node of the earlier release with the program under test.
+pub(super) async fn upgrade(
+    active: &ActiveFaults,
+    rng: &mut StdRng,
+) -> Result<Injected, FaultError> {
+    let mut nodes = active.choose(Target::All, rng).await?;
+    nodes.retain(|node| active.cluster().outdated().contains(node));
+    let Some(&node) = nodes.choose(rng) else {
+        let why = "no free node runs an earlier release (see --old-bin)";
+        return Err(FaultError::Skipped(why.into()));
+    };
+    active.stop(node).await?;
+    active.cluster().upgrade(node);
+    active.start(&[node]).await?;
+    let detail = format!("node {node} upgraded");
+    Ok(Injected::new(vec![node], detail, Healing::None))
+}
+
+pub(super) async fn defrag(
+    active: &ActiveFaults,
+    rng: &mut StdRng,
+) -> Result<Injected, FaultError> {
+    let nodes = active.choose(Target::One, rng).await?;
+    let client = active.observer().client().with_timeout(OPERATOR_WAITS);
+    for node in active
+        .cluster()
+        .nodes()
+        .iter()
+        .filter(|node| nodes.contains(&node.id))
+    {
+        let answer = client.defragment(&node.direct).await;
+        answer.map_err(|error| FaultError::Skipped(format!("not defragmented: {error}")))?;
+    }
+    let detail = format!("{} defragmented", named(&nodes));
     Ok(Injected::new(nodes, detail, Healing::None))
 }
 

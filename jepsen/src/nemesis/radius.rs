@@ -109,7 +109,7 @@ pub fn taken_by_name(name: &str, nodes: &[NodeId], count: u64) -> Vec<NodeId> {
         // These faults keep a quorum: nodes restart one at a time, or each reaches a majority, or only clients are cut
         // off.
         Fault::FullLog => Vec::new(),
-        Fault::Restart(_) if nodes.len() > 1 => Vec::new(),
+        Fault::Restart(_) | Fault::Upgrade if nodes.len() > 1 => Vec::new(),
         Fault::PartitionRing | Fault::PartitionDirection | Fault::PartitionClients => Vec::new(),
         fault if fault.takes_nodes() => nodes.to_vec(),
         _ => Vec::new(),

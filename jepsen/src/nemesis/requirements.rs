@@ -50,7 +50,7 @@ fn fields(fault: Fault) -> Option<&'static [Field]> {
         PartitionOne | PartitionLeader | PartitionHalves | PartitionRing | ZoneCut => &[ISOLATE],
         TearLog | TruncateLog | FlipBit | Wipe | LoseLog | OldCopyFollower => &[KILL, DATA_DIR],
         OldCopyLeader => &[KILL, PAUSE, DATA_DIR],
-        Compact | MoveLeader | MoveHome | ChangeVoters | BusyMachine => &[],
+        Compact | Defrag | MoveLeader | MoveHome | ChangeVoters | BusyMachine => &[],
         // These faults need control of single links, and a cluster file can only isolate a whole node.
         KillSilently | LaggingCandidate | IsolateOne | PartitionOneWay | PartitionDirection
         | PartitionClients | DirectionFollowers | DirectionFromLeader | DirectionToLeader
@@ -61,7 +61,7 @@ fn fields(fault: Fault) -> Option<&'static [Field]> {
         // These faults need nodes that the harness has started itself.
         Power(_) | PowerStalled | ClockJump | ClockSkew | FullDisk(_) | SlowFsync(_)
         | FailFsync | StallDisk(_) | FullLog | IdleConnections | HangDisk | SlowInstall | Join
-        | Remove | SlowDisksFailover => {
+        | Remove | Upgrade | SlowDisksFailover => {
             return None;
         }
     })

@@ -109,7 +109,7 @@ pub(super) async fn restore_all(
         bin: scenario.bin.clone(),
         nodes: 1,
         zones: None,
-        roles: false,
+        set_up: Default::default(),
         dir: options.dir.join(RESTORED),
         extra_args: Vec::new(),
         env: scenario.server_env.clone(),
@@ -202,7 +202,7 @@ impl<'a> Restorer<'a> {
         let live = Store {
             client: connect(live, &name)?,
             prefix: options.prefix.clone(),
-            value_bytes: options.settings.value_bytes,
+            shape: options.settings.shape,
             repeater: None,
         };
         Ok(Self {

@@ -18,8 +18,9 @@ pub(super) use self::last_writes::note;
 use super::{
     FINAL_FAILURES_MAX, FINAL_READERS, FINAL_READS_WITHIN, FINAL_TIMEOUT, Options,
     RECOVERY_PATIENCE, RunError,
+    entrances::{Asks, Entrances},
     keyspaces::Holders,
-    worker::{Asks, Processes, Worker, client},
+    worker::{Processes, Worker},
 };
 use crate::{
     checker::convergence::NodeState,
@@ -27,13 +28,18 @@ use crate::{
     evidence::keyspaces::Keyspace,
     history::{KeyspaceId, Kind, NodeId, Op, What, jsonl::Recorder},
     nemesis::ActiveFaults,
-    workload::{self, Generator, Settings, repeat::Repeater, store::Store},
+    workload::{
+        self, Generator, Settings,
+        repeat::{ATTEMPT_WITHIN, Repeater},
+        store::Store,
+    },
 };
 
 /// The nodes, options and recorder from which all clients of a run are created.
 pub(super) struct Clients<'a> {
     pub(super) options: &'a Options,
     pub(super) nodes: &'a [Node],
+    pub(super) entrances: &'a Entrances,
     pub(super) recorder: &'a Arc<Recorder>,
     pub(super) processes: &'a Arc<Processes>,
     /// True if the server guarantees that a request with a retry id takes effect only once.
@@ -81,7 +87,7 @@ impl Clients<'_> {
             client,
             prefix: self.options.prefix.clone(),
             repeater: None,
-            value_bytes: self.options.settings.value_bytes,
+            shape: self.options.settings.shape,
         }
     }
 
@@ -111,21 +117,23 @@ impl Clients<'_> {
             node: bound,
             keyspace: assignment.keyspace,
             stock: odd && !settings.workload.retries(),
-            by_host: self.options.names_by_host,
         };
-        let mut store = self.store(client(self.nodes, asks, settings)?);
+        let mut store = self.store(self.entrances.client(asks)?);
         if odd && self.knows_retry_ids && settings.workload.retries() {
-            let endpoints: Vec<String> = self.nodes.iter().map(|n| n.endpoint.clone()).collect();
+            let channels = self
+                .nodes
+                .iter()
+                .map(|node| self.entrances.channel(node, ATTEMPT_WITHIN));
+            let channels = channels.collect::<Result<_, _>>()?;
             let seed = settings.seed ^ (number << 32);
-            let name = assignment.keyspace.map(|keyspace| keyspace.name.as_str());
-            let repeater = Repeater::new(&endpoints, name, seed, settings.timeout);
-            let repeater = repeater.map_err(RunError::Repeater)?;
+            let header = self.entrances.header(assignment.keyspace);
+            let repeater = Repeater::new(channels, header, seed, settings.timeout);
             store.repeater = Some(Arc::new(Mutex::new(repeater)));
         }
         let keyspace = assignment.keyspace.map_or(0, |keyspace| keyspace.id);
         let worker = Worker {
             process: number,
-            node: bound.map_or(0, |node| node.id),
+            node: bound.map_or(0, |node| self.entrances.receiver(node)),
             keyspace,
             store,
             recorder: self.recorder.clone(),
@@ -403,7 +411,7 @@ mod tests {
                     .unwrap(),
                 prefix: String::new(),
                 repeater: None,
-                value_bytes: 0,
+                shape: Default::default(),
             },
             recorder: Arc::new(recorder),
             processes: Arc::new(Processes::after(1)),

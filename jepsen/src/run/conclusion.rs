@@ -5,6 +5,7 @@
 //! - `run.json`: the description of the run, written at its start.
 //! - `states.json`: the final states of the nodes.
 //! - `restores.json`: the contents of the restored backups.
+//! - `audits.json`: the findings of `--audit`.
 //! - `results.json`: the nodes that left the cluster, and the steps that the harness could not complete.
 
 use std::{
@@ -27,6 +28,8 @@ use crate::{
 pub const STATES: &str = "states.json";
 /// File with the contents of the backups that a run restored.
 pub const RESTORES: &str = "restores.json";
+/// File with the findings of `--audit`.
+pub const AUDITS: &str = "audits.json";
 /// File with the description of a run: its workload, options and cluster.
 pub const RUN: &str = "run.json";
 /// File with the verdict and the measurements of a run.
@@ -47,6 +50,8 @@ pub struct Aftermath {
     pub forwarders: Vec<NodeId>,
     /// The restored backups. Empty if the run had no backup or ended early.
     pub backups: Vec<Backup>,
+    /// The findings of `--audit`.
+    pub audits: Vec<Finding>,
 }
 
 /// Judges the backup of one keyspace.
@@ -77,6 +82,7 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
         healing,
         forwarders,
         backups,
+        audits,
     } = aftermath;
     let nodes = run.nodes.iter().map(|node| node.id);
     let with_replica: Vec<NodeId> = nodes.filter(|node| !forwarders.contains(node)).collect();
@@ -110,6 +116,7 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
         findings.iter_mut().for_each(allow_for_other_writers);
     }
     findings.extend(healing.finding());
+    findings.extend(audits);
     if run.backup {
         findings.extend(nodes.keys().map(|id| judge_backup(history, *id, &backups)));
     }
@@ -161,6 +168,7 @@ pub fn draw_again(
     let mut aftermath = Aftermath {
         states: read_json(&dir.join(STATES))?.unwrap_or_default(),
         backups: read_json(&dir.join(RESTORES))?.unwrap_or_default(),
+        audits: read_json(&dir.join(AUDITS))?.unwrap_or_default(),
         ..Aftermath::default()
     };
     let file = dir.join(RESULTS);

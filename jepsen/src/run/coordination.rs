@@ -1,9 +1,10 @@
-//! The clients of the workloads `watch`, `lease` and `lock`. They run beside the workers of a run.
+//! The clients of the workloads `watch`, `lease`, `lock` and `election`. They run beside the workers of a run.
 //!
 //! Each keyspace gets three clients of each kind, on different nodes, and one watcher per node. Two more watchers
 //! switch nodes: one on purpose, and one when `holdfast-client` fails over. After the load has stopped, the watchers
 //! catch up and the leases expire. So the revision does not change while the nodes are compared.
 
+mod election;
 mod lease;
 mod lock;
 mod watch;
@@ -20,7 +21,8 @@ use tokio::{
 use super::{
     RunError,
     clients::Clients,
-    worker::{Asks, UNAVAILABLE_PAUSE, Worker, client},
+    entrances::Asks,
+    worker::{UNAVAILABLE_PAUSE, Worker},
 };
 use crate::{
     cluster::Node,
@@ -31,7 +33,10 @@ use crate::{
     },
     workload::{
         Workload,
-        store::{Store, service::Service},
+        store::{
+            Store,
+            service::{PING, Service},
+        },
     },
 };
 
@@ -109,6 +114,14 @@ pub(super) fn start(clients: &Clients<'_>, stop: &Receiver<bool>) -> Result<Task
                     slowdown,
                 ));
             }
+            if wanted(Workload::Election) {
+                let renewer = caller(&connections, at);
+                tasks.spawn(election::stand(caller(&connections, at), renewer));
+                tasks.spawn(election::observe(caller(&connections, at)));
+            }
+        }
+        if wanted(Workload::Election) {
+            tasks.spawn(election::ask(caller(&connections, 0)));
         }
         if wanted(Workload::Watch) {
             for at in 0..nodes {
@@ -125,10 +138,9 @@ pub(super) fn start(clients: &Clients<'_>, stop: &Receiver<bool>) -> Result<Task
                 node: None,
                 keyspace,
                 stock: false,
-                by_host: false,
             };
             let mut resuming = connections[0].1.share();
-            resuming.watch_with(client(clients.nodes, asks, settings)?);
+            resuming.watch_with(clients.entrances.client(asks)?);
             tasks.spawn(watch::follow(
                 caller(&[(0, resuming)], 0),
                 watch::Style::Resident,
@@ -144,22 +156,22 @@ fn connect(
     keyspace: Option<&Keyspace>,
 ) -> Result<Vec<(NodeId, Service)>, RunError> {
     let settings = &clients.options.settings;
-    let name = keyspace.map(|keyspace| keyspace.name.as_str());
+    let entrances = clients.entrances;
     let connect = |node: &Node| {
         let asks = Asks {
             node: Some(node),
             keyspace,
             stock: node.id % 2 == 1 && keyspace.is_none(),
-            by_host: false,
         };
         let store = Store {
-            client: client(clients.nodes, asks, settings)?,
+            client: entrances.client(asks)?,
             prefix: clients.options.prefix.clone(),
-            value_bytes: 0,
+            shape: Default::default(),
             repeater: None,
         };
-        let service = Service::new(store, &node.endpoint, name, settings.timeout);
-        Ok((node.id, service.map_err(RunError::Address)?))
+        let channel = entrances.channel(node, PING)?;
+        let service = Service::new(store, channel, entrances.header(keyspace), settings.timeout);
+        Ok((entrances.receiver(node), service))
     };
     clients.nodes.iter().map(connect).collect()
 }

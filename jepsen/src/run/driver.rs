@@ -14,8 +14,8 @@ use futures_util::FutureExt;
 use tokio::{sync::watch, task::spawn_blocking};
 
 use super::{
-    Observed, Options, RunError, backup,
-    conclusion::{self, Aftermath, RESTORES, RUN, STATES, write_json},
+    Observed, Options, RunError, audit, backup,
+    conclusion::{self, AUDITS, Aftermath, RESTORES, RUN, STATES, write_json},
     keyspaces, program, run,
     scenario::{ClusterKind, Scenario},
 };
@@ -34,7 +34,6 @@ use crate::{
     },
     history::jsonl::Recorder,
     journal::Journal,
-    program::fault::Fault,
     terminal,
     users::SignedIn,
     workload::Settings,
@@ -126,7 +125,9 @@ async fn observe(
     started: SystemTime,
 ) -> Result<Results, DriverError> {
     let mut may_lead = cluster.nodes().to_vec();
-    may_lead.retain(|node| !(scenario.roles && [ARBITER_ZONE, READER_ZONE].contains(&&*node.zone)));
+    let set_up = scenario.set_up();
+    may_lead.retain(|node| !(set_up.arbiter && node.zone == ARBITER_ZONE));
+    may_lead.retain(|node| !(set_up.reader && node.zone == READER_ZONE));
     let (exec, is_existing) = (
         scenario.program.exec.as_ref(),
         scenario.cluster == ClusterKind::Existing,
@@ -138,13 +139,16 @@ async fn observe(
         keyspaces: Keyspace::planned(scenario.keyspaces.max(is_shared.into()), &may_lead),
         // The harness does not know the domains of an existing cluster.
         names_by_host: !is_existing,
+        way: scenario.way,
+        audit: scenario.audit,
+        faults_min: scenario.faults_min,
         settings: Settings {
             workload: scenario.workload,
             seed,
             concurrency: scenario.concurrency,
             keys: scenario.keys(),
             operations_per_key: scenario.ops_per_key,
-            value_bytes: scenario.value_bytes(),
+            shape: scenario.shape(),
             timeout: scenario.timeout,
         },
         beside: scenario.beside.clone(),
@@ -214,7 +218,15 @@ async fn observe(
         None => run(&options, cluster.clone(), recorder, interrupted.clone()).await,
     };
     if let Ok(Observed { aftermath, .. }) = &mut observed {
-        restore(scenario, &options, cluster.nodes(), aftermath, interrupted).await;
+        restore(
+            scenario,
+            &options,
+            cluster.nodes(),
+            aftermath,
+            interrupted.clone(),
+        )
+        .await;
+        finish_audit(&options, &**cluster, aftermath, interrupted).await;
     }
     let has_written = exec.is_none() && !matches!(observed, Err(RunError::Keyspaces(_)));
     if is_existing && has_written {
@@ -255,6 +267,9 @@ async fn observe(
         if described.backup {
             written = written.and_then(|()| write_json(&dir.join(RESTORES), &aftermath.backups));
         }
+        if !aftermath.audits.is_empty() {
+            written = written.and_then(|()| write_json(&dir.join(AUDITS), &aftermath.audits));
+        }
         let results = conclusion::draw(described, &history, aftermath, limit);
         written
             .and_then(|()| evidence::write_all(&dir, &history, &results))
@@ -288,6 +303,33 @@ async fn restore(
     }
 }
 
+/// Audits the cluster, if the run asks for that. A run that ended early, or whose nodes did not recover, has failed
+/// already.
+async fn finish_audit(
+    options: &Options,
+    cluster: &dyn Cluster,
+    aftermath: &mut Aftermath,
+    mut interrupted: watch::Receiver<bool>,
+) {
+    let states = &aftermath.states;
+    if !options.audit || states.is_empty() || states.iter().any(|it| it.error.is_some()) {
+        return;
+    }
+    options.stage.enter("auditing the cluster");
+    let mut members = cluster.nodes().to_vec();
+    members.retain(|node| !aftermath.out.contains_key(&node.id));
+    let audited = tokio::select! {
+        audited = audit::finish(options, cluster, &members) => {
+            audited.map_err(|error| format!("the audit broke off: {error}"))
+        }
+        _ = interrupted.wait_for(|yes| *yes) => Err("it was interrupted".to_owned()),
+    };
+    match audited {
+        Ok(findings) => aftermath.audits.extend(findings),
+        Err(why) => aftermath.shortcomings.push(why),
+    }
+}
+
 /// Deletes a run's keys from an existing cluster. The checkers no longer need them.
 async fn remove_keys(prefix: &str, nodes: &[Node]) -> Result<(), holdfast_client::Error> {
     let client = crate::tls::client()
@@ -306,24 +348,7 @@ async fn start(
     dir: &Path,
 ) -> Result<Arc<dyn Cluster>, DriverError> {
     let fault = |error: &dyn std::fmt::Display| DriverError::Cluster(error.to_string());
-    let can_join = scenario.cluster == ClusterKind::Local && scenario.target == Target::Holdfast;
-    if !can_join && (scenario.incident.is_some() || !scenario.spares.is_empty() || scenario.roles) {
-        return Err(fault(
-            &"--incident, --spares and --roles need --cluster local and --target holdfast",
-        ));
-    }
-    let program_faults = scenario.program_faults();
-    if !program_faults.is_empty() && scenario.program.exec.is_none() {
-        return Err(fault(&"the nemeses for applications need --exec"));
-    }
-    if program_faults.contains(&Fault::CompactWatch) && scenario.cluster == ClusterKind::Existing {
-        return Err(fault(
-            &"compact-watch would remove the history of an existing cluster; list the other nemeses by name",
-        ));
-    }
-    if scenario.rtt_ms.is_some() && scenario.cluster != ClusterKind::Local {
-        return Err(fault(&"--rtt-ms needs --cluster local"));
-    }
+    scenario.check().map_err(DriverError::Cluster)?;
     let mut extra_args = backup::server_arguments(scenario, dir).map_err(DriverError::Cluster)?;
     extra_args.extend(scenario.server_arguments());
     Ok(match scenario.cluster {
@@ -333,7 +358,7 @@ async fn start(
                 bin: scenario.bin.clone(),
                 nodes: scenario.nodes as usize,
                 zones: scenario.zones.map(|zones| zones as usize),
-                roles: scenario.roles,
+                set_up: scenario.set_up(),
                 dir: dir.to_owned(),
                 extra_args,
                 env: scenario.server_env.clone(),
@@ -343,9 +368,7 @@ async fn start(
                 seed,
             };
             let cluster = LocalCluster::start_with_spares(options, &scenario.spares).await;
-            let cluster = cluster.map_err(|e| fault(&e))?;
-            cluster.set_round_trips(|_, _| Duration::from_millis(scenario.rtt_ms.unwrap_or(0)));
-            Arc::new(cluster)
+            Arc::new(cluster.map_err(|e| fault(&e))?)
         }
         ClusterKind::Netns => {
             let options = NetnsOptions {

@@ -6,7 +6,7 @@ use crate::{
     checker::{
         Finding, answers, append, bank, convergence,
         convergence::NodeState,
-        coordination::{lease, lock, watch},
+        coordination::{election, lease, lock, watch},
         counter, linearizability, revision, set, stale,
     },
     history::{History, KeyspaceId, NodeId, Op, What, call::Call},
@@ -25,6 +25,7 @@ struct Contents {
     watches: bool,
     leases: bool,
     locks: bool,
+    elections: bool,
 }
 
 impl Contents {
@@ -51,6 +52,7 @@ impl Contents {
                 Op::Coordinate(Call::Watch { .. }) => contents.watches = true,
                 Op::Coordinate(Call::Grant { lock: None, .. }) => contents.leases = true,
                 Op::Coordinate(Call::Grant { .. }) => contents.locks = true,
+                Op::Coordinate(Call::Session { .. }) => contents.elections = true,
                 Op::Coordinate(_) => {}
             }
         }
@@ -126,6 +128,9 @@ fn judge_one(
     }
     if contents.locks {
         findings.push(lock::check(history));
+    }
+    if contents.elections {
+        findings.push(election::check(history));
     }
     if contents.serializable {
         let replicas = afterwards.and_then(|afterwards| afterwards.replicas.get(&keyspace));

@@ -8,9 +8,12 @@ use std::{
 use holdfast_client::{Client, Effect, Error, proto::v1::KeyspaceSettings};
 use tokio::time::sleep;
 
-use super::{RunError, worker::DOMAIN};
+use super::{
+    RunError,
+    entrances::{DOMAIN, Selection, Through, Way},
+};
 use crate::{
-    cluster::Node,
+    cluster::{Node, local::READER_ZONE},
     evidence::keyspaces::Keyspace,
     history::NodeId,
     nemesis::{ActiveFaults, Observer},
@@ -28,7 +31,7 @@ const NAMED_WITHIN: Duration = Duration::from_secs(5);
 const MARK: &str = "jepsen-named-by-host";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-fn operator(nodes: &[Node]) -> Result<Client, Error> {
+pub(super) fn operator(nodes: &[Node]) -> Result<Client, Error> {
     crate::tls::client()
         .endpoints(nodes.iter().map(|node| &node.direct))
         .discover(false)
@@ -45,6 +48,7 @@ pub(super) async fn make(
     keyspaces: &[Keyspace],
     nodes: &[Node],
     observer: &Observer,
+    way: Way,
 ) -> Result<(), RunError> {
     if keyspaces.is_empty() {
         return Ok(());
@@ -54,6 +58,12 @@ pub(super) async fn make(
         let settings = KeyspaceSettings {
             home: home.clone(),
             owner: "holdfast-jepsen".to_owned(),
+            // The fewest replicas leave the most nodes without one.
+            replicas: if way.through == Through::Forwarders {
+                3
+            } else {
+                0
+            },
             ..Default::default()
         };
         if let Err(error) = operator.create_keyspace(name, settings).await {
@@ -79,6 +89,9 @@ pub(super) async fn make(
             return Err(RunError::Keyspaces(why));
         }
         crate::users::admit_load(&operator.keyspace(name)?).await?;
+        if way.keyspace_by == Some(Selection::User) {
+            crate::users::direct_load_to(&operator, name).await?;
+        }
     }
     let begun = Instant::now();
     while let Some(misplaced) = misplaced(keyspaces, nodes, &observer.leaders_of_groups().await) {
@@ -208,9 +221,10 @@ impl Holders {
     pub(super) async fn now(active: &ActiveFaults, keyspaces: &[Keyspace], nodes: &[Node]) -> Self {
         let observer = active.observer();
         let mut forwarders = Vec::new();
-        // The default keyspace is on all nodes until the members change.
-        if keyspaces.is_empty() && !active.healing().healed.is_empty() {
-            forwarders.extend(nodes.iter().map(|node| node.id));
+        if keyspaces.is_empty() {
+            // A reader has a replica without a vote.
+            let may_vote = nodes.iter().filter(|node| node.zone != READER_ZONE);
+            forwarders.extend(may_vote.map(|node| node.id));
             let voters = observer.holders(0, &forwarders).await;
             forwarders.retain(|node| !voters.contains(node));
         }
@@ -260,7 +274,7 @@ mod tests {
         let nodes = [fake.node.clone()];
         let keyspaces = Keyspace::planned(2, &nodes);
         let observer = Observer::new(&nodes).unwrap();
-        let made = make(&keyspaces, &nodes, &observer).await;
+        let made = make(&keyspaces, &nodes, &observer, Way::default()).await;
         assert!(matches!(made, Err(RunError::Keyspaces(_))), "{made:?}");
         assert_eq!(fake.keyspaces_made(), 1);
         assert!(fake.keyspaces.lock().is_empty());

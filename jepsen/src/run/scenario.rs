@@ -1,19 +1,22 @@
 //! The definition of a run. It comes from the command line or from a suite, and can be printed as a command that
 //! repeats the run.
 
+mod conflicts;
+
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use clap::{Args, ValueEnum};
 
+use super::entrances::Way;
 use crate::{
-    cluster::target::Target,
+    cluster::{local::SetUp, target::Target},
     evidence::expected::Expected,
     nemesis::{BlastRadius, Fault, Incident, Nemesis},
     program::{
         self,
         args::{LOAD_FLAGS, ProgramArgs},
     },
-    workload::Workload,
+    workload::{Workload, store::Shape},
 };
 
 /// Upper limit for every duration option.
@@ -49,7 +52,7 @@ pub struct Scenario {
     /// A program of the tester's own.
     #[command(flatten)]
     pub program: ProgramArgs,
-    /// Additional workloads that run at the same time, separated by commas: watch, lease, lock
+    /// Additional workloads that run at the same time, separated by commas: watch, lease, lock, election
     #[arg(long, value_name = "NAMES", value_delimiter = ',', value_parser = parse_beside)]
     pub beside: Vec<Workload>,
     /// Faults to inject, separated by commas, or `none`; see `holdfast-jepsen list`
@@ -79,9 +82,12 @@ pub struct Scenario {
     /// Switch to a new key after this many operations; 0 never switches
     #[arg(long, value_name = "N", default_value_t = 200)]
     pub ops_per_key: u64,
-    /// Minimum size of a value in bytes
-    #[arg(long, value_name = "N", default_value_t = 0, value_parser = parse_value_bytes)]
-    pub value_bytes: usize,
+    /// The sizes of values and registers.
+    #[command(flatten)]
+    pub shape: Shape,
+    /// How the load reaches its keyspaces.
+    #[command(flatten)]
+    pub way: Way,
     /// Request timeout. A request that times out has an unknown outcome
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = parse_time)]
     pub timeout: Duration,
@@ -91,6 +97,9 @@ pub struct Scenario {
     /// Average duration of a fault
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = parse_time)]
     pub hold: Duration,
+    /// Go on after --time until each nemesis has injected this many faults, and `upgrade` has reached all nodes
+    #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "exec", value_parser = clap::value_parser!(u64).range(..=1_000_000))]
+    pub faults_min: u64,
     /// Maximum number of nodes that overlapping faults may take down: minority, majority, all, or a number.
     /// Faults that name more nodes, such as kill-all, may exceed it
     #[arg(long, value_name = "NODES", default_value_t = BlastRadius::Minority)]
@@ -123,7 +132,7 @@ pub struct Scenario {
     /// Zones of the spare nodes that the nemesis `join` starts, such as zone-a,zone-b. Holdfast only
     #[arg(long, value_name = "ZONES", value_delimiter = ',')]
     pub spares: Vec<String>,
-    /// Make the nodes of zone-c arbiters, and add a reader in a zone of its own. Holdfast only
+    /// Short for --arbiter --reader, with an odd number of nodes. Holdfast only
     #[arg(long, conflicts_with = "incident")]
     pub roles: bool,
     /// Number of keyspaces to create, with home zones spread over all zones. Each is used from every zone
@@ -139,9 +148,9 @@ pub struct Scenario {
     /// Size of each node's disk in MiB, for the full-disk faults. Needs --cluster netns
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u64).range(64..=65_536))]
     pub disk_mib: Option<u64>,
-    /// Round trip between the zones of a local cluster, in milliseconds
-    #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..=1_000))]
-    pub rtt_ms: Option<u64>,
+    /// The distance, roles, disks and start of a local cluster.
+    #[command(flatten)]
+    pub set_up: SetUp,
     /// Limit of open files for each node, for the idle-connections fault
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(64..=1_048_576))]
     pub nofile: Option<u64>,
@@ -155,6 +164,10 @@ pub struct Scenario {
     /// and compare them with the recording. Needs holdfastctl. Holdfast only
     #[arg(long)]
     pub backup: bool,
+    /// Also check that ports refuse bad certificates, that no other keyspace changes, that the files follow the
+    /// data, and that each zone can be lost if `what-if` says so. Holdfast only
+    #[arg(long, conflicts_with_all = ["exec", "incident"])]
+    pub audit: bool,
     /// Extra conditions for a pass, separated by commas.
     ///
     /// `steady`: no election happens unless a fault hits the leader.
@@ -258,11 +271,22 @@ impl Scenario {
         faults.any(|fault| fault.cuts_power())
     }
 
-    /// Returns the minimum size of a value: `--value-bytes`, or more if a nemesis hits only large values.
-    pub fn value_bytes(&self) -> usize {
+    /// Returns the shape of the data. Values are larger than `--value-bytes` if a nemesis hits only large ones.
+    pub fn shape(&self) -> Shape {
         let faults = self.nemeses().into_iter().flat_map(|it| it.faults);
         let needed = faults.map(Fault::value_bytes_min);
-        needed.fold(self.value_bytes, usize::max)
+        Shape {
+            value_bytes: needed.fold(self.shape.value_bytes, usize::max),
+            ..self.shape
+        }
+    }
+
+    /// Returns the set-up of a local cluster, with what `--roles` adds.
+    pub fn set_up(&self) -> SetUp {
+        let mut set_up = self.set_up.clone();
+        set_up.arbiter |= self.roles;
+        set_up.reader |= self.roles;
+        set_up
     }
 
     /// Returns the number of keys in use at a time: `--keys`, or the workload's default.
@@ -289,7 +313,7 @@ impl Scenario {
         flag("rate", self.rate.to_string());
         flag("keys", self.keys().to_string());
         flag("ops-per-key", self.ops_per_key.to_string());
-        flag("value-bytes", self.value_bytes.to_string());
+        flag("value-bytes", self.shape.value_bytes.to_string());
         flag("timeout", spell_time(self.timeout));
         flag("interval", spell_time(self.interval));
         flag("hold", spell_time(self.hold));
@@ -328,7 +352,7 @@ impl Scenario {
         if let Some(mib) = self.disk_mib {
             flag("disk-mib", mib.to_string());
         }
-        if let Some(ms) = self.rtt_ms {
+        if let Some(ms) = self.set_up.rtt_ms {
             flag("rtt-ms", ms.to_string());
         }
         if let Some(descriptors) = self.nofile {
@@ -340,18 +364,22 @@ impl Scenario {
         if self.expected != Expected::default() {
             flag("expected", self.expected.to_string());
         }
-        if self.roles {
-            args.push("--roles".to_owned());
+        if self.faults_min > 0 {
+            flag("faults-min", self.faults_min.to_string());
         }
-        if self.needs_snapshot {
-            args.push("--needs-snapshot".to_owned());
-        }
-        if self.backup {
-            args.push("--backup".to_owned());
-        }
-        if self.stop_when_invalid {
-            args.push("--stop-when-invalid".to_owned());
-        }
+        let switches = [
+            (self.roles, "--roles"),
+            (self.needs_snapshot, "--needs-snapshot"),
+            (self.backup, "--backup"),
+            (self.stop_when_invalid, "--stop-when-invalid"),
+            (self.audit, "--audit"),
+            (self.shape.mixed_values, "--mixed-values"),
+            (self.shape.long_ranges, "--long-ranges"),
+        ];
+        let given = switches.into_iter().filter(|(is_on, _)| *is_on);
+        args.extend(given.map(|(_, flag)| flag.to_owned()));
+        args.extend(self.set_up.holdfast_flags());
+        args.extend(self.way.flags());
         if self.program.exec.is_some() {
             args.retain(|arg| {
                 !LOAD_FLAGS
@@ -379,7 +407,7 @@ impl Scenario {
 }
 
 /// Quotes a word for a POSIX shell, if necessary.
-fn quote(word: &str) -> String {
+pub(crate) fn quote(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_=./,:+@%".contains(c);
     if !word.is_empty() && word.chars().all(plain) {
         return word.to_owned();
@@ -409,7 +437,7 @@ pub fn spell_time(time: Duration) -> String {
 fn parse_beside(name: &str) -> Result<Workload, String> {
     let workload = name.parse().ok();
     let workload = workload.filter(|workload| Workload::COORDINATION.contains(workload));
-    workload.ok_or_else(|| format!("`{name}` must be watch, lease or lock"))
+    workload.ok_or_else(|| format!("`{name}` must be watch, lease, lock or election"))
 }
 
 fn parse_rate(text: &str) -> Result<f64, String> {
@@ -418,13 +446,6 @@ fn parse_rate(text: &str) -> Result<f64, String> {
         _ => Err(format!(
             "`{text}` must be operations per second, 0 to 1000000"
         )),
-    }
-}
-
-fn parse_value_bytes(text: &str) -> Result<usize, String> {
-    match text.parse() {
-        Ok(bytes) if bytes <= 1_000_000 => Ok(bytes),
-        _ => Err(format!("`{text}` must be 0 to 1000000 bytes")),
     }
 }
 

@@ -8,27 +8,21 @@ use std::{
     time::Duration,
 };
 
-use holdfast_client::{Client, Error};
 use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until},
 };
 
 use crate::{
-    cluster::Node,
-    evidence::keyspaces::Keyspace,
     history::{ClientEvent, KeyspaceId, Kind, NodeId, Op, What, jsonl::Recorder},
     workload::{
-        Generator, Settings,
+        Generator,
         store::{Completion, Store},
     },
 };
 
 /// Pause after a request that reached no node, so that a dead node is not retried in a busy loop.
 pub(super) const UNAVAILABLE_PAUSE: Duration = Duration::from_millis(200);
-
-/// The server's default keyspace domain. A request to the host `NAME.localhost` selects the keyspace `NAME`.
-pub(super) const DOMAIN: &str = "localhost";
 
 /// Allocates Jepsen process numbers. After an operation with unknown outcome, a worker continues under a new number.
 pub struct Processes(AtomicU64);
@@ -137,38 +131,4 @@ impl Worker {
             }
         }
     }
-}
-
-/// The configuration of a worker's client.
-#[derive(Clone, Copy, Debug)]
-pub struct Asks<'a> {
-    /// The node to bind to. A bound client never retries, so the history shows the effect of each request. An unbound
-    /// client uses any node, and retries when that is safe.
-    pub node: Option<&'a Node>,
-    /// The keyspace to use, or `None` for the default one.
-    pub keyspace: Option<&'a Keyspace>,
-    /// If true, the client behaves like a stock etcd client: it sends no retry ids.
-    pub stock: bool,
-    /// If true, a stock client selects its keyspace by host name, and otherwise by metadata.
-    pub by_host: bool,
-}
-
-/// Builds the client of a worker. It connects on first use.
-pub fn client(nodes: &[Node], asks: Asks<'_>, settings: &Settings) -> Result<Client, Error> {
-    let mut builder = crate::users::as_load(crate::tls::client())
-        .discover(false)
-        .retry_ids(!asks.stock)
-        .timeout(settings.timeout);
-    if let Some(Keyspace { name, .. }) = asks.keyspace {
-        builder = if asks.stock && asks.by_host {
-            builder.authority(format!("{name}.{DOMAIN}"))
-        } else {
-            builder.keyspace(name)
-        };
-    }
-    match asks.node {
-        Some(node) => builder.endpoints([&node.endpoint]).max_attempts(1),
-        None => builder.endpoints(nodes.iter().map(|node| &node.endpoint)),
-    }
-    .connect_lazy()
 }

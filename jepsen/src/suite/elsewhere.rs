@@ -1,6 +1,7 @@
-//! Runs scenarios that need network namespaces. Each runs in a child process, which enters its own namespace.
+//! Runs a scenario in a child process, which can have its own namespaces, TLS and users.
 
 use std::{
+    fs::{self, File},
     path::Path,
     process::{ExitStatus, Stdio},
 };
@@ -34,6 +35,44 @@ pub(super) async fn run_scenario(
     entry: &Entry,
     seed: u64,
     dir: &Path,
+    interrupted: watch::Receiver<bool>,
+) -> Result<Results, DriverError> {
+    run(
+        &entry.scenario.arguments(seed),
+        dir,
+        Stdio::inherit(),
+        interrupted,
+    )
+    .await
+}
+
+/// Like [`run_scenario`], for a command line. What the child prints goes to a file in `dir`, so that runs can overlap.
+pub(super) async fn run_quietly(
+    arguments: &[String],
+    dir: &Path,
+    interrupted: watch::Receiver<bool>,
+) -> Result<Results, DriverError> {
+    let path = dir.join("harness.log");
+    let log = fs::create_dir_all(dir)
+        .and_then(|()| File::options().create(true).append(true).open(&path));
+    let log = log.map_err(|error| DriverError::Directory {
+        path: dir.to_owned(),
+        error,
+    })?;
+    let concluded = run(arguments, dir, log.into(), interrupted).await;
+    concluded.map_err(|error| {
+        let printed = fs::read_to_string(&path).unwrap_or_default();
+        let cause = printed
+            .lines()
+            .find_map(|line| line.strip_prefix("holdfast-jepsen: "));
+        cause.map_or(error, |cause| DriverError::Cluster(cause.to_owned()))
+    })
+}
+
+async fn run(
+    arguments: &[String],
+    dir: &Path,
+    errors: Stdio,
     mut interrupted: watch::Receiver<bool>,
 ) -> Result<Results, DriverError> {
     // Check this here too. The child would refuse the directory, and the old results would be read as new ones.
@@ -43,11 +82,14 @@ pub(super) async fn run_scenario(
     let failed = |why: String| DriverError::Cluster(why);
     let program = std::env::current_exe().map_err(|error| failed(error.to_string()))?;
     let child = Command::new(program)
-        .args(entry.scenario.arguments(seed))
+        .args(arguments)
         .arg("--out")
         .arg(dir)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
+        .stderr(errors)
+        // A terminal's Ctrl-C must reach the child only once, because a second signal ends it without a report.
+.process_group(0)
         .kill_on_drop(true)
         .spawn();
     let mut child =

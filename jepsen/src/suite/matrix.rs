@@ -1,8 +1,8 @@
 //! The scenarios of the suites.
 //!
 //! - `smoke`: one scenario per kind of fault, a few seconds each; about three minutes.
-//! - `quick`: every workload, every family of faults; about twelve minutes. `watch`, `lease` and `lock` run beside
-//!   every scenario.
+//! - `quick`: every workload, every family of faults; about twelve minutes. `watch`, `lease`, `lock` and `election`
+//!   run beside every scenario.
 //! - `full`: every workload under every family and their combinations; about an hour.
 
 mod line;
@@ -27,6 +27,8 @@ pub enum Suite {
     Full,
     /// Incidents known from other systems, which Holdfast must survive without an operator; under fifteen minutes
     Healing,
+    /// Each seed draws a set-up, a workload and faults; under a minute for each seed
+    Mixed,
     /// Tests the harness: it must find bugs planted in Holdfast. Needs cargo and a checkout
     Planted,
 }
@@ -39,6 +41,7 @@ impl Suite {
             Suite::Quick => "quick",
             Suite::Full => "full",
             Suite::Healing => "healing",
+            Suite::Mixed => "mixed",
             Suite::Planted => "planted",
         }
     }
@@ -184,7 +187,7 @@ const FULL_MORE: &[Line] = &[
         .crowded(),
 ];
 
-/// Returns the scenarios of a suite that apply to `target`. The suite `planted` has a separate list.
+/// Returns the scenarios of a suite that apply to `target`. The suites `mixed` and `planted` have their own.
 pub fn scenarios(suite: Suite, target: Target) -> Vec<Entry> {
     let secs = Duration::from_secs;
     let fits = |line: &&Line| target == Target::Holdfast || !line.holdfast_only;
@@ -228,7 +231,7 @@ pub fn scenarios(suite: Suite, target: Target) -> Vec<Entry> {
             entries_of_all
         }
         Suite::Healing if target == Target::Holdfast => healing::scenarios(),
-        Suite::Healing | Suite::Planted => Vec::new(),
+        Suite::Healing | Suite::Mixed | Suite::Planted => Vec::new(),
     }
 }
 

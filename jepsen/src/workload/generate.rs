@@ -54,9 +54,11 @@ impl Generator {
     /// Returns the next operation.
     pub fn draw(&mut self) -> Op {
         let op = match self.settings.workload {
-            Workload::Register | Workload::Watch | Workload::Lease | Workload::Lock => {
-                self.register()
-            }
+            Workload::Register
+            | Workload::Watch
+            | Workload::Lease
+            | Workload::Lock
+            | Workload::Election => self.register(),
             Workload::Set => self.set(),
             Workload::Append => self.append(),
             Workload::Bank => self.bank(),

@@ -27,7 +27,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::{
     Request, Status,
     metadata::{Ascii, MetadataValue},
-    transport::Endpoint,
 };
 
 use crate::tls::Channel;
@@ -39,7 +38,7 @@ const REPEAT_ONE_IN: u32 = 3;
 /// Minimum time between the response to a request and its duplicate.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 /// Timeout of one attempt of a request.
-const ATTEMPT_WITHIN: Duration = Duration::from_secs(1);
+pub const ATTEMPT_WITHIN: Duration = Duration::from_secs(1);
 /// Pause before another attempt.
 const PAUSE: Duration = Duration::from_millis(50);
 
@@ -69,34 +68,16 @@ pub struct Repeater {
 }
 
 impl Repeater {
-    /// Creates a client for `endpoints`, given as `host:port`, and optionally for a named keyspace. Must be called
-    /// within a tokio runtime.
-    ///
-    /// # Errors
-    ///
-    /// Fails if an endpoint is not a valid address.
-    pub fn new(
-        endpoints: &[String],
-        keyspace: Option<&str>,
-        seed: u64,
-        timeout: Duration,
-    ) -> Result<Self, tonic::transport::Error> {
-        let nodes = endpoints.iter().map(|endpoint| {
-            let endpoint = Endpoint::from_shared(format!("http://{endpoint}"))?
-                .connect_timeout(ATTEMPT_WITHIN)
-                .http2_keep_alive_interval(ATTEMPT_WITHIN)
-                .keep_alive_timeout(ATTEMPT_WITHIN);
-            Ok(crate::tls::channel(&endpoint))
-        });
-        let nodes = nodes.collect::<Result<_, _>>()?;
-        Ok(Self {
+    /// Creates a client with one channel for each node, whose requests name `keyspace` in a header.
+    pub fn new(nodes: Vec<Channel>, keyspace: Option<&str>, seed: u64, timeout: Duration) -> Self {
+        Self {
             nodes,
             keyspace: keyspace.map(|name| name.parse().expect("names of keyspaces are ASCII")),
             last: None,
             answered: VecDeque::new(),
             rng: StdRng::seed_from_u64(seed),
             timeout,
-        })
+        }
     }
 
     /// Sends a put under a new retry id. Then it may send a duplicate of an earlier put.

@@ -10,15 +10,17 @@
 //! correct store never sends such a response.
 
 mod answer;
+mod chain;
 mod entry;
-mod padding;
+mod long_ranges;
 pub mod service;
+mod shape;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use holdfast_client::{
-    Client, Compare, Effect, Error, ErrorKind, Get, Put,
+    Client, Compare, Effect, Error, Get, Put,
     proto::{
         etcdserverpb::{PutResponse, ResponseHeader, TxnResponse},
         mvccpb::KeyValue,
@@ -28,11 +30,9 @@ use holdfast_client::{
 use tokio::sync::Mutex;
 
 use self::answer::{parse_list, ranges, revision, spell_list, text, version};
+pub use self::shape::Shape;
 use super::repeat::Repeater;
 use crate::history::{Data, Key, Kind, Op, Reply, Step, Value, Version};
-
-/// Maximum number of versions of one key that are read back.
-const CHAIN_MAX: usize = 20_000;
 
 const ANOTHER_VALUE: &str = "it holds another value";
 const NO_ACCOUNT: &str = "an account does not exist";
@@ -42,8 +42,11 @@ const CONFLICT: &str = "conflict";
 pub const NO_LEASE: &str = "the lease does not exist";
 /// The error text of an operation by a lock holder whose lock key no longer exists.
 pub const LOCK_LOST: &str = "the lock is no longer held";
+/// The error text of a read of an election that has no candidate.
+pub const VACANT: &str = "the election has no leader";
 /// The error texts of expected refusals. A correct store produces them, so they do not count as errors.
-pub const REFUSALS: [&str; 6] = [
+pub const REFUSALS: [&str; 7] = [
+    VACANT,
     ANOTHER_VALUE,
     NO_ACCOUNT,
     TOO_LITTLE,
@@ -145,6 +148,9 @@ pub enum Unreadable {
     /// Only one of a lease's two keys exists, although they are created and deleted together.
     #[error("key {0:?} exists without the other key of its lease")]
     PartOfLease(String),
+    /// The keys of a register differ, although they are written and deleted together.
+    #[error("the copies of register {0:?} differ, or some are missing")]
+    PartOfRegister(String),
     /// A watch sent events before it was confirmed.
     #[error("it has events of a watch that was not confirmed yet")]
     EventBeforeCreated,
@@ -157,8 +163,8 @@ pub struct Store {
     pub client: Client,
     /// The prefix of every key. It keeps runs from seeing each other's keys.
     pub prefix: String,
-    /// Minimum size of a value in bytes. Shorter values are padded.
-    pub value_bytes: usize,
+    /// The sizes of values and registers.
+    pub shape: Shape,
     /// If set, increments use this client instead of `client`, and are sometimes sent twice.
     pub repeater: Option<Arc<Mutex<Repeater>>>,
 }
@@ -167,6 +173,14 @@ impl Store {
     /// Sends an operation to the cluster, and classifies its outcome.
     pub async fn execute(&self, op: &Op) -> Completion {
         let done = match op {
+            Op::Read { key, serializable } if self.shape.long_ranges => {
+                self.read_among_all(*key, *serializable).await
+            }
+            Op::Write { key, value } if self.shape.long_ranges => {
+                let puts = self.puts_of_register(&self.register(*key), *value);
+                self.commit(Vec::new(), puts, Data::None).await
+            }
+            Op::Delete { key } if self.shape.long_ranges => self.delete_with_copies(*key).await,
             Op::Read { key, serializable } => self.read(self.register(*key), *serializable).await,
             Op::ReadCounter { key } => self.read(self.counter(*key), false).await,
             Op::Write { key, value } => self.put(self.register(*key), *value).await,
@@ -216,17 +230,8 @@ impl Store {
         format!("{}{account:08}", self.accounts())
     }
 
-    /// Encodes a number as a value, padded to `value_bytes`.
     fn number(&self, number: i64) -> Bytes {
-        let mut text = number.to_string();
-        if text.len() < self.value_bytes {
-            text.push(' ');
-            while text.len() < self.value_bytes {
-                text.push_str(&padding::LETTERS);
-            }
-            text.truncate(self.value_bytes);
-        }
-        text.into()
+        self.shape.encode(number)
     }
 
     /// Parses a key whose value is a number. Fails unless the value matches the written encoding byte for byte.
@@ -300,7 +305,7 @@ impl Store {
             .client
             .txn()
             .when([Compare::value(key.clone()).equal(self.number(old))])
-            .and_then([Put::new(key.clone(), self.number(new))])
+            .and_then(self.puts_of_register(&key, new))
             .or_else([Get::new(key)]);
         let answer = match txn.await {
             Ok(answer) => answer,
@@ -439,33 +444,6 @@ impl Store {
             Ok(_) => Ok(Completion::refused(CONFLICT, None)),
             Err(e) => Ok(Completion::write_failed(&e)),
         }
-    }
-
-    async fn chain(&self, key: String) -> Result<Completion, Unreadable> {
-        let mut chain: Vec<Version> = Vec::new();
-        let mut now = 0;
-        let mut at = 0;
-        while chain.len() < CHAIN_MAX {
-            let answer = match self.client.get(key.clone()).revision(at).await {
-                Ok(answer) => answer,
-                Err(e) if matches!(e.kind(), ErrorKind::Compacted) && !chain.is_empty() => break,
-                Err(e) => return Ok(Completion::read_failed(&e)),
-            };
-            if chain.is_empty() {
-                now = revision(answer.header)?;
-            }
-            let Some(kv) = answer.kvs.first() else { break };
-            let version = self.numbered(kv)?;
-            at = version.modified - 1;
-            chain.push(version);
-            if at == 0 {
-                break;
-            }
-        }
-        Ok(Completion::ok(Reply {
-            revision: now,
-            data: Data::Chain(chain),
-        }))
     }
 }
 

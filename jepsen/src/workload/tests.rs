@@ -12,7 +12,7 @@ fn settings(workload: Workload, seed: u64) -> Settings {
         concurrency: 5,
         keys: workload.default_keys(),
         operations_per_key: 100,
-        value_bytes: 16,
+        shape: Default::default(),
         timeout: Duration::from_secs(1),
     }
 }

@@ -114,7 +114,7 @@ pub fn plain(target: Target, bin: PathBuf, dir: &Path) -> LocalOptions {
         bin: Some(bin),
         nodes: 3,
         zones: None,
-        roles: false,
+        set_up: Default::default(),
         dir: dir.to_owned(),
         extra_args: Vec::new(),
         env: Vec::new(),

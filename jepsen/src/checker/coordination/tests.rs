@@ -1,5 +1,6 @@
 //! Tests the watch, lease and lock checkers with small correct histories, and with variants that have one mistake.
 
+mod election;
 mod lease;
 mod lock;
 mod watch;

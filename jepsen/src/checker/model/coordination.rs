@@ -12,10 +12,12 @@ pub(super) fn normal<'a>(operation: Operation<'a>, call: &Call) -> Normal<'a> {
     let may_write = match call {
         // The end of a lease deletes its keys, and that revision is attributed to the grant. A failed or unanswered
         // grant causes none, because the client never attaches keys to that lease.
-        Call::Grant { .. } => matches!(operation.outcome, Outcome::Ok(_)),
+        Call::Grant { .. } | Call::Session { .. } => matches!(operation.outcome, Outcome::Ok(_)),
         Call::Change { .. }
         | Call::Attach { .. }
         | Call::Probe
+        | Call::Campaign { .. }
+        | Call::Proclaim { .. }
         | Call::Lock { .. }
         | Call::Guarded { .. } => !matches!(operation.outcome, Outcome::Fail(_)),
         Call::Watch { .. }
@@ -24,6 +26,9 @@ pub(super) fn normal<'a>(operation: Operation<'a>, call: &Call) -> Normal<'a> {
         | Call::KeepAlive { .. }
         | Call::Revoke { .. }
         | Call::Token { .. }
+        | Call::Resign { .. }
+        | Call::Leader
+        | Call::Observe { .. }
         | Call::Unlock { .. } => false,
     };
     let write = Write {

@@ -6,7 +6,10 @@ use async_trait::async_trait;
 
 use super::LocalCluster;
 use crate::{
-    cluster::{ClockFault, Cluster, Description, FaultError, Link, LinkFault, Node, SyncFault},
+    cluster::{
+        ClockFault, Cluster, Description, FaultError, Link, LinkFault, Node, SyncFault,
+        machine::failed,
+    },
     history::NodeId,
 };
 
@@ -47,6 +50,14 @@ impl Cluster for LocalCluster {
         }
         self.joined.lock().insert(node);
         self.start(node).await
+    }
+
+    fn outdated(&self) -> Vec<NodeId> {
+        self.outdated.lock().iter().copied().collect()
+    }
+
+    fn upgrade(&self, node: NodeId) {
+        self.outdated.lock().remove(&node);
     }
 
     async fn kill(&self, node: NodeId) -> Result<(), FaultError> {
@@ -92,11 +103,48 @@ impl Cluster for LocalCluster {
     }
 
     async fn cut_power(&self, nodes: &[NodeId]) -> Result<(), FaultError> {
-        self.machine.cut_power(nodes).await
+        if !self.options.set_up.disk_images {
+            return self.machine.cut_power(nodes).await;
+        }
+        let disks = || {
+            nodes
+                .iter()
+                .filter_map(|node| Some((*node, self.disk(*node)?)))
+        };
+        // The signals go first, so that no node reacts to its failing disk. The cut does not wait for their exits,
+        // which would let running syncs finish.
+        let cut = async {
+            disks().try_for_each(|(node, disk)| {
+                disk.cut_power().map_err(failed(node, "cut the power of"))
+            })
+        };
+        let (killed, cut) =
+            futures_util::future::join(self.machine.kill_together(nodes), cut).await;
+        for (node, disk) in Vec::from_iter(disks()) {
+            disk.unmount()
+                .await
+                .map_err(failed(node, "unmount the disk of"))?;
+            disk.mount()
+                .await
+                .map_err(failed(node, "mount the disk of"))?;
+        }
+        killed.and(cut)
     }
 
     async fn files_changed(&self, node: NodeId) -> Result<(), FaultError> {
-        self.machine.files_changed(node)
+        match self.disk(node) {
+            Some(disk) => disk.sync().map_err(failed(node, "sync the disk of")),
+            None => self.machine.files_changed(node),
+        }
+    }
+
+    async fn fill_disk(&self, node: NodeId, full: bool) -> Result<(), FaultError> {
+        match self.disk(node) {
+            Some(disk) => disk
+                .fill(full)
+                .map_err(failed(node, "fill or free the disk of")),
+            None => Err(FaultError::unsupported("fill a disk")),
+        }
     }
 
     async fn fill_output(&self, node: NodeId, full: bool) -> Result<(), FaultError> {
@@ -115,13 +163,17 @@ impl Cluster for LocalCluster {
         Some(self.bin.clone())
     }
 
+    fn preloaded(&self) -> Option<PathBuf> {
+        self.machine.preload.as_ref()?.library()
+    }
+
     fn variables(&self) -> &[(String, String)] {
         &self.options.env
     }
 
     fn data_dir(&self, node: NodeId) -> Option<PathBuf> {
         let known = self.machine.check(node).is_ok();
-        known.then(|| self.machine.node_dir(node))
+        known.then(|| self.node_data(node))
     }
 
     fn log_file(&self, node: NodeId) -> Option<PathBuf> {
@@ -131,6 +183,10 @@ impl Cluster for LocalCluster {
 
     async fn shut_down(&self) {
         self.machine.shut_down().await;
+        for disk in self.nodes().iter().filter_map(|node| self.disk(node.id)) {
+            // A mount that stays ends with this process.
+            let _ = disk.unmount().await;
+        }
         let proxies = std::mem::take(&mut *self.proxies.lock());
         for proxy in proxies {
             proxy.shut_down().await;

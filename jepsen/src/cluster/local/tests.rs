@@ -6,7 +6,7 @@ fn options(dir: &Path) -> LocalOptions {
         bin: Some("/bin/sh".into()),
         nodes: 3,
         zones: None,
-        roles: false,
+        set_up: Default::default(),
         dir: dir.to_owned(),
         extra_args: Vec::new(),
         env: Vec::new(),

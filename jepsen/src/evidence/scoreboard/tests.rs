@@ -34,6 +34,7 @@ fn board() -> Scoreboard {
         ..row.clone()
     };
     Scoreboard {
+        pairs: Pairs::new(),
         suite: "quick".to_owned(),
         started_at: "2026-03-01T12:00:00Z".to_owned(),
         tested: "holdfast 0.1.0 (holdfast, 7 bytes, of 2026-03-01T11:00:00Z)".to_owned(),

@@ -72,7 +72,7 @@ async fn hold(caller: &mut Caller, lock: Key, lease: u64) {
 }
 
 /// Revokes leases, so that their keys do not block the lock. Tries each node once, and ends on the original node.
-async fn revoke_all(caller: &mut Caller, open: &mut Vec<u64>) {
+pub(super) async fn revoke_all(caller: &mut Caller, open: &mut Vec<u64>) {
     for _ in 0..caller.services.len() {
         while let Some(&lease) = open.last()
             && caller.call(Call::Revoke { lease }).await.kind != Kind::Info

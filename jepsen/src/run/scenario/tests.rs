@@ -3,6 +3,7 @@
 use clap::Parser;
 
 use super::*;
+use crate::run::entrances::{Selection, Through};
 
 #[derive(Parser)]
 struct Line {
@@ -23,7 +24,24 @@ fn the_printed_command_is_the_same_run() {
         spares: vec!["zone-a".into(), "zone-a".into()],
         keyspaces: 2,
         nofile: Some(256),
-        rtt_ms: Some(20),
+        set_up: SetUp {
+            rtt_ms: Some(20),
+            as_etcd: true,
+            old_bin: Some("old".into()),
+            ..SetUp::default()
+        },
+        shape: Shape {
+            value_bytes: 9,
+            mixed_values: true,
+            long_ranges: true,
+        },
+        way: Way {
+            through: Through::Proxy,
+            json: true,
+            keyspace_by: Some(Selection::Header),
+        },
+        faults_min: 3,
+        audit: true,
         roles: true,
         log_mib_max: Some(33),
         needs_snapshot: true,
@@ -37,7 +55,11 @@ fn the_printed_command_is_the_same_run() {
         .unwrap()
         .scenario;
     assert_eq!(again.seed, Some(42));
-    assert!(again.backup);
+    assert!(again.backup && again.audit && again.faults_min == 3);
+    assert_eq!(
+        (&again.set_up, again.shape, again.way),
+        (&scenario.set_up, scenario.shape, scenario.way)
+    );
     assert_eq!(again.arguments(42), scenario.arguments(42));
     let command = scenario.command(42);
     assert!(command.contains(r"'--server-env=A=it'\''s'"), "{command}");

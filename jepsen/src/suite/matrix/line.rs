@@ -8,7 +8,7 @@ use crate::{
     nemesis::BlastRadius,
     run::scenario::{ClusterKind, Scenario},
     suite::Entry,
-    workload::Workload,
+    workload::{Workload, store::Shape},
 };
 
 /// Server arguments for a very short log. A node that is briefly down then needs a snapshot, even though several
@@ -85,7 +85,7 @@ pub(super) struct Line {
     expected: Expected,
     /// Overrides the number of clients and the operations per second.
     crowd: Option<(u64, f64)>,
-    /// If true, the watch, lease and lock workloads also run.
+    /// If true, the watch, lease, lock and election workloads also run.
     coordinated: bool,
     /// Zones of the nodes that may join.
     spares: &'static [&'static str],
@@ -276,7 +276,10 @@ impl Line {
             hold: self
                 .held
                 .map_or(pace, |(_, hold)| Duration::from_secs(hold)),
-            value_bytes: self.value_bytes,
+            shape: Shape {
+                value_bytes: self.value_bytes,
+                ..usual.shape
+            },
             nofile: self.nofile,
             log_mib_max: self.log_mib_max,
             needs_snapshot: self.server_args == SHORT_LOG,

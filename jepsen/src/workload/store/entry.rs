@@ -7,6 +7,7 @@ use holdfast_client::proto::mvccpb::KeyValue;
 use super::{
     Store, Unreadable,
     answer::{parse_list, text, version},
+    long_ranges::COPY,
     service::{LEASE_BITS, LEASED_KEYS},
 };
 use crate::history::{
@@ -15,7 +16,8 @@ use crate::history::{
 };
 
 impl Store {
-    /// Parses a key-value pair of any workload. Returns `None` if the key is not under the run's prefix.
+    /// Parses a key-value pair of any workload. Returns `None` if the key is not under the run's prefix, or is only a
+    /// copy of a register.
     ///
     /// # Errors
     ///
@@ -25,6 +27,9 @@ impl Store {
         let Some(path) = key.strip_prefix(&format!("{}/", self.prefix)) else {
             return Ok(None);
         };
+        if self.shape.long_ranges && path.contains(COPY) {
+            return Ok(None);
+        }
         let name = name(path).ok_or_else(|| Unreadable::Key(key.clone()))?;
         let wrong_value = || Unreadable::Value(text(&kv.value));
         let value = match name {
@@ -83,7 +88,10 @@ mod tests {
         let store = Store {
             client: client.discover(false).connect_lazy().unwrap(),
             prefix: "run".to_owned(),
-            value_bytes: 4,
+            shape: super::super::Shape {
+                value_bytes: 4,
+                ..Default::default()
+            },
             repeater: None,
         };
         let is_readable = |key: &'static str, value: bytes::Bytes| {

@@ -1,9 +1,10 @@
-//! Translates a [`Call`] into requests to the Watch, Lease and Lock services.
+//! Translates a [`Call`] into requests to the Watch, Lease, Lock and Election services.
 //!
 //! The generated gRPC clients make these requests, so the history shows what one node really sent. Reads and
 //! transactions go through the [`Store`]. A failed request to a service has an unknown outcome, unless the node says
 //! that the lease does not exist.
 
+mod electing;
 mod watching;
 
 use std::time::Duration;
@@ -23,7 +24,6 @@ use holdfast_client::{
 use tonic::{
     Request, Status,
     metadata::{Ascii, MetadataValue},
-    transport::Endpoint,
 };
 
 use super::{Completion, LOCK_LOST, NO_LEASE, Store, Unreadable, replied, text};
@@ -35,12 +35,12 @@ use crate::tls::Channel;
 
 pub use self::watching::SILENT;
 
-/// The time to live that every lease requests. It is the shortest that etcd grants.
+/// The time to live of the workloads `lease` and `lock`. It is the shortest that etcd grants.
 pub const TTL_SECONDS: u64 = 2;
 /// How long a client waits for a lock. It is longer than the lease, so some leases end during the wait.
 const LOCK_WAIT: Duration = Duration::from_secs(TTL_SECONDS + 1);
 /// The interval and the timeout of HTTP/2 keep-alive pings.
-const PING: Duration = Duration::from_secs(5);
+pub const PING: Duration = Duration::from_secs(5);
 /// Names of the two keys of every lease. They must be created and deleted atomically.
 pub(super) const LEASED_KEYS: [&str; 2] = ["a", "b"];
 /// Number of low bits of a lease id that hold the lease's number in the history.
@@ -59,34 +59,22 @@ pub struct Service {
     watch: Option<watching::Watch>,
     /// The key of the lock that was acquired last.
     lock_key: Bytes,
+    election: electing::Election,
 }
 
 impl Service {
-    /// Creates a client for the node at `endpoint`. `store` must use the same node. Must be called within a tokio
-    /// runtime.
-    ///
-    /// # Errors
-    ///
-    /// The endpoint is not an address.
-    pub fn new(
-        store: Store,
-        endpoint: &str,
-        keyspace: Option<&str>,
-        timeout: Duration,
-    ) -> Result<Self, tonic::transport::Error> {
-        let endpoint = Endpoint::from_shared(format!("http://{endpoint}"))?
-            .connect_timeout(timeout)
-            .http2_keep_alive_interval(PING)
-            .keep_alive_timeout(PING);
-        Ok(Self {
+    /// Creates a client on `channel`, whose requests name `keyspace` in a header. `store` must use the same node.
+    pub fn new(store: Store, channel: Channel, keyspace: Option<&str>, timeout: Duration) -> Self {
+        Self {
             store,
-            channel: crate::tls::channel(&endpoint),
+            channel,
             keyspace: keyspace.map(|name| name.parse().expect("names of keyspaces are ASCII")),
             timeout,
             resumes: false,
             watch: None,
             lock_key: Bytes::new(),
-        })
+            election: electing::Election::default(),
+        }
     }
 
     /// Returns a new client that shares the connections, but has no watch or lock.
@@ -97,6 +85,7 @@ impl Service {
             keyspace: self.keyspace.clone(),
             watch: None,
             lock_key: Bytes::new(),
+            election: electing::Election::default(),
             ..*self
         }
     }
@@ -123,7 +112,7 @@ impl Service {
             Call::Watch { from, .. } => self.open(*from).await,
             Call::Next { .. } => self.next().await,
             Call::Finish { .. } => self.finish().await,
-            Call::Grant { lease, .. } => self.grant(*lease).await,
+            Call::Grant { lease, .. } => self.grant(*lease, TTL_SECONDS).await,
             Call::Attach { lease } => self.attach(*lease).await,
             Call::KeepAlive { lease } => self.keep_alive(*lease).await,
             Call::Revoke { lease } => self.revoke(*lease).await,
@@ -132,6 +121,12 @@ impl Service {
             Call::Token { .. } => self.token().await,
             Call::Guarded { lock, token, .. } => self.guarded(*lock, *token).await,
             Call::Unlock { .. } => self.unlock().await,
+            Call::Session { lease } => self.grant(*lease, electing::SESSION_SECONDS).await,
+            Call::Campaign { lease, by_lock } => self.campaign(*lease, *by_lock).await,
+            Call::Proclaim { value, .. } => self.proclaim(*value).await,
+            Call::Resign { .. } => self.resign().await,
+            Call::Leader => self.leader().await,
+            Call::Observe { stream } => self.observe(*stream).await,
         };
         done.unwrap_or_else(Completion::unreadable)
     }
@@ -156,9 +151,9 @@ impl Service {
         format!("{}/leased/", self.store.prefix)
     }
 
-    async fn grant(&mut self, lease: u64) -> Result<Completion, Unreadable> {
+    async fn grant(&mut self, lease: u64, seconds: u64) -> Result<Completion, Unreadable> {
         let request = self.request(LeaseGrantRequest {
-            ttl: TTL_SECONDS.cast_signed(),
+            ttl: seconds.cast_signed(),
             id: self.id(lease),
         });
         let mut leases = LeaseClient::new(self.channel.clone());

@@ -8,7 +8,10 @@ fn store(value_bytes: usize) -> Store {
     Store {
         client: client.discover(false).connect_lazy().unwrap(),
         prefix: "run".to_owned(),
-        value_bytes,
+        shape: Shape {
+            value_bytes,
+            ..Shape::default()
+        },
         repeater: None,
     }
 }

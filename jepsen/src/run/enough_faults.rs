@@ -1,0 +1,59 @@
+//! Prolongs the load for `--faults-min`, until each nemesis has injected enough faults.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::Options;
+use crate::{
+    history::{Event, Phase, What},
+    nemesis::{Fault, Nemesis, schedule::Shared},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long no missing fault may come, beyond the usual time between two faults.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
+
+/// Waits until each nemesis has healed `faults_min` faults, and `upgrade` has reached every node.
+///
+/// # Errors
+///
+/// The missing faults have stopped coming.
+pub(super) async fn wait(options: &Options, shared: &Shared) -> Result<(), String> {
+    if options.faults_min == 0 {
+        return Ok(());
+    }
+    let missing_of = |nemesis: &Nemesis| {
+        if nemesis.faults == [Fault::Upgrade] {
+            return shared.active.cluster().outdated().len() as u64;
+        }
+        let healed = shared
+            .recorder
+            .with_events(|events| healed(events, nemesis));
+        options.faults_min.saturating_sub(healed)
+    };
+    let patience = STALLED_AFTER + 2 * (options.interval + options.hold);
+    let (mut fewest, mut since) = (u64::MAX, Instant::now());
+    while let Some(lagging) = options.nemeses.iter().find(|it| missing_of(it) > 0) {
+        let missing = options.nemeses.iter().map(missing_of).sum();
+        if missing < fewest {
+            (fewest, since) = (missing, Instant::now());
+        } else if since.elapsed() > patience {
+            return Err(format!(
+                "{} injected too few faults (--faults-min)",
+                lagging.name
+            ));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn healed(events: &[Event], nemesis: &Nemesis) -> u64 {
+    let is_own = |name: &str| nemesis.faults.iter().any(|fault| fault.name() == name);
+    let counts = |event: &&Event| match &event.what {
+        What::Fault(fault) => fault.phase == Phase::Healed && is_own(&fault.nemesis),
+        What::Client(_) => false,
+    };
+    events.iter().filter(counts).count() as u64
+}

@@ -1,0 +1,175 @@
+//! What a seed of the suite `mixed` chooses, as flags of `holdfast-jepsen run`.
+//!
+//! Each setting of the server must appear here, or have a reason in `server/holdfast/tests/source/settings.rs`.
+
+/// One decision about a run.
+pub(super) struct Choice {
+    pub name: &'static str,
+    /// Each value has a name that is unique among all choices, and its flags. The lists of `--nemesis` are joined. The
+    /// flags after `--` go to the nodes.
+    pub values: &'static [(&'static str, &'static str)],
+}
+
+/// The flags of every run. The nodes share one machine.
+pub(super) const ALWAYS: &str = "--audit --beside=election --time=10s --interval=1500ms --faults-min=1 --blast-radius=all -- --worker-threads=2";
+
+/// The value that needs `--old-bin`, and the one that needs root. Without that, the first value of its choice runs.
+pub(super) const UPGRADED: &str = "upgraded";
+pub(super) const DISK_IMAGES: &str = "disk-images";
+
+#[rustfmt::skip]
+pub(super) const CHOICES: &[Choice] = &[
+    // The names are the numbers of founders in each zone.
+    Choice { name: "sites", values: &[
+        ("4", "--nodes=4 --zones=1"),
+        ("2+2", "--nodes=4 --zones=2"),
+        ("3+2", "--nodes=5 --zones=2"),
+        ("1+1+1", "--nodes=3"),
+        ("2+2+1", "--nodes=5 --zones=3"),
+        ("1+1+1+1+1", "--nodes=5"),
+        ("2+1+1+1+1", "--nodes=6 --zones=5"),
+    ] },
+    Choice { name: "distance", values: &[
+        ("near", ""),
+        ("far", "--rtt-ms=20 -- --worst-voter-rtt-ms=20"),
+    ] },
+    Choice { name: "roles", values: &[
+        ("full-nodes", ""),
+        ("arbiter", "--arbiter"),
+        ("reader", "--reader"),
+        ("spare", "--spares=zone-a --nemesis=join"),
+    ] },
+    Choice { name: "start", values: &[
+        ("start", ""),
+        ("as-etcd", "--as-etcd"),
+    ] },
+    Choice { name: "peers", values: &[
+        ("peer-addresses", ""),
+        ("peer-names", "--peer-names"),
+    ] },
+    Choice { name: "release", values: &[
+        ("one-release", ""),
+        (UPGRADED, "--nemesis=upgrade"),
+    ] },
+    Choice { name: "engine", values: &[
+        ("lsm-tree", ""),
+        ("sled", "-- --storage-engine=sled"),
+    ] },
+    Choice { name: "disks", values: &[
+        ("directories", ""),
+        (DISK_IMAGES, "--disk-images -- --reserve-bytes=64MiB"),
+    ] },
+    Choice { name: "memory", values: &[
+        ("default-memory", ""),
+        ("least-memory", "-- --memory-bytes=128MiB"),
+    ] },
+    Choice { name: "flushes", values: &[
+        ("default-flushes", ""),
+        ("short-flushes", "-- --flush-interval-ms=20 --table-bytes-max=4MiB --cache-bytes=4MiB"),
+    ] },
+    Choice { name: "log", values: &[
+        ("default-log", ""),
+        ("short-log", "-- --log-entries-max=20 --log-bytes-max=8MiB --log-segment-bytes=4MiB \
+            --node-log-bytes-max=48MiB --max-payload-entries=8 --snapshot-bytes-per-second-max=16MiB"),
+    ] },
+    Choice { name: "values", values: &[
+        ("small-values", ""),
+        ("mixed-values", "--mixed-values"),
+    ] },
+    Choice { name: "upkeep", values: &[
+        ("no-upkeep", ""),
+        ("compact-and-defrag", "--nemesis=compact,defrag"),
+        ("auto-compaction", "-- --auto-compaction-mode=periodic --auto-compaction-retention=3s"),
+        ("backup", "--backup"),
+    ] },
+    Choice { name: "tuning", values: &[
+        ("untuned", ""),
+        ("short-timers", "-- --heartbeat-interval-ms=250 --election-timeout-min-ms=1500 \
+            --election-timeout-max-ms=2000 --quorum-loss-probe-interval-ms=4s --watch-progress-notify-interval=100ms"),
+        ("short-queues", "-- --proposals-in-flight-max=16 --proposals-in-flight-bytes-max=4MiB --reads-waiting-max=1024 \
+            --forward-queue-requests-max=16 --retry-clients-max=16 --request-bytes-max=1200KiB --txn-ops-max=101"),
+        ("audit-log", "-- --audit-to=stdout --audit-keys=true --log-format=json"),
+    ] },
+    Choice { name: "entrance", values: &[
+        ("nodes", ""),
+        ("forwarders", "--through=forwarders"),
+        ("proxy", "--through=proxy"),
+    ] },
+    Choice { name: "protocol", values: &[
+        ("grpc", ""),
+        ("json", "--json"),
+    ] },
+    Choice { name: "transport", values: &[
+        ("plain", ""),
+        ("tls", "--tls -- --tls-max-version=TLS1.2"),
+        ("strict-tls", "--tls --revocation -- --tls-min-version=TLS1.3 --peer-client-cert-auth=true \
+            --peer-cert-allowed-hostname=peer.holdfast.invalid"),
+    ] },
+    Choice { name: "users", values: &[
+        ("no-users", ""),
+        ("users", "--users"),
+    ] },
+    Choice { name: "keyspace", values: &[
+        ("default-keyspace", ""),
+        ("by-header", "--keyspaces=1 --keyspace-by=header"),
+        ("by-host", "--keyspaces=1 --keyspace-by=host -- --keyspace-domains=example.com,localhost"),
+        ("by-user", "--keyspaces=1 --keyspace-by=user"),
+    ] },
+    Choice { name: "workload", values: &[
+        ("register", "--workload=register --rate=100"),
+        ("set", "--workload=set --rate=100 --ops-per-key=50"),
+        ("append", "--workload=append --rate=100"),
+        ("bank", "--workload=bank --rate=100"),
+        ("counter-retry", "--workload=counter-retry --rate=100 --timeout=10s"),
+        ("stale", "--workload=stale --rate=100"),
+        ("long-ranges", "--workload=register --long-ranges --rate=30"),
+    ] },
+    Choice { name: "beside", values: &[
+        ("watch", "--beside=watch"),
+        ("lease", "--beside=lease"),
+        ("lock", "--beside=lock"),
+    ] },
+    Choice { name: "node faults", values: &[
+        ("kill", "--nemesis=kill"),
+        ("pause", "--nemesis=pause"),
+        ("restart", "--nemesis=restart,move-leader"),
+        ("power", "--nemesis=power"),
+        ("disk", "--nemesis=disk"),
+        ("clock", "--nemesis=clock"),
+        ("damage", "--nemesis=damage"),
+        ("lost-memory", "--nemesis=memory"),
+    ] },
+    Choice { name: "link faults", values: &[
+        ("good-links", ""),
+        ("partition", "--nemesis=partition"),
+        ("zone", "--nemesis=zone"),
+        ("slow", "--nemesis=slow"),
+        ("direction", "--nemesis=direction"),
+        ("large-packets", "--nemesis=large-packets"),
+    ] },
+    // A long fault outlasts the leases, and Raft's own timers.
+    Choice { name: "length of faults", values: &[
+        ("short-faults", "--hold=1500ms"),
+        ("long-faults", "--hold=9s"),
+    ] },
+];
+
+/// Values that no run has together.
+pub(super) const EXCLUDED: &[&[&str]] = &[
+    // These need more zones.
+    &["4", "far"],
+    &["4", "zone"],
+    &["4", "arbiter"],
+    &["2+2", "arbiter"],
+    &["3+2", "arbiter"],
+    // Every founder has a replica.
+    &["forwarders", "1+1+1"],
+    &["forwarders", "default-keyspace"],
+    &["by-user", "no-users"],
+    // Lists are not padded.
+    &["append", "mixed-values"],
+    // The checker of watches must know when a compaction ran.
+    &["watch", "auto-compaction"],
+    // With the last release, a real power cut can destroy the state of sled.
+    &[UPGRADED, "sled", "power"],
+];

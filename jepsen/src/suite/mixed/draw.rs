@@ -1,0 +1,192 @@
+//! Draws a value of each choice from a seed.
+//!
+//! Pure chance would need thousands of seeds to bring every two values together. So the seeds form blocks, and each
+//! seed prefers the pairs that the earlier seeds of its block lack. Once a block has all pairs, the rest of it is random.
+
+use std::collections::BTreeSet;
+
+use rand::{
+    SeedableRng,
+    rngs::StdRng,
+    seq::{IteratorRandom, SliceRandom},
+};
+
+use super::choices::{ALWAYS, CHOICES, EXCLUDED};
+
+/// The seeds 0 to 99 cover all pairs, and so do 100 to 199, and so on. Any 200 seeds in a row include such a block.
+pub(super) const BLOCK_SEEDS: u64 = 100;
+
+/// The position of a choice, and that of one of its values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Value(usize, usize);
+
+/// Values of two choices, in the order of the choices.
+pub(super) type Pair = (Value, Value);
+
+impl Value {
+    fn of_choice(choice: usize) -> impl Iterator<Item = Self> {
+        (0..CHOICES[choice].values.len()).map(move |value| Self(choice, value))
+    }
+
+    pub fn choice(self) -> &'static str {
+        CHOICES[self.0].name
+    }
+
+    pub fn name(self) -> &'static str {
+        CHOICES[self.0].values[self.1].0
+    }
+
+    fn flags(self) -> &'static str {
+        CHOICES[self.0].values[self.1].1
+    }
+
+    /// Returns whether a run with `others` may have this value too.
+    fn fits(self, others: &[Self]) -> bool {
+        let is_there =
+            |name: &&str| *name == self.name() || others.iter().any(|it| it.name() == *name);
+        let mut own = EXCLUDED.iter().filter(|names| names.contains(&self.name()));
+        !own.any(|names| names.iter().all(is_there))
+    }
+}
+
+fn pairs_of(values: &[Value]) -> impl Iterator<Item = Pair> {
+    let all = values
+        .iter()
+        .flat_map(|one| values.iter().map(|other| (*one, *other)));
+    all.filter(|(one, other)| one.0 < other.0)
+}
+
+/// Returns all pairs that a run can have.
+pub(super) fn possible_pairs() -> BTreeSet<Pair> {
+    let values: Vec<Value> = (0..CHOICES.len()).flat_map(Value::of_choice).collect();
+    pairs_of(&values)
+        .filter(|(one, other)| one.fits(&[*other]))
+        .collect()
+}
+
+/// One value of each choice, in their order.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Drawn(Vec<Value>);
+
+/// Returns each seed from `first` on, with what it draws. That does not depend on `first`.
+pub(super) fn seeds_from(first: u64) -> impl Iterator<Item = (u64, Drawn)> {
+    let mut missing = BTreeSet::new();
+    let from_block = (first - first % BLOCK_SEEDS..=u64::MAX).map(move |seed| {
+        if seed % BLOCK_SEEDS == 0 {
+            missing = possible_pairs();
+        }
+        let mut rng = StdRng::seed_from_u64(seed);
+        let drawn = loop {
+            if let Some(drawn) = attempt(&missing, &mut rng) {
+                break drawn;
+            }
+        };
+        for pair in drawn.pairs() {
+            missing.remove(&pair);
+        }
+        (seed, drawn)
+    });
+    from_block.skip_while(move |(seed, _)| *seed < first)
+}
+
+/// Starts from one missing pair, and adds the values that give the most others. Fails if no value of a choice fits.
+fn attempt(missing: &BTreeSet<Pair>, rng: &mut StdRng) -> Option<Drawn> {
+    let start = missing.iter().choose(rng);
+    let mut values = start.map_or_else(Vec::new, |(one, other)| vec![*one, *other]);
+    let mut open: Vec<usize> = (0..CHOICES.len()).collect();
+    open.retain(|choice| values.iter().all(|value| value.0 != *choice));
+    open.shuffle(rng);
+    for choice in open {
+        let mut fitting: Vec<Value> = Value::of_choice(choice)
+            .filter(|it| it.fits(&values))
+            .collect();
+        fitting.shuffle(rng);
+        let gain = |value: &Value| {
+            let pairs = values
+                .iter()
+                .map(|other| (*value.min(other), *value.max(other)));
+            pairs.filter(|pair| missing.contains(pair)).count()
+        };
+        values.push(fitting.into_iter().max_by_key(gain)?);
+    }
+    values.sort_unstable();
+    Some(Drawn(values))
+}
+
+impl Drawn {
+    pub fn names(&self) -> Vec<&'static str> {
+        self.0.iter().map(|value| value.name()).collect()
+    }
+
+    pub fn pairs(&self) -> impl Iterator<Item = Pair> {
+        pairs_of(&self.0)
+    }
+
+    /// Replaces each of these values with the first value of its choice.
+    pub fn without(mut self, names: &[&str]) -> Self {
+        for value in self.0.iter_mut().filter(|it| names.contains(&it.name())) {
+            value.1 = 0;
+        }
+        self
+    }
+
+    /// Returns the flags of `holdfast-jepsen run`.
+    pub fn flags(&self) -> Vec<String> {
+        let (mut flags, mut nemeses) = (Vec::new(), Vec::new());
+        for text in self.0.iter().map(|value| value.flags()).chain([ALWAYS]) {
+            let (of_run, of_nodes) = text.split_once("-- ").unwrap_or((text, ""));
+            for flag in of_run.split_whitespace() {
+                match flag.strip_prefix("--nemesis=") {
+                    Some(names) => nemeses.push(names),
+                    None => flags.push(flag.to_owned()),
+                }
+            }
+            flags.extend(
+                of_nodes
+                    .split_whitespace()
+                    .map(|flag| format!("--server-arg={flag}")),
+            );
+        }
+        // The first nemesis starts first. That shall be a fault, and not the upgrade or the upkeep.
+        nemeses.reverse();
+        flags.push(format!("--nemesis={}", nemeses.join(",")));
+        flags
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_block_of_seeds_has_all_possible_pairs_and_nothing_excluded() {
+        for block in [0, 1, 2, 4_711] {
+            let mut pairs = BTreeSet::new();
+            for (seed, drawn) in seeds_from(block * BLOCK_SEEDS).take(BLOCK_SEEDS as usize) {
+                pairs.extend(drawn.pairs());
+                let names = drawn.names();
+                assert_eq!(names.len(), CHOICES.len());
+                for excluded in EXCLUDED {
+                    assert!(!excluded.iter().all(|it| names.contains(it)), "seed {seed}");
+                }
+            }
+            assert!(pairs == possible_pairs(), "block {block}");
+        }
+    }
+
+    #[test]
+    fn a_seed_draws_the_same_alone_as_in_a_row() {
+        assert_eq!(seeds_from(105).next(), seeds_from(95).nth(10));
+    }
+
+    #[test]
+    fn values_have_unique_names_and_exclusions_use_them() {
+        let mut names = BTreeSet::new();
+        for (name, _) in CHOICES.iter().flat_map(|choice| choice.values) {
+            assert!(names.insert(*name), "{name}");
+        }
+        for name in EXCLUDED.concat() {
+            assert!(names.contains(name), "{name}");
+        }
+    }
+}
