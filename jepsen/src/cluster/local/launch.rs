@@ -64,6 +64,10 @@ impl LocalCluster {
         } else {
             self.options.target.arguments(&arguments)
         };
+        if has_joined && set_up.as_etcd {
+            // The founders have taken etcd's default token as the name of the cluster.
+            args.push("--cluster-name=etcd-cluster".into());
+        }
         match &*plan.member.zone {
             ARBITER_ZONE if set_up.arbiter => args.push("--role=arbiter".into()),
             READER_ZONE => args.push("--role=reader".into()),

@@ -87,7 +87,12 @@ pub(super) const CHOICES: &[Choice] = &[
         ("short-timers", "-- --heartbeat-interval-ms=250 --election-timeout-min-ms=1500 \
             --election-timeout-max-ms=2000 --quorum-loss-probe-interval-ms=4s --watch-progress-notify-interval=100ms"),
         ("short-queues", "-- --proposals-in-flight-max=16 --proposals-in-flight-bytes-max=4MiB --reads-waiting-max=1024 \
-            --forward-queue-requests-max=16 --retry-clients-max=16 --request-bytes-max=1200KiB --txn-ops-max=101"),
+            --forward-queue-requests-max=16 --retry-clients-max=16 --retry-bytes-max=1MiB \
+            --request-bytes-max=1200KiB --txn-ops-max=101"),
+        // The load stays below these limits, so a refusal shows a count that a fault has leaked.
+        ("client-limits", "-- --address-connections-max=200 --address-requests-per-second-max=2000 \
+            --address-watches-max=40 --user-connections-max=200 --user-requests-per-second-max=2000 \
+            --user-watches-max=40 --auth-staleness-max-ms=3s"),
         ("audit-log", "-- --audit-to=stdout --audit-keys=true --log-format=json"),
     ] },
     Choice { name: "entrance", values: &[

@@ -4,4 +4,5 @@
 
 mod features;
 mod imports;
+mod settings;
 mod tidy;

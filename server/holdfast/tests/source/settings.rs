@@ -1,0 +1,82 @@
+//! Checks that `holdfast-jepsen suite mixed` draws each setting of the server, or that a reason says why it does not.
+
+use std::{collections::BTreeSet, fs, path::Path};
+
+use holdfast_server::config::settings::SETTINGS;
+
+/// The table of the suite, and the files that turn its choices into flags of a node.
+const SOURCES: [&str; 6] = [
+    "suite/mixed/choices.rs",
+    "cluster/local/launch.rs",
+    "cluster/target.rs",
+    "run/backup.rs",
+    "run/scenario.rs",
+    "tls.rs",
+];
+
+/// The flags that appear in none of these files, each group with its reason.
+#[rustfmt::skip]
+const NOT_DRAWN: &[(&str, &[&str])] = &[
+    ("the harness sets them with --tls, through holdfast-tls", &[
+        "cert-file", "key-file", "trusted-ca-file", "peer-cert-file", "peer-key-file", "peer-trusted-ca-file",
+    ]),
+    ("they name a further address of the same services, and the harness has one link for each port", &[
+        "plain-client-urls", "listen-metrics-urls", "peer-route", "join-peers",
+    ]),
+    ("they decide once who may connect; the process tests of TLS try both outcomes", &[
+        "peer-cert-allowed-cn", "cipher-suites", "allow-plain",
+    ]),
+    ("the load signs in with a password; these need a certificate for each user, or a key for tokens", &[
+        "client-cert-auth", "auth-token",
+    ]),
+    ("no run lasts until these times, and the suite healing shortens those of placement", &[
+        "auth-token-ttl", "backup-keep", "dead-after-ms", "zone-dead-after-ms",
+    ]),
+    ("with never, a damaged node waits for an operator, and the suite has none", &["rejoin"]),
+    ("the checker of backups reads every revision from the archive, without a key", &[
+        "backup-mode", "backup-encrypt-to",
+    ]),
+    ("they act before a cluster serves; the random sequences of restores test them", &[
+        "restore-from", "restore-at", "restore-history", "restore-identity", "restore-allow-earlier",
+        "restore-default-settings", "restore-lift-zones",
+    ]),
+    ("the start as etcd sets them", &["etcd-version", "etcd-snapshot-format"]),
+    ("they change what a node reports, and no answer to a client", &[
+        "audit-rule", "audit-file-bytes-max", "audit-files-kept", "console-hosts", "traces-to",
+        "traces-sample-one-in", "log-level",
+    ]),
+];
+
+/// Returns the flags in the code of [`SOURCES`], without their dashes.
+fn drawn() -> BTreeSet<String> {
+    let harness = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../jepsen/src");
+    let mut flags = BTreeSet::new();
+    for source in SOURCES {
+        let text = fs::read_to_string(harness.join(source)).unwrap();
+        let code = text.lines().filter(|line| !line.trim().starts_with("//"));
+        let words = code.flat_map(|line| line.split([' ', '"', '=']));
+        flags.extend(words.filter_map(|word| word.strip_prefix("--").map(str::to_owned)));
+    }
+    flags
+}
+
+#[test]
+fn each_setting_is_drawn_by_the_suite_mixed_or_has_a_reason() {
+    let drawn = drawn();
+    let flags = SETTINGS.iter().map(|setting| setting.flag);
+    let not_drawn: BTreeSet<&str> = flags.filter(|flag| !drawn.contains(*flag)).collect();
+    let listed: BTreeSet<&str> = NOT_DRAWN
+        .iter()
+        .flat_map(|(_, flags)| flags.iter().copied())
+        .collect();
+    let untested = &not_drawn - &listed;
+    assert!(
+        untested.is_empty(),
+        "draw these in jepsen/src/suite/mixed/choices.rs, or give a reason: {untested:?}"
+    );
+    let outdated = &listed - &not_drawn;
+    assert!(
+        outdated.is_empty(),
+        "these need no reason any more: {outdated:?}"
+    );
+}
