@@ -331,6 +331,7 @@ pub async fn run(
         shortcomings.push(format!("not everything could be healed: {e}"));
     }
     if ended == Ended::TimeIsUp {
+        enough_faults::wait_for_service(options, &shared).await;
         sleep(calm).await;
     }
     stop_load.send_replace(true);

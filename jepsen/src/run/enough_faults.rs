@@ -1,7 +1,8 @@
-//! Prolongs the load for `--faults-min`, until each nemesis has injected enough faults.
+//! Prolongs the load for `--faults-min`, until each nemesis has injected enough faults and the cluster is back.
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::Options;
@@ -10,6 +11,7 @@ use crate::{
     nemesis::{Fault, Nemesis, schedule::Shared},
 };
 
+const SERVES_WITHIN: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long no missing fault may come, beyond the usual time between two faults.
 const STALLED_AFTER: Duration = Duration::from_secs(60);
@@ -47,6 +49,22 @@ pub(super) async fn wait(options: &Options, shared: &Shared) -> Result<(), Strin
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Waits a while for the healed nodes to serve, so that the load sees their state after the last fault too.
+pub(super) async fn wait_for_service(options: &Options, shared: &Shared) {
+    if options.faults_min == 0 {
+        return;
+    }
+    let active = &shared.active;
+    let working = active.working().await;
+    let nodes = active
+        .cluster()
+        .nodes()
+        .iter()
+        .filter(|node| working.contains(&node.id));
+    // The checks after the load report a node that does not return.
+    join_all(nodes.map(|node| active.observer().until_serving(&node.direct, SERVES_WITHIN))).await;
 }
 
 fn healed(events: &[Event], nemesis: &Nemesis) -> u64 {

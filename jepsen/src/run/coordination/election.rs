@@ -18,6 +18,8 @@ use crate::{
 };
 
 const RENEW_EVERY: Duration = Duration::from_millis(400);
+/// How long an observer that has seen nothing goes on after the load.
+const OBSERVER_OVERTIME: Duration = Duration::from_secs(3);
 /// On average, one in this number of leaders stays for longer than a short fault lasts.
 const STAYS_ONE_IN: u32 = 6;
 
@@ -99,8 +101,12 @@ pub(super) async fn ask(mut caller: Caller) -> Result<(), String> {
 /// Observes the election through one node, and opens a new stream whenever one ends.
 pub(super) async fn observe(mut caller: Caller) -> Result<(), String> {
     let mut stream = caller.fresh();
-    while !caller.is_stopped() {
+    let mut overtime = OBSERVER_OVERTIME;
+    while !caller.is_stopped_for(overtime) {
         let received = caller.call(Call::Observe { stream }).await;
+        if received.kind == Kind::Ok {
+            overtime = Duration::ZERO;
+        }
         if received.error.is_some_and(|error| error != SILENT) {
             stream = caller.fresh();
         }

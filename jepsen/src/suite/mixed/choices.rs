@@ -11,7 +11,8 @@ pub(super) struct Choice {
 }
 
 /// The flags of every run. The nodes share one machine.
-pub(super) const ALWAYS: &str = "--audit --beside=election --time=10s --interval=1500ms --faults-min=1 --blast-radius=all -- --worker-threads=2";
+pub(super) const ALWAYS: &str =
+    "--audit --beside=election --faults-min=1 --blast-radius=all -- --worker-threads=2";
 
 /// The value that needs `--old-bin`, and the one that needs root. Without that, the first value of its choice runs.
 pub(super) const UPGRADED: &str = "upgraded";
@@ -154,8 +155,8 @@ pub(super) const CHOICES: &[Choice] = &[
     ] },
     // A long fault outlasts the leases, and Raft's own timers.
     Choice { name: "length of faults", values: &[
-        ("short-faults", "--hold=1500ms"),
-        ("long-faults", "--hold=9s"),
+        ("short-faults", "--hold=1500ms --interval=1500ms --time=10s"),
+        ("long-faults", "--hold=9s --interval=4s --time=14s"),
     ] },
 ];
 
