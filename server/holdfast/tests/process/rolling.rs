@@ -209,9 +209,7 @@ mod needs_old_program {
                 let client = cluster.client(1).await;
                 let history = under_load(&mut cluster, async |cluster| {
                     roll(cluster, Node::start).await;
-                    let status = until_succeeds(cluster, "status").await;
-                    assert!(status.contains("holdfastctl feature enable"), "{status}");
-                    until_succeeds(cluster, "feature enable restore").await;
+                    enable_new_features(cluster).await;
                 })
                 .await;
 
@@ -226,6 +224,26 @@ mod needs_old_program {
                 wipe_and_heal(&mut cluster, &history).await;
             }
         });
+    }
+
+    /// Returns the features of node 1 that are enabled, or the others.
+    async fn features(cluster: &Cluster, is_enabled: bool) -> Vec<String> {
+        let client = cluster.client(1).await;
+        let list = client.features(&cluster.node(1).client_url()).await;
+        let all = list.unwrap().features.into_iter();
+        let chosen = all.filter(|feature| feature.is_enabled == is_enabled);
+        chosen.map(|feature| feature.name).collect()
+    }
+
+    /// Enables the features that the older program lacked. `status` must offer them, and only if there are any.
+    async fn enable_new_features(cluster: &Cluster) {
+        let newest = features(cluster, false).await.pop();
+        let status = until_succeeds(cluster, "status").await;
+        let is_offered = status.contains("holdfastctl feature enable");
+        assert_eq!(is_offered, newest.is_some(), "{status}");
+        if let Some(newest) = newest {
+            until_succeeds(cluster, &format!("feature enable {newest}")).await;
+        }
     }
 
     async fn wipe_and_heal(cluster: &mut Cluster, history: &History) {
@@ -261,9 +279,12 @@ mod needs_old_program {
             for _ in 0..rounds() {
                 let (mut cluster, old) = old_cluster(rng).await;
                 under_load(&mut cluster, async |cluster| {
+                    let enabled = features(cluster, true).await;
                     roll(cluster, Node::start).await;
+                    assert_eq!(features(cluster, true).await, enabled);
                     let check = until_succeeds(cluster, "upgrade check").await;
-                    assert!(check.contains("no feature is enabled"), "{check}");
+                    let way_back = format!("has these features: {}", enabled.join(", "));
+                    assert!(check.contains(&way_back), "{check}");
                     roll(cluster, |node| start_old(node, &old)).await;
                 })
                 .await;
