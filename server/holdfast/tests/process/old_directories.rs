@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, path::Path, process::Command};
 
 use holdfast_client::Client;
+use holdfast_server::config::EngineName;
 
 use crate::harness::{Cluster, run};
 
@@ -18,7 +19,7 @@ fn long_key() -> String {
 /// Returns the recorded writes, from revision 2 on. The last two are only in the Raft log.
 fn recorded(keyspace: &str, padding: usize) -> Vec<Write> {
     let value = |text: String| Some(format!("{keyspace}-{text}"));
-    let padded = |text: String| Some(format!("{:padding$}{keyspace}-{text}", ""));
+    let padded = |text: String| Some(format!("{}{keyspace}-{text}", " ".repeat(padding)));
     let mut writes = Vec::new();
     writes.extend((10..30).map(|n| (format!("key-{n}"), padded(format!("first-{n}")))));
     writes.extend((10..20).map(|n| (format!("key-{n}"), padded(format!("second-{n}")))));
@@ -56,12 +57,12 @@ async fn assert_past_revisions(client: &Client, writes: &[Write]) {
 }
 
 fn opens_whole(version: &str, keyspaces: &[&str]) {
-    opens_whole_with_padding(version, keyspaces, 0);
+    opens_whole_with(version, keyspaces, 0, EngineName::LsmTree);
 }
 
-fn opens_whole_with_padding(version: &str, keyspaces: &[&str], padding: usize) {
+fn opens_whole_with(version: &str, keyspaces: &[&str], padding: usize, engine: EngineName) {
     run(async |rng| {
-        let mut cluster = Cluster::down(rng, |_| {});
+        let mut cluster = Cluster::down(rng, |config| config.storage.engine = engine);
         cluster.groups = 1 + keyspaces.len();
         let archive =
             Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/testdata/{version}.tar.gz"));
@@ -131,13 +132,37 @@ mod slow {
     #[test]
     #[ignore = "slow"]
     fn a_directory_of_8d4d06a8_opens_whole() {
-        opens_whole_with_padding("8d4d06a8", &["default", "orders"], 600);
+        opens_whole_with("8d4d06a8", &["default", "orders"], 600, EngineName::LsmTree);
     }
 
     #[test]
     #[ignore = "slow"]
     fn a_directory_of_format_6_opens_whole() {
-        opens_whole_with_padding("format-6", &["default", "orders"], 600);
+        opens_whole_with("format-6", &["default", "orders"], 600, EngineName::LsmTree);
+    }
+
+    /// Its values lie in files of their own, and are too large for the cache of values.
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_32f224f2_opens_whole() {
+        opens_whole_with(
+            "32f224f2",
+            &["default", "orders"],
+            40_000,
+            EngineName::LsmTree,
+        );
+    }
+
+    /// Its values are so large that sled keeps some pages in files of their own.
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_32f224f2_opens_whole_with_sled() {
+        opens_whole_with(
+            "32f224f2-sled",
+            &["default", "orders"],
+            100_000,
+            EngineName::Sled,
+        );
     }
 
     /// The roster in this recording has the old ports, so the test also changes the address of every node.
