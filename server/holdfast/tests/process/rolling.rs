@@ -229,8 +229,11 @@ mod needs_old_program {
     /// Returns the features of node 1 that are enabled, or the others.
     async fn features(cluster: &Cluster, is_enabled: bool) -> Vec<String> {
         let client = cluster.client(1).await;
-        let list = client.features(&cluster.node(1).client_url()).await;
-        let all = list.unwrap().features.into_iter();
+        let url = cluster.node(1).client_url();
+        let list = until("the node lists its features", PATIENCE, async || {
+            client.features(&url).await.map_err(|e| e.to_string())
+        });
+        let all = list.await.features.into_iter();
         let chosen = all.filter(|feature| feature.is_enabled == is_enabled);
         chosen.map(|feature| feature.name).collect()
     }
