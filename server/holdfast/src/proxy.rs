@@ -4,7 +4,7 @@ use std::{num::NonZeroUsize, path::PathBuf};
 
 use clap::Args;
 use holdfast_proxy::{Address, Server, Settings, StartError};
-use holdfast_server::config::{Config, LogConfig, log_level_problem};
+use holdfast_server::config::{Config, LogConfig, TlsConfig, log_level_problem};
 use holdfast_tls::Files;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -57,6 +57,23 @@ pub struct ProxyArgs {
     /// Accept only callers with a certificate of a CA in this file
     #[arg(long, requires = "cert_file", value_name = "FILE")]
     trusted_ca_file: Option<PathBuf>,
+    /// Refuse callers whose certificate is on a revocation list in this file, and close their connections
+    #[arg(long, requires = "trusted_ca_file", value_name = "FILE")]
+    client_crl_file: Option<PathBuf>,
+    /// Lowest version of TLS for callers: TLS1.2 or TLS1.3 [default: TLS1.2]
+    #[arg(long, requires = "cert_file", value_name = "VERSION")]
+    tls_min_version: Option<String>,
+    /// Highest version of TLS for callers: TLS1.2 or TLS1.3 [default: the newest]
+    #[arg(long, requires = "cert_file", value_name = "VERSION")]
+    tls_max_version: Option<String>,
+    /// Allow callers only these cipher suites, as on a node
+    #[arg(
+        long,
+        requires = "cert_file",
+        value_delimiter = ',',
+        value_name = "NAME,..."
+    )]
+    cipher_suites: Vec<String>,
     /// Permissions of the Unix socket, in octal
     #[arg(long, default_value = "600", value_parser = mode, value_name = "MODE")]
     socket_mode: u32,
@@ -99,7 +116,16 @@ pub async fn run(args: ProxyArgs) -> anyhow::Result<()> {
     let server = Server::bind(Settings {
         listen: args.listen,
         socket_mode: args.socket_mode,
-        own_tls: files(args.cert_file, args.key_file, args.trusted_ca_file),
+        own_tls: TlsConfig {
+            cert_file: args.cert_file.unwrap_or_default(),
+            key_file: args.key_file.unwrap_or_default(),
+            trusted_ca_file: args.trusted_ca_file.unwrap_or_default(),
+            client_crl_file: args.client_crl_file.unwrap_or_default(),
+            min_version: args.tls_min_version.unwrap_or_default(),
+            max_version: args.tls_max_version.unwrap_or_default(),
+            cipher_suites: args.cipher_suites,
+            ..TlsConfig::default()
+        },
         endpoints: args.endpoints,
         nodes_tls: files(args.cert, args.key, args.cacert),
         zone: args.zone,

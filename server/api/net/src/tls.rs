@@ -78,6 +78,30 @@ impl Allowed {
 }
 
 impl PortTls {
+    /// Reads the certificate, the key, the CAs and the revocation lists. An empty path is not set.
+    fn load(paths: [&PathBuf; 4], allowed: Allowed, tls: &TlsConfig) -> Result<Self, FileError> {
+        let given = |path: &PathBuf| (!path.as_os_str().is_empty()).then(|| path.clone());
+        let [cert, key, ca, lists] = paths.map(given);
+        let files = cert.is_some().then_some(Files { cert, key, ca });
+        let load = |files| load_credentials(files, lists, tls);
+        Ok(Self {
+            credentials: files.map(load).transpose()?,
+            allows_plain: tls.allow_plain,
+            allowed,
+            peer_port: None,
+        })
+    }
+
+    fn of_clients(tls: &TlsConfig) -> Result<Self, FileError> {
+        let files = [
+            &tls.cert_file,
+            &tls.key_file,
+            &tls.trusted_ca_file,
+            &tls.client_crl_file,
+        ];
+        Self::load(files, Allowed::Any, tls)
+    }
+
     /// Returns whether the port refuses connections without TLS.
     pub fn is_required(&self) -> bool {
         self.credentials.is_some() && !self.allows_plain
@@ -115,32 +139,14 @@ impl NodeTls {
     /// Reads and checks the files that the configuration names.
     pub fn load(config: &Config) -> Result<Self, FileError> {
         let (tls, node) = (&config.tls, &config.node);
-        let port = |paths: [&PathBuf; 4], allowed| {
-            let given = |path: &PathBuf| (!path.as_os_str().is_empty()).then(|| path.clone());
-            let [cert, key, ca, lists] = paths.map(given);
-            let files = cert.is_some().then_some(Files { cert, key, ca });
-            let load = |files| load_credentials(files, lists, tls);
-            Ok::<_, FileError>(PortTls {
-                credentials: files.map(load).transpose()?,
-                allows_plain: tls.allow_plain,
-                allowed,
-                peer_port: None,
-            })
-        };
-        let client_files = [
-            &tls.cert_file,
-            &tls.key_file,
-            &tls.trusted_ca_file,
-            &tls.client_crl_file,
-        ];
-        let mut clients = port(client_files, Allowed::Any)?;
+        let mut clients = PortTls::of_clients(tls)?;
         let peer_files = [
             &tls.peer_cert_file,
             &tls.peer_key_file,
             &tls.peer_trusted_ca_file,
             &tls.peer_crl_file,
         ];
-        let peers = port(peer_files, Allowed::of(tls))?;
+        let peers = PortTls::load(peer_files, Allowed::of(tls), tls)?;
         clients.peer_port = Some(Arc::new(PeerPort {
             tls: peers.clone(),
             url: node.advertise_peer_url.clone(),
@@ -150,16 +156,27 @@ impl NodeTls {
             open_port("client", &PortTls::default(), &node.plain_client_addrs()),
             open_port("peer", &peers, &[node.peer_addr]),
         ];
+        let open_ports = open_ports.into_iter().flatten().collect();
+        Ok(Self::new(clients, peers, open_ports))
+    }
+
+    /// Like [`Self::load`], for a process that has only a client port, such as the proxy.
+    pub fn load_for_clients(tls: &TlsConfig) -> Result<Self, FileError> {
+        let clients = PortTls::of_clients(tls)?;
+        Ok(Self::new(clients, PortTls::default(), Vec::new()))
+    }
+
+    fn new(clients: PortTls, peers: PortTls, open_ports: Vec<String>) -> Self {
         let this = Self {
             shared_ca_with_clients: trusts_own_certificate(&clients),
             clients,
             peers,
-            open_ports: open_ports.into_iter().flatten().collect(),
+            open_ports,
             file_problems: Mutex::default(),
             sound_at: Mutex::default(),
         };
         *this.file_problems.lock() = this.problems_in_use();
-        Ok(this)
+        this
     }
 
     /// Fails if clients or a node with the same files would refuse this node, or if a CA file can verify nothing. Such

@@ -8,7 +8,7 @@ pub(crate) use holdfast_gateway::limits::JSON_ARRIVAL_MAX;
 pub(crate) const BODY_MEMORY_BYTES_MAX: usize = 128 << 20;
 pub(crate) use holdfast_net::limits::{
     CLIENT_KEEPALIVE_INTERVAL, CLIENT_KEEPALIVE_TIMEOUT, STREAMS_CANCELLED_MAX,
-    STREAMS_PER_CONNECTION_MAX, TLS_RELOAD_INTERVAL,
+    STREAMS_PER_CONNECTION_MAX,
 };
 
 /// How long a node may be silent before it is probed, and again before it is left. Twice this time is about as long as

@@ -1,6 +1,6 @@
 //! Accepts the connections of applications, on a TCP port or a Unix socket.
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, path::Path};
 
 use futures_util::{StreamExt, stream::BoxStream};
 use holdfast_net::{
@@ -8,7 +8,7 @@ use holdfast_net::{
     tls::PortTls,
     unix::UnixSocket,
 };
-use holdfast_tls::{Credentials, Either};
+use holdfast_tls::Either;
 use tokio::net::{TcpListener, UnixStream};
 
 use crate::{limits, settings::Address};
@@ -23,21 +23,13 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    pub(crate) fn bind(
-        address: &Address,
-        socket_mode: u32,
-        credentials: Option<Arc<Credentials>>,
-    ) -> io::Result<Self> {
+    pub(crate) fn bind(address: &Address, socket_mode: u32, tls: PortTls) -> io::Result<Self> {
         let address = match address {
             Address::Tcp(address) => address,
             Address::Unix(path) => return Self::bind_unix(path, socket_mode),
         };
         let socket = std::net::TcpListener::bind(address)?;
         socket.set_nonblocking(true)?;
-        let tls = PortTls {
-            credentials,
-            ..PortTls::default()
-        };
         let address = Address::Tcp(socket.local_addr()?);
         let (sockets, max) = (
             vec![TcpListener::from_std(socket)?],

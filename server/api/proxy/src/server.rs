@@ -8,9 +8,8 @@ use std::{convert::Infallible, pin::pin, sync::Arc};
 use futures_util::{FutureExt, StreamExt, future::BoxFuture};
 use holdfast_client::Client;
 use holdfast_gateway::Budget;
-use holdfast_net::authority_fixup::AuthorityStream;
+use holdfast_net::{authority_fixup::AuthorityStream, tls::NodeTls};
 use holdfast_proto::gathering::Gathering;
-use holdfast_tls::Credentials;
 use http::{Request, Response, Version, header};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -32,7 +31,7 @@ use crate::{
 /// A proxy whose address is bound.
 pub struct Server {
     listener: Listener,
-    credentials: Option<Arc<Credentials>>,
+    tls: Arc<NodeTls>,
     context: Arc<Context>,
 }
 
@@ -44,8 +43,7 @@ impl Server {
     /// Checks the settings, binds the address, and begins to look for nodes. Must be called within a tokio runtime.
     pub fn bind(settings: Settings) -> Result<Self, StartError> {
         settings.check()?;
-        let credentials = settings.own_tls.map(Credentials::load);
-        let credentials = credentials.transpose().map_err(refused)?;
+        let tls = Arc::new(NodeTls::load_for_clients(&settings.own_tls).map_err(refused)?);
         let agent = format!("holdfast-proxy/{:08x}", rand::random::<u32>());
         let mut client = Client::builder()
             .endpoints(&settings.endpoints)
@@ -56,20 +54,20 @@ impl Server {
             client = client.zone(zone);
         }
         let relay = client.relay().map_err(refused)?;
-        let listener = Listener::bind(&settings.listen, settings.socket_mode, credentials.clone());
+        let listener = Listener::bind(&settings.listen, settings.socket_mode, tls.clients.clone());
         let listener = listener.map_err(|error| StartError::Listen(settings.listen, error))?;
         let context = Arc::new(Context {
             relay,
             agent,
             address: listener.address.clone(),
-            has_tls: credentials.is_some(),
+            has_tls: tls.clients.is_required(),
             keyspace_domains: settings.keyspace_domains,
             bodies: Budget::new(limits::BODY_MEMORY_BYTES_MAX),
             stopping: watch::Sender::new(false),
         });
         Ok(Self {
             listener,
-            credentials,
+            tls,
             context,
         })
     }
@@ -81,7 +79,7 @@ impl Server {
 
     async fn run(mut self, mut stopped: BoxFuture<'static, ()>) {
         let http_api = Arc::new(HttpApi::new(self.context.clone()));
-        let reloading = self.credentials.map(|it| tokio::spawn(follow_files(it)));
+        let reloading = tokio::spawn(self.tls.follow_files(|| None));
         let mut connections = JoinSet::new();
         tracing::info!(address = %self.listener.address, "the proxy listens");
         loop {
@@ -101,25 +99,8 @@ impl Server {
         self.context.stopping.send_replace(true);
         let finished = async { while connections.join_next().await.is_some() {} };
         let _ = tokio::time::timeout(limits::STOP_TIME_MAX, finished).await;
-        reloading.inspect(|task| task.abort());
+        reloading.abort();
         tracing::info!("the proxy has stopped");
-    }
-}
-
-/// Reloads the proxy's own certificate when its files change.
-async fn follow_files(credentials: Arc<Credentials>) {
-    let mut last_error = None;
-    loop {
-        tokio::time::sleep(limits::TLS_RELOAD_INTERVAL).await;
-        let credentials = credentials.clone();
-        let Ok(reloaded) = tokio::task::spawn_blocking(move || credentials.reload()).await else {
-            return;
-        };
-        let error = reloaded.err().map(|error| error.to_string());
-        if let Some(error) = error.as_ref().filter(|_| error != last_error) {
-            tracing::warn!(%error, "the previous certificate stays in use");
-        }
-        last_error = error;
     }
 }
 

@@ -7,6 +7,7 @@ use std::{
     str::FromStr,
 };
 
+use holdfast_config::TlsConfig;
 use holdfast_tls::Files;
 
 /// Where a proxy listens.
@@ -56,8 +57,8 @@ pub struct Settings {
     pub listen: Address,
     /// The permissions of a Unix socket.
     pub socket_mode: u32,
-    /// The certificate with which the proxy serves applications, and the CAs of their certificates.
-    pub own_tls: Option<Files>,
+    /// How the proxy serves applications and checks their certificates. These are the settings of a node's client port.
+    pub own_tls: TlsConfig,
     /// Client addresses of nodes.
     pub endpoints: Vec<String>,
     /// The CAs of the nodes, and the client certificate that the proxy presents to them.
@@ -82,10 +83,16 @@ pub enum StartError {
 impl Settings {
     /// Refuses settings that contradict each other, or that would lend the client certificate to other machines.
     pub(crate) fn check(&self) -> Result<(), StartError> {
+        if let Some((field, value, remedy)) = self.own_tls.problems().first() {
+            return Err(StartError::Refused(format!(
+                "{field} = {value:?}: {remedy}"
+            )));
+        }
         let has_certificate = self.nodes_tls.as_ref().is_some_and(|it| it.cert.is_some());
-        let checks_callers = self.own_tls.as_ref().is_some_and(|it| it.ca.is_some());
+        let checks_callers = self.own_tls.is_required_of_clients()
+            && !self.own_tls.trusted_ca_file.as_os_str().is_empty();
         match &self.listen {
-            Address::Unix(_) if self.own_tls.is_some() => Err(StartError::Refused(
+            Address::Unix(_) if self.own_tls.serves_clients() => Err(StartError::Refused(
                 "a Unix socket has no TLS; leave out --cert-file, and limit its users with --socket-mode".to_owned(),
             )),
             Address::Tcp(address) if has_certificate && !checks_callers && !address.ip().to_canonical().is_loopback() => {
@@ -117,18 +124,24 @@ mod tests {
 
     #[test]
     fn a_client_certificate_leaves_the_machine_only_for_callers_with_certificates() {
-        let files = |cert: bool, ca: bool| Files {
+        let files = |cert: bool| Files {
             cert: cert.then(PathBuf::new),
             key: cert.then(PathBuf::new),
-            ca: ca.then(PathBuf::new),
+            ca: None,
         };
-        let is_allowed = |listen: &str, has_certificate, own_tls| {
+        let serving = |ca: &str| TlsConfig {
+            cert_file: "cert".into(),
+            key_file: "key".into(),
+            trusted_ca_file: ca.into(),
+            ..TlsConfig::default()
+        };
+        let is_allowed = |listen: &str, has_certificate, own_tls: Option<TlsConfig>| {
             let settings = Settings {
                 listen: listen.parse().unwrap(),
                 socket_mode: 0o600,
-                own_tls,
+                own_tls: own_tls.unwrap_or_default(),
                 endpoints: Vec::new(),
-                nodes_tls: Some(files(has_certificate, true)),
+                nodes_tls: Some(files(has_certificate)),
                 zone: None,
                 keyspace_domains: Vec::new(),
             };
@@ -140,9 +153,9 @@ mod tests {
         for open in ["0.0.0.0:1", "[::]:1", "192.0.2.1:1"] {
             assert!(is_allowed(open, false, None), "{open}");
             assert!(!is_allowed(open, true, None), "{open}");
-            assert!(!is_allowed(open, true, Some(files(true, false))), "{open}");
-            assert!(is_allowed(open, true, Some(files(true, true))), "{open}");
+            assert!(!is_allowed(open, true, Some(serving(""))), "{open}");
+            assert!(is_allowed(open, true, Some(serving("ca"))), "{open}");
         }
-        assert!(!is_allowed("unix:a", false, Some(files(true, false))));
+        assert!(!is_allowed("unix:a", false, Some(serving(""))));
     }
 }

@@ -88,7 +88,7 @@ impl TlsConfig {
 
     /// Returns the field, value and remedy of each missing or conflicting setting. The files are checked when the node
     /// starts.
-    pub(crate) fn problems(&self) -> Vec<(&'static str, String, &'static str)> {
+    pub fn problems(&self) -> Vec<(&'static str, String, &'static str)> {
         let client = [&self.cert_file, &self.key_file, &self.trusted_ca_file];
         let has_client = self.client_cert_auth || client.iter().any(|path| is_set(path));
         let peer = [

@@ -3,7 +3,10 @@
 use std::process::Command;
 
 use holdfast_proto::metadata::TOKEN;
-use holdfast_tls::{Files, authority::Holder};
+use holdfast_tls::{
+    Files,
+    authority::{Authority, Holder},
+};
 use serde_json::json;
 use tonic::Code;
 
@@ -97,6 +100,47 @@ fn the_log_says_why_no_node_is_reached() {
             log.lines().any(has_cause).then_some(()).ok_or(log.clone())
         })
         .await;
+    });
+}
+
+#[test]
+fn a_revoked_caller_loses_its_connection_and_gets_no_other() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+        let dir = certs(&cluster);
+        let own = issue(&dir, "proxy", Holder::Node(&[]));
+        let [shop, laptop] = ["shop", "laptop"].map(|name| issue(&dir, name, Holder::Client));
+        let ca = Authority::open(&dir).unwrap();
+        let proxy = Proxy::start_with(&cluster, |command| {
+            add_files(
+                command,
+                ["--cert-file", "--key-file", "--trusted-ca-file"],
+                &own,
+            );
+            command
+                .arg("--client-crl-file")
+                .arg(ca.write_list().unwrap());
+        });
+        let connect = |files: &Files| {
+            proxy
+                .stock_client()
+                .tls(files.clone())
+                .connect_lazy()
+                .unwrap()
+        };
+        let connected = connect(&laptop);
+        connected.put("a", "1").await.unwrap();
+
+        ca.revoke_name("laptop").unwrap();
+        ca.write_list().unwrap();
+        until("the connection ends", PATIENCE, async || {
+            let refusal = connected.get("a").await.err();
+            refusal.ok_or_else(|| "it still reads".to_owned())
+        })
+        .await;
+        assert_error(connect(&laptop).put("a", "2").await, "certificate");
+        let kept = connect(&shop).get("a").first().await.unwrap();
+        assert_eq!(kept.unwrap().value, "1");
     });
 }
 
