@@ -158,7 +158,13 @@ impl Client {
             return Ok(name.to_owned());
         }
         let own = self.user_default_keyspace("").await?;
-        Ok(own.unwrap_or_else(|| DEFAULT_KEYSPACE.to_owned()))
+        // After a first request, it is known what the host names of the endpoints select.
+        let names = self.cluster().transport().host_names.as_ref();
+        let of_host = names.and_then(|names| names.keyspace()?.to_str().ok());
+        Ok(of_host
+            .or(own.as_deref())
+            .unwrap_or(DEFAULT_KEYSPACE)
+            .to_owned())
     }
 
     /// Grants a role to a user.

@@ -16,6 +16,7 @@ use crate::{
         CONNECTION_WINDOW_BYTES, ServerKind, Transport, WATCH_CONNECTION_WINDOW_BYTES, normalize,
     },
     error::{Effect, Error, ErrorKind, Result},
+    host_names::HostNames,
     relay::Relay,
 };
 
@@ -89,6 +90,7 @@ impl Transport {
             keepalive_interval: Duration::from_millis(500),
             keepalive_timeout: Duration::from_secs(1),
             authority: None,
+            host_names: None,
             user_agent: None,
             dialer: Dialer::Plain,
             login: None,
@@ -123,7 +125,8 @@ impl Default for ClientBuilder {
 impl ClientBuilder {
     /// Adds endpoints: `host:port`, `http://host:port` or `https://host:port`. Default: `127.0.0.1:2379`.
     ///
-    /// All endpoints must belong to one cluster. [`Client::check_endpoints`] checks this.
+    /// All endpoints must belong to one cluster. [`Client::check_endpoints`] checks this. The first host name that
+    /// selects a keyspace, such as `orders.kv.example.com`, does so for the requests to every node.
     pub fn endpoints<E: AsRef<str>>(mut self, endpoints: impl IntoIterator<Item = E>) -> Self {
         self.endpoints
             .extend(endpoints.into_iter().map(|e| e.as_ref().to_owned()));
@@ -320,6 +323,9 @@ impl ClientBuilder {
         }
         if seeds.is_empty() {
             seeds.push(normalize(DEFAULT_ENDPOINT, is_secure)?);
+        }
+        if self.transport.authority.is_none() {
+            self.transport.host_names = HostNames::of(&seeds).map(Arc::new);
         }
         let settings = Settings {
             transport: self.transport,

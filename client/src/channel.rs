@@ -1,4 +1,5 @@
-//! A gRPC channel that signs in when needed, and adds the auth token to each request.
+//! A gRPC channel that signs in when needed, and adds the auth token and the keyspace of the endpoints
+//! ([`crate::host_names`]) to each request.
 //!
 //! ```text
 //!   request ─ token known? ── no ─▶ Authenticate at this endpoint ─┐
@@ -19,19 +20,25 @@ use futures_util::{
     future::{BoxFuture, Either, ErrInto},
 };
 use holdfast_proto::{
+    Rpc,
+    codec::MessageCodec,
     etcdserverpb::{AuthenticateRequest, auth_client::AuthClient},
-    metadata::{OUTCOME, TOKEN, outcome},
+    metadata::{KEYSPACE, OUTCOME, TOKEN, outcome},
 };
 use parking_lot::Mutex;
 use tonic::{
     Code, Status,
     body::Body,
+    client::Grpc,
     codegen::{
         Service, StdError,
-        http::{HeaderValue, Request, Response},
+        http::{HeaderValue, Request, Response, uri::PathAndQuery},
     },
+    metadata::MetadataMap,
     transport,
 };
+
+use crate::host_names::HostNames;
 
 /// The error message with which etcd refuses an auth token.
 pub(crate) const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
@@ -110,6 +117,7 @@ impl Login {
 pub(crate) struct Channel {
     inner: transport::Channel,
     login: Option<Arc<Login>>,
+    host_names: Option<Arc<HostNames>>,
     /// The token of another client, for a channel without a login.
     borrowed: Option<HeaderValue>,
     /// Held while this connection signs in. The lock is per connection, so that a hanging endpoint does not block the
@@ -118,11 +126,16 @@ pub(crate) struct Channel {
 }
 
 impl Channel {
-    pub(crate) fn new(inner: transport::Channel, login: Option<Arc<Login>>) -> Self {
+    pub(crate) fn new(
+        inner: transport::Channel,
+        login: Option<Arc<Login>>,
+        host_names: Option<Arc<HostNames>>,
+    ) -> Self {
         let signing_in = Arc::default();
         Self {
             inner,
             login,
+            host_names,
             borrowed: None,
             signing_in,
         }
@@ -142,6 +155,36 @@ impl Channel {
             borrowed: Some(token),
             ..self.without_login()
         }
+    }
+
+    /// Calls gRPC's health service, which needs no user and no keyspace. Returns the metadata of the response.
+    pub(crate) async fn check_health(
+        &mut self,
+        request: tonic::Request<()>,
+    ) -> Result<MetadataMap, Status> {
+        let mut grpc = Grpc::new(&mut self.inner);
+        grpc.ready()
+            .await
+            .map_err(|error| Status::from_error(error.into()))?;
+        let path = PathAndQuery::from_static(Rpc::HealthCheck.path());
+        let response = grpc
+            .unary(request, path, MessageCodec::<(), ()>::default())
+            .await?;
+        Ok(response.into_parts().0)
+    }
+
+    /// Asks this endpoint which keyspace the host names select, and then sends the request.
+    async fn decide_and_send(
+        mut self,
+        names: Arc<HostNames>,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, StdError> {
+        let answer = self.check_health(tonic::Request::new(())).await;
+        if let Err(status) = names.decide(answer) {
+            return not_sent(status);
+        }
+        std::future::poll_fn(|cx| self.poll_ready(cx)).await?;
+        self.call(request).await
     }
 
     async fn token(&self, login: &Arc<Login>) -> Result<Token, Status> {
@@ -184,7 +227,7 @@ impl Channel {
     }
 }
 
-/// Converts a failed sign-in into the error of the request, marked as having had no effect.
+/// Converts a failed sign-in or health check into the error of the request, marked as having had no effect.
 fn not_sent(status: Status) -> Result<Response<Body>, StdError> {
     if std::error::Error::source(&status).is_some() {
         return Err(tonic::ConnectError(status.into()).into());
@@ -216,6 +259,20 @@ impl Service<Request<Body>> for Channel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if let Some(names) = &self.host_names {
+            if !names.is_decided() {
+                // `poll_ready` has reserved a place in the connection's queue for this handle, and not for a clone.
+                let (names, clone) = (names.clone(), self.clone());
+                let ready = std::mem::replace(self, clone);
+                return Either::Right(ready.decide_and_send(names, request).boxed());
+            }
+            if let Some(keyspace) = names.keyspace() {
+                request
+                    .headers_mut()
+                    .entry(KEYSPACE)
+                    .or_insert_with(|| keyspace.clone());
+            }
+        }
         if let Some(token) = &self.borrowed {
             request.headers_mut().insert(TOKEN, token.clone());
         }

@@ -305,6 +305,7 @@ impl Client {
                 let once = Transport {
                     dialer,
                     login: self.core.cluster.settings.transport.login.clone(),
+                    host_names: self.core.cluster.transport().host_names.clone(),
                     ..Transport::single()
                 };
                 let breaker = Breaker::closed();

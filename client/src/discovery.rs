@@ -3,12 +3,11 @@
 use std::{sync::Arc, time::Duration};
 
 use holdfast_proto::{
-    codec::MessageCodec,
     etcdserverpb::{MemberListRequest, cluster_client::ClusterClient},
     v1::{MemberRole, NodesRequest, admin_client::AdminClient},
 };
 use tokio::time::Instant;
-use tonic::{Code, Request, Status, client::Grpc, codegen::http::uri::PathAndQuery};
+use tonic::{Code, Request, Status};
 
 use crate::channel::Channel;
 use crate::endpoint::{ServerKind, is_reachable_address, normalize};
@@ -112,13 +111,9 @@ pub(crate) async fn discover(
 }
 
 /// Calls gRPC's health service, which needs no user, and returns the round-trip time. Any answer counts.
-pub(crate) async fn check_health(channel: Channel, time: Duration) -> Result<Duration, Status> {
+pub(crate) async fn check_health(mut channel: Channel, time: Duration) -> Result<Duration, Status> {
     let asked = Instant::now();
-    let mut grpc = Grpc::new(channel);
-    grpc.ready().await.map_err(Status::from_error)?;
-    let path = PathAndQuery::from_static("/grpc.health.v1.Health/Check");
-    let codec = MessageCodec::<(), ()>::default();
-    match grpc.unary(with_timeout((), time), path, codec).await {
+    match channel.check_health(with_timeout((), time)).await {
         Err(status) if std::error::Error::source(&status).is_some() => Err(status),
         _ => Ok(asked.elapsed()),
     }

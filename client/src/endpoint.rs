@@ -18,6 +18,7 @@ use crate::{
     channel::{Channel, Login},
     distance::Distance,
     error::{Effect, Error, ErrorKind},
+    host_names::HostNames,
 };
 
 /// The timeout for each round trip of a connection handshake.
@@ -73,6 +74,8 @@ pub(crate) struct Transport {
     pub(crate) keepalive_timeout: Duration,
     /// The HTTP/2 `:authority` header of requests. `None` uses the endpoint's address.
     pub(crate) authority: Option<String>,
+    /// `None` if no endpoint can select a keyspace, or if `authority` replaces their names.
+    pub(crate) host_names: Option<Arc<HostNames>>,
     /// The program's name, which goes in front of the library's user agent.
     pub(crate) user_agent: Option<String>,
     pub(crate) dialer: Dialer,
@@ -80,8 +83,20 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
+    /// Returns the `:authority` of the requests to an endpoint, unless it is the endpoint's own address.
+    fn authority_for(&self, seed: bool, kind: ServerKind) -> Option<&String> {
+        match &self.host_names {
+            Some(names) if !seed && kind == ServerKind::Holdfast => names.for_discovered(),
+            _ => self.authority.as_ref(),
+        }
+    }
+
     fn channel(&self, endpoint: &tonic::transport::Endpoint) -> Channel {
-        Channel::new(self.dialer.channel(endpoint), self.login.clone())
+        Channel::new(
+            self.dialer.channel(endpoint),
+            self.login.clone(),
+            self.host_names.clone(),
+        )
     }
 }
 
@@ -129,7 +144,7 @@ impl Endpoint {
         kind: ServerKind,
         transport: &Transport,
     ) -> Result<Self, Error> {
-        let channels = connect(&url, kind, transport)?;
+        let channels = connect(&url, seed, kind, transport)?;
         Ok(Self {
             url,
             seed,
@@ -154,7 +169,7 @@ impl Endpoint {
 
     /// Replaces the connections with new ones that have the right keepalive settings for this kind of server.
     pub(crate) fn reconnect(&self, kind: ServerKind, transport: &Transport) {
-        match connect(&self.url, kind, transport) {
+        match connect(&self.url, self.seed, kind, transport) {
             Ok(channels) => *self.channels.write() = channels,
             Err(error) => tracing::warn!(url = %self.url, %error, "cannot reconnect"),
         }
@@ -186,7 +201,7 @@ impl Endpoint {
         if let Some(channel) = channels.iter().find(has_capacity) {
             return Ok(channel.clone());
         }
-        let endpoint = configure(&self.url, kind, transport)?
+        let endpoint = configure(&self.url, self.seed, kind, transport)?
             .initial_stream_window_size(WATCH_WINDOW_BYTES)
             .initial_connection_window_size(WATCH_CONNECTION_WINDOW_BYTES);
         let channel = Arc::new(transport.channel(&endpoint));
@@ -245,8 +260,13 @@ impl Endpoint {
     }
 }
 
-fn connect(url: &str, kind: ServerKind, transport: &Transport) -> Result<Arc<[Channel]>, Error> {
-    let endpoint = configure(url, kind, transport)?;
+fn connect(
+    url: &str,
+    seed: bool,
+    kind: ServerKind,
+    transport: &Transport,
+) -> Result<Arc<[Channel]>, Error> {
+    let endpoint = configure(url, seed, kind, transport)?;
     Ok((0..transport.connections_per_endpoint.max(1))
         .map(|_| transport.channel(&endpoint))
         .collect())
@@ -254,6 +274,7 @@ fn connect(url: &str, kind: ServerKind, transport: &Transport) -> Result<Arc<[Ch
 
 fn configure(
     url: &str,
+    seed: bool,
     kind: ServerKind,
     transport: &Transport,
 ) -> Result<tonic::transport::Endpoint, Error> {
@@ -269,7 +290,7 @@ fn configure(
         Some(agent) => (endpoint.user_agent(agent))
             .map_err(|_| invalid(url, "the user agent has a control character"))?,
     };
-    let endpoint = match &transport.authority {
+    let endpoint = match transport.authority_for(seed, kind) {
         None => endpoint,
         Some(host) => {
             let origin = format!("http://{host}").parse();

@@ -91,6 +91,7 @@ mod election;
 mod endpoint;
 mod error;
 mod hangs;
+mod host_names;
 mod key_range;
 mod keyspaces;
 mod kv;

@@ -5,7 +5,7 @@
 //! ```text
 //!   client ──▶ node   KEYSPACE  CLIENT_ID  REQUEST_SEQ  RETRY  HAS_LEADER  TIMEOUT  MAX_STALENESS  TOKEN  TRACEPARENT
 //!                     SNAPSHOT_FORMAT
-//!   client ◀── node   OUTCOME  REASON  STALENESS_MS
+//!   client ◀── node   OUTCOME  REASON  STALENESS_MS  KEYSPACE_DOMAINS
 //!   node   ──▶ node   CLUSTER_ID  NODE_ID  INCARNATION  PROCESS_ID  TO_NODE  CALLER  CALLER_ADDRESS
 //! ```
 
@@ -34,6 +34,19 @@ pub const MAX_STALENESS: &str = "holdfast-max-staleness";
 pub const SNAPSHOT_FORMAT: &str = "holdfast-snapshot-format";
 /// In the response to a serializable read: an upper bound on its staleness in milliseconds, if the node knows one.
 pub const STALENESS_MS: &str = "holdfast-staleness-ms";
+
+/// In the response to a health check: the domains whose subdomains select a keyspace, separated by commas.
+pub const KEYSPACE_DOMAINS: &str = "holdfast-keyspace-domains";
+
+/// Returns the keyspace that a host name selects: its first label, if the rest is one of `domains`.
+pub fn keyspace_of_host<'a>(host: &'a str, domains: &[impl AsRef<str>]) -> Option<&'a str> {
+    // A name may end with a dot (RFC 1034, 3.1).
+    let (label, domain) = host.trim_end_matches('.').split_once('.')?;
+    let mut known = domains.iter().map(|it| it.as_ref().trim_end_matches('.'));
+    known
+        .any(|it| it.eq_ignore_ascii_case(domain))
+        .then_some(label)
+}
 
 /// Values of [`MAX_STALENESS`].
 pub mod staleness {

@@ -45,7 +45,13 @@ fn an_authority_that_is_no_host_is_refused() {
         authority: Some("orders localhost".to_owned()),
         ..Transport::single()
     };
-    let refused = connect("http://127.0.0.1:2379", ServerKind::Unknown, &transport).unwrap_err();
+    let refused = configure(
+        "http://127.0.0.1:2379",
+        true,
+        ServerKind::Unknown,
+        &transport,
+    )
+    .unwrap_err();
     assert!(
         refused.to_string().contains("orders localhost"),
         "{refused}"

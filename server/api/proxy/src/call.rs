@@ -10,7 +10,7 @@ use holdfast_net::timeout::parse_timeout;
 use holdfast_proto::{
     codec::MessageCodec,
     framing::{PREFIX_BYTES, framed},
-    metadata::{HAS_LEADER, KEYSPACE, TIMEOUT},
+    metadata::{HAS_LEADER, KEYSPACE, TIMEOUT, keyspace_of_host},
 };
 use holdfast_rpcs::Rpc;
 use http::{
@@ -74,13 +74,7 @@ impl Context {
             return Some(name.clone());
         }
         let authority = authority(head)?;
-        let (label, domain) = authority.host().trim_end_matches('.').split_once('.')?;
-        let is_known = |known: &String| known.trim_end_matches('.').eq_ignore_ascii_case(domain);
-        let name = self
-            .keyspace_domains
-            .iter()
-            .any(is_known)
-            .then_some(label)?;
+        let name = keyspace_of_host(authority.host(), &self.keyspace_domains)?;
         HeaderValue::from_str(name).ok()
     }
 }

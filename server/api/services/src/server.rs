@@ -7,16 +7,16 @@ use std::{
     task::{Context, Poll},
 };
 
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use holdfast_access::Identity;
 use holdfast_net::{ServeError, Serving, authority_fixup::AuthorityStream, run};
 use holdfast_proto::{
-    FILE_DESCRIPTOR_SET,
+    FILE_DESCRIPTOR_SET, Rpc,
     etcdserverpb::{
         auth_server, cluster_server, kv_server, lease_server, maintenance_server, watch_server,
     },
     gathering::Gathering,
-    metadata::TRACEPARENT,
+    metadata::{KEYSPACE_DOMAINS, TRACEPARENT},
     v1::{
         admin_server, backups_server, drills_server, keyspaces_server, membership_server,
         monitor_server, placement_server, reports_server, sessions_server, tokens_server,
@@ -27,7 +27,7 @@ use holdfast_proto::{
 };
 use holdfast_routes::{self as routes, DEFAULT_MESSAGE_BYTES};
 use holdfast_transport::PeerPort;
-use http::{Request, Response};
+use http::{HeaderValue, Request, Response};
 use tokio_stream::StreamExt;
 use tonic::{
     body::Body,
@@ -250,13 +250,23 @@ async fn start_serving(
         limits::UNVERIFIED_BODY_BYTES_MAX,
     );
     let both = Arc::new((all, few));
+    let domains = HeaderValue::try_from(context.config.node.keyspace_domains.join(","));
+    let domains = domains.expect("the configuration allows only host names as domains");
     let routes = tower::service_fn(move |mut request: Request<Body>| {
         if forward::forwardable(request.uri().path()).is_some() {
             request.extensions_mut().insert(AnsweredHere);
         }
         let is_verified = Caller::of(request.extensions()).unverified.is_none();
         let routes = if is_verified { &both.0 } else { &both.1 };
-        routes.clone().oneshot(request).boxed()
+        // A health check needs no user, so every client can learn from it which keyspace its endpoints select.
+        let domains = (request.uri().path() == Rpc::HealthCheck.path()).then(|| domains.clone());
+        let with_domains = move |mut response: Response<Body>| {
+            if let Some(domains) = domains {
+                response.headers_mut().insert(KEYSPACE_DOMAINS, domains);
+            }
+            response
+        };
+        routes.clone().oneshot(request).map_ok(with_domains).boxed()
     });
     let library = MapResponse::new(routes, large_reads::paced);
     let library = Protocol::new(library, CLIENT_SERVICES);

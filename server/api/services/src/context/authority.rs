@@ -1,5 +1,7 @@
 //! The host name of a request, which may select a keyspace.
 
+use holdfast_proto::metadata::keyspace_of_host;
+
 /// The `:authority` (host and port) of a request, stored in the request's extensions.
 #[derive(Clone, Debug)]
 pub(crate) struct Authority(http::uri::Authority);
@@ -20,13 +22,7 @@ impl Authority {
 
     /// Returns the first label of the host name if the rest is one of `domains`.
     pub(super) fn keyspace(&self, domains: &[String]) -> Option<&str> {
-        let host = self.0.host();
-        // A host name may end with a dot (RFC 1034, 3.1).
-        let (label, domain) = host.strip_suffix('.').unwrap_or(host).split_once('.')?;
-        let below = domains
-            .iter()
-            .any(|known| known.eq_ignore_ascii_case(domain));
-        below.then_some(label)
+        keyspace_of_host(self.0.host(), domains)
     }
 }
 

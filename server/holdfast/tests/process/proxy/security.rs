@@ -80,7 +80,7 @@ fn each_token_keeps_its_rights_and_its_retry_ids_through_a_hang() {
     });
 }
 
-fn add_files(command: &mut Command, flags: [&str; 3], files: &Files) {
+pub fn add_files(command: &mut Command, flags: [&str; 3], files: &Files) {
     for (flag, file) in flags.into_iter().zip([&files.cert, &files.key, &files.ca]) {
         command.arg(flag).arg(file.as_ref().unwrap());
     }
