@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use holdfast_proto::repeat::Content;
 use holdfast_proto::{
     etcdserverpb::{SnapshotRequest, SnapshotResponse, maintenance_client::MaintenanceClient},
     metadata::{SNAPSHOT_FORMAT, TIMEOUT},
@@ -46,7 +47,7 @@ impl Rpc for SnapshotRequest {
     type Response = Streaming<SnapshotResponse>;
 
     fn class(&self) -> Class {
-        Class::Read
+        holdfast_proto::Rpc::MaintenanceSnapshot.class(Content::Unread)
     }
 
     async fn send(

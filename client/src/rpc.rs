@@ -1,7 +1,8 @@
-//! Maps each request message to its unary gRPC method and its retry class, so that [`crate::call`] can run all of them.
+//! Maps each request message to its unary gRPC method, so that [`crate::call`] can run all of them.
 
 use std::future::Future;
 
+pub use holdfast_proto::repeat::Class;
 use holdfast_proto::{
     etcdserverpb::{
         self as etcd, AlarmRequest, AlarmResponse, CompactionRequest, CompactionResponse,
@@ -9,12 +10,13 @@ use holdfast_proto::{
         HashKvRequest, HashKvResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseLeasesRequest,
         LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
         LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse, MoveLeaderRequest,
-        MoveLeaderResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-        StatusRequest, StatusResponse, TxnRequest, TxnResponse, auth_client::AuthClient,
+        MoveLeaderResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, StatusRequest,
+        StatusResponse, TxnRequest, TxnResponse, auth_client::AuthClient,
         cluster_client::ClusterClient, kv_client::KvClient, lease_client::LeaseClient,
-        maintenance_client::MaintenanceClient, request_op::Request as Op,
+        maintenance_client::MaintenanceClient,
     },
     metadata::MAX_STALENESS,
+    repeat::Content,
     v1::{
         self, AlterKeyspaceRequest, AlterKeyspaceResponse, BackupLocationRequest,
         BackupLocationResponse, BeginRestoreRequest, BeginRestoreResponse, CreateKeyspaceRequest,
@@ -35,20 +37,6 @@ use holdfast_proto::{
 use tonic::{Request, Response, Status, metadata::MetadataValue};
 
 use crate::channel::Channel;
-
-/// The retry class of a request, which says when it is safe to send it again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
-    /// The request changes nothing, so it can always be retried.
-    Read,
-    /// The request changes data. It can be retried safely if the cluster supports retry ids.
-    Write,
-    /// The request changes something and has no retry id. It is retried only if it had no effect.
-    Once,
-    /// The request changes something, but a repeat changes nothing more. It can be retried, but its effect after a
-    /// failure is unknown.
-    Idempotent,
-}
 
 /// A request message and the unary method that takes it.
 pub(crate) trait Rpc: Clone + Send + Sync + 'static {
@@ -99,7 +87,7 @@ impl<R: Rpc> Rpc for Confirmed<R> {
 }
 
 macro_rules! rpc {
-    ($request:ty => $response:ty, $client:ident.$method:ident, $class:expr $(, leader: $needs_leader:expr)?) => {
+    ($request:ty => $response:ty, $client:ident.$method:ident, $rpc:ident $(, leader: $needs_leader:expr)?) => {
         impl Rpc for $request {
             type Response = $response;
 
@@ -115,8 +103,7 @@ macro_rules! rpc {
             )?
 
             fn class(&self) -> Class {
-                let class: fn(&Self) -> Class = $class;
-                class(self)
+                holdfast_proto::Rpc::$rpc.class(Content::Message(self))
             }
 
             async fn send(
@@ -133,104 +120,89 @@ macro_rules! rpc {
     };
 }
 
-rpc!(RangeRequest => RangeResponse, KvClient.range, |_| Class::Read, leader: |range| !range.serializable);
-rpc!(PutRequest => PutResponse, KvClient.put, |_| Class::Write, leader: |_| true);
-rpc!(DeleteRangeRequest => DeleteRangeResponse, KvClient.delete_range, |_| Class::Write, leader: |_| true);
-rpc!(TxnRequest => TxnResponse, KvClient.txn, class_of_txn, leader: |_| true);
-rpc!(CompactionRequest => CompactionResponse, KvClient.compact, |_| Class::Write);
-rpc!(LeaseGrantRequest => LeaseGrantResponse, LeaseClient.lease_grant, |_| Class::Write, leader: |_| true);
-rpc!(LeaseRevokeRequest => LeaseRevokeResponse, LeaseClient.lease_revoke, |_| Class::Write, leader: |_| true);
-rpc!(LeaseTimeToLiveRequest => LeaseTimeToLiveResponse, LeaseClient.lease_time_to_live, |_| Class::Read, leader: |_| true);
-rpc!(LeaseLeasesRequest => LeaseLeasesResponse, LeaseClient.lease_leases, |_| Class::Read);
-// The action 0 lists alarms.
-rpc!(AlarmRequest => AlarmResponse, MaintenanceClient.alarm, |alarm| if alarm.action == 0 { Class::Read } else { Class::Once });
-rpc!(DefragmentRequest => DefragmentResponse, MaintenanceClient.defragment, |_| Class::Read);
-rpc!(MemberListRequest => MemberListResponse, ClusterClient.member_list, |_| Class::Read);
-rpc!(etcd::MemberAddRequest => etcd::MemberAddResponse, ClusterClient.member_add, |_| Class::Once);
-rpc!(etcd::MemberRemoveRequest => etcd::MemberRemoveResponse, ClusterClient.member_remove, |_| Class::Once);
-rpc!(etcd::MemberUpdateRequest => etcd::MemberUpdateResponse, ClusterClient.member_update, |_| Class::Once);
-rpc!(etcd::MemberPromoteRequest => etcd::MemberPromoteResponse, ClusterClient.member_promote, |_| Class::Once);
-rpc!(etcd::AuthEnableRequest => etcd::AuthEnableResponse, AuthClient.auth_enable, |_| Class::Idempotent);
-rpc!(etcd::AuthDisableRequest => etcd::AuthDisableResponse, AuthClient.auth_disable, |_| Class::Idempotent);
-rpc!(v1::RotateSecretRequest => v1::RotateSecretResponse, TokensClient.rotate_secret, |_| Class::Idempotent);
-rpc!(v1::SetDefaultKeyspaceRequest => v1::SetDefaultKeyspaceResponse, UsersClient.set_default_keyspace, |_| Class::Idempotent);
-rpc!(v1::GetDefaultKeyspaceRequest => v1::GetDefaultKeyspaceResponse, UsersClient.get_default_keyspace, |_| Class::Read);
-rpc!(etcd::AuthStatusRequest => etcd::AuthStatusResponse, AuthClient.auth_status, |_| Class::Read);
-rpc!(etcd::AuthenticateRequest => etcd::AuthenticateResponse, AuthClient.authenticate, |_| Class::Read);
-rpc!(etcd::AuthUserAddRequest => etcd::AuthUserAddResponse, AuthClient.user_add, |_| Class::Once);
-rpc!(etcd::AuthUserGetRequest => etcd::AuthUserGetResponse, AuthClient.user_get, |_| Class::Read);
-rpc!(etcd::AuthUserListRequest => etcd::AuthUserListResponse, AuthClient.user_list, |_| Class::Read);
-rpc!(etcd::AuthUserDeleteRequest => etcd::AuthUserDeleteResponse, AuthClient.user_delete, |_| Class::Once);
-rpc!(etcd::AuthUserChangePasswordRequest => etcd::AuthUserChangePasswordResponse, AuthClient.user_change_password, |_| Class::Once);
-rpc!(etcd::AuthUserGrantRoleRequest => etcd::AuthUserGrantRoleResponse, AuthClient.user_grant_role, |_| Class::Idempotent);
-rpc!(etcd::AuthUserRevokeRoleRequest => etcd::AuthUserRevokeRoleResponse, AuthClient.user_revoke_role, |_| Class::Once);
-rpc!(etcd::AuthRoleAddRequest => etcd::AuthRoleAddResponse, AuthClient.role_add, |_| Class::Once);
-rpc!(etcd::AuthRoleGetRequest => etcd::AuthRoleGetResponse, AuthClient.role_get, |_| Class::Read);
-rpc!(etcd::AuthRoleListRequest => etcd::AuthRoleListResponse, AuthClient.role_list, |_| Class::Read);
-rpc!(etcd::AuthRoleDeleteRequest => etcd::AuthRoleDeleteResponse, AuthClient.role_delete, |_| Class::Once);
-rpc!(etcd::AuthRoleGrantPermissionRequest => etcd::AuthRoleGrantPermissionResponse, AuthClient.role_grant_permission, |_| Class::Idempotent);
-rpc!(etcd::AuthRoleRevokePermissionRequest => etcd::AuthRoleRevokePermissionResponse, AuthClient.role_revoke_permission, |_| Class::Once);
-rpc!(v1::ListMembersRequest => v1::ListMembersResponse, MembershipClient.list_members, |_| Class::Read);
-rpc!(v1::AddMemberRequest => v1::AddMemberResponse, MembershipClient.add_member, |_| Class::Idempotent);
-rpc!(v1::DrainMemberRequest => v1::DrainMemberResponse, MembershipClient.drain_member, |_| Class::Idempotent);
-rpc!(v1::RemoveMemberRequest => v1::RemoveMemberResponse, MembershipClient.remove_member, |_| Class::Idempotent);
-rpc!(v1::ListEventsRequest => v1::ListEventsResponse, MembershipClient.list_events, |_| Class::Read);
-rpc!(v1::PauseAutopilotRequest => v1::PauseAutopilotResponse, MembershipClient.pause_autopilot, |_| Class::Idempotent);
-rpc!(v1::ListFeaturesRequest => v1::ListFeaturesResponse, MembershipClient.list_features, |_| Class::Read);
-rpc!(v1::EnableFeatureRequest => v1::EnableFeatureResponse, MembershipClient.enable_feature, |_| Class::Idempotent);
-rpc!(v1::ActivityRequest => v1::ActivityResponse, MonitorClient.activity, |_| Class::Read);
-rpc!(v1::BudgetsRequest => v1::BudgetsResponse, MonitorClient.budgets, |_| Class::Read);
-rpc!(v1::ListIncidentsRequest => v1::ListIncidentsResponse, MonitorClient.list_incidents, |_| Class::Read);
-rpc!(v1::GetIncidentRequest => v1::GetIncidentResponse, MonitorClient.get_incident, |_| Class::Read);
-rpc!(v1::AddNoteRequest => v1::AddNoteResponse, MonitorClient.add_note, |_| Class::Once);
-rpc!(v1::RecordDrillRequest => v1::RecordDrillResponse, MonitorClient.record_drill, |_| Class::Idempotent);
-rpc!(v1::AnnounceDrillRequest => v1::AnnounceDrillResponse, DrillsClient.announce, |_| Class::Idempotent);
-rpc!(v1::ListDrillsRequest => v1::ListDrillsResponse, MonitorClient.list_drills, |_| Class::Read);
-rpc!(StatusRequest => StatusResponse, MaintenanceClient.status, |_| Class::Read);
-rpc!(HashKvRequest => HashKvResponse, MaintenanceClient.hash_kv, |_| Class::Read);
-rpc!(MoveLeaderRequest => MoveLeaderResponse, MaintenanceClient.move_leader, |_| Class::Once);
-rpc!(NodesRequest => NodesResponse, AdminClient.nodes, |_| Class::Read);
-rpc!(DebugCreateGroupsRequest => DebugCreateGroupsResponse, AdminClient.debug_create_groups, |_| Class::Once);
-rpc!(DebugDropGroupsRequest => DebugDropGroupsResponse, AdminClient.debug_drop_groups, |_| Class::Once);
-rpc!(CreateKeyspaceRequest => CreateKeyspaceResponse, KeyspacesClient.create, |_| Class::Once);
-rpc!(ListKeyspacesRequest => ListKeyspacesResponse, KeyspacesClient.list, |_| Class::Read);
-rpc!(DescribeKeyspaceRequest => DescribeKeyspaceResponse, KeyspacesClient.describe, |_| Class::Read);
-rpc!(AlterKeyspaceRequest => AlterKeyspaceResponse, KeyspacesClient.alter, |_| Class::Once);
-rpc!(DropKeyspaceRequest => DropKeyspaceResponse, KeyspacesClient.drop, |_| Class::Once);
-rpc!(PlacementHistoryRequest => PlacementHistoryResponse, KeyspacesClient.history, |_| Class::Read);
-rpc!(OverviewRequest => OverviewResponse, PlacementClient.overview, |_| Class::Read);
-rpc!(ExplainRequest => ExplainResponse, PlacementClient.explain, |_| Class::Read);
-rpc!(WhatIfRequest => WhatIfResponse, PlacementClient.what_if, |_| Class::Read);
-rpc!(GroupsRequest => GroupsResponse, AdminClient.groups, |_| Class::Read);
-rpc!(PeersRequest => PeersResponse, AdminClient.peers, |_| Class::Read);
-rpc!(WarningsRequest => WarningsResponse, AdminClient.warnings, |_| Class::Read);
-// Registration is safe to retry, because the cluster eventually evicts unused client ids.
-rpc!(RegisterRequest => RegisterResponse, SessionsClient.register, |_| Class::Read);
-rpc!(TransferLeaderRequest => TransferLeaderResponse, AdminClient.transfer_leader, |_| Class::Once);
-rpc!(v1::BackupAccountsRequest => v1::BackupAccounts, BackupsClient.accounts, |_| Class::Read);
-rpc!(BeginRestoreRequest => BeginRestoreResponse, BackupsClient.begin_restore, |begin| if begin.check_only { Class::Read } else { Class::Once });
-rpc!(v1::RestoreRequest => v1::RestoreResponse, BackupsClient.restore, |restore| if restore.begin.as_ref().is_some_and(|it| it.check_only) { Class::Read } else { Class::Once });
-// Safe to retry: a repeat finds the revision already raised.
-rpc!(v1::RaiseRevisionRequest => v1::RaiseRevisionResponse, BackupsClient.raise_revision, |_| Class::Idempotent);
-rpc!(v1::ArchiveIdRequest => v1::ArchiveIdResponse, BackupsClient.archive_id, |_| Class::Read);
-// Safe to retry: a repeat writes the same records.
-rpc!(LoadRequest => LoadResponse, BackupsClient.load, |_| Class::Idempotent);
-rpc!(BackupLocationRequest => BackupLocationResponse, BackupsClient.location, |_| Class::Read);
+rpc!(RangeRequest => RangeResponse, KvClient.range, KvRange, leader: |range| !range.serializable);
+rpc!(PutRequest => PutResponse, KvClient.put, KvPut, leader: |_| true);
+rpc!(DeleteRangeRequest => DeleteRangeResponse, KvClient.delete_range, KvDeleteRange, leader: |_| true);
+rpc!(TxnRequest => TxnResponse, KvClient.txn, KvTxn, leader: |_| true);
+rpc!(CompactionRequest => CompactionResponse, KvClient.compact, KvCompact);
+rpc!(LeaseGrantRequest => LeaseGrantResponse, LeaseClient.lease_grant, LeaseGrant, leader: |_| true);
+rpc!(LeaseRevokeRequest => LeaseRevokeResponse, LeaseClient.lease_revoke, LeaseRevoke, leader: |_| true);
+rpc!(LeaseTimeToLiveRequest => LeaseTimeToLiveResponse, LeaseClient.lease_time_to_live, LeaseTimeToLive, leader: |_| true);
+rpc!(LeaseLeasesRequest => LeaseLeasesResponse, LeaseClient.lease_leases, LeaseLeases);
+rpc!(AlarmRequest => AlarmResponse, MaintenanceClient.alarm, MaintenanceAlarm);
+rpc!(DefragmentRequest => DefragmentResponse, MaintenanceClient.defragment, MaintenanceDefragment);
+rpc!(MemberListRequest => MemberListResponse, ClusterClient.member_list, ClusterMemberList);
+rpc!(etcd::MemberAddRequest => etcd::MemberAddResponse, ClusterClient.member_add, ClusterMemberAdd);
+rpc!(etcd::MemberRemoveRequest => etcd::MemberRemoveResponse, ClusterClient.member_remove, ClusterMemberRemove);
+rpc!(etcd::MemberUpdateRequest => etcd::MemberUpdateResponse, ClusterClient.member_update, ClusterMemberUpdate);
+rpc!(etcd::MemberPromoteRequest => etcd::MemberPromoteResponse, ClusterClient.member_promote, ClusterMemberPromote);
+rpc!(etcd::AuthEnableRequest => etcd::AuthEnableResponse, AuthClient.auth_enable, AuthEnable);
+rpc!(etcd::AuthDisableRequest => etcd::AuthDisableResponse, AuthClient.auth_disable, AuthDisable);
+rpc!(v1::RotateSecretRequest => v1::RotateSecretResponse, TokensClient.rotate_secret, TokensRotateSecret);
+rpc!(v1::SetDefaultKeyspaceRequest => v1::SetDefaultKeyspaceResponse, UsersClient.set_default_keyspace, UsersSetDefaultKeyspace);
+rpc!(v1::GetDefaultKeyspaceRequest => v1::GetDefaultKeyspaceResponse, UsersClient.get_default_keyspace, UsersGetDefaultKeyspace);
+rpc!(etcd::AuthStatusRequest => etcd::AuthStatusResponse, AuthClient.auth_status, AuthStatus);
+rpc!(etcd::AuthenticateRequest => etcd::AuthenticateResponse, AuthClient.authenticate, Authenticate);
+rpc!(etcd::AuthUserAddRequest => etcd::AuthUserAddResponse, AuthClient.user_add, AuthUserAdd);
+rpc!(etcd::AuthUserGetRequest => etcd::AuthUserGetResponse, AuthClient.user_get, AuthUserGet);
+rpc!(etcd::AuthUserListRequest => etcd::AuthUserListResponse, AuthClient.user_list, AuthUserList);
+rpc!(etcd::AuthUserDeleteRequest => etcd::AuthUserDeleteResponse, AuthClient.user_delete, AuthUserDelete);
+rpc!(etcd::AuthUserChangePasswordRequest => etcd::AuthUserChangePasswordResponse, AuthClient.user_change_password, AuthUserChangePassword);
+rpc!(etcd::AuthUserGrantRoleRequest => etcd::AuthUserGrantRoleResponse, AuthClient.user_grant_role, AuthUserGrantRole);
+rpc!(etcd::AuthUserRevokeRoleRequest => etcd::AuthUserRevokeRoleResponse, AuthClient.user_revoke_role, AuthUserRevokeRole);
+rpc!(etcd::AuthRoleAddRequest => etcd::AuthRoleAddResponse, AuthClient.role_add, AuthRoleAdd);
+rpc!(etcd::AuthRoleGetRequest => etcd::AuthRoleGetResponse, AuthClient.role_get, AuthRoleGet);
+rpc!(etcd::AuthRoleListRequest => etcd::AuthRoleListResponse, AuthClient.role_list, AuthRoleList);
+rpc!(etcd::AuthRoleDeleteRequest => etcd::AuthRoleDeleteResponse, AuthClient.role_delete, AuthRoleDelete);
+rpc!(etcd::AuthRoleGrantPermissionRequest => etcd::AuthRoleGrantPermissionResponse, AuthClient.role_grant_permission, AuthRoleGrantPermission);
+rpc!(etcd::AuthRoleRevokePermissionRequest => etcd::AuthRoleRevokePermissionResponse, AuthClient.role_revoke_permission, AuthRoleRevokePermission);
+rpc!(v1::ListMembersRequest => v1::ListMembersResponse, MembershipClient.list_members, MembershipListMembers);
+rpc!(v1::AddMemberRequest => v1::AddMemberResponse, MembershipClient.add_member, MembershipAddMember);
+rpc!(v1::DrainMemberRequest => v1::DrainMemberResponse, MembershipClient.drain_member, MembershipDrainMember);
+rpc!(v1::RemoveMemberRequest => v1::RemoveMemberResponse, MembershipClient.remove_member, MembershipRemoveMember);
+rpc!(v1::ListEventsRequest => v1::ListEventsResponse, MembershipClient.list_events, MembershipListEvents);
+rpc!(v1::PauseAutopilotRequest => v1::PauseAutopilotResponse, MembershipClient.pause_autopilot, MembershipPauseAutopilot);
+rpc!(v1::ListFeaturesRequest => v1::ListFeaturesResponse, MembershipClient.list_features, MembershipListFeatures);
+rpc!(v1::EnableFeatureRequest => v1::EnableFeatureResponse, MembershipClient.enable_feature, MembershipEnableFeature);
+rpc!(v1::ActivityRequest => v1::ActivityResponse, MonitorClient.activity, MonitorActivity);
+rpc!(v1::BudgetsRequest => v1::BudgetsResponse, MonitorClient.budgets, MonitorBudgets);
+rpc!(v1::ListIncidentsRequest => v1::ListIncidentsResponse, MonitorClient.list_incidents, MonitorListIncidents);
+rpc!(v1::GetIncidentRequest => v1::GetIncidentResponse, MonitorClient.get_incident, MonitorGetIncident);
+rpc!(v1::AddNoteRequest => v1::AddNoteResponse, MonitorClient.add_note, MonitorAddNote);
+rpc!(v1::RecordDrillRequest => v1::RecordDrillResponse, MonitorClient.record_drill, MonitorRecordDrill);
+rpc!(v1::AnnounceDrillRequest => v1::AnnounceDrillResponse, DrillsClient.announce, DrillsAnnounce);
+rpc!(v1::ListDrillsRequest => v1::ListDrillsResponse, MonitorClient.list_drills, MonitorListDrills);
+rpc!(StatusRequest => StatusResponse, MaintenanceClient.status, MaintenanceStatus);
+rpc!(HashKvRequest => HashKvResponse, MaintenanceClient.hash_kv, MaintenanceHashKV);
+rpc!(MoveLeaderRequest => MoveLeaderResponse, MaintenanceClient.move_leader, MaintenanceMoveLeader);
+rpc!(NodesRequest => NodesResponse, AdminClient.nodes, AdminNodes);
+rpc!(DebugCreateGroupsRequest => DebugCreateGroupsResponse, AdminClient.debug_create_groups, AdminDebugCreateGroups);
+rpc!(DebugDropGroupsRequest => DebugDropGroupsResponse, AdminClient.debug_drop_groups, AdminDebugDropGroups);
+rpc!(CreateKeyspaceRequest => CreateKeyspaceResponse, KeyspacesClient.create, KeyspacesCreate);
+rpc!(ListKeyspacesRequest => ListKeyspacesResponse, KeyspacesClient.list, KeyspacesList);
+rpc!(DescribeKeyspaceRequest => DescribeKeyspaceResponse, KeyspacesClient.describe, KeyspacesDescribe);
+rpc!(AlterKeyspaceRequest => AlterKeyspaceResponse, KeyspacesClient.alter, KeyspacesAlter);
+rpc!(DropKeyspaceRequest => DropKeyspaceResponse, KeyspacesClient.drop, KeyspacesDrop);
+rpc!(PlacementHistoryRequest => PlacementHistoryResponse, KeyspacesClient.history, KeyspacesHistory);
+rpc!(OverviewRequest => OverviewResponse, PlacementClient.overview, PlacementOverview);
+rpc!(ExplainRequest => ExplainResponse, PlacementClient.explain, PlacementExplain);
+rpc!(WhatIfRequest => WhatIfResponse, PlacementClient.what_if, PlacementWhatIf);
+rpc!(GroupsRequest => GroupsResponse, AdminClient.groups, AdminGroups);
+rpc!(PeersRequest => PeersResponse, AdminClient.peers, AdminPeers);
+rpc!(WarningsRequest => WarningsResponse, AdminClient.warnings, AdminWarnings);
+rpc!(RegisterRequest => RegisterResponse, SessionsClient.register, SessionsRegister);
+rpc!(TransferLeaderRequest => TransferLeaderResponse, AdminClient.transfer_leader, AdminTransferLeader);
+rpc!(v1::BackupAccountsRequest => v1::BackupAccounts, BackupsClient.accounts, BackupsAccounts);
+rpc!(BeginRestoreRequest => BeginRestoreResponse, BackupsClient.begin_restore, BackupsBeginRestore);
+rpc!(v1::RestoreRequest => v1::RestoreResponse, BackupsClient.restore, BackupsRestore);
+rpc!(v1::RaiseRevisionRequest => v1::RaiseRevisionResponse, BackupsClient.raise_revision, BackupsRaiseRevision);
+rpc!(v1::ArchiveIdRequest => v1::ArchiveIdResponse, BackupsClient.archive_id, BackupsArchiveId);
+rpc!(LoadRequest => LoadResponse, BackupsClient.load, BackupsLoad);
+rpc!(BackupLocationRequest => BackupLocationResponse, BackupsClient.location, BackupsLocation);
 
 /// Returns `Class::Read` for a transaction without writes, and `Class::Write` otherwise.
 pub fn class_of_txn(txn: &TxnRequest) -> Class {
-    fn reads(ops: &[RequestOp]) -> bool {
-        ops.iter().all(|op| match &op.request {
-            Some(Op::RequestRange(_)) => true,
-            Some(Op::RequestTxn(txn)) => reads(&txn.success) && reads(&txn.failure),
-            Some(Op::RequestPut(_) | Op::RequestDeleteRange(_)) | None => false,
-        })
-    }
-    if reads(&txn.success) && reads(&txn.failure) {
-        Class::Read
-    } else {
-        Class::Write
-    }
+    holdfast_proto::Rpc::KvTxn.class(Content::Message(txn))
 }
 
 #[cfg(test)]

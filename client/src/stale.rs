@@ -14,6 +14,7 @@
 
 use std::{future::IntoFuture, time::Duration};
 
+use holdfast_proto::repeat::Content;
 use holdfast_proto::{
     etcdserverpb::{RangeRequest, RangeResponse},
     metadata::{MAX_STALENESS, STALENESS_MS, staleness},
@@ -106,7 +107,7 @@ impl Rpc for StaleRange {
     type Response = StaleRead;
 
     fn class(&self) -> Class {
-        Class::Read
+        holdfast_proto::Rpc::KvRange.class(Content::Unread)
     }
 
     async fn send(channel: Channel, request: Request<Self>) -> Result<Response<StaleRead>, Status> {

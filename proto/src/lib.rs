@@ -6,7 +6,7 @@
 //! - [`v1`]: the administrative API, which has no equivalent in etcd (zones, groups, events);
 //! - [`peer`] and [`command`]: the calls between nodes, and the commands in the Raft log.
 //!
-//! [`Rpc`] names each method that clients can call.
+//! [`Rpc`] names each method that clients can call, and [`repeat`] says when a call may be sent again.
 //!
 //! Without the feature `grpc` only the messages are compiled, without tonic.
 
@@ -25,6 +25,7 @@ pub mod framing;
 #[cfg(feature = "grpc")]
 pub mod gathering;
 pub mod metadata;
+pub mod repeat;
 pub mod roster;
 
 /// Users, roles and permissions of the etcd v3 API.

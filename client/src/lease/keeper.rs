@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use holdfast_proto::repeat::Content;
 use holdfast_proto::{
     etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, lease_client::LeaseClient},
     metadata::HAS_LEADER,
@@ -248,7 +249,7 @@ impl Rpc for LeaseKeepAliveRequest {
     type Response = Renewal;
 
     fn class(&self) -> Class {
-        Class::Read
+        holdfast_proto::Rpc::LeaseKeepAlive.class(Content::Unread)
     }
 
     fn needs_leader(&self) -> bool {

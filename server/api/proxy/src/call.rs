@@ -11,6 +11,7 @@ use holdfast_proto::{
     codec::MessageCodec,
     framing::{PREFIX_BYTES, framed},
     metadata::{HAS_LEADER, KEYSPACE, TIMEOUT, keyspace_of_host},
+    repeat::Content,
 };
 use holdfast_rpcs::Rpc;
 use http::{
@@ -196,7 +197,8 @@ impl Call {
     }
 
     /// Sends `body` to the method at `path`, with this call's metadata and deadline.
-    pub(crate) fn send(&self, path: Uri, body: Bytes, class: Class) -> impl Future<Output = Reply> {
+    pub(crate) fn send(&self, path: Uri, body: Bytes) -> impl Future<Output = Reply> {
+        let class = class(path.path(), &body);
         let relay = &self.context.relay;
         relay.call(path, self.metadata(), body, class, self.patience())
     }
@@ -206,10 +208,9 @@ impl Call {
         &mut self,
         rpc: Rpc,
         request: &impl Message,
-        class: Class,
     ) -> Result<T, Status> {
         let response = self
-            .send(Uri::from_static(rpc.path()), frame(request), class)
+            .send(Uri::from_static(rpc.path()), frame(request))
             .await?;
         let message = responses(response).message().await?;
         message.ok_or_else(|| Status::internal("holdfast: the node's response has no message"))
@@ -261,6 +262,11 @@ impl Output {
         // Sending fails only if the application has left, which also ends the caller's task.
         let _ = self.0.send(Frame::data(frame(message))).await;
     }
+}
+
+/// Returns when a call may be sent again. An unknown method could change anything.
+pub(crate) fn class(path: &str, body: &Bytes) -> Class {
+    Rpc::from_path(path).map_or(Class::Once, |rpc| rpc.class(Content::Frame(body)))
 }
 
 pub(crate) fn frame(message: &impl Message) -> Bytes {

@@ -5,7 +5,6 @@
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use holdfast_client::relay::Class;
 use holdfast_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 
 use crate::{
@@ -22,7 +21,7 @@ pub(crate) fn serve(mut call: Call) -> Reply {
                 .into_iter()
                 .map(|request| request.map(|it| frame(&it)));
             let body = Bytes::from(frames.collect::<Result<Vec<_>, _>>()?.concat());
-            let response = call.send(call.head.uri.clone(), body, Class::Read).await?;
+            let response = call.send(call.head.uri.clone(), body).await?;
             let mut answers = responses::<LeaseKeepAliveResponse>(response);
             while let Some(answer) = answers.message().await? {
                 output.send(&answer).await;

@@ -8,7 +8,6 @@
 
 mod steps;
 
-use holdfast_client::relay::Class;
 use holdfast_locks::{as_in_etcd, requests};
 use holdfast_proto::{
     Rpc,
@@ -46,7 +45,7 @@ pub(crate) async fn proclaim(mut call: Call) -> Reply {
 }
 
 async fn write(call: &mut Call, txn: &TxnRequest) -> Result<TxnResponse, Status> {
-    let answer = call.ask(Rpc::KvTxn, txn, Class::Write).await;
+    let answer = call.ask(Rpc::KvTxn, txn).await;
     answer.map_err(as_in_etcd)
 }
 

@@ -1,7 +1,6 @@
 //! The lists of members. They give the proxy's address for every node, because many clients replace their endpoints with
 //! the listed ones, and would bypass the proxy.
 
-use holdfast_client::relay::Class;
 use holdfast_proto::{
     Rpc,
     etcdserverpb::{Member, MemberListRequest, MemberListResponse},
@@ -17,10 +16,7 @@ use crate::{
 pub(crate) async fn list(mut call: Call) -> Reply {
     let request: MemberListRequest = call.message().await?;
     let urls = vec![own_url(&call)];
-    let mut list = match call
-        .ask(Rpc::ClusterMemberList, &request, Class::Read)
-        .await
-    {
+    let mut list = match call.ask(Rpc::ClusterMemberList, &request).await {
         // A node's gateway tells its addresses to anyone, because Patroni 4.0.6 lists the members before it signs in.
         Err(status) if call.is_json && lacks_user(&status) => MemberListResponse {
             header: None,
@@ -44,7 +40,7 @@ pub(crate) async fn list(mut call: Call) -> Reply {
 
 pub(crate) async fn nodes(mut call: Call) -> Reply {
     let request: NodesRequest = call.message().await?;
-    let mut list: NodesResponse = call.ask(Rpc::AdminNodes, &request, Class::Read).await?;
+    let mut list: NodesResponse = call.ask(Rpc::AdminNodes, &request).await?;
     for node in &mut list.nodes {
         node.client_url = own_url(&call);
     }

@@ -1,17 +1,11 @@
 //! Treats each gRPC method as `holdfast-rpcs` declares, so that it survives the loss of a node. An unknown method is sent
 //! again only if it certainly had no effect.
 
-use bytes::Bytes;
 use futures_util::FutureExt;
-use holdfast_client::relay::{Class, class_of_txn, ending_in_status};
-use holdfast_proto::{
-    etcdserverpb::{AlarmRequest, TxnRequest, alarm_request::AlarmAction},
-    framing::PREFIX_BYTES,
-    metadata::{CLIENT_ID, REASON},
-};
-use holdfast_rpcs::{Handler, Proxy, Resend, Rpc, declared};
+use holdfast_client::relay::ending_in_status;
+use holdfast_proto::metadata::{CLIENT_ID, REASON};
+use holdfast_rpcs::{Handler, Proxy, Rpc, declared};
 use http::Response;
-use prost::Message;
 use tonic::{Status, body::Body, metadata::MetadataValue};
 
 use crate::{
@@ -39,14 +33,14 @@ fn treatment(path: &str) -> Proxy {
         Some(rpc) => declared(rpc).proxy,
         // Tools also try older versions of reflection.
         None if path.starts_with("/grpc.reflection.") => Proxy::Own(Handler::Reflection),
-        None => Proxy::Unary(Resend::IfNoEffect),
+        None => Proxy::Unary,
     }
 }
 
 /// The rarer futures are boxed, so that they do not enlarge that of every call.
 async fn route(call: Call) -> Reply {
     match treatment(call.head.uri.path()) {
-        Proxy::Unary(resend) => unary(call, resend).await,
+        Proxy::Unary => unary(call).await,
         Proxy::Download => download(call).boxed().await,
         Proxy::Own(Handler::Watch) => watch::serve(call),
         Proxy::Own(Handler::KeepAlive) => keep_alive::serve(call),
@@ -63,10 +57,9 @@ async fn route(call: Call) -> Reply {
     }
 }
 
-async fn unary(mut call: Call, resend: Resend) -> Reply {
+async fn unary(mut call: Call) -> Reply {
     let body = call.read().await?;
-    let class = class(resend, &body);
-    call.send(call.head.uri.clone(), body, class).await
+    call.send(call.head.uri.clone(), body).await
 }
 
 /// Passes on a stream that cannot continue on another node. It fails over only until its response begins.
@@ -75,27 +68,6 @@ async fn download(mut call: Call) -> Reply {
     let mut lasting = call.lasting();
     let response = lasting.open(repeated(&body)).await?;
     Ok(response.map(ending_in_status))
-}
-
-/// Returns when a unary call may be sent again.
-fn class(resend: Resend, body: &Bytes) -> Class {
-    match resend {
-        Resend::Always => Class::Read,
-        Resend::WithRetryId => Class::Write,
-        Resend::Idempotent => Class::Idempotent,
-        Resend::IfNoEffect => Class::Once,
-        Resend::ByTxn => plain::<TxnRequest>(body).map_or(Class::Write, |txn| class_of_txn(&txn)),
-        Resend::ByAlarm => match plain::<AlarmRequest>(body) {
-            Some(alarm) if alarm.action() == AlarmAction::Get => Class::Read,
-            _ => Class::Once,
-        },
-    }
-}
-
-/// Decodes a request body, unless it is compressed or malformed.
-fn plain<T: Message + Default>(body: &Bytes) -> Option<T> {
-    let is_plain = body.first() == Some(&0) && body.len() >= PREFIX_BYTES;
-    is_plain.then(|| T::decode(body.slice(PREFIX_BYTES..)).ok())?
 }
 
 /// Restores etcd's text of an exceeded quota. A node adds the cause to it for a write with a retry id.
@@ -111,17 +83,12 @@ fn as_without_retry_id(status: Status) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+    use holdfast_client::relay::Class;
     use holdfast_proto::etcdserverpb::{PutRequest, RequestOp, request_op::Request};
 
     use super::*;
-    use crate::call::frame;
-
-    fn class(path: &str, body: &Bytes) -> Class {
-        match treatment(path) {
-            Proxy::Unary(resend) => super::class(resend, body),
-            other => panic!("{path} is {other:?}"),
-        }
-    }
+    use crate::call::{class, frame};
 
     #[test]
     fn an_unknown_method_is_sent_once_unless_it_is_reflection() {

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The table is a `match` without a wildcard, and no column has a default. So a method that lacks a row or a column
-//! does not compile.
+//! does not compile. Whether a call may be sent again is no column, because clients need it too: see [`Rpc::class`].
 
 mod table;
 #[cfg(test)]
@@ -67,8 +67,6 @@ pub enum Who {
 pub struct Forwarding {
     /// In which states of the local replica the call is forwarded.
     pub when: When,
-    /// Whether the call is sent again after an attempt without an answer.
-    pub repeat: Repeat,
     /// What to expect of the response.
     pub answer: Answer,
 }
@@ -101,27 +99,6 @@ impl When {
     }
 }
 
-/// Whether a forwarded call that may have arrived is sent again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
-    /// A repeat does no harm.
-    Safe,
-    /// A write that the replica passes to its retry table. The node adds a retry id if the client sent none.
-    WithId,
-    /// A write to which the node adds no retry id.
-    Once,
-    /// The request is a `RangeRequest`. It is safe, and goes to the nearest replica if it is serializable.
-    OfRange,
-    /// The request is a `TxnRequest`. It counts as a range if it only reads, and otherwise as [`Self::WithId`].
-    OfTxn,
-    /// The request is a `LockRequest`. With a lease, a repeat keeps its place in the queue.
-    OfLock,
-    /// The request is a `CampaignRequest`. With a lease, a repeat keeps its place in the queue.
-    OfCampaign,
-    /// The call follows an election without taking part. Like a contender, it moves on when its replica stops.
-    Onlooker,
-}
-
 /// The response to a forwarded read, for the forwarder's budget of memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
@@ -137,28 +114,11 @@ pub enum Answer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proxy {
     /// One request and one response, which the proxy passes on as they are.
-    Unary(Resend),
+    Unary,
     /// A stream that cannot continue on another node. It fails over only until its response begins.
     Download,
     /// The proxy has its own code for the method.
     Own(Handler),
-}
-
-/// When the proxy sends a unary call again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Resend {
-    /// Always, because the call changes nothing.
-    Always,
-    /// With a retry id.
-    WithRetryId,
-    /// Always, because a repeat changes nothing more.
-    Idempotent,
-    /// Only if the attempt certainly had no effect.
-    IfNoEffect,
-    /// The request is a `TxnRequest`, which shows whether it writes.
-    ByTxn,
-    /// The request is an `AlarmRequest`, which shows whether it only lists.
-    ByAlarm,
 }
 
 /// The proxy's own code for a method.

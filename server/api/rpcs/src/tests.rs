@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_proto::repeat::{Class, Content};
+
 use super::*;
 
 fn rows() -> impl Iterator<Item = (Rpc, Declaration)> {
@@ -37,10 +39,15 @@ fn a_report_only_shows_the_status() {
 }
 
 #[test]
-fn the_proxy_adds_a_retry_id_exactly_where_a_node_does() {
-    for (rpc, row) in rows() {
-        let by_node = matches!(row.forwarding.repeat, Repeat::WithId | Repeat::OfTxn);
-        let by_proxy = matches!(row.proxy, Proxy::Unary(Resend::WithRetryId | Resend::ByTxn));
-        assert_eq!(by_node, by_proxy, "{rpc:?}");
+fn only_a_call_of_a_keyspace_takes_a_retry_id() {
+    for (rpc, row) in rows().filter(|(rpc, _)| rpc.class(Content::Unread) == Class::Write) {
+        assert_eq!(row.forwarding.when, When::Unserved, "{rpc:?}");
+    }
+}
+
+#[test]
+fn a_stream_that_the_proxy_opens_again_changes_nothing() {
+    for (rpc, _) in rows().filter(|(_, row)| row.proxy == Proxy::Download) {
+        assert_eq!(rpc.class(Content::Unread), Class::Read, "{rpc:?}");
     }
 }

@@ -42,8 +42,9 @@ use holdfast_proto::{
     etcdserverpb::{RangeRequest, TxnRequest},
     framing::PREFIX_BYTES,
     metadata::{CLIENT_ID, OUTCOME, RETRY, TIMEOUT, outcome},
+    repeat::{Class, Content},
 };
-use holdfast_rpcs::{Answer, Repeat, Rpc, When, declared};
+use holdfast_rpcs::{Answer, Rpc, When, declared};
 use http::{HeaderMap, HeaderValue, Request, Response, Uri};
 use http_body_util::{BodyExt, Full, Limited};
 use prost::Message;
@@ -72,7 +73,7 @@ pub(super) fn may_write(path: &str) -> bool {
     let Some(rpc) = Rpc::from_path(path) else {
         return false;
     };
-    declared(rpc).forwarding.when != When::Never && Kind::of(rpc, &Bytes::new()) == Kind::Write
+    declared(rpc).forwarding.when != When::Never && rpc.class(Content::Unread) != Class::Read
 }
 
 /// The class of a forwarded request, which decides its target and whether it may be retried.
@@ -99,20 +100,17 @@ impl Kind {
                 Kind::Read
             }
         };
-        match declared(rpc).forwarding.repeat {
-            Repeat::OfRange => {
+        match (rpc.class(Content::Frame(frame)), rpc) {
+            (Class::Read, Rpc::KvRange | Rpc::KvRangeStream) => {
                 let range = message.and_then(|message| RangeRequest::decode(message).ok());
                 range.map_or(Kind::Read, |range| read(ReadShape::of_range(&range)))
             }
-            Repeat::OfTxn => {
+            (Class::Read, Rpc::KvTxn) => {
                 let txn = message.and_then(|message| TxnRequest::decode(message).ok());
-                let txn = txn.filter(mvcc::is_read_only);
-                txn.map_or(Kind::Write, |txn| read(ReadShape::of_txn(&txn)))
+                txn.map_or(Kind::Read, |txn| read(ReadShape::of_txn(&txn)))
             }
-            Repeat::Safe => Kind::Read,
-            Repeat::WithId | Repeat::Once => Kind::Write,
-            // `repeat::is_repeatable_contender` decides whether these are sent again.
-            Repeat::OfLock | Repeat::OfCampaign | Repeat::Onlooker => Kind::Write,
+            (Class::Read | Class::Idempotent, _) => Kind::Read,
+            (Class::Write | Class::Once, _) => Kind::Write,
         }
     }
 }
@@ -153,12 +151,6 @@ fn is_for_others(answer: &Response<Body>) -> bool {
 /// Returns whether the response to a retried write gives the outcome of all its attempts.
 fn proves_outcome(answer: &Response<Body>) -> bool {
     refusal(answer).is_none_or(|(_, said)| said.is_some_and(|said| said == outcome::REFUSED))
-}
-
-/// Returns whether a node has ended a call because it stops.
-fn has_stopped(answer: &Response<Body>) -> bool {
-    let status = Status::from_header_map(answer.headers());
-    status.is_some_and(|status| status.message() == status::SERVER_STOPPED)
 }
 
 /// Returns until when a node may look for a replica, from now on.
@@ -246,9 +238,8 @@ impl ServiceContext {
             self.count_forwarded(elsewhere.keyspace());
         }
         let mut headers = elsewhere.forwarded_headers();
-        let is_contender = repeat::is_repeatable_contender(rpc, &frame);
-        let may_repeat = kind != Kind::Write || is_contender || headers.contains_key(CLIENT_ID);
-        let mut give_up_at = patience(deadline);
+        let may_repeat = kind != Kind::Write || headers.contains_key(CLIENT_ID);
+        let give_up_at = patience(deadline);
         let unknown = || status::group(&GroupError::LeaderLost);
         let mut outcome_unknown = false;
         loop {
@@ -265,16 +256,7 @@ impl ServiceContext {
                 };
                 match answered {
                     Ok((answer, _)) if is_for_others(&answer) => {}
-                    // A contender can wait for hours before it loses its replica, so the search begins again.
-                    Ok((answer, _)) if is_contender && has_stopped(&answer) => {
-                        give_up_at = patience(deadline);
-                    }
-                    Err(TransportError::Lost { .. }) if is_contender => {
-                        (outcome_unknown, give_up_at) = (true, patience(deadline));
-                    }
-                    Ok((answer, _))
-                        if outcome_unknown && !is_contender && !proves_outcome(&answer) =>
-                    {
+                    Ok((answer, _)) if outcome_unknown && !proves_outcome(&answer) => {
                         return Err(unknown());
                     }
                     Ok((mut answer, beginning)) => {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use holdfast_client::relay::{Class, Patience, RetryId};
+use holdfast_client::relay::{Patience, RetryId};
 use holdfast_locks::{Change, Keyspace, limits::LOCK_RETRY_PAUSE};
 use holdfast_proto::{
     Rpc,
@@ -19,7 +19,7 @@ use tokio::{sync::Mutex, time::sleep};
 use tonic::Status;
 
 use crate::{
-    call::{Call, Context, frame, next, repeated, responses},
+    call::{Call, Context, class, frame, next, repeated, responses},
     limits,
     same_cluster::SameCluster,
 };
@@ -53,14 +53,15 @@ impl Steps {
         &self,
         rpc: Rpc,
         request: &impl Message,
-        class: Class,
         id: Option<&RetryId>,
         patience: Patience,
     ) -> Result<T, Status> {
         let mut metadata = self.metadata.clone();
         metadata.extend(id.map(RetryId::headers).unwrap_or_default());
         let (relay, path) = (&self.context.relay, Uri::from_static(rpc.path()));
-        let response = relay.call(path, metadata, frame(request), class, patience);
+        let body = frame(request);
+        let class = class(rpc.path(), &body);
+        let response = relay.call(path, metadata, body, class, patience);
         next(&mut responses(response.await?)).await
     }
 
@@ -125,13 +126,13 @@ impl Keyspace for Steps {
     type RetryId = RetryId;
 
     async fn grant(&self, request: LeaseGrantRequest) -> Result<i64, Status> {
-        let grant = self.ask(Rpc::LeaseGrant, &request, Class::Write, None, self.patience);
+        let grant = self.ask(Rpc::LeaseGrant, &request, None, self.patience);
         let granted: LeaseGrantResponse = grant.await?;
         Ok(granted.id)
     }
 
     async fn read(&self, txn: &TxnRequest) -> Result<TxnResponse, Status> {
-        let read = self.ask(Rpc::KvTxn, txn, Class::Read, None, self.patience);
+        let read = self.ask(Rpc::KvTxn, txn, None, self.patience);
         let answer: TxnResponse = read.await?;
         self.cluster.lock().await.check(answer.header.as_ref())?;
         Ok(answer)
@@ -147,8 +148,7 @@ impl Keyspace for Steps {
     }
 
     async fn write(&self, txn: &TxnRequest, id: &RetryId) -> Result<TxnResponse, Status> {
-        self.ask(Rpc::KvTxn, txn, Class::Write, Some(id), self.patience)
-            .await
+        self.ask(Rpc::KvTxn, txn, Some(id), self.patience).await
     }
 
     async fn clean_up(
@@ -160,7 +160,7 @@ impl Keyspace for Steps {
             deadline: None,
             retry_for: Some(limits::RETRY_TIME_MAX),
         };
-        self.ask(Rpc::KvTxn, txn, Class::Write, id, patience).await
+        self.ask(Rpc::KvTxn, txn, id, patience).await
     }
 
     async fn wait_for(&self, change: Change) -> Result<(), Status> {

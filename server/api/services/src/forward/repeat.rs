@@ -9,15 +9,13 @@ use bytes::Bytes;
 use holdfast_access::Identity;
 use holdfast_consensus::group::{GroupError, RetryId, RetryIds};
 use holdfast_proto::{
-    framing::{PREFIX_BYTES, framed},
+    framing::framed,
     metadata::{CALLER, CLIENT_ID, HAS_LEADER, REQUEST_SEQ, RETRY, outcome},
+    repeat::{Class, Content},
     v1::{RegisterRequest, RegisterResponse},
-    v3electionpb::CampaignRequest,
-    v3lockpb::LockRequest,
 };
-use holdfast_rpcs::{Repeat, Rpc, declared};
+use holdfast_rpcs::Rpc;
 use http::{HeaderValue, Response};
-use prost::Message;
 use tonic::{Status, body::Body};
 
 use super::{no_replica::Elsewhere, own_calls::decoded, patience, refusal};
@@ -26,23 +24,7 @@ use crate::{context::ServiceContext, limits, status};
 /// Returns whether the replica passes the retry id of such a call to the retry table. Every version with registrations
 /// does so.
 pub(super) fn takes_retry_id(rpc: Rpc) -> bool {
-    matches!(
-        declared(rpc).forwarding.repeat,
-        Repeat::WithId | Repeat::OfTxn
-    )
-}
-
-/// Returns whether a call of a lock or an election is safe to repeat as it is. Calls with the same lease share one place
-/// in the queue. Without a lease, each call would get its own. A compressed message is not decoded.
-pub(super) fn is_repeatable_contender(rpc: Rpc, frame: &Bytes) -> bool {
-    let message = frame.get(PREFIX_BYTES..).filter(|_| frame[0] == 0);
-    let lease = match declared(rpc).forwarding.repeat {
-        Repeat::Onlooker => return true,
-        Repeat::OfLock => message.and_then(|it| Some(LockRequest::decode(it).ok()?.lease)),
-        Repeat::OfCampaign => message.and_then(|it| Some(CampaignRequest::decode(it).ok()?.lease)),
-        Repeat::Safe | Repeat::WithId | Repeat::Once | Repeat::OfRange | Repeat::OfTxn => None,
-    };
-    lease.is_some_and(|lease| lease != 0)
+    rpc.class(Content::Unread) == Class::Write
 }
 
 /// Returns whether the retry table has refused a write because it does not know the client.

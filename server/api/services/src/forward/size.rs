@@ -5,7 +5,7 @@ use holdfast_proto::{
     etcdserverpb::{RangeRequest, TxnRequest},
     framing::PREFIX_BYTES,
 };
-use holdfast_rpcs::{Answer, Repeat, Rpc, declared};
+use holdfast_rpcs::{Answer, Rpc, declared};
 use prost::Message;
 
 use super::Kind;
@@ -22,11 +22,11 @@ pub(super) fn can_be_large(rpc: Rpc, kind: Kind, frame: &Bytes) -> bool {
     if forwarding.answer == Answer::Stream {
         return true;
     }
-    let shape = match forwarding.repeat {
-        Repeat::OfRange => {
+    let shape = match rpc {
+        Rpc::KvRange => {
             message().and_then(|it| Some(ReadShape::of_range(&RangeRequest::decode(it).ok()?)))
         }
-        Repeat::OfTxn => {
+        Rpc::KvTxn => {
             message().and_then(|it| Some(ReadShape::of_txn(&TxnRequest::decode(it).ok()?)))
         }
         _ => None,

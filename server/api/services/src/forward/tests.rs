@@ -3,8 +3,6 @@ use holdfast_proto::{
     etcdserverpb::{PutRequest, RequestOp, request_op::Request as Operation},
     framing::framed,
     metadata::KEYSPACE,
-    v3electionpb::CampaignRequest,
-    v3lockpb::LockRequest,
 };
 
 use super::*;
@@ -137,23 +135,6 @@ fn the_remaining_time_of_a_deadline_round_trips() {
         let read = crate::port::deadline::parse_timeout(text).expect("it is one");
         assert!(read == left || left == Duration::MAX);
     }
-}
-
-#[test]
-fn a_contender_is_repeated_only_with_a_lease() {
-    let repeats = |rpc, frame: Option<Bytes>| repeat::is_repeatable_contender(rpc, &frame.unwrap());
-    for lease in [0, 7] {
-        let (name, value) = (Bytes::from("name"), Bytes::from("value"));
-        let lock = framed(&LockRequest {
-            name: name.clone(),
-            lease,
-        });
-        assert_eq!(repeats(Rpc::Lock, lock), lease != 0);
-        let campaign = framed(&CampaignRequest { name, lease, value });
-        assert_eq!(repeats(Rpc::ElectionCampaign, campaign), lease != 0);
-    }
-    assert!(!repeats(Rpc::Lock, Some(Bytes::new())));
-    assert!(!repeats(Rpc::KvTxn, framed(&TxnRequest::default())));
 }
 
 #[test]

@@ -1,0 +1,190 @@
+//! Decides whether a call may be sent again after an attempt without an answer.
+//!
+//! The client library, the proxy and a node that forwards a call all ask [`Rpc::class`]. It is a `match` without a
+//! wildcard, so a new method does not compile until it has a class.
+
+use std::any::Any;
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::{
+    Rpc,
+    etcdserverpb::{AlarmRequest, TxnRequest, alarm_request::AlarmAction, request_op::Request},
+    framing::PREFIX_BYTES,
+    v1::{BeginRestoreRequest, RestoreRequest},
+};
+
+/// The retry class of a request, which says when it is safe to send it again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Class {
+    /// The request changes nothing, so it can always be retried.
+    Read,
+    /// The request changes data. It can be retried safely if the cluster supports retry ids.
+    Write,
+    /// The request changes something and has no retry id. It is retried only if it had no effect.
+    Once,
+    /// The request changes something, but a repeat changes nothing more. It can be retried, but its effect after a
+    /// failure is unknown.
+    Idempotent,
+}
+
+/// What the sender of a call has of its request.
+#[derive(Clone, Copy)]
+pub enum Content<'a> {
+    /// The request message of the method.
+    Message(&'a dyn Any),
+    /// The encoded message with its gRPC prefix. A compressed message is not decoded.
+    Frame(&'a Bytes),
+    /// Nothing. The call gets the class that is safe for every request of its method.
+    Unread,
+}
+
+impl Content<'_> {
+    /// Returns whether the request can be read, and passes the test.
+    fn shows<M: Message + Default + 'static>(self, test: fn(&M) -> bool) -> bool {
+        match self {
+            Self::Message(message) => message.downcast_ref().is_some_and(test),
+            Self::Frame(frame) if frame.len() >= PREFIX_BYTES && frame[0] == 0 => {
+                M::decode(frame.slice(PREFIX_BYTES..)).is_ok_and(|message| test(&message))
+            }
+            Self::Frame(_) | Self::Unread => false,
+        }
+    }
+}
+
+impl Rpc {
+    /// Returns when a call of this method may be sent again.
+    pub fn class(self, request: Content<'_>) -> Class {
+        use Rpc::*;
+        match self {
+            KvTxn if request.shows(only_reads) => Class::Read,
+            KvTxn | KvPut | KvDeleteRange | KvCompact | LeaseGrant | LeaseRevoke => Class::Write,
+
+            // Not every node takes a retry id for these. A sender can repeat the transactions that they stand for instead.
+            Lock | LockUnlock | ElectionCampaign | ElectionProclaim => Class::Once,
+            // It names the revision that created its key, so a late copy cannot end a later leadership.
+            ElectionResign => Class::Idempotent,
+
+            MaintenanceAlarm if request.shows(only_lists) => Class::Read,
+            BackupsBeginRestore if request.shows(|it: &BeginRestoreRequest| it.check_only) => {
+                Class::Read
+            }
+            BackupsRestore if request.shows(only_checks) => Class::Read,
+            MaintenanceAlarm | BackupsBeginRestore | BackupsRestore => Class::Once,
+
+            // An unused client id is eventually evicted, and a further keep-alive only delays an expiry.
+            SessionsRegister | LeaseKeepAlive => Class::Read,
+            // It is slow by nature, so its copies would soon occupy every node.
+            MaintenanceDefragment => Class::Once,
+            // A late copy could undo a later change, and give back a right that was revoked.
+            AuthEnable
+            | AuthDisable
+            | AuthUserGrantRole
+            | AuthRoleGrantPermission
+            | UsersSetDefaultKeyspace => Class::Once,
+
+            AuthUserAdd
+            | AuthUserDelete
+            | AuthUserChangePassword
+            | AuthUserRevokeRole
+            | AuthRoleAdd
+            | AuthRoleDelete
+            | AuthRoleRevokePermission
+            | ClusterMemberAdd
+            | ClusterMemberRemove
+            | ClusterMemberUpdate
+            | ClusterMemberPromote
+            | MaintenanceMoveLeader
+            | MaintenanceDowngrade
+            | AdminTransferLeader
+            | AdminDebugCreateGroups
+            | AdminDebugDropGroups
+            | AdminDebugStopGroups
+            | AdminDebugStartGroups
+            | KeyspacesCreate
+            | KeyspacesAlter
+            | KeyspacesDrop
+            | MembershipJoin
+            | MonitorAddNote => Class::Once,
+
+            BackupsRaiseRevision
+            | BackupsLoad
+            | MembershipAddMember
+            | MembershipDrainMember
+            | MembershipRemoveMember
+            | MembershipPauseAutopilot
+            | MembershipEnableFeature
+            | MonitorRecordDrill
+            | DrillsAnnounce
+            | TokensRotateSecret => Class::Idempotent,
+
+            KvRange
+            | KvRangeStream
+            | Watch
+            | LeaseTimeToLive
+            | LeaseLeases
+            | ElectionLeader
+            | ElectionObserve
+            | Authenticate
+            | AuthStatus
+            | AuthUserGet
+            | AuthRoleGet
+            | AuthUserList
+            | AuthRoleList
+            | ClusterMemberList
+            | MaintenanceStatus
+            | MaintenanceHash
+            | MaintenanceHashKV
+            | MaintenanceSnapshot
+            | AdminNodes
+            | AdminGroups
+            | AdminWatchGroups
+            | AdminPeers
+            | AdminWarnings
+            | BackupsAccounts
+            | BackupsArchiveId
+            | BackupsLocation
+            | KeyspacesList
+            | KeyspacesDescribe
+            | KeyspacesHistory
+            | MembershipListMembers
+            | MembershipListFeatures
+            | MembershipListEvents
+            | MonitorWatchPeers
+            | MonitorActivity
+            | MonitorBudgets
+            | MonitorListDrills
+            | MonitorSizes
+            | MonitorClients
+            | MonitorListIncidents
+            | MonitorGetIncident
+            | PlacementOverview
+            | PlacementExplain
+            | PlacementWhatIf
+            | ReportsHistory
+            | ReportsListKeys
+            | UsersGetDefaultKeyspace
+            | HealthCheck
+            | HealthWatch
+            | ServerReflectionInfo => Class::Read,
+        }
+    }
+}
+
+fn only_reads(txn: &TxnRequest) -> bool {
+    let mut operations = txn.success.iter().chain(&txn.failure);
+    operations.all(|operation| match &operation.request {
+        Some(Request::RequestRange(_)) => true,
+        Some(Request::RequestTxn(nested)) => only_reads(nested),
+        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
+    })
+}
+
+fn only_lists(alarm: &AlarmRequest) -> bool {
+    alarm.action == i32::from(AlarmAction::Get)
+}
+
+fn only_checks(restore: &RestoreRequest) -> bool {
+    restore.begin.as_ref().is_some_and(|begin| begin.check_only)
+}
