@@ -389,7 +389,7 @@ impl<'a, R: Rpc> Call<'a, R> {
         }
         // With a retry id, a response from the state machine decides the outcome of all attempts. If an earlier attempt
         // had taken effect, this one would have received its stored response. A refusal by a proxy, or by a node's
-        // request validation, says nothing about earlier attempts.
+        // own limits, says nothing about earlier attempts.
         let is_settled = verdict.settled && self.protected();
         self.is_outcome_unknown =
             !is_settled && (self.is_outcome_unknown || verdict.effect == Effect::Unknown);

@@ -19,6 +19,7 @@ use crate::{
     distance::Distance,
     error::{Effect, Error, ErrorKind},
     host_names::HostNames,
+    uplink::Uplink,
 };
 
 /// The timeout for each round trip of a connection handshake.
@@ -91,9 +92,9 @@ impl Transport {
         }
     }
 
-    fn channel(&self, endpoint: &tonic::transport::Endpoint) -> Channel {
+    fn channel(&self, endpoint: &tonic::transport::Endpoint, uplink: &Arc<Uplink>) -> Channel {
         Channel::new(
-            self.dialer.channel(endpoint),
+            uplink.channel(&self.dialer, endpoint),
             self.login.clone(),
             self.host_names.clone(),
         )
@@ -107,6 +108,7 @@ pub(crate) struct Endpoint {
     pub(crate) seed: bool,
     channels: RwLock<Arc<[Channel]>>,
     next_channel: AtomicUsize,
+    uplink: Arc<Uplink>,
     /// The connections for watches. Each watch holds a reference to its connection, so the reference count gives its
     /// load.
     watch_channels: Mutex<Vec<Arc<Channel>>>,
@@ -144,12 +146,14 @@ impl Endpoint {
         kind: ServerKind,
         transport: &Transport,
     ) -> Result<Self, Error> {
-        let channels = connect(&url, seed, kind, transport)?;
+        let uplink = Arc::default();
+        let channels = connect(&url, seed, kind, transport, &uplink)?;
         Ok(Self {
             url,
             seed,
             channels: RwLock::new(channels),
             next_channel: AtomicUsize::new(0),
+            uplink,
             watch_channels: Mutex::default(),
             breaker: Mutex::new(breaker),
             foreign: AtomicU64::new(0),
@@ -169,7 +173,7 @@ impl Endpoint {
 
     /// Replaces the connections with new ones that have the right keepalive settings for this kind of server.
     pub(crate) fn reconnect(&self, kind: ServerKind, transport: &Transport) {
-        match connect(&self.url, self.seed, kind, transport) {
+        match connect(&self.url, self.seed, kind, transport, &self.uplink) {
             Ok(channels) => *self.channels.write() = channels,
             Err(error) => tracing::warn!(url = %self.url, %error, "cannot reconnect"),
         }
@@ -204,7 +208,7 @@ impl Endpoint {
         let endpoint = configure(&self.url, self.seed, kind, transport)?
             .initial_stream_window_size(WATCH_WINDOW_BYTES)
             .initial_connection_window_size(WATCH_CONNECTION_WINDOW_BYTES);
-        let channel = Arc::new(transport.channel(&endpoint));
+        let channel = Arc::new(transport.channel(&endpoint, &self.uplink));
         channels.push(channel.clone());
         Ok(channel)
     }
@@ -231,6 +235,15 @@ impl Endpoint {
     pub(crate) fn heard(&self) {
         let now = self.epoch.elapsed().as_millis() as u64;
         self.heard_ms.store(now, Ordering::Relaxed);
+    }
+
+    /// Returns when the endpoint last took bytes of a request that is still being sent. That counts as a response.
+    pub(crate) fn note_progress(&self) -> Option<Instant> {
+        let since = self.uplink.since_progress()?;
+        let at = self.epoch.elapsed().saturating_sub(since);
+        self.heard_ms
+            .fetch_max(at.as_millis() as u64, Ordering::Relaxed);
+        Some(self.epoch + at)
     }
 
     /// Returns whether the endpoint has sent any response within the last `time`.
@@ -265,10 +278,11 @@ fn connect(
     seed: bool,
     kind: ServerKind,
     transport: &Transport,
+    uplink: &Arc<Uplink>,
 ) -> Result<Arc<[Channel]>, Error> {
     let endpoint = configure(url, seed, kind, transport)?;
     Ok((0..transport.connections_per_endpoint.max(1))
-        .map(|_| transport.channel(&endpoint))
+        .map(|_| transport.channel(&endpoint, uplink))
         .collect())
 }
 

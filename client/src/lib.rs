@@ -109,6 +109,7 @@ mod rpc;
 mod sessions;
 mod stale;
 mod txn;
+mod uplink;
 mod verdict;
 mod watch;
 

@@ -44,6 +44,11 @@ pub(crate) trait Rpc: Clone + Send + Sync + 'static {
 
     fn class(&self) -> Class;
 
+    /// Returns the size of the encoded request, or 0 for a kind of request that is always small.
+    fn size_bytes(&self) -> usize {
+        0
+    }
+
     /// Returns whether the request involves the keyspace's leader, so that sending it to the leader is fastest.
     fn needs_leader(&self) -> bool {
         false
@@ -104,6 +109,10 @@ macro_rules! rpc {
 
             fn class(&self) -> Class {
                 holdfast_proto::Rpc::$rpc.class(Content::Message(self))
+            }
+
+            fn size_bytes(&self) -> usize {
+                prost::Message::encoded_len(self)
             }
 
             async fn send(

@@ -27,7 +27,8 @@ pub(crate) struct Verdict {
     pub(crate) effect: Effect,
     /// Whether another attempt may succeed, even at the same endpoint.
     pub(crate) again: bool,
-    /// Whether the state machine itself refused the request. Then no attempt with the same retry id has taken effect.
+    /// Whether the state machine itself refused the request, or every node must refuse it. Then no attempt with the same
+    /// retry id has taken effect.
     pub(crate) settled: bool,
     pub(crate) fault: Fault,
     /// The server's explanation, if the error's `ErrorKind` variant has no field for a message.
@@ -97,6 +98,11 @@ pub(crate) fn judge(status: &Status) -> Verdict {
         settled,
         ..verdict(kind, Effect::None, false, Fault::None)
     };
+    // These refusals depend only on the request, and on no state or setting of a node.
+    let malformed = |kind| Verdict {
+        settled: true,
+        ..refused(kind)
+    };
     let nothing_done = |kind, fault| verdict(kind, Effect::None, true, fault);
     let unknown = |kind, fault| {
         if not_appended {
@@ -107,14 +113,14 @@ pub(crate) fn judge(status: &Status) -> Verdict {
     };
     let unknown_and_final = |kind, fault| verdict(kind, Effect::Unknown, false, fault);
     match (code, short) {
-        (_, "key is not provided") => refused(ErrorKind::EmptyKey),
+        (_, "key is not provided") => malformed(ErrorKind::EmptyKey),
         (_, "key not found") => refused(ErrorKind::KeyNotFound),
-        (_, "value is provided") => refused(ErrorKind::ValueProvided),
-        (_, "lease is provided") => refused(ErrorKind::LeaseProvided),
+        (_, "value is provided") => malformed(ErrorKind::ValueProvided),
+        (_, "lease is provided") => malformed(ErrorKind::LeaseProvided),
         (_, "requested lease not found") => refused(ErrorKind::LeaseNotFound),
         (_, "too many operations in txn request") => refused(ErrorKind::TooManyOperations),
-        (_, "duplicate key given in txn request") => refused(ErrorKind::DuplicateKey),
-        (_, "invalid sort option") => refused(ErrorKind::InvalidSort),
+        (_, "duplicate key given in txn request") => malformed(ErrorKind::DuplicateKey),
+        (_, "invalid sort option") => malformed(ErrorKind::InvalidSort),
         (_, "request is too large") => refused(ErrorKind::TooLarge),
         (_, "mvcc: required revision has been compacted") => refused(ErrorKind::Compacted),
         (_, "mvcc: required revision is a future revision") => refused(ErrorKind::FutureRevision),

@@ -11,12 +11,15 @@
 //! A parallel attempt needs an untried endpoint. It also needs a retry from the budget, unless the last endpoint hangs.
 //! An earlier attempt may still finish first, for example if the request is large, so no attempt is cancelled before
 //! the request ends. Each attempt is a complete request, so a linearizable read stays linearizable.
+//!
+//! A request that is still being sent is not unanswered: these times count from its last progress ([`crate::uplink`]).
 
 use std::{
     future::poll_fn,
     pin::{Pin, pin},
     sync::Arc,
     task::Poll,
+    time::Duration,
 };
 
 use tokio::time::{Instant, sleep_until};
@@ -27,6 +30,11 @@ use crate::{
     cluster::Sent,
     rpc::{Class, Rpc},
 };
+
+/// A smaller request counts as sent at once. This one takes 65 ms at 1 Mbit/s.
+const LARGE_REQUEST_BYTES_MIN: usize = 8 << 10;
+/// How often the progress of a large request is checked. It is far below the time in which a hang is found.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The result of an attempt, together with the parallel attempts that were started because it was slow.
 pub(super) enum Round<T> {
@@ -134,13 +142,18 @@ impl<R: Rpc> Call<'_, R> {
                 Err(status) => status,
             };
             let verdict = self.judge(&status);
-            if attempts.is_empty() || !may_fare_better(class, &verdict) {
-                // The remaining attempts are cancelled, so their outcome is unknown.
-                self.is_outcome_unknown |= class != Class::Read && !attempts.is_empty();
+            let answers_all = if class == Class::Read {
+                !may_fare_better(class, &verdict)
+            } else {
+                // After any other refusal, another copy can still take effect. Only its own answer tells.
+                verdict.settled && self.protected()
+            };
+            if attempts.is_empty() || answers_all {
                 return Round::Failed(status, sent);
             }
             self.blame(&sent, verdict.fault);
             self.update_outcome(class, &verdict);
+            self.last = Some(verdict.into_error(self.effect(), sent.to.url.clone(), self.attempts));
             if !self.core.cluster.has_fresh(&self.tried) {
                 // Allow the endpoints that failed to be tried again, but not those that still have an attempt in
                 // flight.
@@ -194,12 +207,27 @@ impl<R: Rpc> Call<'_, R> {
         }
     }
 
+    /// Waits until `wake`, and longer by the time that it takes to send the request. Ends at the deadline.
+    async fn wait_for_answer(&self, sent: &Sent, mut wake: Instant) {
+        if self.request.size_bytes() < LARGE_REQUEST_BYTES_MIN {
+            return sleep_until(wake.min(self.deadline)).await;
+        }
+        let patience = wake - Instant::now();
+        while Instant::now() < wake.min(self.deadline) {
+            let next_check = Instant::now() + PROGRESS_INTERVAL;
+            sleep_until(next_check.min(wake).min(self.deadline)).await;
+            if let Some(progressed) = sent.to.note_progress() {
+                wake = wake.max(progressed + patience);
+            }
+        }
+    }
+
     /// Waits until a parallel attempt is both needed and allowed, and returns the reason. Returns `OutOfTime` at the
     /// deadline.
     async fn until_another(&self, sent: &Sent, class: Class) -> Reason {
         let core = self.core;
         if !self.repeatable(class) || self.attempts >= core.policy.attempts_max {
-            sleep_until(self.deadline).await;
+            self.wait_for_answer(sent, self.deadline).await;
             return Reason::OutOfTime;
         }
         let begun = Instant::now();
@@ -213,7 +241,7 @@ impl<R: Rpc> Call<'_, R> {
         };
         loop {
             let hangs = tokio::select! {
-                () = sleep_until(wake.min(self.deadline)) => false,
+                () = self.wait_for_answer(sent, wake) => false,
                 () = core.cluster.hangs(&sent.to) => true,
             };
             if Instant::now() >= self.deadline {

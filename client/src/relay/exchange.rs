@@ -42,6 +42,10 @@ impl Rpc for Relayed {
         self.class
     }
 
+    fn size_bytes(&self) -> usize {
+        self.body.len()
+    }
+
     fn has_retry_id(&self) -> bool {
         self.has_retry_id
     }

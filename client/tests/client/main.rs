@@ -4,6 +4,7 @@
 
 #[path = "../api/mod.rs"]
 mod api;
+mod copies;
 mod failover;
 mod lease;
 #[path = "../mock/mod.rs"]

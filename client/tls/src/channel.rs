@@ -6,7 +6,10 @@ use holdfast_proto::{
     channel::connect_over,
     gathering::{Gathering, connect_lazy, tcp_connector},
 };
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
 use tonic::{
     codegen::StdError,
     transport::{Channel, Endpoint, Uri},
@@ -39,20 +42,27 @@ impl Dialer {
             let (dialer, tcp) = (dialer.clone(), tcp.clone());
             async move {
                 let socket = tcp.oneshot(uri.clone()).await?.into_inner();
-                let host = uri.host().unwrap_or_default();
-                let stream = dialer.secure(host, socket).await?;
-                let revocation = match &stream {
-                    Either::Left(_) => Revocation::default(),
-                    Either::Right(secure) => dialer.revocation(secure.get_ref().1),
-                };
-                let stream = match dialer {
-                    Self::ToHost(_) => Prefaced::now(stream).await.map_err(failed)?,
-                    // Between nodes, do not wait a round trip for a TLS refusal. The refusing node logs the reason.
-                    _ => Prefaced::later(stream),
-                };
-                let stream = Revocable::new(stream, revocation);
-                Ok::<_, StdError>(Gathering::new(stream))
+                dialer.open(uri.host().unwrap_or_default(), socket).await
             }
         }))
+    }
+
+    /// Turns a socket that is connected to `host` into the connection of a channel.
+    pub async fn open(
+        &self,
+        host: &str,
+        socket: TcpStream,
+    ) -> Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<>, StdError> {
+        let stream = self.secure(host, socket).await?;
+        let revocation = match &stream {
+            Either::Left(_) => Revocation::default(),
+            Either::Right(secure) => self.revocation(secure.get_ref().1),
+        };
+        let stream = match self {
+            Self::ToHost(_) => Prefaced::now(stream).await.map_err(failed)?,
+            // Between nodes, do not wait a round trip for a TLS refusal. The refusing node logs the reason.
+            _ => Prefaced::later(stream),
+        };
+        Ok(Gathering::new(Revocable::new(stream, revocation)))
     }
 }
