@@ -441,10 +441,7 @@ impl<'a, R: Rpc> Call<'a, R> {
         if self.protected() && (self.is_outcome_unknown || self.hedged) {
             metadata.insert(RETRY, MetadataValue::from_static("1"));
         }
-        let channel = match &self.scope.token {
-            Some(token) => endpoint.channel().with_token(token.clone()),
-            None => endpoint.channel(),
-        };
+        let channel = endpoint.channel().with_token(self.scope.token.clone());
         R::send(channel, request)
     }
 }

@@ -149,10 +149,13 @@ impl Channel {
         }
     }
 
-    /// Returns the same connection, with the token of another client in each request.
-    pub(crate) fn with_token(self, token: HeaderValue) -> Self {
+    /// Returns the same connection, with the token of another client in each request if one is given.
+    pub(crate) fn with_token(self, token: Option<HeaderValue>) -> Self {
+        if token.is_none() {
+            return self;
+        }
         Self {
-            borrowed: Some(token),
+            borrowed: token,
             ..self.without_login()
         }
     }

@@ -14,8 +14,10 @@
 
 mod identity;
 mod probes;
+mod succession;
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
@@ -67,6 +69,8 @@ pub(crate) struct Cluster {
     kind: watch::Sender<ServerKind>,
     /// The id of the cluster in use. 0 while it is unknown.
     cluster_id: AtomicU64,
+    /// The clusters that have run beside a relay's own, or that it has left. Locked after `learning`.
+    strangers: Mutex<BTreeSet<u64>>,
     /// Notified whenever the first request to a configured endpoint has been answered or has failed.
     contacts: watch::Sender<()>,
     /// Prevents concurrent updates of the endpoint list by [`Cluster::learn`] and [`Cluster::rank`].
@@ -113,6 +117,7 @@ impl Cluster {
             turn: AtomicUsize::new(rand::rng().random_range(0..1024)),
             kind: watch::Sender::new(kind),
             cluster_id: AtomicU64::new(0),
+            strangers: Mutex::default(),
             contacts: watch::Sender::new(()),
             learning: Mutex::new(()),
             leader_matters: AtomicBool::new(false),

@@ -127,6 +127,8 @@ pub(crate) struct Endpoint {
     examined: AtomicBool,
     /// Notifies the requests that wait for this endpoint when it is found to hang.
     pub(crate) hung: Notify,
+    /// Whether the last probe of a relay got no answer.
+    pub(crate) is_silent: AtomicBool,
     /// Why the last probe of a relay has failed. Only a new cause is logged.
     pub(crate) logged_cause: Mutex<Option<String>>,
     /// The id of the node at this endpoint. 0 while it is unknown.
@@ -163,6 +165,7 @@ impl Endpoint {
             heard_ms: AtomicU64::new(0),
             examined: AtomicBool::new(false),
             hung: Notify::new(),
+            is_silent: AtomicBool::new(false),
             logged_cause: Mutex::default(),
             node_id: AtomicU64::new(0),
             zone: Mutex::new(None),

@@ -152,6 +152,12 @@ impl Relay {
         }
     }
 
+    /// Returns the id of another cluster that the relay will not follow, if only that one answers at the endpoints. A
+    /// new relay would use it.
+    pub fn displaced_by(&self) -> Option<u64> {
+        self.core.cluster.displaced_by()
+    }
+
     /// Returns the retry ids of a call's token and keyspace.
     ///
     /// A node extends the lifetime of a token only when it sees the token. So the relay also shows it to the nodes that

@@ -5,7 +5,7 @@
 //! nodes with the tokens of its callers.
 
 use std::{
-    sync::{Arc, Weak},
+    sync::{Arc, Weak, atomic::Ordering},
     time::Duration,
 };
 
@@ -48,9 +48,9 @@ impl Cluster {
     /// Sends a discovery request with this token to every endpoint, in the background.
     pub(crate) fn discover_with(self: &Arc<Self>, token: &HeaderValue) {
         for endpoint in self.endpoints().iter() {
-            let channel = endpoint.channel().with_token(token.clone());
+            let token = Some(token.clone());
             let (cluster, endpoint) = (Arc::downgrade(self), endpoint.clone());
-            tokio::spawn(async move { learn_from(&cluster, &endpoint, channel).await });
+            tokio::spawn(async move { learn_from(&cluster, &endpoint, token).await });
         }
     }
 }
@@ -67,9 +67,12 @@ async fn pause(cluster: &Weak<Cluster>, time: Duration) -> bool {
 /// Returns the round-trip time of an endpoint if it answers, and learns which nodes it knows.
 async fn ask(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) -> Option<Duration> {
     if !cluster.upgrade()?.settings.is_relay {
-        return learn_from(cluster, endpoint, endpoint.channel()).await;
+        return learn_from(cluster, endpoint, None).await;
     }
-    let answer = sample(cluster, endpoint.channel()).await?;
+    let answer = sample(cluster, endpoint.channel()).await;
+    let is_silent = !matches!(answer, Some(Ok(_)));
+    endpoint.is_silent.store(is_silent, Ordering::Relaxed);
+    let answer = answer?;
     let cause = answer.as_ref().err().map(|it| judge(it).kind.to_string());
     let before = std::mem::replace(&mut *endpoint.logged_cause.lock(), cause.clone());
     if let Some(cause) = cause.filter(|cause| before.as_ref() != Some(cause)) {
@@ -77,7 +80,7 @@ async fn ask(cluster: &Weak<Cluster>, endpoint: &Arc<Endpoint>) -> Option<Durati
     }
     let round_trip = answer.ok()?;
     endpoint.distance.lock().met(round_trip);
-    learn_from(cluster, endpoint, endpoint.channel()).await;
+    learn_from(cluster, endpoint, None).await;
     Some(round_trip)
 }
 
@@ -92,8 +95,9 @@ async fn sample(cluster: &Weak<Cluster>, channel: Channel) -> Option<Result<Dura
 async fn learn_from(
     cluster: &Weak<Cluster>,
     endpoint: &Arc<Endpoint>,
-    channel: Channel,
+    token: Option<HeaderValue>,
 ) -> Option<Duration> {
+    let channel = endpoint.channel().with_token(token.clone());
     let kind = cluster.upgrade()?.kind();
     let request = discover(channel, endpoint.is_secure(), kind, DISCOVERY_TIMEOUT);
     let answer = timeout(DISCOVERY_TIMEOUT, request).await;
@@ -103,6 +107,10 @@ async fn learn_from(
             endpoint.distance.lock().met(discovered.round_trip);
             cluster.wait_for_earlier_seeds(endpoint, &discovered).await;
             cluster.learn(endpoint, &discovered);
+            let names_other = endpoint.is_foreign() && discovered.cluster_id != 0;
+            if cluster.settings.is_relay && endpoint.seed && names_other {
+                tokio::spawn(cluster.survey(discovered.cluster_id, token));
+            }
             Some(discovered.round_trip)
         }
         Err(status) => {

@@ -3,7 +3,7 @@
 //! ```text
 //!   /v3/…, /v3beta/…            `holdfast-gateway` translates JSON to calls, which fail over like any other
 //!   /version, /health, /readyz  the first node that answers with a success
-//!   /livez                      the proxy itself, because its restart would not bring a node back
+//!   /livez                      the proxy itself, which fails only if its restart would help
 //! ```
 
 use std::sync::Arc;
@@ -60,13 +60,23 @@ impl HttpApi {
         let first_segment = head.uri.path().split('/').nth(1);
         let is_read = [Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method);
         match first_segment {
-            Some("livez") if is_read => whole(StatusCode::OK, TEXT, "ok\n"),
+            Some("livez") if is_read => self.liveness(),
             Some("version" | "health" | "readyz") if is_read => self.ask_nodes(&head).await,
             Some("livez" | "version" | "health" | "readyz") => {
                 whole(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n")
             }
             _ => whole(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),
         }
+    }
+
+    fn liveness(&self) -> Response<Body> {
+        let Some(other) = self.context.relay.displaced_by() else {
+            return whole(StatusCode::OK, TEXT, "ok\n");
+        };
+        let why = format!(
+            "only another cluster ({other:x}) answers at the endpoints; restart the proxy to use it\n"
+        );
+        whole(StatusCode::SERVICE_UNAVAILABLE, TEXT, why)
     }
 
     async fn ask_nodes(&self, head: &Parts) -> Response<Body> {

@@ -10,12 +10,14 @@ use holdfast_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse
 use crate::{
     call::{Call, Reply, frame, responses},
     limits,
+    same_cluster::SameCluster,
 };
 
 pub(crate) fn serve(mut call: Call) -> Reply {
     let requests = call.messages::<LeaseKeepAliveRequest>()?;
     let mut batches = requests.ready_chunks(limits::KEEP_ALIVE_BATCH_MAX);
     Ok(call.stream(async move |call, output| {
+        let mut cluster = SameCluster::default();
         while let Some(batch) = batches.next().await {
             let frames = batch
                 .into_iter()
@@ -24,6 +26,7 @@ pub(crate) fn serve(mut call: Call) -> Reply {
             let response = call.send(call.head.uri.clone(), body).await?;
             let mut answers = responses::<LeaseKeepAliveResponse>(response);
             while let Some(answer) = answers.message().await? {
+                cluster.check(answer.header.as_ref())?;
                 output.send(&answer).await;
             }
         }

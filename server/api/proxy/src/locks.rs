@@ -19,6 +19,7 @@ use tonic::Status;
 
 use self::steps::Steps;
 use crate::call::{Call, Reply, frame, next, repeated, reply, responses};
+use crate::same_cluster::SameCluster;
 
 pub(crate) async fn lock(mut call: Call) -> Reply {
     let request = call.message().await?;
@@ -55,6 +56,7 @@ pub(crate) async fn observe(mut call: Call) -> Reply {
     let mut lasting = call.lasting().following_leader();
     Ok(call.stream(async move |_, output| {
         let mut last_sent = None;
+        let mut cluster = SameCluster::default();
         loop {
             let mut leaders = responses::<LeaderResponse>(lasting.open(repeated(&body)).await?);
             let failure = loop {
@@ -66,6 +68,7 @@ pub(crate) async fn observe(mut call: Call) -> Reply {
                     Ok(leader) => leader,
                     Err(status) => break status,
                 };
+                cluster.check(leader.header.as_ref())?;
                 let revision = leader.kv.as_ref().map(|kv| kv.mod_revision);
                 if std::mem::replace(&mut last_sent, revision) != revision {
                     output.send(&leader).await;

@@ -26,6 +26,7 @@ use self::positions::Positions;
 use crate::{
     call::{Call, Output, Reply, frame, next, responses},
     limits,
+    same_cluster::SameCluster,
 };
 
 pub(crate) fn serve(mut call: Call) -> Reply {
@@ -35,6 +36,7 @@ pub(crate) fn serve(mut call: Call) -> Reply {
         let task = StreamTask {
             requests: Some(requests),
             positions: Positions::default(),
+            cluster: SameCluster::default(),
             lasting,
             output,
         };
@@ -46,6 +48,7 @@ struct StreamTask {
     /// `None` after the application has closed its side of the stream. Its watches continue.
     requests: Option<Streaming<WatchRequest>>,
     positions: Positions,
+    cluster: SameCluster,
     lasting: Lasting,
     output: Output,
 }
@@ -95,7 +98,10 @@ impl StreamTask {
                 .filter(|_| self.positions.takes_requests());
             tokio::select! {
                 response = next(&mut from_node) => match response {
-                    Ok(response) => self.positions.received(response)?,
+                    Ok(response) => {
+                        self.cluster.check(response.header.as_ref())?;
+                        self.positions.received(response)?;
+                    }
                     Err(status) => return Ok(status),
                 },
                 Some(request) = async { Some(requests?.message().await) } => match request? {

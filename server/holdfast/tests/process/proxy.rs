@@ -4,6 +4,7 @@ mod failover;
 mod host_names;
 mod locks;
 mod security;
+mod succession;
 
 use std::{
     fs::{self, File},
