@@ -145,9 +145,7 @@ impl Client {
 
     /// Returns the client's current view of its endpoints. Sends no request.
     pub fn endpoints(&self) -> Vec<EndpointStatus> {
-        let endpoints = self.core.cluster.endpoints();
-        let usable = endpoints.iter().filter(|e| !e.is_foreign());
-        usable.map(|e| e.status()).collect()
+        self.core.cluster.statuses()
     }
 
     /// Returns the URL of each endpoint in use, and whether the client considers it up.

@@ -34,7 +34,7 @@ use crate::{
     breaker::{Breaker, BreakerState, Pass, Probing},
     discovery::Discovery,
     distance,
-    endpoint::{Endpoint, ServerKind, Transport},
+    endpoint::{Endpoint, EndpointStatus, ServerKind, Transport},
     error::Error,
     peak::Peak,
 };
@@ -156,6 +156,13 @@ impl Cluster {
 
     pub(crate) fn endpoints(&self) -> Arc<[Arc<Endpoint>]> {
         self.endpoints.read().clone()
+    }
+
+    /// Describes the endpoints, except those of other clusters.
+    pub(crate) fn statuses(&self) -> Vec<EndpointStatus> {
+        let endpoints = self.endpoints();
+        let usable = endpoints.iter().filter(|e| !e.is_foreign());
+        usable.map(|e| e.status()).collect()
     }
 
     pub(crate) fn zone(&self) -> Option<Arc<str>> {

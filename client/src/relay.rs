@@ -16,7 +16,12 @@ mod exchange;
 mod lasting;
 mod retry_id;
 
-use std::{collections::HashMap, error::Error as _, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    error::Error as _,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryFutureExt, stream::FuturesUnordered};
@@ -39,6 +44,7 @@ pub use self::{
 pub use crate::rpc::{Class, class_of_txn};
 use crate::{
     call::{Core, Limits, Scope},
+    endpoint::EndpointStatus,
     error::{Effect, Error, ErrorKind},
     verdict::judge,
 };
@@ -150,6 +156,16 @@ impl Relay {
                 () = cluster.hangs(newest) => {}
             }
         }
+    }
+
+    /// Returns the relay's current view of the endpoints of its cluster. Sends no request.
+    pub fn endpoints(&self) -> Vec<EndpointStatus> {
+        self.core.cluster.statuses()
+    }
+
+    /// Returns the total number of retries and parallel attempts of [`Self::call`].
+    pub fn repeats(&self) -> u64 {
+        self.core.repeats.load(Ordering::Relaxed)
     }
 
     /// Returns the id of another cluster that the relay will not follow, if only that one answers at the endpoints. A

@@ -31,7 +31,7 @@ use tonic::{
     codec::{Codec, CompressionEncoding},
 };
 
-use crate::{limits, settings::Address};
+use crate::{limits, metrics::Metrics, settings::Address};
 
 /// The header that names the compression of a call's messages.
 const ENCODING: &str = "grpc-encoding";
@@ -49,6 +49,7 @@ pub(crate) struct Context {
     pub(crate) keyspace_domains: Vec<String>,
     /// The memory for request bodies, which are kept for retries until their calls end.
     pub(crate) bodies: Budget,
+    pub(crate) metrics: Metrics,
     pub(crate) stopping: watch::Sender<bool>,
 }
 

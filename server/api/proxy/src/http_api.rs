@@ -4,6 +4,7 @@
 //!   /v3/…, /v3beta/…            `holdfast-gateway` translates JSON to calls, which fail over like any other
 //!   /version, /health, /readyz  the first node that answers with a success
 //!   /livez                      the proxy itself, which fails only if its restart would help
+//!   /metrics                    the proxy's own
 //! ```
 
 use std::sync::Arc;
@@ -61,8 +62,13 @@ impl HttpApi {
         let is_read = [Method::GET, Method::HEAD, Method::OPTIONS].contains(&head.method);
         match first_segment {
             Some("livez") if is_read => self.liveness(),
+            Some("metrics") if is_read => {
+                let text = self.context.metrics.text(&self.context.relay);
+                let text = text.expect("the names of the metrics are valid and distinct");
+                whole(StatusCode::OK, prometheus::TEXT_FORMAT, text)
+            }
             Some("version" | "health" | "readyz") if is_read => self.ask_nodes(&head).await,
-            Some("livez" | "version" | "health" | "readyz") => {
+            Some("livez" | "metrics" | "version" | "health" | "readyz") => {
                 whole(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n")
             }
             _ => whole(StatusCode::NOT_FOUND, TEXT, "404 page not found\n"),

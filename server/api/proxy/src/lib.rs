@@ -19,6 +19,7 @@ mod listen;
 mod locks;
 mod members;
 mod methods;
+mod metrics;
 mod same_cluster;
 mod server;
 mod settings;

@@ -6,7 +6,7 @@ use holdfast_client::relay::ending_in_status;
 use holdfast_proto::metadata::{CLIENT_ID, REASON};
 use holdfast_rpcs::{Handler, Proxy, Rpc, declared};
 use http::Response;
-use tonic::{Status, body::Body, metadata::MetadataValue};
+use tonic::{Code, Status, body::Body, metadata::MetadataValue};
 
 use crate::{
     call::{Call, Reply, repeated},
@@ -21,7 +21,11 @@ pub(crate) async fn answer(call: Call) -> Response<Body> {
         return Status::unavailable(why).into_http();
     }
     let has_retry_id = call.head.headers.contains_key(CLIENT_ID);
-    match route(call).await {
+    let context = call.context.clone();
+    let counted = context.metrics.begin(call.head.uri.path());
+    let reply = route(call).await;
+    counted.end(reply.as_ref().err().map_or(Code::Ok, Status::code));
+    match reply {
         Ok(response) => response,
         Err(status) if has_retry_id => status.into_http(),
         Err(status) => as_without_retry_id(status).into_http(),

@@ -25,6 +25,7 @@ use crate::{
     limits,
     listen::{Listener, Socket},
     methods,
+    metrics::Metrics,
     settings::{Settings, StartError},
 };
 
@@ -63,6 +64,7 @@ impl Server {
             has_tls: tls.clients.is_required(),
             keyspace_domains: settings.keyspace_domains,
             bodies: Budget::new(limits::BODY_MEMORY_BYTES_MAX),
+            metrics: Metrics::new().expect("the names of the metrics are valid"),
             stopping: watch::Sender::new(false),
         });
         Ok(Self {
@@ -83,6 +85,10 @@ impl Server {
         let mut connections = JoinSet::new();
         tracing::info!(address = %self.listener.address, "the proxy listens");
         loop {
+            self.context
+                .metrics
+                .connections
+                .set(connections.len() as i64);
             tokio::select! {
                 () = &mut stopped => break,
                 Some(_) = connections.join_next() => {}

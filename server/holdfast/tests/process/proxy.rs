@@ -254,6 +254,21 @@ fn json_probes_and_host_names_work_as_on_a_node() {
             .await;
         assert_eq!(renewed["result"]["TTL"], "60");
 
+        let metrics = http.get("/metrics").await.1;
+        let (put, url) = (
+            "method=\"/etcdserverpb.KV/Put\"",
+            cluster.node(1).client_url(),
+        );
+        for line in [
+            format!("holdfast_proxy_calls_total{{code=\"Ok\",{put}}} 1"),
+            format!("holdfast_proxy_calls_total{{code=\"InvalidArgument\",{put}}} 1"),
+            format!("holdfast_proxy_call_seconds_count{{{put}}} 2"),
+            format!("holdfast_proxy_node_up{{url=\"{url}\"}} 1"),
+            "holdfast_proxy_connections 2".to_owned(),
+        ] {
+            assert!(metrics.lines().any(|it| it == line), "{line} in {metrics}");
+        }
+
         http.extra = "Origin: http://example.com\r\n";
         assert_eq!(http.post("/v3/kv/range", "{}").await.0, 403);
     });
