@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use holdfast_proto::repeat::Content;
 use holdfast_proto::{
     etcdserverpb::{SnapshotRequest, SnapshotResponse, maintenance_client::MaintenanceClient},
     metadata::{SNAPSHOT_FORMAT, TIMEOUT},
+    repeat::Content,
     v1::{
         ArchiveIdRequest, ArchiveIdResponse, BackupLocationRequest, BeginRestoreRequest,
         BeginRestoreResponse, LoadRequest, RaiseRevisionRequest, RestoreRequest, RestoreResponse,

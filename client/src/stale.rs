@@ -14,10 +14,10 @@
 
 use std::{future::IntoFuture, time::Duration};
 
-use holdfast_proto::repeat::Content;
 use holdfast_proto::{
     etcdserverpb::{RangeRequest, RangeResponse},
     metadata::{MAX_STALENESS, STALENESS_MS, staleness},
+    repeat::Content,
 };
 use tonic::{
     Request, Response, Status,

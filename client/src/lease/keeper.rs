@@ -17,10 +17,10 @@ use std::{
     time::Duration,
 };
 
-use holdfast_proto::repeat::Content;
 use holdfast_proto::{
     etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, lease_client::LeaseClient},
     metadata::HAS_LEADER,
+    repeat::Content,
 };
 use tokio::{
     sync::watch,

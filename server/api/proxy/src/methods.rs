@@ -89,7 +89,7 @@ fn as_without_retry_id(status: Status) -> Status {
 mod tests {
     use bytes::Bytes;
     use holdfast_client::relay::Class;
-    use holdfast_proto::etcdserverpb::{PutRequest, RequestOp, request_op::Request};
+    use holdfast_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest, request_op::Request};
 
     use super::*;
     use crate::call::{class, frame};
