@@ -27,7 +27,7 @@ pub(super) async fn check(cluster: &dyn Cluster, members: &[Node]) -> Result<Fin
         // With a node down, `what-if` would promise less.
         anomalies.extend(lasting(|| absent_members(&survivor, members)).await?);
         let mut outlooks = survivor.what_if(vec![zone.to_owned()]).await?.keyspaces;
-        outlooks.retain(|outlook| outlook.leader_then != 0 && outlook.name != SYSTEM);
+        outlooks.retain(|outlook| outlook.broken.is_empty() && outlook.name != SYSTEM);
         if outlooks.is_empty() || !anomalies.is_empty() {
             continue;
         }
