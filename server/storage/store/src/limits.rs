@@ -195,3 +195,5 @@ pub const SLED_REWRITE_RESERVE_FRACTION: u64 = 16;
 pub const SLED_REWRITE_RESERVE_BYTES_MAX: u64 = 128 * MIB;
 /// Time after which an abandoned rewrite is tried again.
 pub const SLED_REWRITE_RETRY_AFTER: Duration = Duration::from_secs(10);
+/// Time for which a rewrite that ran out of space is tried again only with more space or less live data.
+pub const SLED_OVERFLOW_REMEMBERED_FOR: Duration = Duration::from_secs(600);

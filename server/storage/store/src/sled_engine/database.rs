@@ -7,9 +7,10 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Instant,
 };
 
-use holdfast_host::{disk_space::Space, file_id};
+use holdfast_host::{Cause, disk_space::Space, file_id};
 use holdfast_mvcc::Floor;
 use parking_lot::{Condvar, Mutex, MutexGuard, RwLock};
 use tokio::sync::oneshot;
@@ -60,6 +61,13 @@ struct Requests {
     /// True if a rewrite may have become due since the last check.
     has_changed: bool,
     is_stopping: bool,
+}
+
+/// The last rewrite, if it ran out of space.
+struct Overflow {
+    /// The sizes at its beginning.
+    usage: Usage,
+    ended: Instant,
 }
 
 impl Writer {
@@ -196,6 +204,7 @@ impl Database {
 
     /// Runs the rewrites that are due or requested, until [`Self::stop_rewrites`].
     pub(super) fn rewrite_until_stopped(&self) {
+        let mut overflow = None;
         let mut requests = self.requests.lock();
         while !requests.is_stopping {
             if !std::mem::take(&mut requests.has_changed) {
@@ -204,7 +213,9 @@ impl Database {
             }
             let mut waiting = std::mem::take(&mut requests.waiting);
             let result = MutexGuard::unlocked(&mut requests, || {
-                guarded(&self.directory.path, || self.rewrite_if_due(&mut waiting))
+                guarded(&self.directory.path, || {
+                    self.rewrite_if_due(&mut waiting, &mut overflow)
+                })
             });
             if let Err(error) = result {
                 tracing::warn!(%error, "the space of old versions is not freed; trying again later");
@@ -218,12 +229,32 @@ impl Database {
         }
     }
 
-    fn rewrite_if_due(&self, waiting: &mut Vec<oneshot::Sender<()>>) -> Result<(), EngineError> {
+    fn rewrite_if_due(
+        &self,
+        waiting: &mut Vec<oneshot::Sender<()>>,
+        overflow: &mut Option<Overflow>,
+    ) -> Result<(), EngineError> {
         let usage = self.usage()?;
         if waiting.is_empty() && !usage.is_rewrite_due() {
             return Ok(());
         }
-        self.check_space(usage.needed_bytes())?;
+        // Other files may have taken the space, so an overflow does not count forever.
+        overflow.take_if(|it| it.ended.elapsed() >= limits::SLED_OVERFLOW_REMEMBERED_FOR);
+        self.check_space(usage.needed_bytes(overflow.as_ref().map(|it| it.usage)))?;
+        let result = self.rewrite(usage, waiting);
+        let is_full = result
+            .as_ref()
+            .is_err_and(|error| Cause::from(error) == Cause::NoSpace);
+        let ended = Instant::now();
+        *overflow = is_full.then_some(Overflow { usage, ended });
+        result
+    }
+
+    fn rewrite(
+        &self,
+        usage: Usage,
+        waiting: &mut Vec<oneshot::Sender<()>>,
+    ) -> Result<(), EngineError> {
         self.begin_rewrite()?;
         while !self.step_rewrite(limits::SLED_REWRITE_STEP_BYTES)? {
             if self.requests.lock().is_stopping {

@@ -42,8 +42,21 @@ impl Usage {
     }
 
     /// Returns the least space that a rewrite takes: each kept record is in the journal and in the working copy.
-    pub(super) fn needed_bytes(self) -> u64 {
-        2 * (self.journal_bytes - self.garbage_bytes)
+    ///
+    /// sled can take more. After a rewrite that `overflowed`, the next needs an eighth more space for each kept byte.
+    /// Otherwise it would fill the disk again, and the node would refuse writes during each attempt.
+    pub(super) fn needed_bytes(self, overflowed: Option<Usage>) -> u64 {
+        let least = 2 * self.kept_bytes();
+        let Some(earlier) = overflowed else {
+            return least;
+        };
+        let kept_share = self.kept_bytes() as f64 / earlier.kept_bytes().max(1) as f64;
+        let too_little = (earlier.free_bytes as f64 * kept_share) as u64;
+        least.max(too_little.saturating_add(too_little / 8))
+    }
+
+    fn kept_bytes(self) -> u64 {
+        self.journal_bytes - self.garbage_bytes
     }
 }
 

@@ -161,6 +161,23 @@ fn a_rewrite_is_due_only_if_it_pays_for_itself() {
 }
 
 #[test]
+fn a_rewrite_that_ran_out_of_space_waits_for_more_space_or_less_data() {
+    let usage = |garbage: u64, free: u64| Usage {
+        journal_bytes: 100 * MIB,
+        garbage_bytes: garbage * MIB,
+        disk_bytes: 400 * MIB,
+        free_bytes: free * MIB,
+    };
+    let fits = |now: Usage, overflowed| now.needed_bytes(overflowed) < now.free_bytes;
+    let first = usage(20, 200);
+    assert!(fits(first, None));
+    assert!(!fits(first, Some(first)));
+    assert!(!fits(usage(22, 205), Some(first)));
+    assert!(fits(usage(20, 240), Some(first)));
+    assert!(fits(usage(40, 200), Some(first)));
+}
+
+#[test]
 fn the_estimate_is_close_to_the_garbage_at_each_floor() {
     for (keys, name_bytes) in [(1, 8), (300, 200), (8_000, 8), (u32::MAX, 8)] {
         let mut random = StdRng::seed_from_u64(keys.into());
