@@ -168,9 +168,9 @@ impl Relay {
         self.core.repeats.load(Ordering::Relaxed)
     }
 
-    /// Returns the id of another cluster that the relay will not follow, if only that one answers at the endpoints. A
-    /// new relay would use it.
-    pub fn displaced_by(&self) -> Option<u64> {
+    /// Returns the URL of a configured endpoint that answers, if no known node of the relay's cluster does. A new relay
+    /// would use it.
+    pub fn displaced_by(&self) -> Option<Arc<str>> {
         self.core.cluster.displaced_by()
     }
 

@@ -138,20 +138,24 @@ impl Cluster {
         strangers.insert(former);
     }
 
-    /// Returns the id of a stranger that answers at a configured endpoint, if no node of our cluster answers.
-    pub(crate) fn displaced_by(&self) -> Option<u64> {
+    /// Returns a configured endpoint that answers, if no known node of our cluster does.
+    ///
+    /// It need not be a stranger. A cluster with users tells its id only for a token of its own, and no caller can get
+    /// one while all calls go to our lost nodes.
+    pub(crate) fn displaced_by(&self) -> Option<Arc<str>> {
+        // A relay that has not chosen a cluster uses every endpoint.
+        self.id()?;
         let mut answering = self.endpoints().to_vec();
         answering.retain(|endpoint| {
             // A served call closes the breaker without another probe.
             let is_avoided = endpoint.breaker.lock().state() == BreakerState::Open;
             !(is_avoided && endpoint.is_silent.load(Ordering::Relaxed))
         });
-        if answering.iter().any(|endpoint| !endpoint.is_foreign()) {
+        if answering.iter().any(|endpoint| endpoint.is_member()) {
             return None;
         }
-        let seeds = answering.iter().filter(|endpoint| endpoint.seed);
-        let mut others = seeds.map(|seed| seed.foreign.load(Ordering::Relaxed));
-        others.find(|other| self.strangers.lock().contains(other))
+        let seed = answering.iter().find(|endpoint| endpoint.seed)?;
+        Some(seed.url.clone())
     }
 }
 

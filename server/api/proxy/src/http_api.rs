@@ -76,11 +76,11 @@ impl HttpApi {
     }
 
     fn liveness(&self) -> Response<Body> {
-        let Some(other) = self.context.relay.displaced_by() else {
+        let Some(url) = self.context.relay.displaced_by() else {
             return whole(StatusCode::OK, TEXT, "ok\n");
         };
         let why = format!(
-            "only another cluster ({other:x}) answers at the endpoints; restart the proxy to use it\n"
+            "no known node of the proxy's cluster answers, but {url} does; restart the proxy to use its cluster\n"
         );
         whole(StatusCode::SERVICE_UNAVAILABLE, TEXT, why)
     }

@@ -116,3 +116,31 @@ fn a_cluster_that_ran_beside_ours_gets_no_write_and_fails_the_liveness_check() {
         until_liveness(200).await;
     });
 }
+
+#[test]
+fn a_cluster_that_the_proxy_cannot_identify_fails_the_liveness_check() {
+    run(async |rng| {
+        let mut ours = Cluster::start_of(rng, 1, |_| {}).await;
+        let standby = Cluster::start_of(rng, 1, |config| config.auth.bcrypt_cost = 4).await;
+        let root = standby.connect(1, |it| it.user("root", "secret").timeout(PATIENCE));
+        enable(&root.await).await;
+        let url = standby.node(1).client_url();
+        let proxy = Proxy::start_with(&ours, |command| {
+            command.args(["--endpoints", &url]);
+        });
+        until("a write", PATIENCE, async || {
+            let answer = proxy.kv().put(put_request("a", "")).await;
+            answer.map_err(|status| status.to_string())
+        })
+        .await;
+        let mut http = Http::to(proxy.address).await.unwrap();
+        assert_eq!(http.get("/livez").await.0, 200);
+        ours.kill_all();
+        fail_to_write(&proxy).await;
+        until("the liveness check fails", PATIENCE, async || {
+            let answer = http.get("/livez").await;
+            holds_in(answer.0 == 503 && answer.1.contains(&url), answer)
+        })
+        .await;
+    });
+}
