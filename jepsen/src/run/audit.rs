@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use holdfast_client::{Client, DEFAULT_KEYSPACE, Error, proto::v1::KeyspaceSettings};
 use tokio::time::{Instant, sleep};
+use tonic::Code;
 
 use super::{Options, RECOVERY_PATIENCE, entrances::Entrances, keyspaces::operator};
 use crate::{
@@ -77,10 +78,18 @@ async fn certificates(ports: &[&str]) -> Result<Option<Finding>, Error> {
     for (who, files) in tls::strangers() {
         for port in ports {
             let client = tls::client().endpoints([port]).discover(false);
-            // A refusal proves something only at a port that serves others.
+            // A refusal proves something only if the same user is served with a good certificate.
             client.clone().connect_lazy()?.get(KEY).await?;
             let stranger = client.tls(files.clone()).max_attempts(1).connect_lazy()?;
-            if stranger.get(KEY).await.is_ok() {
+            let answer = stranger.get(KEY).await;
+            if answer
+                .as_ref()
+                .is_err_and(|error| error.code() == Code::DeadlineExceeded)
+            {
+                let why = format!("{port} neither served nor refused a client {who}");
+                return Ok(Some(Finding::unknown("certificates", tried, why)));
+            }
+            if answer.is_ok() {
                 anomalies.push(anomaly(
                     "open-port",
                     format!("{port} served a client {who}."),
@@ -119,9 +128,9 @@ fn anomaly(name: &str, explanation: String) -> Anomaly {
 }
 
 /// Repeats a check until it finds nothing, because the cluster does some work in the background. Returns what remains.
-async fn lasting<F: Future<Output = Result<Vec<Anomaly>, Error>>>(
+async fn lasting<T, F: Future<Output = Result<Vec<T>, Error>>>(
     check: impl Fn() -> F,
-) -> Result<Vec<Anomaly>, Error> {
+) -> Result<Vec<T>, Error> {
     let deadline = Instant::now() + RECOVERY_PATIENCE;
     loop {
         let found = check().await;

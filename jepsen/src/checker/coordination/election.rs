@@ -5,7 +5,8 @@
 //!
 //! | anomaly | what happened |
 //! | --- | --- |
-//! | `lost-leadership` | While a candidate certainly led, another one was named, or none |
+//! | `lost-leadership` | While a candidate certainly led, another one won or was named, or none was named |
+//! | `unknown-leader` | A lease was named that never campaigned |
 //! | `undone-resign` | A candidate was named after it had stepped down |
 //! | `undone-proclaim` | A leader had an older value than one that it had proclaimed |
 //! | `late-write` | A value was written after its call had been answered, or by no call |
@@ -50,8 +51,20 @@ fn elected(asked: &Asked<'_>) -> Option<Elected> {
 pub fn check(history: &History) -> Finding {
     let calls = calls(history);
     let rounds = rounds(&calls);
-    let reads: Vec<&Asked<'_>> = calls.iter().filter(|it| *it.call == Call::Leader).collect();
+    let names_leader = |asked: &&Asked<'_>| {
+        matches!(
+            asked.call,
+            Call::Leader | Call::Campaign { .. } | Call::Proclaim { .. }
+        )
+    };
+    let reads: Vec<&Asked<'_>> = calls.iter().filter(names_leader).collect();
     let mut anomalies = observers_that_went_back(&calls);
+    let is_unknown =
+        |asked: &&Asked<'_>| elected(asked).is_some_and(|seen| !rounds.contains_key(&seen.lease));
+    if let Some(sighting) = calls.iter().find(is_unknown) {
+        let text = format!("A lease that never campaigned led for {sighting}.");
+        anomalies.push(anomaly("unknown-leader", text, &[sighting]));
+    }
     for round in rounds.values() {
         anomalies.extend(round.lost_leadership(&reads));
         anomalies.extend(round.stuck_waiter());
@@ -113,6 +126,16 @@ fn rounds<'a>(calls: &'a [Asked<'a>]) -> BTreeMap<u64, Round<'a>> {
     rounds
 }
 
+/// Returns the lease that led at some moment of this call, by its answer.
+fn named_leader(asked: &Asked<'_>) -> Option<u64> {
+    match *asked.call {
+        Call::Campaign { lease, .. } | Call::Proclaim { lease, .. } => {
+            (asked.kind() == Kind::Ok).then_some(lease)
+        }
+        _ => Some(elected(asked)?.lease),
+    }
+}
+
 fn steps_down(call: &Call) -> bool {
     matches!(
         call,
@@ -129,7 +152,7 @@ fn written_value(call: &Call) -> Option<i64> {
 }
 
 impl Round<'_> {
-    /// `reads` are all calls of `Leader`, in the order of their invocations.
+    /// `reads` are all calls whose success names a leader, in the order of their invocations.
     fn lost_leadership(&self, reads: &[&Asked<'_>]) -> Option<Anomaly> {
         let Self {
             lease, campaign, ..
@@ -149,7 +172,7 @@ impl Round<'_> {
             .iter()
             .take_while(|read| read.invoked_at < until);
         let wrong = during.find(|read| {
-            let names_another = elected(read).is_some_and(|seen| seen.lease != lease);
+            let names_another = named_leader(read).is_some_and(|named| named != lease);
             read.completed_at < until && (names_another || read.failed_with(VACANT))
         })?;
         let until = seconds(until);

@@ -1,6 +1,10 @@
 //! Checks that the files of each node's state follow the bytes of its data, and that no node has given up good data.
 
-use std::{fs, os::unix::fs::MetadataExt, path::Path};
+use std::{
+    fs::{self, DirEntry},
+    os::unix::fs::MetadataExt,
+    path::Path,
+};
 
 use futures_util::future::try_join_all;
 use holdfast_client::Error;
@@ -21,8 +25,30 @@ const BYTES_PER_FILE_MIN: u64 = 1 << 20;
 const EMPTY_BYTES_MAX: u64 = 6 << 20;
 /// The default of `limits.retry_bytes_max`, which applies to each keyspace.
 const RETRY_BYTES_MAX: u64 = 64 << 20;
-/// Where a node moves the data that it no longer trusts.
-const GIVEN_UP: [&str; 2] = ["set-aside", "quarantine"];
+/// The beginnings of the names of the folders to which a node moves data that it no longer trusts.
+const GIVEN_UP: [&str; 3] = ["set-aside", "quarantine", "broken-"];
+
+fn entries(dir: &Path) -> impl Iterator<Item = DirEntry> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten()
+}
+
+fn is_given_up(entry: &DirEntry) -> bool {
+    let name = entry.file_name();
+    GIVEN_UP
+        .iter()
+        .any(|start| name.to_string_lossy().starts_with(start))
+}
+
+fn given_up(node: NodeId, data_dir: &Path) -> Option<Anomaly> {
+    let folder = entries(data_dir)
+        .chain(entries(&data_dir.join("state")))
+        .find(is_given_up)?;
+    let text = format!(
+        "No fault damaged the files of node {node}, but it has moved data to {}.",
+        folder.path().display()
+    );
+    Some(anomaly("data-given-up", text))
+}
 
 /// The files below a directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -32,10 +58,10 @@ struct Usage {
 }
 
 impl Usage {
-    /// Leaves out files that the node deletes meanwhile.
+    /// Leaves out files that the node deletes meanwhile, and those that it keeps for an operator.
     fn of(dir: &Path) -> Self {
         let mut total = Self::default();
-        for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        for entry in entries(dir).filter(|entry| !is_given_up(entry)) {
             let part = match entry.metadata() {
                 Ok(about) if about.is_dir() => Self::of(&entry.path()),
                 Ok(about) => Self {
@@ -98,14 +124,7 @@ pub(super) async fn check(
 
     let mut faults = options.nemeses.iter().flat_map(|nemesis| &nemesis.faults);
     if !faults.any(|fault| fault.damages_files()) {
-        for (node, dir) in dirs() {
-            for name in GIVEN_UP.iter().filter(|name| dir.join(name).exists()) {
-                let text = format!(
-                    "No fault damaged the files of node {node}, but it has moved data to {name}/."
-                );
-                anomalies.push(anomaly("data-given-up", text));
-            }
-        }
+        anomalies.extend(dirs().filter_map(|(node, dir)| given_up(node, &dir)));
     }
 
     let largest_kib = || {
@@ -136,10 +155,12 @@ pub(super) async fn check(
             .collect())
     });
     anomalies.extend(kept.await?);
-    let summary = format!(
-        "at most {files} files and {full_kib} KiB on a node; {} KiB without the keys",
-        largest_kib()
-    );
+    let space = if full_kib > bytes_max >> 10 {
+        format!("{} KiB without the keys", largest_kib())
+    } else {
+        "too little to show that space is freed".to_owned()
+    };
+    let summary = format!("at most {files} files and {full_kib} KiB on a node; {space}");
     Ok(Finding::new(
         "files",
         members.len() as u64,
@@ -151,6 +172,16 @@ pub(super) async fn check(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_state_that_was_moved_aside_is_reported_and_not_counted() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(given_up(1, dir.path()), None);
+        fs::create_dir_all(dir.path().join("state/broken-1")).unwrap();
+        fs::write(dir.path().join("state/broken-1/db"), "x").unwrap();
+        assert!(given_up(1, dir.path()).is_some());
+        assert_eq!(Usage::of(dir.path()), Usage::default());
+    }
 
     #[test]
     fn many_small_files_are_found_in_any_folder() {

@@ -26,7 +26,17 @@ pub(super) async fn check(cluster: &dyn Cluster, members: &[Node]) -> Result<Fin
         let survivor = operator(&others[..1])?;
         // With a node down, `what-if` would promise less.
         anomalies.extend(lasting(|| absent_members(&survivor, members)).await?);
-        let mut outlooks = survivor.what_if(vec![zone.to_owned()]).await?.keyspaces;
+        let what_if = || survivor.what_if(vec![zone.to_owned()]);
+        let doubts = lasting(|| async {
+            let outlooks = what_if().await?.keyspaces.into_iter();
+            let with_quorum = outlooks.filter(|outlook| outlook.leader_then != 0);
+            Ok(with_quorum.flat_map(|outlook| outlook.broken).collect())
+        });
+        if let Some(doubt) = doubts.await?.first().filter(|_| anomalies.is_empty()) {
+            let why = format!("what-if stays in doubt about {zone}: {doubt}");
+            return Ok(Finding::unknown(NAME, promises, why));
+        }
+        let mut outlooks = what_if().await?.keyspaces;
         outlooks.retain(|outlook| outlook.broken.is_empty() && outlook.name != SYSTEM);
         if outlooks.is_empty() || !anomalies.is_empty() {
             continue;
@@ -51,7 +61,15 @@ pub(super) async fn check(cluster: &dyn Cluster, members: &[Node]) -> Result<Fin
             }
         }
     }
-    let summary = format!("the voters of each keyspace; {promises} promises of what-if tried");
+    let is_whole = members.len() + cluster.spares().len() >= cluster.nodes().len();
+    if anomalies.is_empty() && promises == 0 && is_whole && zones(members).len() > 1 {
+        return Ok(Finding::unknown(
+            NAME,
+            0,
+            "what-if calls no zone expendable",
+        ));
+    }
+    let summary = format!("{promises} promises of what-if tried");
     Ok(Finding::new(NAME, promises, summary, anomalies))
 }
 

@@ -66,9 +66,16 @@ fn the_leadership_passes_on_after_a_resignation_or_an_expiry() {
 
 #[test]
 fn a_living_leader_keeps_its_key() {
+    led().campaign(2, 0).shows("election", &["lost-leadership"]);
     led()
+        .campaign(2, 9_000)
+        .at(100)
         .sees(Call::Leader, 2, 0, 20)
         .shows("election", &["lost-leadership"]);
+    led()
+        .resign()
+        .sees(Call::Leader, 2, 0, 20)
+        .is("election", Verdict::Invalid);
     let mut vacant = led();
     vacant.fail(Call::Leader, VACANT);
     vacant.shows("election", &["lost-leadership"]);
