@@ -84,7 +84,7 @@ async fn certificates(ports: &[&str]) -> Result<Option<Finding>, Error> {
             let answer = stranger.get(KEY).await;
             if answer
                 .as_ref()
-                .is_err_and(|error| error.code() == Code::DeadlineExceeded)
+                .is_err_and(|error| error.code() == Some(Code::DeadlineExceeded))
             {
                 let why = format!("{port} neither served nor refused a client {who}");
                 return Ok(Some(Finding::unknown("certificates", tried, why)));
