@@ -7,6 +7,7 @@ use tokio::net::TcpStream;
 
 use crate::{
     data_directory::walk,
+    elsewhere,
     harness::{Cluster, Node, run},
     http::client::Http,
     protocol::requests::assert_error,
@@ -48,6 +49,31 @@ fn defrag_answers_when_the_space_of_deleted_values_is_free() {
         client.compact(revision).await.unwrap();
         client.defragment(&node.client_url()).await.unwrap();
         assert!(stored_bytes(node) < MIB, "{}", stored_bytes(node));
+    });
+}
+
+#[test]
+fn defrag_frees_the_space_of_a_node_that_lacks_the_named_keyspace() {
+    run(async |rng| {
+        let (cluster, _, others) = elsewhere::start(rng).await;
+        let node = cluster.node(others[0]);
+        let orders = elsewhere::only_through(node);
+        let default = orders.keyspace("default").unwrap();
+        let mut value = vec![0; MIB as usize];
+        rng.fill(&mut value[..]);
+        default.put("large", value).await.unwrap();
+        default.defragment(&node.client_url()).await.unwrap();
+        assert!(stored_bytes(node) > MIB);
+
+        let deleted = default.delete("large").await.unwrap();
+        default
+            .compact(deleted.header.unwrap().revision)
+            .await
+            .unwrap();
+        // The read waits until this node has applied the compaction.
+        default.get("large").await.unwrap();
+        orders.defragment(&node.client_url()).await.unwrap();
+        assert!(stored_bytes(node) < MIB / 2, "{}", stored_bytes(node));
     });
 }
 

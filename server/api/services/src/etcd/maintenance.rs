@@ -4,8 +4,9 @@
 
 use std::{sync::Arc, time::Instant};
 
+use futures_util::future::join_all;
 use holdfast_consensus::group::{Group, HandOverError};
-use holdfast_keyspace::DEFAULT;
+use holdfast_keyspace::{DEFAULT, SYSTEM_GROUP};
 use holdfast_mvcc as mvcc;
 use holdfast_proto::etcdserverpb::{
     AlarmRequest, AlarmResponse, AlarmType, DefragmentRequest, DefragmentResponse, DowngradeInfo,
@@ -20,6 +21,7 @@ use tonic::{Request, Response, Status, codegen::BoxStream};
 use super::{
     alarms,
     kv::large_reads::{self, LargeReads},
+    running::while_running,
     version,
 };
 use crate::limits;
@@ -241,11 +243,19 @@ impl Maintenance for MaintenanceService {
         if let Ok(group) = &replica {
             // Another node may have answered the compaction before this one has applied it.
             self.context.leader(group).await;
-            let reclaim = async {
-                group.collected_to(group.read().0.revisions.compact).await;
-                group.raft().shared().store().reclaim().await
-            };
-            let reclaimed = super::running::while_running(&self.context, group, reclaim).await?;
+        }
+        // All keyspaces of a node share its files, so the call concerns each of them, whichever it names.
+        let groups = self.context.keyspaces.served();
+        let collections = groups.iter().map(|group| {
+            let collected = group.collected_to(group.read().0.revisions.compact);
+            while_running(&self.context, group, collected)
+        });
+        // A group that has stopped does not keep the others from freeing their space.
+        join_all(collections).await;
+        let system = self.context.keyspaces.by_id(SYSTEM_GROUP);
+        if let Some(group) = replica.as_ref().ok().or(system.as_ref()) {
+            let reclaim = async { group.raft().shared().store().reclaim().await };
+            let reclaimed = while_running(&self.context, group, reclaim).await?;
             reclaimed.map_err(|e| Status::internal(format!("holdfast: {e}")))?;
         }
         Ok(Response::new(DefragmentResponse {
