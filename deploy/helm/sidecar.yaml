@@ -26,6 +26,12 @@ spec:
             periodSeconds: 1
             timeoutSeconds: 5
             failureThreshold: 60
+          # This fails only if the proxy needs a restart to follow a restored cluster, and not while the nodes are down.
+          livenessProbe:
+            exec:
+              command: [curl, --fail, --silent, --noproxy, "*", "http://127.0.0.1:2379/livez"]
+            periodSeconds: 10
+            timeoutSeconds: 5
           resources:
             requests: {cpu: 50m, memory: 64Mi}
           securityContext:
