@@ -41,7 +41,7 @@ pub enum Invocation {
     /// Write the settings and certificates of a cluster.
     Init(InitArgs),
     /// Run a proxy beside an application.
-    Proxy(ProxyArgs),
+    Proxy(Box<ProxyArgs>),
     /// Recover a cluster from a lost quorum.
     Recover(RecoverArgs),
     /// Check the files of a stopped node.
@@ -151,7 +151,9 @@ pub fn parse(
             Ok(Invocation::Dev(args))
         }
         Some(("init", init)) => Ok(Invocation::Init(InitArgs::from_arg_matches(init)?)),
-        Some(("proxy", proxy)) => Ok(Invocation::Proxy(ProxyArgs::from_arg_matches(proxy)?)),
+        Some(("proxy", proxy)) => Ok(Invocation::Proxy(Box::new(ProxyArgs::from_arg_matches(
+            proxy,
+        )?))),
         Some(("recover", recover)) => {
             Ok(Invocation::Recover(RecoverArgs::from_arg_matches(recover)?))
         }

@@ -69,7 +69,7 @@ fn main() -> ExitCode {
             Err(error) => fail(EXIT_FAILED, format!("{error:#}")),
         },
         Invocation::Init(args) => initialize(&args),
-        Invocation::Proxy(args) => run_proxy(args),
+        Invocation::Proxy(args) => run_proxy(*args),
         Invocation::Recover(args) => finish_offline(run(Some(1), recover::run(args))),
         Invocation::Verify(args) => finish_offline(verify::run(&args)),
         Invocation::AlterKey(args) => finish_offline(run(Some(1), verify::alter_key(args))),
