@@ -295,7 +295,7 @@ pub async fn run(
         let (worker, generator) = clients.worker(number)?;
         load.spawn(worker.work(generator, every, load_stopped.clone()));
     }
-    let mut coordinators = coordination::start(&clients, &load_stopped)?;
+    let mut coordinators = coordination::start(&clients, &cluster, &load_stopped)?;
     let leaders = tokio::spawn(leaders::watch_leaders(
         shared.active.observer().clone(),
         recorder.clone(),

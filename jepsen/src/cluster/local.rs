@@ -50,8 +50,8 @@ const PORT_TAKEN: &str = "address already in use";
 pub const ARBITER_ZONE: &str = "zone-c";
 /// The zone of the reader (a node with non-voting replicas), in a cluster that is started with `--reader`.
 pub const READER_ZONE: &str = "zone-far";
-/// Time limit for the reader to get its replica of the default keyspace.
-const READS_WITHIN: Duration = Duration::from_secs(60);
+/// Time limit for the reader to get its replica of the default keyspace, and for founders to learn their zones.
+const SETTLES_WITHIN: Duration = Duration::from_secs(60);
 
 /// The settings for starting a local cluster.
 #[derive(Clone, Debug)]
@@ -292,8 +292,12 @@ impl LocalCluster {
             self.spawn(node.id).map_err(|error| error.to_string())?;
         }
         self.machine.until_serving(founders).await?;
+        if self.options.set_up.as_etcd {
+            let known = tokio::time::timeout(SETTLES_WITHIN, until_zones_are_known(founders)).await;
+            known.map_err(|_| "the founders do not learn each other's zones")??;
+        }
         for reader in &self.machine.nodes[self.options.nodes..self.options.members()] {
-            let reads = tokio::time::timeout(READS_WITHIN, self.join_as_reader(reader)).await;
+            let reads = tokio::time::timeout(SETTLES_WITHIN, self.join_as_reader(reader)).await;
             reads.map_err(|_| format!("node {} does not become a reader", reader.id))??;
         }
         Ok(())
@@ -381,6 +385,25 @@ impl LocalCluster {
         }
         Ok(())
     }
+}
+
+/// etcd's list of founders has no zones, so each founder announces its own after the start.
+async fn until_zones_are_known(founders: &[Node]) -> Result<(), String> {
+    let is_real = |zone: &str| founders.iter().any(|node| node.zone == zone);
+    for node in founders {
+        let client = crate::tls::client()
+            .endpoints([&node.direct])
+            .discover(false);
+        let client = client.connect_lazy().map_err(|error| error.to_string())?;
+        while !client
+            .placement_overview()
+            .await
+            .is_ok_and(|seen| seen.nodes.iter().all(|it| is_real(&it.zone)))
+        {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -9,8 +9,9 @@ mod lease;
 mod lock;
 mod watch;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use futures_util::FutureExt;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{
     sync::watch::Receiver,
@@ -25,7 +26,7 @@ use super::{
     worker::{UNAVAILABLE_PAUSE, Worker},
 };
 use crate::{
-    cluster::Node,
+    cluster::{Cluster, Node},
     evidence::{keyspaces::Keyspace, progress::Stage},
     history::{
         ClientEvent, Data, KeyspaceId, NodeId, Op,
@@ -65,7 +66,11 @@ struct Caller {
 }
 
 /// Starts the clients of the watch, lease and lock workloads that the run includes.
-pub(super) fn start(clients: &Clients<'_>, stop: &Receiver<bool>) -> Result<Tasks, RunError> {
+pub(super) fn start(
+    clients: &Clients<'_>,
+    cluster: &Arc<dyn Cluster>,
+    stop: &Receiver<bool>,
+) -> Result<Tasks, RunError> {
     let settings = &clients.options.settings;
     let wanted =
         |workload| settings.workload == workload || clients.options.beside.contains(&workload);
@@ -107,16 +112,16 @@ pub(super) fn start(clients: &Clients<'_>, stop: &Receiver<bool>) -> Result<Task
             if wanted(Workload::Lease) {
                 tasks.spawn(lease::run(caller(&connections, at)));
             }
+            let upgraded = |caller| once_upgraded(caller, cluster.clone());
             if wanted(Workload::Lock) {
-                tasks.spawn(lock::run(
-                    caller(&connections, at),
-                    keys(Workload::Lock),
-                    slowdown,
-                ));
+                let locks = keys(Workload::Lock);
+                let waiter = upgraded(caller(&connections, at));
+                tasks.spawn(waiter.then(move |waiter| lock::run(waiter, locks, slowdown)));
             }
             if wanted(Workload::Election) {
                 let renewer = caller(&connections, at);
-                tasks.spawn(election::stand(caller(&connections, at), renewer));
+                let candidate = upgraded(caller(&connections, at));
+                tasks.spawn(candidate.then(|candidate| election::stand(candidate, renewer)));
                 tasks.spawn(election::observe(caller(&connections, at)));
             }
         }
@@ -148,6 +153,15 @@ pub(super) fn start(clients: &Clients<'_>, stop: &Receiver<bool>) -> Result<Task
         }
     }
     Ok(tasks)
+}
+
+/// Holds a client back while its own node runs an earlier release, which can repeat the writes of a `Lock` or a
+/// `Campaign` after a failover. The clients of the other nodes still meet such replicas and leaders.
+async fn once_upgraded(mut caller: Caller, cluster: Arc<dyn Cluster>) -> Caller {
+    while cluster.outdated().contains(&caller.worker.node) && !caller.is_stopped() {
+        sleep(UNAVAILABLE_PAUSE).await;
+    }
+    caller
 }
 
 /// Connects to each node for one keyspace. Its clients share these connections, because a node may accept only a few.

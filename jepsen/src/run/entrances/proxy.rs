@@ -37,7 +37,12 @@ impl Proxy {
         let failed = |error: &dyn std::fmt::Display| format!("{name} does not start: {error}");
         let address = ports::free(1).and_then(|held| held[0].local_addr());
         let address = address.map_err(|error| failed(&error))?.to_string();
-        let endpoints = cluster.nodes().iter().map(|node| match host {
+        // The first proxy is told of one other node, and must find the rest.
+        let listed = match cluster.nodes() {
+            [first, second, ..] if first == node => std::slice::from_ref(second),
+            all => all,
+        };
+        let endpoints = listed.iter().map(|node| match host {
             Some(host) => node.endpoint.replace("127.0.0.1", host),
             None => node.endpoint.clone(),
         });
