@@ -1,4 +1,4 @@
-//! Recorded snapshots, archives and a data directory of the commits d88dfa2 and 8d4d06a8 can still be read completely.
+//! Recorded snapshots, archives and a data directory of the commits d88dfa2, 8d4d06a8 and 32f224f2 can still be read completely.
 //! `testdata/record-backups` recorded them.
 //!
 //! Each has two keyspaces with the same keys.
@@ -34,6 +34,13 @@ const OF_8D4D06A8: Recording = Recording {
     file: "8d4d06a8-backups.tar.gz",
     plain_at: 9_456_182_240_566,
     encrypted_at: 9_456_181_457_030,
+    has_users_in_backups: true,
+};
+
+const OF_32F224F2: Recording = Recording {
+    file: "32f224f2-backups.tar.gz",
+    plain_at: 9_465_314_753_892,
+    encrypted_at: 9_465_313_880_744,
     has_users_in_backups: true,
 };
 
@@ -141,6 +148,11 @@ fn the_snapshots_and_archives_of_8d4d06a8_are_restored_with_their_users() {
 }
 
 #[test]
+fn the_snapshots_and_archives_of_32f224f2_are_restored_with_their_users() {
+    backups_are_restored_whole(&OF_32F224F2);
+}
+
+#[test]
 fn a_directory_of_d88dfa2_keeps_its_users_its_long_revisions_and_its_archive() {
     directory_opens_whole(&D88DFA2);
 }
@@ -148,6 +160,11 @@ fn a_directory_of_d88dfa2_keeps_its_users_its_long_revisions_and_its_archive() {
 #[test]
 fn a_directory_of_8d4d06a8_keeps_its_users_and_its_archive() {
     directory_opens_whole(&OF_8D4D06A8);
+}
+
+#[test]
+fn a_directory_of_32f224f2_keeps_its_users_and_its_archive() {
+    directory_opens_whole(&OF_32F224F2);
 }
 
 fn directory_opens_whole(recording: &Recording) {
