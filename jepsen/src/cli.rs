@@ -186,7 +186,7 @@ fn dispatch(
     if users.users && !starts_holdfast {
         bail!("--users needs a local cluster of Holdfast; for an existing cluster, give --user");
     }
-    users.choose();
+    let _token_key = users.choose()?;
     let _certificates = tls.choose()?;
     match command {
         Command::Run { scenario, out } => {

@@ -55,7 +55,11 @@ impl TlsArgs {
         let authority = dir.as_ref().map(|dir| Authority::open(dir.path()));
         let authority = authority.transpose()?;
         let files = match &authority {
-            Some(authority) => authority.issue("harness", Holder::Client, until())?,
+            Some(authority) => authority.issue(
+                users::certified().unwrap_or("harness"),
+                Holder::Client,
+                until(),
+            )?,
             None => Files {
                 cert: self.cert,
                 key: self.key,
@@ -85,10 +89,14 @@ fn until() -> SystemTime {
     SystemTime::now() + authority::VALIDITY
 }
 
-/// Returns the builder from which every client of the harness starts. It has the TLS settings and the operator's
-/// credentials.
+/// Returns the builder from which every client of the harness starts. It has the TLS settings.
+pub fn client_without_password() -> ClientBuilder {
+    Client::builder().tls(CHOSEN.get().map(|chosen| chosen.files.clone()))
+}
+
+/// Returns a builder with the TLS settings and the operator's credentials.
 pub fn client() -> ClientBuilder {
-    let client = Client::builder().tls(CHOSEN.get().map(|chosen| chosen.files.clone()));
+    let client = client_without_password();
     match users::operator() {
         Some((name, password)) => client.user(name, password),
         None => client,

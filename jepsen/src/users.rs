@@ -3,11 +3,13 @@
 //! On a cluster that it starts, the harness operates as `root`. The load runs as a user that may only use the keyspaces
 //! of the run, so every request goes through a permission check.
 
-use std::{sync::OnceLock, time::Duration};
+use std::{ffi::OsString, io, path::PathBuf, sync::OnceLock, time::Duration};
 
+use clap::ValueEnum;
 use holdfast_client::proto::metadata::TOKEN;
 use holdfast_client::{Client, ClientBuilder, Error, Password, Permission, PermissionType};
 use parking_lot::Mutex;
+use tempfile::TempPath;
 use tokio::task::JoinSet;
 use tonic::{Request, Status, metadata::AsciiMetadataValue, service::Interceptor};
 
@@ -18,6 +20,7 @@ const LOAD: &str = "load";
 const TOKEN_RENEWED_AFTER: Duration = Duration::from_secs(60);
 
 static ARGS: OnceLock<UserArgs> = OnceLock::new();
+static JWT_KEY_FILE: OnceLock<PathBuf> = OnceLock::new();
 static RUN: Mutex<Run> = Mutex::new(Run {
     password: None,
     tokens: [None, None],
@@ -30,6 +33,17 @@ struct Run {
     tokens: [Option<AsciiMetadataValue>; 2],
 }
 
+/// How the load proves who it is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum SignIn {
+    /// With a password, for a simple token
+    Simple,
+    /// With a password, for a JSON Web Token
+    Jwt,
+    /// With the name in its certificate. Needs --tls
+    Certificate,
+}
+
 /// The options for users.
 #[derive(clap::Args)]
 #[command(next_help_heading = "Users")]
@@ -37,6 +51,16 @@ pub struct UserArgs {
     /// Switch authentication on in the local cluster, and run the load as a user that is not root
     #[arg(long, global = true, conflicts_with = "user")]
     pub users: bool,
+    /// With --users: how the load signs in [default: simple]
+    #[arg(
+        long,
+        global = true,
+        value_enum,
+        value_name = "HOW",
+        requires = "users",
+        requires_if("certificate", "tls")
+    )]
+    sign_in: Option<SignIn>,
     /// For an existing cluster: sign in as this user, who needs the role root
     #[arg(long, global = true, env = "HOLDFAST_USER", hide_env_values = true, value_parser = name_and_password, value_name = "NAME:PASSWORD")]
     user: Option<(String, String)>,
@@ -48,10 +72,51 @@ fn name_and_password(text: &str) -> Result<(String, String), &'static str> {
 }
 
 impl UserArgs {
-    /// Applies these options to the whole process.
-    pub fn choose(self) {
-        ARGS.get_or_init(|| self);
+    /// Applies these options to the whole process. For JWTs, returns the file of their key, which is deleted on drop.
+    pub fn choose(self) -> io::Result<Option<TempPath>> {
+        if ARGS.get_or_init(|| self).sign_in != Some(SignIn::Jwt) {
+            return Ok(None);
+        }
+        let file = tempfile::NamedTempFile::new()?.into_temp_path();
+        std::fs::write(&file, secret())?;
+        JWT_KEY_FILE.get_or_init(|| file.to_path_buf());
+        Ok(Some(file))
     }
+}
+
+fn secret() -> String {
+    format!("{:032x}", rand::random::<u128>())
+}
+
+fn sign_in() -> Option<SignIn> {
+    ARGS.get()?.sign_in
+}
+
+/// Returns the `holdfast-jepsen` flags that reproduce the users of a local cluster.
+pub fn own_flags() -> Vec<String> {
+    let mut flags = Vec::from_iter(are_wanted().then(|| "--users".to_owned()));
+    if let Some(how) = sign_in().and_then(|how| how.to_possible_value()) {
+        flags.push(format!("--sign-in={}", how.get_name()));
+    }
+    flags
+}
+
+/// Returns the flag with which a node lets the load sign in, if it needs one.
+pub fn node_flag() -> Option<OsString> {
+    match sign_in()? {
+        SignIn::Simple => None,
+        SignIn::Certificate => Some("--client-cert-auth=true".into()),
+        SignIn::Jwt => {
+            let mut flag = OsString::from("--auth-token=jwt,sign-method=HS256,priv-key=");
+            flag.push(JWT_KEY_FILE.get()?);
+            Some(flag)
+        }
+    }
+}
+
+/// Returns the user that the certificate of the harness must name, if any. The operator's token counts before it.
+pub fn certified() -> Option<&'static str> {
+    (sign_in() == Some(SignIn::Certificate)).then_some(LOAD)
 }
 
 /// Whether `--users` was given.
@@ -60,6 +125,9 @@ pub fn are_wanted() -> bool {
 }
 
 fn login(own_name: &str) -> Option<(String, String)> {
+    if certified() == Some(own_name) {
+        return None;
+    }
     let own = RUN
         .lock()
         .password
@@ -128,10 +196,7 @@ impl SignedIn {
     pub async fn begin(cluster: ClientBuilder, create: bool) -> Result<Self, Error> {
         let mut signed_in = Self::default();
         if create {
-            let (client, password) = (
-                cluster.clone().connect_lazy()?,
-                format!("{:x}", rand::random::<u128>()),
-            );
+            let (client, password) = (cluster.clone().connect_lazy()?, secret());
             client.role_add(LOAD).await?;
             for user in [ROOT, LOAD] {
                 client.user_add(user, Password::Text(&password)).await?;

@@ -44,7 +44,7 @@ pub(super) async fn join(active: &ActiveFaults, rng: &mut StdRng) -> Result<Inje
     Ok(injected)
 }
 
-/// Removes a random member. Its replicas move to other nodes first.
+/// Removes a random member. Its replicas move to other nodes first. Without such a node, fewer voters remain.
 pub(super) async fn remove(
     active: &ActiveFaults,
     rng: &mut StdRng,
@@ -55,7 +55,7 @@ pub(super) async fn remove(
         return Err(FaultError::Skipped(why));
     }
     let node = active.choose(Target::One, rng).await?[0];
-    let injected = take_out(active, node).await?;
+    let injected = take_out(active, node, true).await?;
     retire(active, node).await?;
     Ok(injected)
 }
@@ -105,12 +105,16 @@ pub(super) async fn ask_to_remove(
 }
 
 /// Removes a member, and waits until it is no longer listed. If the cluster refuses, the fault is skipped.
-pub(super) async fn take_out(active: &ActiveFaults, node: NodeId) -> Result<Injected, FaultError> {
+pub(super) async fn take_out(
+    active: &ActiveFaults,
+    node: NodeId,
+    force: bool,
+) -> Result<Injected, FaultError> {
     let since = Instant::now();
     let mut others = active.working().await;
     others.retain(|other| *other != node);
     for through in others.iter().cycle() {
-        match ask_to_remove(active, *through, node, false).await {
+        match ask_to_remove(active, *through, node, force).await {
             Ok(()) => break,
             Err(status) if status.code() == Code::FailedPrecondition => {
                 let why = format!("the cluster keeps node {node}: {}", status.message());

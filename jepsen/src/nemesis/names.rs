@@ -418,6 +418,23 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         &["slow-fsync", "slow-fsync-all", "fail-fsync", "full-disk"],
     ),
     ("stall-disk", &["stall-leader-disk", "stall-one-disk"]),
+    (
+        "stuck-disk",
+        &[
+            "stall-leader-disk",
+            "stall-one-disk",
+            "hang-disk",
+            "slow-disks-failover",
+        ],
+    ),
+    (
+        "silent-kill",
+        &["kill-leader-silently", "lagging-candidate"],
+    ),
+    (
+        "scarcity",
+        &["full-log", "idle-connections", "full-disk-all"],
+    ),
     ("damage", &["tear-log", "truncate-log", "flip-bit", "wipe"]),
     (
         "memory",
@@ -462,27 +479,4 @@ pub fn parse(name: &str) -> Result<Vec<Fault>, String> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_group_is_made_of_faults_and_every_fault_has_a_name() {
-        for (group, members) in GROUPS {
-            let faults = parse(group).unwrap();
-            assert_eq!(faults.len(), members.len(), "{group}");
-        }
-        for (name, fault, _) in FAULTS {
-            assert_eq!(fault.name(), *name);
-            assert_eq!(parse(name).unwrap(), [*fault]);
-        }
-    }
-
-    #[test]
-    fn an_unknown_name_lists_the_known_ones() {
-        let error = parse("kil").unwrap_err();
-        assert!(
-            error.contains("kill-leader") && error.contains("partition"),
-            "{error}"
-        );
-    }
-}
+mod tests;

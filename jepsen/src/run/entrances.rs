@@ -132,7 +132,7 @@ impl Entrances {
 
     /// Builds a client of the load. It connects on first use.
     pub fn client(&self, asks: Asks<'_>) -> Result<Client, Error> {
-        let mut builder = users::as_load(tls::client())
+        let mut builder = users::as_load(tls::client_without_password())
             .discover(false)
             .retry_ids(!asks.stock)
             .timeout(self.timeout);

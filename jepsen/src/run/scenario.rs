@@ -399,7 +399,7 @@ impl Scenario {
             .arguments(seed)
             .into_iter()
             .chain(tls)
-            .chain(crate::users::are_wanted().then(|| "--users".to_owned()));
+            .chain(crate::users::own_flags());
         let words = words.map(|word| quote(&word));
         let words: Vec<String> = words.collect();
         format!("holdfast-jepsen {}", words.join(" "))

@@ -77,6 +77,7 @@ impl LocalCluster {
         let name = format!("{}-{node}", if has_joined { "spare" } else { "node" });
         let tls = crate::tls::node_flags(&name);
         args.extend(tls.map_err(|error| FaultError::Failed(error.to_string()))?);
+        args.extend(crate::users::node_flag());
         if is_secure && !args.contains(&"--name".into()) {
             args.extend(["--name".into(), name.into()]);
         }

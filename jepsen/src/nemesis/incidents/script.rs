@@ -248,7 +248,7 @@ impl<'a> Script<'a> {
     /// Removes a member. If `down` is a fault that keeps its node down, that fault ends after the removal.
     pub(super) async fn remove(&mut self, node: NodeId, down: Option<Step>) -> Outcome {
         let step = self.step(Fault::Remove, |active, _| async move {
-            join_and_remove::take_out(&active, node).await
+            join_and_remove::take_out(&active, node, false).await
         });
         let step = step.await?;
         if let Some(down) = down {

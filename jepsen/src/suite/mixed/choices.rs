@@ -82,6 +82,9 @@ pub(super) const CHOICES: &[Choice] = &[
         ("compact-and-defrag", "--nemesis=compact,defrag"),
         ("auto-compaction", "-- --auto-compaction-mode=periodic --auto-compaction-retention=3s"),
         ("backup", "--backup"),
+        ("remove", "--nemesis=remove"),
+        ("move-home", "--nemesis=move-home"),
+        ("change-voters", "--nemesis=change-voters"),
     ] },
     Choice { name: "tuning", values: &[
         ("untuned", ""),
@@ -113,7 +116,9 @@ pub(super) const CHOICES: &[Choice] = &[
     ] },
     Choice { name: "users", values: &[
         ("no-users", ""),
-        ("users", "--users"),
+        ("simple-tokens", "--users"),
+        ("jwt", "--users --sign-in=jwt"),
+        ("user-certificates", "--users --sign-in=certificate"),
     ] },
     Choice { name: "keyspace", values: &[
         ("default-keyspace", ""),
@@ -137,10 +142,13 @@ pub(super) const CHOICES: &[Choice] = &[
     ] },
     Choice { name: "node faults", values: &[
         ("kill", "--nemesis=kill"),
+        ("silent-kill", "--nemesis=silent-kill"),
         ("pause", "--nemesis=pause"),
         ("restart", "--nemesis=restart,move-leader"),
         ("power", "--nemesis=power"),
         ("disk", "--nemesis=disk"),
+        ("stuck-disk", "--nemesis=stuck-disk"),
+        ("scarcity", "--nemesis=scarcity"),
         ("clock", "--nemesis=clock"),
         ("damage", "--nemesis=damage"),
         ("lost-memory", "--nemesis=memory"),
@@ -168,10 +176,20 @@ pub(super) const EXCLUDED: &[&[&str]] = &[
     &["4", "arbiter"],
     &["2+2", "arbiter"],
     &["3+2", "arbiter"],
+    &["4", "move-home"],
+    // These need more nodes.
+    &["1+1+1", "remove"],
+    &["1+1+1", "change-voters"],
+    &["2+2", "change-voters"],
+    &["4", "change-voters"],
+    // These change a keyspace that the run has created.
+    &["default-keyspace", "move-home"],
+    &["default-keyspace", "change-voters"],
     // Every founder has a replica.
     &["forwarders", "1+1+1"],
     &["forwarders", "default-keyspace"],
     &["by-user", "no-users"],
+    &["user-certificates", "plain"],
     // Lists are not padded.
     &["append", "mixed-values"],
     // The checker of watches must know when a compaction ran.

@@ -157,6 +157,7 @@ impl Drawn {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::nemesis::names;
 
     #[test]
     fn each_block_of_seeds_has_all_possible_pairs_and_nothing_excluded() {
@@ -172,6 +173,20 @@ mod tests {
             }
             assert!(pairs == possible_pairs(), "block {block}");
         }
+    }
+
+    #[test]
+    fn each_fault_is_drawn_or_has_a_reason() {
+        let mut left_out: Vec<&str> = names::FAULTS.iter().map(|(name, ..)| *name).collect();
+        let values = CHOICES.iter().flat_map(|choice| choice.values);
+        let flags = values.flat_map(|(_, flags)| flags.split_whitespace());
+        for list in flags.filter_map(|flag| flag.strip_prefix("--nemesis=")) {
+            for fault in list.split(',').flat_map(|name| names::parse(name).unwrap()) {
+                left_out.retain(|name| *name != fault.name());
+            }
+        }
+        // The first takes minutes, and the second starves the other runs of the suite.
+        assert_eq!(left_out, ["slow-install", "busy-machine"]);
     }
 
     #[test]

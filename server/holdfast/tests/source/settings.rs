@@ -5,13 +5,14 @@ use std::{collections::BTreeSet, fs, path::Path};
 use holdfast_server::config::settings::SETTINGS;
 
 /// The table of the suite, and the files that turn its choices into flags of a node.
-const SOURCES: [&str; 6] = [
+const SOURCES: [&str; 7] = [
     "suite/mixed/choices.rs",
     "cluster/local/launch.rs",
     "cluster/target.rs",
     "run/backup.rs",
     "run/scenario.rs",
     "tls.rs",
+    "users.rs",
 ];
 
 /// The flags that appear in none of these files, each group with its reason.
@@ -25,9 +26,6 @@ const NOT_DRAWN: &[(&str, &[&str])] = &[
     ]),
     ("they decide once who may connect; the process tests of TLS try both outcomes", &[
         "peer-cert-allowed-cn", "cipher-suites", "allow-plain",
-    ]),
-    ("the load signs in with a password; these need a certificate for each user, or a key for tokens", &[
-        "client-cert-auth", "auth-token",
     ]),
     ("no run lasts until these times, and the suite healing shortens those of placement", &[
         "auth-token-ttl", "backup-keep", "dead-after-ms", "zone-dead-after-ms",
