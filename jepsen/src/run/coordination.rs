@@ -254,6 +254,13 @@ impl Caller {
         self.worker.node = self.services[self.at].0;
     }
 
+    /// Reacts to a failed grant. After the load, no fault explains it, so the node may have left the cluster.
+    fn move_on_after_load(&mut self) {
+        if self.is_stopped() {
+            self.move_on();
+        }
+    }
+
     /// Returns an id that no other call in this keyspace has used.
     fn fresh(&mut self) -> u64 {
         self.number += NUMBER_STEP;

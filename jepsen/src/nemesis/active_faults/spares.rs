@@ -22,6 +22,8 @@ impl ActiveFaults {
         let mut claims = self.claims.lock().await;
         self.cluster.kill(node).await?;
         self.note_crashes(&mut claims, &[node]).await;
+        // A spare joins with the program under test, so `upgrade` need not wait for it.
+        self.cluster.upgrade(node);
         self.spares.lock().insert(node);
         Ok(())
     }

@@ -38,7 +38,10 @@ pub(super) async fn run(mut caller: Caller) -> Result<(), String> {
     let mut has_renewed = false;
     while !(caller.is_stopped() && has_renewed || caller.is_stopped_for(OVERTIME)) {
         if held.len() < HELD_MAX {
-            held.extend(take(&mut caller).await);
+            match take(&mut caller).await {
+                Some(lease) => held.push(lease),
+                None => caller.move_on_after_load(),
+            }
         }
         for mut one in std::mem::take(&mut held) {
             let lease = one.lease;

@@ -33,6 +33,7 @@ pub(super) async fn run(mut caller: Caller, locks: u64, slowdown: u32) -> Result
             lock: Some(lock),
         };
         if caller.call(grant).await.kind != Kind::Ok {
+            caller.move_on_after_load();
             continue;
         }
         if caller.call(Call::Lock { lock, lease }).await.kind == Kind::Ok {

@@ -188,6 +188,8 @@ pub(super) const EXCLUDED: &[&[&str]] = &[
     // Every founder has a replica.
     &["forwarders", "1+1+1"],
     &["forwarders", "default-keyspace"],
+    // The removed node can be the only one without a replica.
+    &["forwarders", "remove"],
     &["by-user", "no-users"],
     &["user-certificates", "plain"],
     // Lists are not padded.
