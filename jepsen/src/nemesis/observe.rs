@@ -297,6 +297,7 @@ impl Observer {
     ) -> Vec<NodeState> {
         let deadline = Instant::now() + within;
         loop {
+            let asked = Instant::now();
             let states = self.states_now(nodes, keyspace).await;
             let first = states
                 .first()
@@ -308,7 +309,9 @@ impl Observer {
             if agreed || Instant::now() >= deadline {
                 return states;
             }
-            sleep(POLL_INTERVAL).await;
+            // A hash reads the whole state. Without a longer pause, it takes the CPU that a node needs to catch up.
+            let pause = POLL_INTERVAL.max(3 * asked.elapsed());
+            sleep(pause.min(deadline.saturating_duration_since(Instant::now()))).await;
         }
     }
 

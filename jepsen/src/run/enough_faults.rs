@@ -13,8 +13,9 @@ use crate::{
 
 const SERVES_WITHIN: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long no missing fault may come, beyond the usual time between two faults.
-const STALLED_AFTER: Duration = Duration::from_secs(60);
+/// How long no missing fault may come, beyond the usual time between two faults. It may have to wait for a rolling restart
+/// and then for a change of members, which can take 90 s.
+const STALLED_AFTER: Duration = Duration::from_secs(150);
 
 /// Waits until each nemesis has healed `faults_min` faults, and `upgrade` has reached every node.
 ///
