@@ -118,6 +118,31 @@ fn a_base_appears_only_after_the_changes_that_lead_to_it() {
     });
 }
 
+/// Such a leader cannot know whether it has a successor. Its base could give an old revision a new time.
+#[test]
+fn a_leader_without_a_quorum_writes_no_base() {
+    run(async |rng| {
+        let archive = Workdir::new();
+        let settings = |config: &mut Config| {
+            to(&archive)(config);
+            config.backup.interval_ms = 10_000;
+        };
+        let mut cluster = Cluster::start_of(rng, 3, settings).await;
+        let history = back_up(&cluster, "a").await;
+        put(&cluster.client(1).await, "b", "value").await;
+        let leader = cluster.leader().await;
+        cluster.kill_others(leader);
+        until("the leader gives up", PATIENCE, async || {
+            assert_eq!(objects(archive.path(), &history, "bases").len(), 1);
+            let log = cluster.node(leader).log();
+            // A node that has only just become the leader fails before it tries a base.
+            let failures = ["the base was not written", "the backup has failed"];
+            holds_in(failures.iter().any(|it| log.contains(it)), failures)
+        })
+        .await;
+    });
+}
+
 #[test]
 fn a_damaged_object_is_found_and_repaired_without_the_private_key() {
     run(async |rng| {
