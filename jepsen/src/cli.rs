@@ -186,6 +186,9 @@ fn dispatch(
     if users.users && !starts_holdfast {
         bail!("--users needs a local cluster of Holdfast; for an existing cluster, give --user");
     }
+    if let Some(problem) = users.problem(tls.tls) {
+        bail!(problem);
+    }
     let _token_key = users.choose()?;
     let _certificates = tls.choose()?;
     match command {

@@ -52,14 +52,7 @@ pub struct UserArgs {
     #[arg(long, global = true, conflicts_with = "user")]
     pub users: bool,
     /// With --users: how the load signs in [default: simple]
-    #[arg(
-        long,
-        global = true,
-        value_enum,
-        value_name = "HOW",
-        requires = "users",
-        requires_if("certificate", "tls")
-    )]
+    #[arg(long, global = true, value_enum, value_name = "HOW")]
     sign_in: Option<SignIn>,
     /// For an existing cluster: sign in as this user, who needs the role root
     #[arg(long, global = true, env = "HOLDFAST_USER", hide_env_values = true, value_parser = name_and_password, value_name = "NAME:PASSWORD")]
@@ -72,6 +65,15 @@ fn name_and_password(text: &str) -> Result<(String, String), &'static str> {
 }
 
 impl UserArgs {
+    /// Returns why these options cannot work. clap cannot relate global flags on both sides of the subcommand.
+    pub fn problem(&self, has_tls: bool) -> Option<&'static str> {
+        match self.sign_in? {
+            _ if !self.users => Some("--sign-in needs --users"),
+            SignIn::Certificate if !has_tls => Some("--sign-in certificate needs --tls"),
+            _ => None,
+        }
+    }
+
     /// Applies these options to the whole process. For JWTs, returns the file of their key, which is deleted on drop.
     pub fn choose(self) -> io::Result<Option<TempPath>> {
         if ARGS.get_or_init(|| self).sign_in != Some(SignIn::Jwt) {
@@ -256,5 +258,35 @@ impl Interceptor for WithToken {
             request.metadata_mut().insert(TOKEN, token);
         }
         Ok(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_way_to_sign_in_needs_users_and_a_certificate_needs_tls() {
+        let problem = |users, how, has_tls| {
+            let (sign_in, user) = (Some(how), None);
+            UserArgs {
+                users,
+                sign_in,
+                user,
+            }
+            .problem(has_tls)
+        };
+        assert!(
+            problem(false, SignIn::Jwt, true)
+                .unwrap()
+                .ends_with("--users")
+        );
+        assert!(
+            problem(true, SignIn::Certificate, false)
+                .unwrap()
+                .ends_with("--tls")
+        );
+        assert_eq!(problem(true, SignIn::Certificate, true), None);
+        assert_eq!(problem(true, SignIn::Jwt, false), None);
     }
 }

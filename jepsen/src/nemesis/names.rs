@@ -337,7 +337,7 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     (
         "remove",
         Fault::Remove,
-        "a member is removed and becomes a spare; three members stay",
+        "a member is removed with --force and becomes a spare; three members stay",
     ),
     (
         "busy-machine",
