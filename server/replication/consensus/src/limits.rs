@@ -85,6 +85,9 @@ pub const APPLY_CHUNK_ENTRIES_MAX: usize = 256;
 /// Most bytes of the writes and answers in one chunk of applied entries, unless a single entry has more. At the bound:
 /// the answers are sent, and applying waits for space in the memory tables.
 pub const APPLY_CHUNK_BYTES_MAX: u64 = MIB;
+/// Most bytes per entry, on average, that wait in memory to be applied. openraft holds about 2,000 entries. At the bound:
+/// each command is read again when its turn comes.
+pub const APPLY_PREFETCH_ENTRY_BYTES_MAX: u64 = 8 * 1024;
 /// Bytes that a command may scan on a runtime thread. At the bound: it starts again on a blocking thread.
 pub const APPLY_SCAN_BYTES_MAX: usize = MIB as usize;
 /// Bytes of the records in one step of a large range deletion. At the bound: wait for space in the memory tables.
@@ -158,8 +161,7 @@ pub const DISK_FULL_HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 
 // ---- elections ----------------------------------------------------------------------------------
 
-/// openraft's sleeps below this length return at once, because tokio would round them up to a millisecond. It must stay
-/// short, because a tick that is due within it spins until then.
+/// openraft's sleeps below this length return at once, because tokio would round them up to a millisecond.
 pub const TIMER_WAIT_MIN: Duration = Duration::from_micros(2);
 /// Longest sync time that is added to a timeout. It covers a sync of 3 s that waits for another. A longer one is a hang,
 /// which says nothing about the next sync.

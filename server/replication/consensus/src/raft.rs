@@ -13,7 +13,6 @@
 //!   differ from its peers'.
 
 mod acked;
-mod acks;
 mod announced;
 mod append_stream;
 mod awaited;
@@ -27,7 +26,6 @@ mod election;
 mod follower_commit;
 mod install;
 mod lease_observer;
-mod log_search;
 mod log_store;
 mod messages;
 mod network;
@@ -51,6 +49,7 @@ mod timing;
 pub mod transport;
 mod type_config;
 mod voters;
+mod workarounds;
 
 /// The internals that planted bugs use. A planted bug is a deliberate fault that the tests must detect.
 #[cfg(feature = "planted-bugs")]
@@ -186,13 +185,10 @@ pub struct RaftGroup {
     spooled_at: Arc<Mutex<Option<u64>>>,
     /// The snapshot that is being installed.
     installing: Arc<snapshot_receiver::Installing>,
-    /// Locked for writing while the state is switched to a snapshot. Appends wait for it.
-    switching: Arc<tokio::sync::RwLock<()>>,
     snapshot_stall_max: Duration,
     snapshot_rate: Arc<SnapshotRate>,
     /// The snapshots that are being sent to followers.
     sending: Arc<snapshot_transfers::Sending>,
-    acks: Arc<acks::Acks>,
     synced: Arc<synced::Synced>,
     acked_states: Arc<AckedStates>,
     log: GroupLog,
@@ -210,7 +206,7 @@ pub struct RaftGroup {
 crate::thread_safe! {
     RaftGroup {
         id, node_id, raft, shared, leadership, sharing, disk_space, incoming_dir, receiving, spooled_at, installing,
-        switching, snapshot_stall_max, snapshot_rate, sending, acks, synced, acked_states, timing, machine, log_left,
+        snapshot_stall_max, snapshot_rate, sending, synced, acked_states, timing, machine, log_left,
         log, flushed, sync_timer, own_vote, snapshot_term
     }
 }
@@ -271,8 +267,7 @@ impl RaftGroup {
                 election_timeout_min: millis(timeout_min),
                 election_timeout_max: millis(timeout_max),
                 enable_pre_vote: Some(true),
-                // A restarted leader holds an election: its state may be behind what it acknowledged, and it has
-                // forgotten the notices by which followers may have committed.
+                // A restarted leader must not campaign by itself: it would disturb its successor.
                 enable_leader_restore: Some(false),
                 max_payload_entries: tuning.max_payload_entries,
                 // Checkpoints and purges are decided by the size of the log, in `group/`.
@@ -299,22 +294,25 @@ impl RaftGroup {
             let log_store = LogStore::new(log.clone()).reporting_to(synced.clone());
             let (flushed, sync_timer) = (log_store.flushed(), log_store.sync_timer());
             let own_vote = log_store.own_vote();
+            let (publisher, leadership) = watch::channel(Leadership::default());
             let observer = Observer {
                 group_id,
                 acked_states: acked_states.clone(),
                 flushed: flushed.clone(),
-                log: log.clone(),
-                timing: timing.clone(),
+                leadership: leadership.clone(),
                 sending: Arc::default(),
-                acks: Arc::default(),
             };
-            let (sending, acks) = (observer.sending.clone(), observer.acks.clone());
+            let sending = observer.sending.clone();
             let network = NetworkFactory::new(observer, transport, disk_space.clone(), &tuning);
             let (shared, life, log_left) = (machine.shared(), machine.life(), log_store.left());
+            let machine = machine.applying(log_store.clone());
             let raft = Raft::new(node_id, config, network, log_store, machine)
                 .await
                 .map_err(|e| StartError::Raft(e.to_string()))?;
-            let leadership = election::follow_leadership(&raft, timing.clone());
+            election::follow_leadership(&raft, timing.clone(), publisher);
+            workarounds::lead_if_alone(&raft)
+                .await
+                .map_err(|e| StartError::Raft(e.to_string()))?;
             Ok(Self {
                 id: group_id,
                 node_id,
@@ -328,11 +326,9 @@ impl RaftGroup {
                 snapshot_term: watch::Sender::default(),
                 spooled_at: Arc::new(Mutex::new(Some(applied))),
                 installing: Arc::default(),
-                switching: Arc::default(),
                 snapshot_stall_max: tuning.snapshot_stall_max,
                 snapshot_rate: tuning.snapshot_rate,
                 sending,
-                acks,
                 synced,
                 acked_states,
                 log,

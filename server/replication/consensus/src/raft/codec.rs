@@ -9,7 +9,7 @@ mod fuzz;
 use bytes::Bytes;
 use holdfast_planted::planted;
 use holdfast_proto::peer;
-use openraft::{EntryPayload, raft::StreamAppendError};
+use openraft::{EntryPayload, raft::AppendError};
 
 use super::type_config::{Entry, LeaderId, LogId, Membership, Proposal, TypeConfig, Vote};
 
@@ -136,7 +136,7 @@ pub(super) fn membership_from_bytes(bytes: &[u8]) -> Result<Membership, DecodeEr
     Ok(membership)
 }
 
-fn payload_parts(payload: EntryPayload<Proposal, u64, super::type_config::Voter>) -> (u8, Bytes) {
+fn payload_parts(payload: EntryPayload<Proposal, Membership>) -> (u8, Bytes) {
     match payload {
         EntryPayload::Blank => (KIND_BLANK, Bytes::new()),
         EntryPayload::Normal(proposal) => (KIND_COMMAND, proposal.0),
@@ -147,7 +147,7 @@ fn payload_parts(payload: EntryPayload<Proposal, u64, super::type_config::Voter>
 fn payload_from_parts(
     kind: u32,
     payload: Bytes,
-) -> Result<EntryPayload<Proposal, u64, super::type_config::Voter>, DecodeError> {
+) -> Result<EntryPayload<Proposal, Membership>, DecodeError> {
     match u8::try_from(kind) {
         Ok(KIND_BLANK) => Ok(EntryPayload::Blank),
         Ok(KIND_COMMAND) => Ok(EntryPayload::Normal(Proposal(payload))),
@@ -194,7 +194,7 @@ fn entry_from_wire(entry: peer::Entry) -> Result<Entry, DecodeError> {
 }
 
 pub(super) type AppendEntriesRequest = openraft::raft::AppendEntriesRequest<TypeConfig>;
-pub(super) type StreamAppendResult = openraft::raft::StreamAppendResult<TypeConfig>;
+pub(super) type AppendResult = openraft::raft::AppendResult<TypeConfig>;
 
 /// Encodes an append request. `flushed` is the last index that the leader has flushed in its own log.
 pub(super) fn append_to_wire(
@@ -228,7 +228,7 @@ pub(super) fn append_from_wire(
 }
 
 pub(super) fn append_result_to_wire(
-    result: &StreamAppendResult,
+    result: &AppendResult,
     short_of_space: bool,
 ) -> peer::AppendResponse {
     use peer::append_response::Result as Wire;
@@ -236,8 +236,8 @@ pub(super) fn append_result_to_wire(
         Ok(matched) => Wire::Matched(peer::Matched {
             log_id: matched.as_ref().map(log_id_to_wire),
         }),
-        Err(StreamAppendError::Conflict(id)) => Wire::Conflict(log_id_to_wire(id)),
-        Err(StreamAppendError::HigherVote(vote)) => Wire::HigherVote(vote_to_wire(vote)),
+        Err(AppendError::Conflict { log_id, .. }) => Wire::Conflict(log_id_to_wire(log_id)),
+        Err(AppendError::HigherVote(vote)) => Wire::HigherVote(vote_to_wire(vote)),
     };
     peer::AppendResponse {
         result: Some(wire),
@@ -248,14 +248,17 @@ pub(super) fn append_result_to_wire(
 
 pub(super) fn append_result_from_wire(
     response: peer::AppendResponse,
-) -> Result<StreamAppendResult, DecodeError> {
+) -> Result<AppendResult, DecodeError> {
     use peer::append_response::Result as Wire;
     match response.result {
         Some(Wire::Matched(m)) => Ok(Ok(m.log_id.map(log_id_from_wire))),
-        Some(Wire::Conflict(id)) => Ok(Err(StreamAppendError::Conflict(log_id_from_wire(id)))),
+        Some(Wire::Conflict(id)) => Ok(Err(AppendError::Conflict {
+            log_id: log_id_from_wire(id),
+            hint: response.log_end.map(super::workarounds::conflict_hint),
+        })),
         Some(Wire::HigherVote(vote)) => {
             let vote = vote_from_wire(Some(vote))?;
-            Ok(Err(StreamAppendError::HigherVote(vote)))
+            Ok(Err(AppendError::HigherVote(vote)))
         }
         None => Err(DecodeError::new("append response", "no result is set")),
     }

@@ -6,6 +6,9 @@
 //!   RemoveLearner(3)    voters 1 2 4            learners
 //! ```
 //!
+//! - The joint step is left out if every old quorum overlaps every new one, as when one voter is added. Follower commit
+//!   and quorum reads need only that overlap.
+//! - A leader changes nothing until an entry of its term is committed.
 //! - A demoted voter stays a learner until it is removed. So it receives all committed entries while clients may
 //!   still reach it.
 //! - If the leader fails during a change, the group stays in joint consensus. That is safe. [`MemberChange::End`]
@@ -31,7 +34,7 @@ pub enum MemberChange {
     AddLearner(NodeId, Voter),
     /// Removes a learner.
     RemoveLearner(NodeId),
-    /// Makes exactly these nodes the voters, by joint consensus. Former voters become learners.
+    /// Makes exactly these nodes the voters. Former voters become learners.
     Voters(BTreeSet<NodeId>),
     /// Completes an interrupted change of the voters: leaves joint consensus, and keeps only the new voters.
     End,

@@ -12,7 +12,7 @@ use std::{
 };
 
 use holdfast_proto::peer;
-use openraft::{Instant as _, async_runtime::WatchReceiver, raft::TransferLeaderRequest};
+use openraft::{Instant as _, async_runtime::WatchReceiver};
 use tokio::sync::watch;
 
 use super::{
@@ -20,6 +20,7 @@ use super::{
     pace::{Pace, SyncTime},
     timing::{Ballot, Timing},
     type_config::{GroupId, Membership, NodeId, Vote},
+    workarounds,
 };
 use crate::limits;
 
@@ -249,7 +250,11 @@ impl RaftGroup {
 
     /// Stops or resumes the regular heartbeats.
     pub(crate) fn set_silent(&self, is_silent: bool) {
-        self.raft.runtime_config().heartbeat(!is_silent);
+        let config = self.raft.runtime_config();
+        // Each call of the setter wakes openraft.
+        if config.is_heartbeat_enabled() == is_silent {
+            config.heartbeat(!is_silent);
+        }
     }
 
     /// Returns the age of the last request of this leader that a quorum acknowledged. Returns `None` if this node is
@@ -300,35 +305,13 @@ impl RaftGroup {
     /// The caller must be sure that the group has no working leader. Does nothing if this node's vote has changed since
     /// `election` was read.
     pub async fn campaign(&self, election: &ElectionState) -> Result<(), ProposeError> {
-        let stopped = |why: &dyn std::fmt::Display| ProposeError::Stopped(why.to_string());
-        let vote = self.raft.with_raft_state(|state| *state.vote_ref());
-        let vote = vote.await.map_err(|e| stopped(&e))?;
-        let seen = election.ballot;
-        let has_won = vote.committed && !seen.committed;
-        if has_won || (vote.leader_id.term, vote.leader_id.voted_for) != (seen.term, seen.node) {
-            self.abandon_campaign();
-            return Ok(());
-        }
-        self.timing.campaign(seen.term, false);
-        if vote.committed != seen.committed {
-            // A restarted leader has its committed vote only on disk, where it stays until the next vote. An ordinary
-            // election replaces it. The network marks its requests, so that it ignores leases too.
-            let elected = self.raft.trigger().elect(false).await;
-            return elected.map_err(|e| stopped(&e));
-        }
-        let request = TransferLeaderRequest::new(vote, self.node_id, None);
-        let transfer = self.raft.handle_transfer_leader(request);
+        self.timing.campaign(election.ballot.term, false);
         let wait = limits::CAMPAIGN_BEGINS_WITHIN + self.pace().two_steps();
-        let begun = tokio::time::timeout(wait, transfer).await;
-        if !matches!(begun, Ok(Ok(Ok(())))) {
+        let begun = workarounds::campaign(&self.raft, election.ballot, wait).await;
+        if !begun.map_err(|e| ProposeError::Stopped(e.to_string()))? {
             self.abandon_campaign();
         }
-        match begun {
-            Ok(Ok(Ok(()))) => Ok(()),
-            // The vote has changed, or is still being written to disk.
-            Ok(Ok(Err(_))) | Err(_) => Ok(()),
-            Ok(Err(e)) => Err(stopped(&e)),
-        }
+        Ok(())
     }
 
     /// Waits until openraft is a candidate in `term`, and has begun to write its vote.
@@ -345,13 +328,6 @@ impl RaftGroup {
         }
     }
 
-    /// Starts an ordinary election, with a pre-vote first.
-    #[cfg(test)]
-    pub(super) async fn elect(&self) -> Result<(), ProposeError> {
-        let done = self.raft.trigger().elect(true).await;
-        done.map_err(|e| ProposeError::Stopped(e.to_string()))
-    }
-
     /// Sends a heartbeat at once, if this node leads and is not silent.
     pub async fn beat(&self) {
         if self.election_state().1.is_silent {
@@ -364,19 +340,18 @@ impl RaftGroup {
 
 /// Publishes changes of the leader and the term on a tokio watch channel, which `group/` and the API wait on.
 ///
-/// It follows openraft's server metrics, which change only with the vote and the leadership. The full metrics change at
-/// every timer tick, and would wake hundreds of groups needlessly.
-pub(super) fn follow_leadership(raft: &Raft, timing: Arc<Timing>) -> watch::Receiver<Leadership> {
-    let (tx, rx) = watch::channel(Leadership::default());
-    let (mut server, mut whole) = (raft.server_metrics(), raft.metrics());
+/// It follows the vote on disk. All metrics change with every message of a leader, and would wake hundreds of groups
+/// needlessly.
+pub(super) fn follow_leadership(raft: &Raft, timing: Arc<Timing>, tx: watch::Sender<Leadership>) {
+    let (mut votes, mut whole) = (raft.watch_vote_progress(), raft.metrics());
     holdfast_host::task::spawn(async move {
         loop {
             let (vote, leader) = {
-                let server = server.borrow_and_update();
-                (server.vote, server.current_leader)
+                let whole = whole.borrow_and_update();
+                (whole.vote, whole.current_leader)
             };
-            // openraft updates the full metrics a moment later. Wait for them, so that the status is as new as the leadership.
-            let is_behind = whole.borrow_and_update().vote != vote;
+            // openraft updates the metrics a moment later. Wait for them, so that the status is as new as the leadership.
+            let is_behind = votes.get() != Some(vote);
             if is_behind && whole.changed().await.is_ok() {
                 continue;
             }
@@ -394,7 +369,7 @@ pub(super) fn follow_leadership(raft: &Raft, timing: Arc<Timing>) -> watch::Rece
                 changed
             });
             tokio::select! {
-                changed = server.changed() => if changed.is_err() {
+                changed = votes.changed() => if changed.is_err() {
                     // openraft has stopped. It has written the reason to the full metrics before.
                     let why = whole.borrow_watched().running_state.as_ref().err().map(ToString::to_string);
                     tx.send_modify(|seen| {
@@ -407,5 +382,4 @@ pub(super) fn follow_leadership(raft: &Raft, timing: Arc<Timing>) -> watch::Rece
             }
         }
     });
-    rx
 }

@@ -5,9 +5,7 @@
 //!            (the node votes meanwhile)       (one small write; votes wait)
 //! ```
 //!
-//! A snapshot that ends inside the local log is not installed. openraft would move its record of the end of the log
-//! back, and would not apply the entries after the snapshot until the next write. The entries are applied from the log
-//! instead.
+//! A snapshot that ends inside the local log is not loaded. The entries are applied from the log instead.
 
 use std::{io, sync::Arc};
 
@@ -16,7 +14,7 @@ use holdfast_store::{
     snapshot_file::SnapshotFile,
     state::{Replacement, Staged},
 };
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::AppendError;
 
 use super::{
     RaftGroup, ReceiveError,
@@ -54,11 +52,6 @@ impl RaftGroup {
             .inspect_err(|error| self.shared.install_failed(index, error))
             .map_err(ReceiveError::Load)?;
 
-        // Entries from an earlier stream may have arrived during the load.
-        let _no_appends = self.switching.write().await;
-        if let Some(answer) = self.commit_from_log(vote, last).await? {
-            return Ok(answer);
-        }
         let snapshot = openraft::Snapshot {
             meta: SnapshotMeta {
                 last_log_id: last,
@@ -85,11 +78,9 @@ impl RaftGroup {
             leader_commit: last,
         };
         match self.raft.append_entries(heartbeat).await {
-            Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_)) => {
-                Ok(Some(vote))
-            }
-            Ok(AppendEntriesResponse::HigherVote(higher)) => Ok(Some(higher)),
-            Ok(AppendEntriesResponse::Conflict) => Ok(None),
+            Ok(Ok(_)) => Ok(Some(vote)),
+            Ok(Err(AppendError::HigherVote(higher))) => Ok(Some(higher)),
+            Ok(Err(AppendError::Conflict { .. })) => Ok(None),
             Err(e) => Err(ReceiveError::Stopped(e.to_string())),
         }
     }

@@ -6,7 +6,8 @@
 //! The three kinds of reads treat missing entries differently:
 //!
 //! - `entries_stream` is for applying. The entries are committed and not purged, so a missing one is an error that
-//!   stops the group. Applying past a gap would make the replica diverge silently.
+//!   stops the group. Applying past a gap would make the replica diverge silently. It leaves out large
+//!   commands, see [`workarounds::without_command`].
 //! - `limited_get_log_entries` is for sending. An ended stream may ask once more for entries that are purged by then.
 //!   It gets nothing, never later entries.
 //! - `try_get_log_entries` is for inspection. Entries may be missing at both ends.
@@ -38,6 +39,7 @@ use super::{
     pace::SyncTimer,
     synced::{Position, Synced},
     type_config::{Entry, LogId, TypeConfig, Vote},
+    workarounds,
 };
 use crate::limits;
 
@@ -190,7 +192,7 @@ impl LogStore {
 
     /// Reads the first entries of `range` for applying, and fails if they are missing. An unbounded range ends at the
     /// end of the log.
-    fn read_due(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
+    pub(super) fn read_due(&self, range: Range<u64>) -> io::Result<Vec<Entry>> {
         let open_ended = range.end == u64::MAX;
         let start = range.start;
         let entries = self.read(range, apply_bytes_max())?;
@@ -264,13 +266,23 @@ impl RaftLogReader<TypeConfig> for LogStore {
         // Read in batches: a node that catches up may apply far more entries than fit into memory.
         let store = self.clone();
         let range = bounds(&range);
+        let may_prefetch = workarounds::may_prefetch(&self.log, range.clone());
         let batches = stream::unfold(Some(range), move |rest| {
             let store = store.clone();
             async move {
                 let range = rest.filter(|range| range.start < range.end)?;
                 match store.read_due(range.clone()) {
-                    Ok(entries) => {
+                    Ok(mut entries) => {
                         let next = after(entries.last()?.log_id.index);
+                        if !may_prefetch {
+                            entries = entries
+                                .into_iter()
+                                .map(workarounds::without_command)
+                                .collect();
+                        }
+                        if next < range.end {
+                            tokio::task::yield_now().await;
+                        }
                         Some((Ok(entries), Some(next..range.end)))
                     }
                     Err(e) => Some((Err(e), None)),

@@ -10,7 +10,7 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use super::{
     RaftGroup,
     codec::{self, DecodeError},
-    log_search, snapshot,
+    snapshot, workarounds,
 };
 
 /// Why a message of a peer was not answered.
@@ -22,6 +22,14 @@ pub enum MessageError {
     /// The group has stopped on this node.
     #[error("the group has stopped on this node: {0}")]
     Stopped(String),
+}
+
+fn log_end_of_candidate(request: &peer::VoteRequest) -> Option<peer::LogId> {
+    planted!(ElectionWithoutLogCheck => return Some(peer::LogId { term: u64::MAX, index: u64::MAX }));
+    planted!(LeaderReturnedLagging => if request.leadership_transfer {
+        return Some(peer::LogId { term: u64::MAX, index: u64::MAX });
+    });
+    request.last_log_id
 }
 
 impl RaftGroup {
@@ -37,30 +45,25 @@ impl RaftGroup {
         &self,
         request: peer::VoteRequest,
     ) -> Result<peer::VoteResponse, MessageError> {
-        let mut rpc = VoteRequest::new(
+        let rpc = VoteRequest::new(
             codec::vote_from_wire(request.vote)?,
-            request.last_log_id.map(codec::log_id_from_wire),
+            log_end_of_candidate(&request).map(codec::log_id_from_wire),
         );
-        rpc.leadership_transfer = request.leadership_transfer;
-        planted!(ElectionWithoutLogCheck => rpc.last_log_id = Some(codec::log_id(u64::MAX, u64::MAX)));
-        planted!(LeaderReturnedLagging => if rpc.leadership_transfer {
-            rpc.last_log_id = Some(codec::log_id(u64::MAX, u64::MAX));
-        });
         self.check_running()?;
-        // openraft holds on to a leader for much longer than the configured lease, so that lease is applied here.
+        // openraft holds on to a leader for much longer than the configured lease, even across a restart. So that lease is
+        // applied here.
         let (mine, surroundings) = self.election_state();
-        if surroundings.unled_for.is_some() {
-            if request.pre_vote {
-                return Ok(
-                    mine.answer_pre_vote(rpc.last_log_id.as_ref().map(codec::log_id_to_wire))
-                );
-            }
-            rpc.leadership_transfer = true;
+        let had_leader = surroundings.heard_age.or(surroundings.quorum_age).is_some();
+        let lease_holds = had_leader && surroundings.unled_for.is_none();
+        if request.pre_vote && !lease_holds {
+            return Ok(mine.answer_pre_vote(log_end_of_candidate(&request)));
         }
         let answer = if request.pre_vote {
             self.raft.pre_vote(rpc).await
-        } else {
+        } else if lease_holds && !request.leadership_transfer {
             self.raft.vote(rpc).await
+        } else {
+            workarounds::vote_despite_lease(&self.raft, rpc).await
         };
         let answer = answer.map_err(|e| MessageError::Stopped(e.to_string()))?;
         Ok(peer::VoteResponse {
@@ -80,7 +83,6 @@ impl RaftGroup {
         let is_running = running.is_ok();
         // An undecodable request ends the stream, because later requests would leave a gap.
         let timing = self.timing.clone();
-        let switching = self.switching.clone();
         let requests = requests
             .map(move |request| {
                 timing.heard(request.vote.as_ref());
@@ -92,20 +94,14 @@ impl RaftGroup {
                 }
                 std::future::ready(request.is_ok() && is_running)
             })
-            .filter_map(move |request| {
-                let switching = switching.clone();
-                async move {
-                    drop(switching.read().await);
-                    request.ok()
-                }
-            });
+            .filter_map(|request| std::future::ready(request.ok()));
         let disk_space = self.disk_space.clone();
         let mut log_for_first_answer = Some((self.log.clone(), self.flushed.clone()));
         let answers = self.raft.stream_append(requests).map(move |answer| {
             let result = answer.map_err(|e| MessageError::Stopped(e.to_string()))?;
             let mut answer = codec::append_result_to_wire(&result, disk_space.is_short());
             if let Some((log, flushed)) = log_for_first_answer.take() {
-                answer.log_end = log_search::synced_end(&log, flushed.get());
+                answer.log_end = workarounds::synced_end(&log, flushed.get());
             }
             Ok(answer)
         });
@@ -120,11 +116,10 @@ impl RaftGroup {
         self.timing.heard(request.vote.as_ref());
         let request = codec::append_from_wire(request)?;
         self.check_running()?;
-        let prev = request.prev_log_id;
         let answer = self.raft.append_entries(request).await;
         let answer = answer.map_err(|e| MessageError::Stopped(e.to_string()))?;
         Ok(codec::append_result_to_wire(
-            &answer.into_stream_result(prev, prev),
+            &answer,
             self.disk_space.is_short(),
         ))
     }

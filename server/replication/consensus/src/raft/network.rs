@@ -7,47 +7,39 @@
 //!  snapshot task     ─┘ full_snapshot              ─▶ transport.snapshot    shared rate limit
 //! ```
 //!
-//! A heartbeat is a `stream_append` of one request, and its stream of answers must end. If the stream stayed open,
-//! every heartbeat would time out. So heartbeats have their own kind of client.
+//! A heartbeat is a `stream_append` of one request. Heartbeats have their own kind of client, which opens no stream.
 
-use std::{
-    collections::VecDeque,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use futures_util::{Stream, StreamExt, stream};
 use holdfast_host::disk_space::DiskSpace;
 use holdfast_proto::peer;
-use holdfast_wal::GroupLog;
 use openraft::{
     OptionalSend, RaftNetworkFactory,
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
     network::{Backoff, RPCOption, RaftNetworkV2},
     raft::{
-        AppendEntriesResponse, SnapshotResponse, StreamAppendError, TransferLeaderError,
-        TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+        AppendError, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+        TransferLeaderResponse, VoteRequest, VoteResponse,
     },
 };
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::{
-    Tuning,
+    Leadership, Tuning,
     acked::{AckedStates, Reach},
-    acks::Acks,
     append_stream::{self, Silences},
     codec::{
-        AppendEntriesRequest, DecodeError, StreamAppendResult, append_result_from_wire,
-        append_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
+        AppendEntriesRequest, AppendResult, DecodeError, append_result_from_wire, append_to_wire,
+        log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
     },
     commit_linger,
-    log_search::{Search, Step},
     log_store::Flushed,
     snapshot::{self, SnapshotData},
     snapshot_rate::SnapshotRate,
     snapshot_transfers::Sending,
-    timing::Timing,
-    transport::{PeerTransport, TransportError},
+    transport::{BoxFuture, PeerTransport, TransportError},
     type_config::{GroupId, NodeId, TypeConfig, Vote, Voter},
 };
 use crate::limits;
@@ -77,38 +69,39 @@ pub(super) struct Observer {
     pub(super) flushed: Arc<Flushed>,
     /// The snapshots that are being sent to followers.
     pub(super) sending: Arc<Sending>,
-    pub(super) acks: Arc<Acks>,
-    pub(super) log: GroupLog,
-    pub(super) timing: Arc<Timing>,
+    pub(super) leadership: watch::Receiver<Leadership>,
 }
 
-/// The term and the send time of an append request. They are needed to interpret its answer.
+/// The facts about an append request that are needed to interpret its answer.
 #[derive(Clone, Copy)]
 struct Sent {
     term: u64,
-    at: Instant,
     /// The follower had already acknowledged the entry that precedes the sent entries.
     confirmed: bool,
 }
 
 impl Observer {
+    /// Resolves when this node's leadership of `term` is over.
+    fn deposed(&self, term: u64) -> BoxFuture<()> {
+        let mut leadership = self.leadership.clone();
+        Box::pin(async move {
+            // The channel closes when the group stops.
+            let _ = leadership.wait_for(|now| now.term > term).await;
+        })
+    }
+
     fn sent(&self, to: NodeId, request: &AppendEntriesRequest) -> Sent {
         let term = request.vote.leader_id.term;
         let before = request.prev_log_id.map_or(0, |id| id.index);
         let acked = self.acked_states.get(to, self.group_id);
         Sent {
             term,
-            at: Instant::now(),
             confirmed: acked.is_some_and(|p| p.term == term && p.index >= before),
         }
     }
 
-    fn answered(&self, from: NodeId, sent: Sent, answer: &Result<StreamAppendResult, RpcError>) {
+    fn answered(&self, from: NodeId, sent: Sent, answer: &Result<AppendResult, RpcError>) {
         let term = sent.term;
-        // A follower checks the term before the log, so a conflict also accepts this leader.
-        if matches!(answer, Ok(Ok(_) | Err(StreamAppendError::Conflict(_)))) {
-            self.acks.record(from, term, sent.at);
-        }
         match answer {
             Ok(Ok(matched)) => {
                 let index = matched.map_or(0, |id| id.index);
@@ -116,7 +109,7 @@ impl Observer {
                     .keep(from, self.group_id, Reach { term, index });
             }
             // A conflict proves data loss only if the follower had acknowledged the entry before this request was sent.
-            Ok(Err(StreamAppendError::Conflict(at))) if sent.confirmed => {
+            Ok(Err(AppendError::Conflict { log_id: at, .. })) if sent.confirmed => {
                 self.acked_states
                     .conflict(from, self.group_id, term, at.index);
             }
@@ -146,7 +139,6 @@ impl NetworkFactory {
     }
 
     fn client(&self, target: NodeId, purpose: Purpose) -> Network {
-        let search = Search::new(self.observer.log.clone(), self.observer.sending.clone());
         Network {
             group_id: self.group_id,
             target,
@@ -155,7 +147,6 @@ impl NetworkFactory {
             disk_space: self.disk_space.clone(),
             backoff: self.backoff,
             silences: Silences::new(self.group_id, target, self.append_silence_max),
-            search: Arc::new(search),
             pace: snapshot::Pace {
                 pause: self.backoff.0,
                 pause_max: self.backoff.1,
@@ -194,7 +185,6 @@ pub struct Network {
     disk_space: Arc<DiskSpace>,
     backoff: (Duration, Duration),
     silences: Silences,
-    search: Arc<Search>,
     pace: snapshot::Pace,
     observer: Observer,
 }
@@ -219,16 +209,13 @@ impl Network {
         pre_vote: bool,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        let is_failover = self
-            .observer
-            .timing
-            .has_campaigned_for(rpc.vote.leader_id.term);
         let request = peer::VoteRequest {
             group_id: self.group_id,
             vote: Some(vote_to_wire(&rpc.vote)),
             last_log_id: rpc.last_log_id.as_ref().map(log_id_to_wire),
             pre_vote,
-            leadership_transfer: rpc.leadership_transfer || is_failover,
+            // A poll, a pre-vote or the leader has agreed to every campaign after the first, so no lease may delay it.
+            leadership_transfer: !pre_vote,
         };
         let response = self
             .transport
@@ -255,7 +242,7 @@ impl Network {
         disk_space: &DiskSpace,
         target: NodeId,
         response: Result<peer::AppendResponse, TransportError>,
-    ) -> Result<StreamAppendResult, RpcError> {
+    ) -> Result<AppendResult, RpcError> {
         let response = response.map_err(Self::rpc_error)?;
         disk_space.peer_is_short(target, response.short_of_space);
         append_result_from_wire(response).map_err(Self::decode_error)
@@ -269,7 +256,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         rpc: AppendEntriesRequest,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult, RpcError> {
         let sent = self.observer.sent(self.target, &rpc);
         let request = append_to_wire(self.group_id, rpc, self.observer.flushed.get());
         let one = Box::pin(stream::once(async move { request }));
@@ -286,20 +273,16 @@ impl RaftNetworkV2<TypeConfig> for Network {
         });
         let answer = Self::result(&self.disk_space, self.target, answer);
         self.observer.answered(self.target, sent, &answer);
-        Ok(match answer? {
-            Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
-            Err(StreamAppendError::Conflict(_)) => AppendEntriesResponse::Conflict,
-            Err(StreamAppendError::HigherVote(vote)) => AppendEntriesResponse::HigherVote(vote),
-        })
+        answer
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         mut input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> openraft::base::BoxFuture<
         's,
-        Result<openraft::base::BoxStream<'s, Result<StreamAppendResult, RpcError>>, RpcError>,
+        Result<openraft::base::BoxStream<'s, Result<AppendResult, RpcError>>, RpcError>,
     >
     where
         S: Stream<Item = AppendEntriesRequest> + OptionalSend + Unpin + 'static,
@@ -313,14 +296,15 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 };
                 let sent = observer.sent(target, &request);
                 let request = append_to_wire(group_id, request, observer.flushed.get());
-                let answer = self.transport.heartbeat(target, request).await;
+                // openraft sends no further heartbeat until this one has ended.
+                let answer = self.transport.heartbeat(target, request);
+                let answer = tokio::time::timeout(option.hard_ttl(), answer).await;
+                let answer = answer.map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
                 let answer = Self::result(&disk_space, target, answer);
                 observer.answered(target, sent, &answer);
                 return Ok(stream::once(std::future::ready(answer)).boxed());
             }
-            // Wait for the first request before connecting. openraft's backoff after a failure happens inside its
-            // stream of requests, which would never be read if the connection failed first.
-            let Some(mut first) = input.next().await else {
+            let Some(first) = input.next().await else {
                 return Ok(stream::empty().boxed());
             };
             if first.entries.is_empty() {
@@ -328,44 +312,29 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 // would hold the log twice as long. Heartbeats carry the commit too.
                 self.silences.check_none().map_err(Self::rpc_error)?;
             }
-            let term = first.vote.leader_id.term;
-            let is_confirmed = observer.sent(target, &first).confirmed;
-            let asks = match self.search.step(&first, is_confirmed) {
-                Step::Answer(answer) => return Ok(stream::iter([Ok(answer)]).boxed()),
-                Step::Ask => true,
-                Step::Send => false,
-            };
-            if asks {
-                first.entries.clear();
-            }
+            // openraft reads a stream to its end. A former leader's entries would occupy a link that its successor needs.
+            let mut deposed = observer.deposed(first.vote.leader_id.term);
             let input = commit_linger::merge_into_next(input, |it| it.entries.is_empty());
-            let input = input.take(if asks { 0 } else { usize::MAX });
             // Answers come in the order of the requests.
             let under_way: Arc<Mutex<VecDeque<Sent>>> = Arc::default();
             let requests = stream::once(std::future::ready(first)).chain(input).map({
                 let (observer, under_way) = (observer.clone(), under_way.clone());
-                let search = self.search.clone();
                 move |request| {
-                    search.sends(&request);
                     under_way.lock().push_back(observer.sent(target, &request));
                     append_to_wire(group_id, request, observer.flushed.get())
                 }
             });
-            let (transport, search) = (self.transport.as_ref(), self.search.clone());
-            let sending = self.observer.sending.clone();
-            let answers = append_stream::open(
-                transport,
+            let opening = append_stream::open(
+                self.transport.as_ref(),
                 self.silences.clone(),
-                sending,
+                self.observer.sending.clone(),
                 Box::pin(requests),
-            )
-            .await;
-            let answers = answers.map_err(Self::rpc_error)?.map(move |answer| {
-                if let Ok(answer) = &answer
-                    && asks
-                {
-                    search.answered(term, answer.log_end);
-                }
+            );
+            let answers = tokio::select! {
+                answers = opening => answers.map_err(Self::rpc_error)?,
+                () = &mut deposed => return Ok(stream::empty().boxed()),
+            };
+            let answers = answers.take_until(deposed).map(move |answer| {
                 let answer = Self::result(&disk_space, target, answer);
                 if let Some(sent) = under_way.lock().pop_front() {
                     observer.answered(target, sent, &answer);

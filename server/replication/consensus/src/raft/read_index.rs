@@ -16,15 +16,12 @@
 //! Heartbeats would prove the same. But only one heartbeat per voter is in flight, so a read that arrives just after
 //! one would wait for two round trips.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, Instant},
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use holdfast_planted::planted;
 use holdfast_proto::peer;
 use openraft::{
-    ReadPolicy,
+    Instant as _, ReadPolicy,
     async_runtime::WatchReceiver,
     errors::{LinearizableReadError, RaftError},
 };
@@ -122,44 +119,17 @@ impl RaftGroup {
         }
     }
 
-    /// Takes openraft's read index, and waits until a quorum has acknowledged requests sent after this call.
-    /// openraft's own confirmation is not enough, see `acks.rs`.
+    /// Returns openraft's read index, once a quorum has acknowledged requests that were sent after this call.
     async fn confirmed_read_index(&self) -> Result<u64, ReadIndexError> {
-        let began = Instant::now();
-        let me = self.node_id;
-        let led = self.raft.with_raft_state(|state| *state.vote_ref()).await;
-        let led = led.map_err(|e| ReadIndexError::Stopped(e.to_string()))?;
-        let index = match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
-            Ok(linearizer) => linearizer.read_log_id().index(),
+        match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+            Ok(linearizer) => Ok(linearizer.read_log_id().index()),
             Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(to))) => {
-                return Err(ReadIndexError::NotLeader(to.leader_id));
+                Err(ReadIndexError::NotLeader(to.leader_id))
             }
             Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_))) => {
-                return Err(ReadIndexError::NoQuorum);
+                Err(ReadIndexError::NoQuorum)
             }
-            Err(RaftError::Fatal(e)) => return Err(ReadIndexError::Stopped(e.to_string())),
-        };
-        let mut leadership = self.leadership();
-        loop {
-            let acked = self.acks.next();
-            let voters = self.raft.with_raft_state(move |state| {
-                let membership = state.membership_state.effective().membership();
-                (state.vote_ref().leader_id == led.leader_id)
-                    .then(|| super::voters::voters_of(membership))
-            });
-            let voters = voters
-                .await
-                .map_err(|e| ReadIndexError::Stopped(e.to_string()))?
-                .ok_or(ReadIndexError::NotLeader(None))?;
-            if voters.is_quorum(|node| node == me)
-                || self.acks.quorum_time(me, led.leader_id.term, &voters) > Some(began)
-            {
-                return Ok(index);
-            }
-            tokio::select! {
-                () = acked => {}
-                Ok(()) = leadership.changed() => {}
-            }
+            Err(RaftError::Fatal(e)) => Err(ReadIndexError::Stopped(e.to_string())),
         }
     }
 
@@ -227,7 +197,7 @@ impl RaftGroup {
     /// clients for later entries, but only for those that this leader has reported to them as synced.
     pub fn past_read_index(&self) -> Option<PastReadIndex> {
         // Release the metrics before taking any other lock, because openraft blocks while they are borrowed.
-        let (committed, term, voters) = {
+        let (committed, term, age) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
             let committed = metrics.local_committed.as_ref()?;
@@ -235,14 +205,12 @@ impl RaftGroup {
                 return None;
             }
             let voters = super::voters::voters_of(metrics.membership_config.membership());
-            (committed.index, metrics.current_term, voters)
-        };
-        let age = if voters.is_quorum(|node| node == self.node_id) {
-            Duration::ZERO
-        } else {
-            self.acks
-                .quorum_time(self.node_id, term, &voters)?
-                .elapsed()
+            let age = if voters.is_quorum(|node| node == self.node_id) {
+                Duration::ZERO
+            } else {
+                metrics.last_quorum_acked?.into_inner().elapsed()
+            };
+            (committed.index, metrics.current_term, age)
         };
         // The metrics can lag behind the writes that this node has acknowledged. The applied index cannot.
         let applied = self.shared.applied_index().unwrap_or(0);
@@ -255,3 +223,6 @@ impl RaftGroup {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;

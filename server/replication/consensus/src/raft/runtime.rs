@@ -1,21 +1,21 @@
 //! The runtime under openraft: tokio, with the timers of all groups firing together.
 //!
-//! Each group has its own timer, which ticks five times per heartbeat, and openraft spreads their phases. With hundreds
-//! of idle groups, these ticks would be the largest cost. So ticks are delayed to *marks*: points in time that all
-//! groups of the process share, slightly fewer than two per heartbeat:
+//! Each leader has its own timer for heartbeats. With hundreds of idle groups, separate wakes and messages would be the
+//! largest cost. So deadlines are delayed to *marks*: points in time that all groups of the process share, slightly fewer
+//! than two per heartbeat:
 //!
 //! ```text
 //!   asked for      |  a   b  c    a b    c |  a  b    c   a  |
 //!   fires at       |                      abc               abc    one wake for each mark
 //! ```
 //!
-//! - No wait ends early, except that waits below [`limits::TIMER_WAIT_MIN`] end at once. tokio would take a
+//! - No wait ends early, except that sleeps below [`limits::TIMER_WAIT_MIN`] end at once. tokio would take a
 //!   millisecond for them.
-//! - A wait ends late by less than 9/16 of a heartbeat interval, and so does a timeout. A heartbeat goes out at every
+//! - A deadline is late by less than 9/16 of a heartbeat interval. A heartbeat goes out at every
 //!   second mark, unless the previous one was late by an eighth of the interval.
 //!
-//! openraft sleeps until an instant in only two cases: for its ticks, and for a microsecond while it gathers synced
-//! entries, which delays a write. Its timeouts and pauses are durations, and go to tokio unchanged.
+//! openraft waits for its deadlines with `timeout_at`. It calls `sleep_until` for a microsecond while it gathers synced
+//! entries, which delays a write. Its other timeouts and pauses are durations, and go to tokio unchanged.
 
 use std::{
     io,
@@ -84,14 +84,10 @@ impl AsyncRuntime for Runtime {
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
-        let epoch = *EPOCH;
-        let since_epoch = |at: TokioInstant| at.saturating_duration_since(epoch);
-        let (now, due) = (since_epoch(TokioInstant::now()), since_epoch(deadline));
-        if due.saturating_sub(now) < limits::TIMER_WAIT_MIN {
-            return TokioRuntime::sleep_until(epoch);
+        if deadline.saturating_duration_since(TokioInstant::now()) < limits::TIMER_WAIT_MIN {
+            return TokioRuntime::sleep_until(*EPOCH);
         }
-        let late = until_mark(due, GRAIN.load(Ordering::Relaxed));
-        TokioRuntime::sleep_until(deadline + late)
+        TokioRuntime::sleep_until(deadline)
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
@@ -105,7 +101,9 @@ impl AsyncRuntime for Runtime {
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout_at(deadline, future)
+        let due = deadline.saturating_duration_since(*EPOCH);
+        let late = until_mark(due, GRAIN.load(Ordering::Relaxed));
+        TokioRuntime::timeout_at(deadline + late, future)
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
@@ -180,6 +178,8 @@ mod tests {
 
     #[test]
     fn openraft_can_run_on_it() {
+        // Another test may have set a heartbeat interval that is longer than the timeouts of the suite.
+        set_heartbeat(Duration::from_millis(32));
         openraft::testing::runtime::Suite::<Runtime>::test_all();
     }
 }

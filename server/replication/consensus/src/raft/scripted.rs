@@ -73,6 +73,9 @@ pub(crate) trait Script: Send + Sync + 'static {
         Box::pin(std::future::ready(Ok(())))
     }
 
+    /// Observes a request for a vote.
+    fn asked_for_vote(&self, _request: &peer::VoteRequest) {}
+
     /// Observes a leadership transfer. The request gets no answer.
     fn transfer_leader(&self, _to: NodeId, _request: &peer::TransferLeaderRequest) {}
 }
@@ -84,6 +87,7 @@ impl<S: Script> PeerTransport for S {
         request: peer::VoteRequest,
         _: Duration,
     ) -> Eventual<peer::VoteResponse> {
+        self.asked_for_vote(&request);
         Box::pin(std::future::ready(Ok(peer::VoteResponse {
             vote: request.vote,
             granted: true,

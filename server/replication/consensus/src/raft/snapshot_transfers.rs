@@ -33,7 +33,6 @@ pub(super) struct Sending {
     purges_to: AtomicU64,
     /// The number of chunks that followers have stored.
     chunks_stored: AtomicU64,
-    begun: AtomicU64,
 }
 
 struct Sent {
@@ -58,7 +57,6 @@ impl Sending {
             ended: None,
         };
         self.snapshots.lock().insert(to, sent);
-        self.begun.fetch_add(1, Ordering::Relaxed);
         Transfer {
             sending: self.clone(),
             to,
@@ -74,11 +72,6 @@ impl Sending {
                 .is_none_or(|at| at.elapsed() < STARTS_WITHIN)
         };
         sent.values().filter(is_moving).map(|sent| sent.index).min()
-    }
-
-    /// Returns the number of transfers that have begun since the group started.
-    pub(super) fn begun(&self) -> u64 {
-        self.begun.load(Ordering::Relaxed)
     }
 
     /// Returns the number of chunks that followers have stored since the group started.

@@ -42,6 +42,7 @@ pub use self::{
 use self::{load::Loaded, version_cache::GroupVersionCache};
 use super::{
     codec::{DecodeError, log_id, membership_from_bytes, membership_to_bytes},
+    log_store::LogStore,
     snapshot::{LiveSnapshot, SnapshotData},
     type_config::{GroupId, LogId, SnapshotMeta, StoredMembership, TypeConfig},
 };
@@ -74,6 +75,8 @@ pub struct GroupStateMachine {
     chunk_bytes: u64,
     /// The state machine reports to this monitor while it applies entries, so that stalls are detected.
     stall_monitor: Arc<StallMonitor>,
+    /// The source of the commands that entries arrive without. `None` if the caller passes only whole entries.
+    log: Option<LogStore>,
     /// Dropped with the state machine, which tells the receivers that it has ended.
     life: watch::Sender<()>,
 }
@@ -100,6 +103,7 @@ impl GroupStateMachine {
             revisions: None,
             chunk_bytes: 0,
             stall_monitor: Arc::default(),
+            log: None,
             life: watch::Sender::new(()),
         })
     }
@@ -108,6 +112,12 @@ impl GroupStateMachine {
     #[must_use]
     pub fn watched_by(mut self, stall_monitor: Arc<StallMonitor>) -> Self {
         self.stall_monitor = stall_monitor;
+        self
+    }
+
+    /// Sets the log whose entries openraft passes to this state machine.
+    pub(super) fn applying(mut self, log: LogStore) -> Self {
+        self.log = Some(log);
         self
     }
 

@@ -50,7 +50,7 @@ impl RaftGroup {
         let configs = membership.get_joint_config();
         Status {
             leadership: self.leadership.borrow().clone(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             changing: configs.len() > 1 || committed != metrics.membership_config.log_id(),
             joining: configs.get(1).into_iter().flatten().copied().collect(),
             voters: membership.voter_ids().collect(),

@@ -188,12 +188,6 @@ impl Timing {
         })
     }
 
-    /// Returns whether failover has started this node's campaign for `term`.
-    pub(super) fn has_campaigned_for(&self, term: u64) -> bool {
-        let campaign = *self.campaign.lock();
-        campaign.is_some_and(|it| !it.queued && it.out_of + 1 == term)
-    }
-
     /// Returns whether a leadership transfer in this term has taken too long. The old leader accepts no writes until
     /// another node is elected.
     pub(super) fn is_stuck(&self, term: u64) -> bool {

@@ -3,7 +3,6 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use holdfast_testing::{until, within_a_minute};
-use tokio::sync::watch;
 
 use super::*;
 use crate::raft::{
@@ -91,67 +90,56 @@ async fn only_a_follower_that_lost_acknowledged_entries_raises_an_alarm() {
     assert_eq!(raft.lost_acks(), [found]);
 }
 
-/// The follower that answers a new leader only after its first commit.
-const FAR: NodeId = 3;
+/// The follower that answers nothing.
+const MUTE: NodeId = 3;
 
-/// Followers that have the leader's entries up to `end`. They count the requests that bring them nothing new.
 #[derive(Default)]
-struct Informed {
-    end: Mutex<Option<peer::LogId>>,
-    searches: Arc<AtomicUsize>,
-    has_committed: watch::Sender<bool>,
+struct OneIsMute {
+    heartbeats: AtomicUsize,
+    /// Each open stream to `MUTE` holds a receiver.
+    streams: watch::Sender<()>,
 }
 
-impl Script for Informed {
+impl Script for OneIsMute {
     fn append(&self, to: NodeId, requests: AppendRequests) -> Eventual<AppendAnswers> {
-        let (end, searches) = (*self.end.lock(), self.searches.clone());
-        let counts = end.filter(|_| to == FAR);
-        let answers = answered(requests, move |request| {
-            let before = request.prev_log_id.map_or(0, |id| id.index);
-            if counts.is_some_and(|end| before + 16 < end.index) {
-                searches.fetch_add(1, Ordering::Relaxed);
-            }
-            peer::AppendResponse {
-                log_end: end,
-                ..confirm(request)
-            }
+        if to != MUTE {
+            return answered(requests, confirm);
+        }
+        let open = self.streams.subscribe();
+        let answers = stream::once(async move {
+            let _open = open;
+            std::future::pending().await
         });
-        let mut has_committed = self.has_committed.subscribe();
-        Box::pin(async move {
-            if counts.is_some() {
-                has_committed.wait_for(|has| *has).await.unwrap();
-            }
-            answers.await
-        })
+        Box::pin(std::future::ready(Ok(answers.boxed())))
+    }
+
+    fn heartbeat(&self, to: NodeId, _: peer::AppendRequest) -> Eventual<peer::AppendResponse> {
+        if to == MUTE {
+            self.heartbeats.fetch_add(1, Ordering::Relaxed);
+        }
+        Box::pin(std::future::pending())
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_leader_asks_a_far_follower_once_for_the_end_of_its_log() {
-    let followers = Arc::new(Informed::default());
-    let (raft, log, _dir) = scripted::leader(followers.clone(), scripted::quiet()).await;
-    for _ in 0..400 {
-        raft.propose(put()).await.unwrap();
-    }
-    let holdfast_wal::LogPos { term, index } = log.state().last.unwrap();
-    *followers.end.lock() = Some(peer::LogId { term, index });
-    let of_other_leader = peer::AppendRequest {
-        vote: Some(scripted::vote(2, term + 1)),
+async fn a_lost_heartbeat_does_not_hold_back_the_next() {
+    let peers = Arc::new(OneIsMute::default());
+    let _leader = scripted::leader(peers.clone(), scripted::of_a_lasting_leader()).await;
+    until("a second heartbeat", || {
+        peers.heartbeats.load(Ordering::Relaxed) > 1
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_former_leader_drops_its_streams() {
+    let peers = Arc::new(OneIsMute::default());
+    let (raft, _log, _dir) = scripted::leader(peers.clone(), scripted::quiet()).await;
+    until("a stream", || !peers.streams.is_closed()).await;
+    let of_successor = peer::AppendRequest {
+        vote: Some(scripted::vote(2, raft.term() + 1)),
         ..Default::default()
     };
-    raft.handle_heartbeat(of_other_leader).await.unwrap();
-    until("the other leader", || {
-        raft.election_state().0.ballot.node == 2
-    })
-    .await;
-
-    raft.campaign(&raft.election_state().0).await.unwrap();
-    until("the first commit", || raft.committed_index() > index).await;
-    followers.has_committed.send_replace(true);
-    until("the first entry of the new term on all nodes", || {
-        let matched = raft.status().matched;
-        matched.len() == 3 && matched.values().all(|at| *at > Some(index))
-    })
-    .await;
-    assert_eq!(followers.searches.load(Ordering::Relaxed), 1);
+    raft.handle_heartbeat(of_successor).await.unwrap();
+    within_a_minute("the end of the stream", peers.streams.closed()).await;
 }

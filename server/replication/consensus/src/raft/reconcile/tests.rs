@@ -116,11 +116,9 @@ async fn a_state_of_another_lineage_than_the_purged_log_is_refused() {
 async fn leads(log: &Log, store: &Arc<StateStore>, dir: &Path, term: u64) -> RaftGroup {
     let (store, peers) = (store.clone(), Arc::new(SilentPeers));
     let raft = scripted::start(1, log, store, peers, scripted::quiet(), dir).await;
-    match term {
-        1 => raft.initialize([(1, Voter::default())].into()).await,
-        _ => raft.elect().await.map_err(|_| unreachable!("it runs")),
-    }
-    .unwrap();
+    raft.initialize([(1, Voter::default())].into())
+        .await
+        .unwrap();
     scripted::until_led(&raft, term).await;
     raft
 }
@@ -151,7 +149,8 @@ async fn written(log: &Log, term: u64, last: u64, voted: u64) -> GroupLog {
 }
 
 /// A node has lost its state and fetches it from a peer. Its log has uncommitted entries beyond that state.
-#[tokio::test(flavor = "multi_thread")]
+/// The test has one thread, so that it sees the state before the sole voter has elected itself.
+#[tokio::test]
 async fn consensus_starts_on_a_fetched_state_below_the_end_of_the_log() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name);
@@ -185,7 +184,6 @@ async fn consensus_starts_on_a_fetched_state_below_the_end_of_the_log() {
         let peers = Arc::new(SilentPeers);
         let raft = scripted::start(1, &log, store, peers, scripted::quiet(), dir.path()).await;
         assert_eq!(raft.shared().read().0, theirs, "nothing of the tail {tail}");
-        raft.elect().await.unwrap();
         scripted::until_led(&raft, 4).await;
         let next = within_a_minute("answer", raft.propose(put()))
             .await

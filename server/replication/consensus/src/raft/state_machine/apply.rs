@@ -39,7 +39,10 @@ impl GroupStateMachine {
         while self.chunk_bytes < limits::APPLY_CHUNK_BYTES_MAX
             && let Some(item) = entries.next()
         {
-            let (entry, responder) = item?;
+            let (mut entry, responder) = item?;
+            if let Some(log) = &self.log {
+                entry = crate::raft::workarounds::with_command(log, entry)?;
+            }
             let id = entry.log_id;
             let commands = self.begin_entry(entry)?;
             let missing = self.version_cache.missing(&commands);

@@ -1,9 +1,10 @@
 //! Reads on a leader whose followers' answers are delayed.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Instant};
 
 use futures_util::StreamExt;
 use holdfast_proto::peer;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
@@ -91,20 +92,4 @@ async fn an_acknowledgement_older_than_a_read_does_not_confirm_it() {
     assert!(matches!(read, Err(ReadIndexError::NoQuorum)), "{read:?}");
     let age_min = began.elapsed();
     assert!(raft.past_read_index().unwrap().age >= age_min);
-}
-
-#[test]
-fn the_quorum_time_counts_only_voters_and_only_this_term() {
-    let start = Instant::now();
-    let at = |seconds| start + Duration::from_secs(seconds);
-    let (acks, voters) = (Acks::default(), Voters::new(1..=5));
-    acks.record(2, 7, at(5));
-    acks.record(3, 6, at(9));
-    acks.record(9, 7, at(9));
-    assert_eq!(acks.quorum_time(1, 7, &voters), None);
-    acks.record(4, 7, at(3));
-    acks.record(4, 7, at(1));
-    assert_eq!(acks.quorum_time(1, 7, &voters), Some(at(3)));
-    acks.record(5, 7, at(8));
-    assert_eq!(acks.quorum_time(1, 7, &voters), Some(at(5)));
 }

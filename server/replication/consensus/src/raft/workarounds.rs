@@ -1,0 +1,133 @@
+//! Adapts openraft where it has no setting or call for what Holdfast needs.
+//!
+//! | Holdfast needs | openraft is told |
+//! | --- | --- |
+//! | a campaign at once, unless the vote has changed | the leader hands over to this node ([`campaign`]) |
+//! | a sole voter that leads as soon as it starts | its election timeout is over ([`lead_if_alone`]) |
+//! | votes that do not wait for openraft's very long lease | the voter's own leader has asked for the election ([`vote_despite_lease`]) |
+//! | a log search of one round trip, with followers of every version | the end of the follower's log is a conflict hint ([`conflict_hint`]) |
+//! | little memory while a replica catches up | large commands are empty ([`without_command`]) |
+//!
+//! None of this affects safety. No read depends on a lease, votes still compare terms and logs, and a hint only chooses
+//! the next request. The tests state what each function assumes of openraft.
+
+use std::{io, ops::Range, time::Duration};
+
+use bytes::Bytes;
+use holdfast_proto::peer;
+use holdfast_wal::GroupLog;
+use openraft::{
+    EntryPayload,
+    async_runtime::WatchReceiver,
+    errors::{Fatal, RaftError},
+    raft::{ConflictHint, TransferLeaderRequest, VoteRequest, VoteResponse},
+};
+
+use super::{
+    Ballot, LogStore, Raft, codec,
+    type_config::{Entry, TypeConfig},
+};
+use crate::limits;
+
+/// Starts an election without a pre-vote. Returns `false` if this node's vote is no longer `seen`, or does not reach the
+/// disk within `wait`. A leader ignores the call.
+pub(super) async fn campaign(
+    raft: &Raft,
+    seen: Ballot,
+    wait: Duration,
+) -> Result<bool, Fatal<TypeConfig>> {
+    let vote = raft.with_raft_state(|state| *state.vote_ref()).await?;
+    let has_won = vote.committed && !seen.committed;
+    if has_won || (vote.leader_id.term, vote.leader_id.voted_for) != (seen.term, seen.node) {
+        return Ok(false);
+    }
+    if vote.committed != seen.committed {
+        // A restarted leader has its committed vote only on disk. A transfer would have to match both votes.
+        raft.trigger().elect(false).await?;
+        return Ok(true);
+    }
+    // Unlike `elect`, a transfer compares the vote and campaigns in one step. So it never deposes a leader that has just won.
+    let request = TransferLeaderRequest::new(vote, *raft.node_id(), None);
+    match tokio::time::timeout(wait, raft.handle_transfer_leader(request)).await {
+        Ok(answer) => Ok(answer?.is_ok()),
+        Err(_) => Ok(false),
+    }
+}
+
+/// Starts an election if this node is the only voter, and its last vote was for another node. openraft would wait for that
+/// node's lease.
+pub(super) async fn lead_if_alone(raft: &Raft) -> Result<(), Fatal<TypeConfig>> {
+    let me = *raft.node_id();
+    let would_wait = raft.with_raft_state(move |state| {
+        let is_alone = state.membership_state.effective().voter_ids().eq([me]);
+        is_alone && state.vote_ref().leader_id.voted_for != me
+    });
+    if would_wait.await? {
+        raft.trigger().elect(false).await?;
+    }
+    Ok(())
+}
+
+/// Answers a request for a vote by its term and its log alone.
+///
+/// openraft ignores its lease only if the request names the voter's own vote as the source of a transfer. The candidate
+/// cannot know that vote, so the peer protocol has only a flag.
+pub(super) async fn vote_despite_lease(
+    raft: &Raft,
+    mut request: VoteRequest<TypeConfig>,
+) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+    let mut own_vote = raft.metrics().borrow_watched().vote;
+    loop {
+        request.leadership_transfer_from = Some(own_vote);
+        let answer = raft.vote(request.clone()).await?;
+        if answer.vote_granted || answer.vote == own_vote {
+            return Ok(answer);
+        }
+        // The metrics show a vote only once it is on disk.
+        own_vote = answer.vote;
+    }
+}
+
+/// Returns the last entry of `log` that is on disk. Leaders of older versions count it as acknowledged.
+pub(super) fn synced_end(log: &GroupLog, flushed: u64) -> Option<peer::LogId> {
+    let index = log.state().last?.index.min(flushed);
+    let term = log.term_of(index)?;
+    Some(peer::LogId { term, index })
+}
+
+/// Makes a hint of a follower's [`synced_end`]. If the leader has entries of that term, it continues after the last
+/// common one. Otherwise it searches by bisection.
+pub(super) fn conflict_hint(end: peer::LogId) -> ConflictHint<TypeConfig> {
+    ConflictHint::new(vec![codec::log_id_from_wire(end)])
+}
+
+/// Returns whether the entries in `range` are small enough to wait in memory. openraft reads all of a range before it
+/// applies the first entry, and never counts bytes.
+pub(super) fn may_prefetch(log: &GroupLog, range: Range<u64>) -> bool {
+    let entries = range.end.saturating_sub(range.start);
+    let bytes_max = entries.saturating_mul(limits::APPLY_PREFETCH_ENTRY_BYTES_MAX);
+    log.is_within(range, bytes_max.min(limits::APPEND_BYTES_MAX))
+}
+
+/// Empties the command of an entry that waits to be applied. The state machine calls [`with_command`].
+pub(super) fn without_command(mut entry: Entry) -> Entry {
+    if let EntryPayload::Normal(command) = &mut entry.payload {
+        command.0 = Bytes::new();
+    }
+    entry
+}
+
+/// Reads an entry again if its command is empty. It is committed and not applied, so the log still has it.
+pub(super) fn with_command(log: &LogStore, entry: Entry) -> io::Result<Entry> {
+    if !matches!(&entry.payload, EntryPayload::Normal(command) if command.0.is_empty()) {
+        return Ok(entry);
+    }
+    let index = entry.log_id.index;
+    let stored = log.read_due(index..index + 1)?.pop();
+    let stored = stored.expect("a missing entry is an error");
+    assert_eq!(stored.log_id, entry.log_id, "a committed entry has changed");
+    Ok(stored)
+}
+
+#[cfg(test)]
+mod tests;
