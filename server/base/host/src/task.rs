@@ -5,7 +5,10 @@ use tokio::task::JoinHandle;
 
 /// Like `tokio::spawn`, but boxes the future. Otherwise tokio's task code is compiled again for each caller.
 pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
-    tokio::spawn(future.boxed())
+    let future = future.boxed();
+    #[cfg(feature = "testing")]
+    let future = crate::scheduler::inherit(future);
+    tokio::spawn(future)
 }
 
 /// Like `tokio::task::spawn_blocking`, but boxes the work, and lets a simulation fix the order of events.
