@@ -58,7 +58,20 @@ use holdfast_keyspace::{
 
 /// Reports this node's groups to the controller: write counts, and the voters and lags of those that it leads.
 pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
-    let running = keyspaces.all();
+    let mut placed = placed_replicas(&keyspaces.all());
+    let passed = keyspaces.forwarded_writes.all().into_iter();
+    let passed = passed.map(|(group_id, writes)| peer::PlacedGroup {
+        group_id,
+        writes,
+        elsewhere: true,
+        ..Default::default()
+    });
+    placed.groups.extend(passed);
+    placed
+}
+
+/// Returns the part of a node's report that comes from its replicas.
+pub fn placed_replicas(running: &[Arc<Group>]) -> peer::PlacedResponse {
     let is_running = |group: &&Arc<Group>| group.leadership().borrow().stopped.is_none();
     let groups = running.iter().filter(is_running).map(|group| {
         let mut placed = peer::PlacedGroup {
@@ -94,16 +107,8 @@ pub fn placed_here(keyspaces: &Keyspaces) -> peer::PlacedResponse {
         }
         placed
     });
-    let mut groups: Vec<_> = groups.collect();
-    let passed = keyspaces.forwarded_writes.all().into_iter();
-    groups.extend(passed.map(|(group_id, writes)| peer::PlacedGroup {
-        group_id,
-        writes,
-        elsewhere: true,
-        ..Default::default()
-    }));
     peer::PlacedResponse {
-        groups,
+        groups: groups.collect(),
         // All groups share the node's disk, so any one of them can report whether it is nearly full.
         short_of_space: running
             .first()
@@ -120,13 +125,24 @@ pub async fn hand_over_here(
     keyspaces: &Keyspaces,
     request: peer::HandOverRequest,
 ) -> peer::HandOverResponse {
-    let refused = |why: String| peer::HandOverResponse {
+    match keyspaces.by_id(request.group_id) {
+        Some(group) => hand_over_group(&group, request).await,
+        None => refused(format!("group {} does not run here", request.group_id)),
+    }
+}
+
+fn refused(why: String) -> peer::HandOverResponse {
+    peer::HandOverResponse {
         leader: 0,
         refused_because: why,
-    };
-    let Some(group) = keyspaces.by_id(request.group_id) else {
-        return refused(format!("group {} does not run here", request.group_id));
-    };
+    }
+}
+
+/// Like [`hand_over_here`], for a caller that has found the group.
+pub async fn hand_over_group(
+    group: &Group,
+    request: peer::HandOverRequest,
+) -> peer::HandOverResponse {
     let near = Duration::from_millis(limits::HANDOVER_MS_MAX);
     let deadline = Instant::now() + near + 4 * group.raft().round_trip();
     match group.hand_over(Some(request.to_node), deadline).await {

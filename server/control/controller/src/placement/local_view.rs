@@ -73,18 +73,7 @@ impl LocalView {
 
     /// Returns this node's report for the controller: its groups, its round-trip times and the outages that it sees.
     pub fn placed(&self) -> peer::PlacedResponse {
-        let reports = self.reporter.report();
-        let round_trips = reports.iter().filter_map(|report| {
-            Some(peer::RoundTrip {
-                node_id: report.node,
-                round_trip_us: micros(report.round_trip?),
-            })
-        });
-        peer::PlacedResponse {
-            round_trips: round_trips.collect(),
-            outages: Some(topology::outages(&self.reporter)),
-            ..placed_here(&self.keyspaces)
-        }
+        with_links(placed_here(&self.keyspaces), &self.reporter)
     }
 
     /// Explains the placement of a keyspace, or says why this node cannot.
@@ -110,6 +99,25 @@ impl LocalView {
             },
             None => unknown(format!("node {me} has not observed that keyspace yet")),
         }
+    }
+}
+
+/// Adds to a node's report what its failure detector knows: round-trip times and outages.
+pub fn with_links(
+    placed: peer::PlacedResponse,
+    reporter: &holdfast_detector::Reporter,
+) -> peer::PlacedResponse {
+    let reports = reporter.report();
+    let round_trips = reports.iter().filter_map(|report| {
+        Some(peer::RoundTrip {
+            node_id: report.node,
+            round_trip_us: micros(report.round_trip?),
+        })
+    });
+    peer::PlacedResponse {
+        round_trips: round_trips.collect(),
+        outages: Some(topology::outages(reporter)),
+        ..placed
     }
 }
 

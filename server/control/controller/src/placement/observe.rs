@@ -22,7 +22,7 @@ use holdfast_keyspace::{Keyspaces, SYSTEM_GROUP, placement_spec, roster::Members
 const EPOCH_AGE: Duration = Duration::from_secs(365 * 24 * 3_600);
 
 /// What each node that has answered says about its groups.
-pub(crate) type NodeReports = BTreeMap<NodeId, peer::PlacedResponse>;
+pub type NodeReports = BTreeMap<NodeId, peer::PlacedResponse>;
 
 /// Collects the state of the nodes and keyspaces, as seen from one node.
 pub struct Observer {
@@ -83,7 +83,7 @@ impl Observer {
     }
 
     /// Returns the state of the `wanted` keyspaces that the reports show.
-    pub(crate) fn combine(&self, wanted: &[&Keyspace], reports: &NodeReports) -> Observed {
+    pub fn combine(&self, wanted: &[&Keyspace], reports: &NodeReports) -> Observed {
         let mut cluster = self.cluster();
         topology::agree_on_outages(&mut cluster, reports);
         measure(&mut cluster, reports);
