@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -23,7 +23,11 @@ use holdfast_proto::{
     etcdserverpb::{RangeResponse, ResponseHeader, response_op::Response},
 };
 use parking_lot::Mutex;
-use tokio::{task::JoinHandle, time::sleep};
+use tokio::{
+    sync::watch,
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
 
 use crate::{determinism::TICK, network::Network};
 
@@ -49,7 +53,7 @@ impl Pace {
     };
     /// Few requests with a node's default timeout, so that a long run stays cheap and has few unknown outcomes.
     pub const CALM: Self = Self {
-        pause_max: Duration::from_millis(800),
+        pause_max: Duration::from_secs(3),
         timeout: holdfast_consensus::limits::REQUEST_TIMEOUT_DEFAULT,
     };
 }
@@ -59,7 +63,7 @@ pub struct Clients {
     start: Instant,
     pub history: Mutex<History>,
     pub pace: Mutex<Pace>,
-    is_working: AtomicBool,
+    is_working: watch::Sender<bool>,
     /// The tasks that may still add to the history.
     tasks: Mutex<Vec<JoinHandle<()>>>,
     next_key: AtomicU64,
@@ -79,7 +83,7 @@ impl Clients {
             start: Instant::now(),
             history: Mutex::default(),
             pace: Mutex::new(Pace::BUSY),
-            is_working: AtomicBool::new(false),
+            is_working: watch::Sender::new(false),
             tasks: Mutex::default(),
             next_key: AtomicU64::new(KEYS),
         })
@@ -91,7 +95,13 @@ impl Clients {
     }
 
     pub fn is_working(&self) -> bool {
-        self.is_working.load(Ordering::Relaxed)
+        *self.is_working.borrow()
+    }
+
+    /// Waits for this time, or until the clients stop.
+    pub async fn pause(&self, time: Duration) {
+        let mut is_working = self.is_working.subscribe();
+        drop(timeout(time, is_working.wait_for(|it| !it)).await);
     }
 
     /// Starts a task that [`Self::stop`] waits for.
@@ -110,20 +120,18 @@ impl Clients {
             shape: Default::default(),
             timeout: Duration::MAX,
         };
-        self.is_working.store(true, Ordering::Relaxed);
+        self.is_working.send_replace(true);
         for worker in 0..settings.concurrency {
             let (clients, mut generator) = (self.clone(), Generator::new(&settings, worker));
             self.spawn(async move {
                 while clients.is_working() {
                     let (node, op) = (1 + worker / WORKERS_PER_NODE, generator.draw());
-                    let is_large = rand::random_bool(0.2);
-                    let padding = if is_large { LARGE_VALUE_BYTES } else { 0 };
-                    let outcome = clients.send(node, &op, padding).await;
+                    let outcome = clients.send(node, &op, draw_padding()).await;
                     if let Some(reply) = outcome.reply {
                         generator.observe(&op, outcome.kind, &reply);
                     }
                     let pause_max = clients.pace.lock().pause_max;
-                    sleep(rand::random_range(TICK..pause_max)).await;
+                    clients.pause(rand::random_range(TICK..pause_max)).await;
                 }
             });
         }
@@ -131,7 +139,7 @@ impl Clients {
 
     /// Stops the workers, and waits until all operations have ended.
     pub async fn stop(&self) {
-        self.is_working.store(false, Ordering::Relaxed);
+        self.is_working.send_replace(false);
         let tasks = std::mem::take(&mut *self.tasks.lock());
         futures_util::future::join_all(tasks).await;
     }
@@ -166,13 +174,16 @@ impl Clients {
             let op = request.clone();
             async move { execute(&group, &op, padding, deadline).await }.boxed()
         };
-        let done = match op {
-            Op::Read { key, .. } if rand::random_bool(0.2) => {
-                read_with_limit(&process.group, *key, deadline).await
+        let serve = async {
+            match op {
+                Op::Read { key, .. } if rand::random_bool(0.2) => {
+                    read_with_limit(&process.group, *key, deadline).await
+                }
+                Op::Read { .. } => process.serve(0, deadline, perform).await,
+                _ => process.serve(padding, deadline, perform).await,
             }
-            Op::Read { .. } => process.serve(0, deadline, perform).await,
-            _ => process.serve(padding, deadline, perform).await,
         };
+        let done = process.cpu.run(serve).await;
         let arrives = self.network.runs(process.id);
         let done = if arrives {
             done
@@ -201,6 +212,15 @@ impl Clients {
         tracing::debug!(index, event.node, ?event.kind, ?event.op, ?event.reply, event.error);
         let what = What::Client(event);
         events.push(Event { index, time, what });
+    }
+}
+
+/// Returns the padding for a value. Some values need several packets.
+pub fn draw_padding() -> usize {
+    if rand::random_bool(0.2) {
+        LARGE_VALUE_BYTES
+    } else {
+        0
     }
 }
 

@@ -61,10 +61,10 @@ pub fn voter(layout: &Layout, node: NodeId) -> Voter {
 pub async fn change_members(leader: Process, change: MemberChange) {
     let status = leader.group.status();
     let [voters, learners] = [status.voters, status.learners].map(BTreeSet::from_iter);
-    let changed = leader
+    let changing = leader
         .group
-        .change_members((&voters, &learners), change.clone(), deadline())
-        .await;
+        .change_members((&voters, &learners), change.clone(), deadline());
+    let changed = leader.cpu.run(changing).await;
     tracing::info!(leader = leader.id.node, ?change, ?changed);
 }
 
@@ -95,11 +95,16 @@ impl Cluster {
         self.nodes.get_mut(&id).expect("the layout has the node")
     }
 
-    /// Ends all faults of links and disks, and starts all nodes.
+    /// Ends all faults of links, CPUs and disks, and starts all nodes.
     pub async fn heal(&mut self) -> Result<()> {
         self.network.links.heal();
+        self.network
+            .processes()
+            .iter()
+            .for_each(Process::run_freely);
         for node in self.nodes.values_mut() {
             node.set_sync_times(Duration::ZERO, Duration::ZERO);
+            node.set_disk_full(false);
             node.start().await?;
         }
         Ok(())
@@ -156,7 +161,10 @@ impl fmt::Display for Cluster {
         write!(f, "{}\n{}", network.timeline, network.links)?;
         for (id, node) in &self.nodes {
             let Some(Process {
-                group, reporter, ..
+                group,
+                reporter,
+                cpu,
+                ..
             }) = network.process(*id)
             else {
                 writeln!(f, "node {id}: down")?;
@@ -168,7 +176,7 @@ impl fmt::Display for Cluster {
             writeln!(
                 f,
                 "node {id}: term {}, leader {:?}, voters {:?}, log {}..={}, committed {}, syncs up to {:.0?}, \
-                 degraded {}, matched {:?}, detector {:?}",
+                 disk full {}, paused {}, waits for a CPU up to {:.0?}, degraded {}, matched {:?}, detector {:?}",
                 status.leadership.term,
                 status.leadership.leader,
                 status.voters,
@@ -176,6 +184,9 @@ impl fmt::Display for Cluster {
                 status.last_log_index,
                 status.committed_index,
                 node.longest_sync(),
+                node.is_disk_full(),
+                cpu.is_paused(),
+                cpu.wait_max(),
                 group.is_degraded(),
                 status.matched,
                 Vec::from_iter(troubled.map(|it| (it.node, it.state))),

@@ -1,6 +1,6 @@
 //! Removes the three sources of chance from a run: the clock, random numbers, and the order of threads.
 //!
-//! tokio's clock is paused, and a task advances it tick by tick. This program defines `clock_gettime` and
+//! tokio's clock is paused, and jumps to the next timer when all tasks wait. This program defines `clock_gettime` and
 //! `getrandom`, which take the place of the C library's. So `std::time::Instant`, hash maps, `select!` and openraft's
 //! timeouts follow the simulation, without a change of their code. Some libraries keep global counters, so a process
 //! runs only one simulation.
@@ -9,12 +9,18 @@ use std::{
     cell::RefCell,
     ffi::{c_int, c_uint, c_void},
     path::Path,
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    task::{Context, Poll},
     time::Duration,
 };
 
 use anyhow::Result;
+use holdfast_host::scheduler::{Scheduler, under};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
+use tokio::{sync::Notify, time::Instant};
 
 /// The step of the simulated clock. It is the resolution of tokio's timers.
 pub const TICK: Duration = Duration::from_millis(1);
@@ -27,6 +33,9 @@ const START_NANOS: u64 = 1_000_000 * NANOS_PER_SECOND;
 
 /// The simulated monotonic clock, or 0 outside a simulation.
 static NOW_NANOS: AtomicU64 = AtomicU64::new(0);
+/// The reading of tokio's clock at the start.
+static START: OnceLock<Instant> = OnceLock::new();
+static TASK_RUNS: Notify = Notify::const_new();
 
 thread_local! {
     /// The source of randomness of the simulation's thread.
@@ -53,9 +62,13 @@ pub fn simulate<T: Send>(
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
+            .on_thread_unpark(follow_tokios_clock)
             .build()?;
-        runtime.spawn(advance_time());
-        runtime.block_on(simulation(dir.path()))
+        runtime.spawn(advance_while_busy());
+        runtime.block_on(async {
+            follow_tokios_clock();
+            under(Arc::new(Unhindered), simulation(dir.path())).await
+        })
     };
     // Run on a new thread, so that the random hash keys of its hash maps come from the simulation's seed.
     let result = std::thread::scope(|scope| scope.spawn(run).join());
@@ -63,15 +76,36 @@ pub fn simulate<T: Send>(
     result.expect("a panic ends the process")
 }
 
-/// Advances tokio's clock and the simulated system clock. tokio would advance time only when all tasks wait, but some
-/// tasks spin until the time has changed.
-async fn advance_time() {
+/// Lets each task run at once, and tells the clock that it does.
+pub struct Unhindered;
+
+impl Scheduler for Unhindered {
+    fn poll_turn(&self, _: &mut Context<'_>) -> Poll<()> {
+        TASK_RUNS.notify_one();
+        Poll::Ready(())
+    }
+}
+
+fn follow_tokios_clock() {
+    let elapsed = START.get_or_init(Instant::now).elapsed();
+    NOW_NANOS.store(START_NANOS + elapsed.as_nanos() as u64, Ordering::Relaxed);
+}
+
+/// Advances both clocks while tasks keep running, because some tasks spin until the time has changed.
+async fn advance_while_busy() {
+    let (mut tick, mut turns) = (0, 0);
     loop {
-        for _ in 0..TURNS_PER_TICK {
-            tokio::task::yield_now().await;
+        TASK_RUNS.notified().await;
+        tokio::task::yield_now().await;
+        let now = NOW_NANOS.load(Ordering::Relaxed);
+        if now != tick {
+            (tick, turns) = (now, 0);
         }
-        NOW_NANOS.fetch_add(TICK.as_nanos() as u64, Ordering::Relaxed);
-        tokio::time::advance(TICK).await;
+        turns += 1;
+        if turns == TURNS_PER_TICK {
+            NOW_NANOS.fetch_add(TICK.as_nanos() as u64, Ordering::Relaxed);
+            tokio::time::advance(TICK).await;
+        }
     }
 }
 

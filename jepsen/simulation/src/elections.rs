@@ -19,9 +19,9 @@ use crate::{
     cluster::Cluster,
     determinism::{TICK, simulate},
     faults::{any, cut},
-    layout::Layout,
+    layout::{GROUP, Layout},
     network::{Crash, Network, links::between},
-    node::{GROUP, Settings, Timers},
+    node::{Settings, Timers},
     timeline::Campaign,
 };
 

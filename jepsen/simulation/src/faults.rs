@@ -1,7 +1,10 @@
 //! The faults, and the first phase of a run. In that phase they overlap, and follow each other faster than the cluster
 //! recovers.
 
-use std::time::{Duration, Instant};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use anyhow::Result;
 use holdfast_consensus::raft::{MemberChange, NodeId};
@@ -31,8 +34,12 @@ pub enum Fault {
     CutOneWay,
     /// A node cannot dial, or cannot be dialed.
     Firewall,
+    /// No node can open a connection. Those that are open work.
+    NoNewConnections,
     LargePacketsLost,
     ThinLinks,
+    /// A node sends only [`THIN_UPLINK_BYTES_PER_SECOND`] to each peer.
+    ThinUplink,
     /// The round trips to one zone, or between all zones, rise to at most 700 ms.
     Distance,
     Loss,
@@ -41,6 +48,14 @@ pub enum Fault {
     /// The syncs of all nodes take up to 3 s, as on overloaded shared storage.
     SlowSyncsEverywhere,
     HungDisk,
+    FullDisk,
+    /// A process stands still for up to 1.5 s.
+    Pause,
+    /// A process stands still until the fault ends.
+    HungProcess,
+    /// A process waits for a CPU before each short time slice.
+    Starvation,
+    StarvationEverywhere,
     Transfer,
     /// Several leaders in a row are cut off soon after their election. Their logs then end differently.
     ShortTerms,
@@ -48,7 +63,7 @@ pub enum Fault {
 }
 
 /// The faults of the first phase. The others need more time than that phase has.
-const SHORT_FAULTS: [Fault; 13] = [
+const SHORT_FAULTS: [Fault; 17] = [
     Fault::Crash,
     Fault::CrashInSync,
     Fault::Isolate,
@@ -59,12 +74,17 @@ const SHORT_FAULTS: [Fault; 13] = [
     Fault::Loss,
     Fault::Jitter,
     Fault::SlowSyncs,
+    Fault::NoNewConnections,
+    Fault::FullDisk,
+    Fault::Pause,
+    Fault::Starvation,
     Fault::Transfer,
     Fault::ShortTerms,
     Fault::ChangeMembers,
 ];
 
-/// The sync time of a disk that hangs.
+pub const THIN_UPLINK_BYTES_PER_SECOND: u64 = 50_000;
+/// The time for which a disk or a process hangs.
 pub const HUNG: Duration = Duration::from_secs(3_600);
 
 /// What the first phase has done.
@@ -137,6 +157,10 @@ pub async fn inject(cluster: &mut Cluster, fault: Fault, node: NodeId) -> Result
         Fault::Firewall => {
             links.change(one_way(&network, node, other), |it| it.has_firewall = true)
         }
+        Fault::NoNewConnections => {
+            let how = any([Loss::Silent, Loss::Reset]);
+            links.change(links.all(), |it| it.failing_dials = Some(how));
+        }
         Fault::LargePacketsLost => {
             let lossy = any([links.around(&[node]), one_way(&network, node, other)]);
             links.change(lossy, |it| it.packet_bytes_max = Some(1_450));
@@ -145,6 +169,12 @@ pub async fn inject(cluster: &mut Cluster, fault: Fault, node: NodeId) -> Result
             let rate = any([200_000, 1_000_000]);
             let thin = any([links.around(&[node]), links.all()]);
             links.change(thin, |it| it.bytes_per_second = Some(rate));
+        }
+        Fault::ThinUplink => {
+            let thin = layout.others(node).map(|to| (node, to));
+            links.change(thin, |it| {
+                it.bytes_per_second = Some(THIN_UPLINK_BYTES_PER_SECOND)
+            });
         }
         Fault::Distance => {
             let round_trip = any([150, 300, 500, 700]) * TICK;
@@ -174,9 +204,12 @@ pub async fn inject(cluster: &mut Cluster, fault: Fault, node: NodeId) -> Result
             }
         }
         Fault::HungDisk => cluster.node(node).set_sync_times(HUNG, HUNG),
-        Fault::Transfer => {
-            spawn(async move { leader?.group.hand_over(Some(other), deadline()).await.ok() });
-        }
+        Fault::FullDisk => cluster.node(node).set_disk_full(true),
+        Fault::Pause => pause(&network, node, random_range(50..1_500) * TICK),
+        Fault::HungProcess => pause(&network, node, HUNG),
+        Fault::Starvation => starve(network.process(node)),
+        Fault::StarvationEverywhere => starve(network.processes()),
+        Fault::Transfer => drop(spawn(transfer(network.clone(), other))),
         Fault::ShortTerms => short_terms(&network).await,
         Fault::ChangeMembers => {
             if let Some(leader) = leader {
@@ -186,6 +219,34 @@ pub async fn inject(cluster: &mut Cluster, fault: Fault, node: NodeId) -> Result
         }
     }
     Ok(())
+}
+
+/// Asks the leader to hand over, as an operator does. It may refuse.
+pub async fn transfer(network: Arc<Network>, to: NodeId) {
+    if let Some(leader) = network.leader() {
+        drop(
+            leader
+                .cpu
+                .run(leader.group.hand_over(Some(to), deadline()))
+                .await,
+        );
+    }
+}
+
+fn pause(network: &Network, node: NodeId, time: Duration) {
+    if let Some(process) = network.process(node) {
+        process.pause(time);
+    }
+}
+
+fn starve(processes: impl IntoIterator<Item = Process>) {
+    let wait_max = any([30, 100, 300, 600]) * TICK;
+    // A priority helps against other processes, but not against a container's limit.
+    let of_detector = any([Duration::ZERO, wait_max]);
+    for process in processes {
+        process.cpu.set_wait_max(wait_max);
+        process.detector_cpu.set_wait_max(of_detector);
+    }
 }
 
 pub fn cut(network: &Network, links: Vec<Link>) {

@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use holdfast_consensus::raft::NodeId;
+use holdfast_consensus::raft::{GroupId, NodeId};
+
+/// The one group that the nodes run.
+pub const GROUP: GroupId = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Layout {
@@ -12,7 +15,7 @@ pub struct Layout {
     pub round_trips_ms: [u64; 3],
     /// This many nodes, from node 1 on, found the cluster as its voters. The others join as learners.
     pub founders: usize,
-    /// The zone whose voters come first in an election.
+    /// The zone that placement prefers for the leader.
     pub home: char,
     pub arbiter: Option<NodeId>,
     /// A learner that never gets a vote.
@@ -50,13 +53,6 @@ impl Layout {
 
     pub fn is_full(&self, node: NodeId) -> bool {
         ![self.arbiter, self.reader].contains(&Some(node))
-    }
-
-    /// Returns the order in which voters with equal logs campaign, as placement sets it.
-    pub fn election_order(&self) -> Vec<NodeId> {
-        let mut order = Vec::from_iter(self.nodes());
-        order.sort_by_key(|node| (!self.is_full(*node), self.zone(*node) != self.home));
-        order
     }
 
     pub fn round_trip(&self, from: NodeId, to: NodeId) -> Duration {

@@ -56,7 +56,7 @@ pub fn start(clients: &Arc<Clients>) -> Arc<ShortLeases> {
         for id in (1_000..).take_while(|_| revoking.is_working()) {
             check_revocation(&revoking, id).await;
             let pause = revoking.pace.lock().pause_max;
-            sleep(pause).await;
+            revoking.pause(pause).await;
         }
     });
     let short_leases = Arc::new(ShortLeases::default());
@@ -94,8 +94,7 @@ async fn check_revocation(clients: &Clients, id: i64) -> Option<()> {
     grant(&any_node(clients)?, id, LONG_TTL, clients.deadline()).await?;
     assert_eq!(renewed().await?, LONG_TTL, "lease {id} was granted");
     let revoke = Op::LeaseRevoke(LeaseRevokeRequest { id });
-    let revoked = propose(&any_node(clients)?.group, revoke, clients.deadline()).await;
-    revoked.ok()?;
+    commit(&any_node(clients)?, revoke, clients.deadline()).await?;
     assert_eq!(renewed().await?, 0, "lease {id} was revoked");
     Some(())
 }
@@ -134,10 +133,14 @@ fn any_node(clients: &Clients) -> Option<Process> {
     network.process(any(network.layout.nodes()))
 }
 
-async fn grant(process: &Process, id: i64, ttl: i64, deadline: Instant) -> Option<()> {
+pub async fn grant(process: &Process, id: i64, ttl: i64, deadline: Instant) -> Option<()> {
     let grant = Op::LeaseGrant(LeaseGrantRequest { id, ttl });
-    let granted = propose(&process.group, grant, deadline).await;
-    granted.ok().map(drop)
+    commit(process, grant, deadline).await
+}
+
+async fn commit(process: &Process, op: Op, deadline: Instant) -> Option<()> {
+    let proposed = process.cpu.run(propose(&process.group, op, deadline)).await;
+    proposed.ok().map(drop)
 }
 
 /// Sends a keep-alive. Returns the TTL of the lease, or 0 if it does not exist.
@@ -151,6 +154,6 @@ async fn renew(process: &Process, id: i64, deadline: Instant) -> Result<i64, Gro
         }
         .boxed()
     };
-    let times = process.serve(0, deadline, perform).await?;
+    let times = process.cpu.run(process.serve(0, deadline, perform)).await?;
     Ok(times.times[0].granted_seconds)
 }

@@ -2,140 +2,188 @@
 //! such a phase too, and calls the quorum the *core*.
 //!
 //! ```text
-//!   faults, one after the other ─▶ choose a core, repair only that ─▶ probes through its full nodes
-//!                                                                      └─▶ sometimes again, while a write fills the links
+//!   an outage ─▶ choose a core, repair only that ─▶ the bound passes ─▶ the term stays for a while
+//!                                                ├─ answers, lease ──────────────────────────────┤
+//!                                                                    ├─ calls, rest ─────────────┤
 //! ```
 //!
-//! The bound is 5 s, plus ten times the sum of the core's longest round trip and its longest sync. No full node of the
-//! core may go longer without an answered write, read or keep-alive.
+//! | rule | what must hold |
+//! | --- | --- |
+//! | `answers` | No full node of the core goes longer than the bound without an answered write, read and keep-alive |
+//! | `calls` | No call fails that starts at such a node after the bound |
+//! | `rest` | After the bound, the term stops rising |
+//! | `lease` | The lease of a dead holder ends in time |
 
 mod core;
+mod dead_holder;
+mod outage;
 mod probes;
+mod rest;
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
-use anyhow::Result;
+use anyhow::{Context, Result, anyhow};
+use futures_util::FutureExt;
+use holdfast_client::{Compare, Put, Txn};
 use holdfast_consensus::raft::NodeId;
+use holdfast_proto::command::command::Op;
 use rand::{random_bool, random_range};
 use tokio::time::sleep;
 
-use self::{core::Core, probes::Request};
+use self::{
+    core::Core,
+    dead_holder::DeadHolder,
+    outage::{Outage, write_in_background},
+    probes::{Probes, Request},
+};
 use crate::{
-    clients::Clients,
+    clients::{Clients, Pace, propose},
     cluster::{Cluster, deadline},
     determinism::TICK,
-    faults::{self, Fault, any},
-    node::Timers,
+    faults::{self, Fault, THIN_UPLINK_BYTES_PER_SECOND, any},
+    network::Network,
 };
 
-/// The faults that leave a quorum, or that the repair of the core ends. A repeated one is more likely.
-const LASTING_FAULTS: [Fault; 14] = [
-    Fault::Crash,
-    Fault::Isolate,
-    Fault::Partition,
-    Fault::CutLink,
-    Fault::CutZones,
-    Fault::CutOneWay,
-    Fault::Firewall,
-    Fault::LargePacketsLost,
-    Fault::LargePacketsLost,
-    Fault::ThinLinks,
-    Fault::Loss,
-    Fault::Jitter,
-    Fault::SlowSyncs,
-    Fault::HungDisk,
-];
-
-/// The bandwidth of a leader's links while a write fills them.
-const CONGESTED_BYTES_PER_SECOND: u64 = 50_000;
 /// With a longer bound, a write that outlasts it would be too large for a cheap run.
 const CONGESTED_BOUND_MAX: Duration = Duration::from_secs(12);
+/// How long a load runs before the rules apply. A thin link does no harm until a backlog has formed.
+const BACKLOG_FORMS_IN: Duration = Duration::from_secs(5);
 
 /// Plays the phase, and returns its summary.
 pub async fn check(cluster: &mut Cluster, clients: &Arc<Clients>) -> Result<String> {
-    inject_lasting_faults(cluster, clients).await?;
-    let core = Core::choose(cluster);
-    core.repair(cluster).await?;
-    let (nodes, bound) = (core.full_nodes(), core.bound(cluster));
-    let timeline = &clients.network.timeline;
-    timeline.note(format_args!(
-        "the core is {:?}; nodes {nodes:?} must serve within {bound:.1?}",
-        core.members
-    ));
-    // Some runs go on until the long timeouts have fired.
-    let time = Duration::from_secs(any([2, 2, 2, 2, 2, 12]));
-    let gap = probes::run(clients, &nodes, &Request::ALL, time, bound).await?;
-
-    let leader = cluster.network.leader().map(|it| it.id.node);
-    if let Some(leader) = leader.filter(|it| nodes.contains(it))
-        && bound <= CONGESTED_BOUND_MAX
-        && random_bool(0.12)
-    {
-        check_congested(clients, leader, &nodes, bound).await?;
+    let (network, outage) = (&clients.network, Outage::draw(cluster));
+    outage.prepare(cluster).await?;
+    // A holder that dies before the outage meets its elections. One that dies later mostly has a single leader.
+    let mut holder = None;
+    if random_bool(0.3) {
+        holder = DeadHolder::grant(network, deadline()).await;
     }
-    Ok(format!("longest gap {gap:.1?} of {bound:.1?}"))
+    let (core, faults) = outage.begin(cluster, clients).await?;
+    let (nodes, bound) = (core.full_nodes(), core.bound(cluster));
+    // A client allows for slow disks and distance.
+    clients.pace.lock().timeout = bound.max(Pace::CALM.timeout);
+    let since = network.timeline.time_of(Instant::now());
+    let situation = format!(
+        "{outage:?} {faults:?} since {since:.3?}, core {:?}, bound {bound:.1?}",
+        core.members
+    );
+    network.timeline.note(&situation);
+
+    let probes = Probes {
+        clients,
+        nodes: &nodes,
+        bound,
+    };
+    let checked = async {
+        let gap = check_rules(cluster, &probes, &core, outage, holder).await?;
+        let leader = network.leader().map(|it| it.id.node);
+        if let Some(leader) = leader.filter(|it| nodes.contains(it))
+            && outage == Outage::Mixed
+            && bound <= CONGESTED_BOUND_MAX
+            && random_bool(0.15)
+        {
+            check_congested(cluster, &probes, leader).await?;
+        }
+        anyhow::Ok(gap)
+    };
+    let gap = checked
+        .await
+        .map_err(|error| anyhow!("{error:#}; {situation}"))?;
+    Ok(format!("{situation}, longest gap {gap:.1?}"))
 }
 
-async fn inject_lasting_faults(cluster: &mut Cluster, clients: &Arc<Clients>) -> Result<()> {
-    let network = cluster.network.clone();
-    let mut faults = Vec::new();
-    if cluster.settings.timers == Timers::Default {
-        faults.extend(random_bool(0.2).then_some(Fault::Distance));
-        faults.extend(random_bool(0.2).then_some(Fault::SlowSyncsEverywhere));
+/// Returns the longest gap between two answers.
+async fn check_rules(
+    cluster: &Cluster,
+    probes: &Probes<'_>,
+    core: &Core,
+    outage: Outage,
+    holder: Option<DeadHolder>,
+) -> Result<Duration> {
+    let (clients, network) = (probes.clients, &cluster.network);
+    let lease = |holder| dead_holder::check(clients, holder, core.step(cluster), probes.bound);
+    let rules = async |holder| {
+        let rest = async {
+            sleep(probes.bound).await;
+            rest::check(cluster, &core.members, outage.draw_rest_time()).await
+        };
+        let both = async { tokio::try_join!(rest, lease(holder)).map(drop) };
+        probes.during(&Request::ALL, both).await
+    };
+    match outage {
+        Outage::PausingLeaders => {
+            // Each pause is a change of the faults, so the other rules apply after the last one.
+            tokio::select! {
+                ended = lease(holder) => ended?,
+                never = pause_leaders(network) => match never {},
+            }
+            rules(None).await
+        }
+        Outage::OverloadedUplink => tokio::select! {
+            gap = sleep(BACKLOG_FORMS_IN).then(|()| rules(holder)) => gap,
+            never = overload(clients, *any(probes.nodes)) => match never {},
+        },
+        _ => rules(holder).await,
     }
-    // An arbiter is there for the loss of the link between the two other zones.
-    let splits_zones = network.layout.arbiter.is_some() && random_bool(0.5);
-    if splits_zones {
-        faults.extend([Fault::ThinLinks, Fault::CutZones]);
-        // Placement keeps the leader at home.
-        let home = network.layout.election_order()[0];
+}
+
+/// Pauses whichever node leads, again and again, as an overcommitted host does.
+async fn pause_leaders(network: &Network) -> Infallible {
+    let (period, time) = (
+        random_range(2_000..4_000) * TICK,
+        random_range(300..900) * TICK,
+    );
+    loop {
+        sleep(period).await;
         if let Some(leader) = network.leader() {
-            drop(leader.group.hand_over(Some(home), deadline()).await);
-        }
-    } else {
-        faults.extend((0..any([0, 1, 1, 1, 2, 3])).map(|_| any(LASTING_FAULTS)));
-    }
-    for fault in faults {
-        sleep(random_range(0..700) * TICK).await;
-        faults::inject(cluster, fault, faults::victim(&network, 0.6)).await?;
-        if fault == Fault::CutZones {
-            // One side falls far behind. To catch up, it needs a leader that stays.
-            sleep(random_range(0..700) * TICK).await;
-            write_in_background(clients, faults::victim(&network, 1.0), 600_000);
-            sleep(random_range(0..1_000) * TICK).await;
+            let node = leader.id.node;
+            network
+                .timeline
+                .note(format_args!("node {node} pauses for {time:?}"));
+            leader.pause(time);
         }
     }
-    // Random resets are there to lose messages in the first phase. A link that loses packets for long only makes TCP slow.
-    let links = &network.links;
-    links.change(links.all(), |it| it.loss_resets = false);
-    sleep(random_range(0..1_500) * TICK).await;
-    if random_bool(if splits_zones { 0.8 } else { 0.4 }) {
-        faults::inject(cluster, Fault::Crash, faults::victim(&network, 1.0)).await?;
+}
+
+/// Writes twice as much as a thin uplink carries, without waiting for the answers.
+async fn overload(clients: &Arc<Clients>, node: NodeId) -> Infallible {
+    const WRITES_PER_SECOND: u32 = 5;
+    let bytes = 2 * THIN_UPLINK_BYTES_PER_SECOND / u64::from(WRITES_PER_SECOND);
+    // The comparison fails, so the value enters only the log. Blocking work cannot wait for a task here, which limits a
+    // snapshot to two chunks.
+    let txn = Txn::new()
+        .when([Compare::value("absent").greater("")])
+        .and_then([Put::new("absent", " ".repeat(bytes as usize))])
+        .into_request();
+    let process = clients.network.process(node).expect("the core runs");
+    loop {
+        let (group, write, deadline) = (
+            process.group.clone(),
+            Op::Txn(txn.clone()),
+            clients.deadline(),
+        );
+        clients.spawn(
+            process
+                .cpu
+                .run(async move { drop(propose(&group, write, deadline).await) }),
+        );
+        sleep(Duration::from_secs(1) / WRITES_PER_SECOND).await;
     }
-    Ok(())
 }
 
 /// Checks that reads and keep-alives go on while one write needs the leader's links for longer than the bound.
-async fn check_congested(
-    clients: &Arc<Clients>,
-    leader: NodeId,
-    nodes: &[NodeId],
-    bound: Duration,
-) -> Result<()> {
-    let (network, time) = (&clients.network, bound + Duration::from_secs(1));
-    let links = network.layout.others(leader).map(|to| (leader, to));
-    let rate = CONGESTED_BYTES_PER_SECOND;
-    network
-        .links
-        .change(links, |it| it.bytes_per_second = Some(rate));
-    write_in_background(clients, leader, (rate as f64 * time.as_secs_f64()) as usize);
+async fn check_congested(cluster: &mut Cluster, probes: &Probes<'_>, leader: NodeId) -> Result<()> {
+    let time = probes.bound + Duration::from_secs(1);
+    faults::inject(cluster, Fault::ThinUplink, leader).await?;
+    let bytes = THIN_UPLINK_BYTES_PER_SECOND as f64 * time.as_secs_f64();
+    write_in_background(probes.clients, leader, bytes as usize);
     let requests = [Request::Read, Request::KeepAlive];
-    probes::run(clients, nodes, &requests, time, bound).await?;
-    Ok(())
-}
-
-fn write_in_background(clients: &Arc<Clients>, node: NodeId, bytes: usize) {
-    let (timeline, writer) = (&clients.network.timeline, clients.clone());
-    timeline.note(format_args!("node {node} gets a write of {bytes} bytes"));
-    clients.spawn(async move { drop(writer.send(node, &writer.new_write(), bytes).await) });
+    let probed = probes.during(&requests, sleep(time).map(Ok)).await;
+    probed
+        .map(drop)
+        .with_context(|| format!("while one write fills the links of node {leader}"))
 }

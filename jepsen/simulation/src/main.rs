@@ -1,5 +1,5 @@
-//! Runs the real groups, failover, failure detector, openraft, log and state machine of three to five nodes in one
-//! process. Time, network and disks are simulated, so a seed repeats a run exactly.
+//! Runs the real groups, failover, failure detector, placement of leaders, openraft, log and state machine of three to five
+//! nodes in one process. Time, CPUs, network and disks are simulated, so a seed repeats a run exactly.
 //!
 //! ```text
 //!   clients ──▶ node: Group, detector ◀──▶ network ◀──▶ other nodes     faults act on nodes, disks and links
@@ -7,7 +7,7 @@
 //!      └─▶ history ──▶ the harness's checkers
 //! ```
 //!
-//! gRPC, the services and placement are not part of it. The harness tests those. [`mistakes`] is a second, simpler
+//! gRPC and the services are not part of it. The harness tests those. [`mistakes`] is a second, simpler
 //! simulation, of joining and healing.
 
 mod clients;
@@ -22,11 +22,13 @@ mod liveness;
 mod mistakes;
 mod network;
 mod node;
+mod placement;
 mod production;
 mod run;
 mod search;
 mod slow_disk;
 mod timeline;
+mod watches;
 
 use anyhow::Result;
 use clap::Parser;

@@ -8,16 +8,18 @@
 
 mod agenda;
 mod channels;
+pub mod cpu;
 pub mod degraded;
 pub mod detector;
 pub mod leader_poll;
 pub mod links;
-mod tcp;
+pub mod tcp;
 pub mod transport;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use holdfast_consensus::{
@@ -27,7 +29,7 @@ use holdfast_consensus::{
 use holdfast_detector::Reporter;
 use parking_lot::Mutex;
 
-use self::{agenda::Agenda, links::Links, tcp::Connection, transport::Transport};
+use self::{agenda::Agenda, cpu::Cpu, links::Links, tcp::Connection, transport::Transport};
 use crate::{layout::Layout, timeline::Timeline};
 
 /// One start of a node. After a crash, its tasks may still run, but it sends and receives nothing.
@@ -46,6 +48,28 @@ pub struct Process {
     pub transport: Arc<Transport>,
     pub reporter: Reporter,
     pub detector: detector::Inbox,
+    pub cpu: Arc<Cpu>,
+    /// The detector's thread asks for a higher priority, so it may run while the other threads starve.
+    pub detector_cpu: Arc<Cpu>,
+}
+
+impl Process {
+    pub fn term(&self) -> u64 {
+        self.group.leadership().borrow().term
+    }
+
+    /// Stops all threads for this time from now on. A time of zero ends a pause.
+    pub fn pause(&self, time: Duration) {
+        self.cpu.pause(time);
+        self.detector_cpu.pause(time);
+    }
+
+    /// Ends a pause and a starvation.
+    pub fn run_freely(&self) {
+        self.pause(Duration::ZERO);
+        self.cpu.set_wait_max(Duration::ZERO);
+        self.detector_cpu.set_wait_max(Duration::ZERO);
+    }
 }
 
 /// How a process ends. Either way, its disks keep only what was synced.
@@ -88,6 +112,8 @@ impl Network {
     /// Takes the process of a node off the network, if one runs.
     pub fn detach(&self, node: NodeId, crash: Crash) -> Option<Process> {
         let process = self.processes.lock().remove(&node)?;
+        // Its tasks must run to end.
+        process.run_freely();
         if crash == Crash::PowerCut {
             self.without_power.lock().insert(node);
         }
@@ -106,6 +132,10 @@ impl Network {
         self.processes.lock().get(&node).cloned()
     }
 
+    pub fn processes(&self) -> Vec<Process> {
+        self.processes.lock().values().cloned().collect()
+    }
+
     pub fn runs(&self, id: ProcessId) -> bool {
         let processes = self.processes.lock();
         processes.get(&id.node).is_some_and(|it| it.id == id)
@@ -120,8 +150,6 @@ impl Network {
         let processes = self.processes.lock();
         let leads = |it: &&Process| it.group.leadership().borrow().leader == Some(it.id.node);
         let leaders = processes.values().filter(leads);
-        leaders
-            .max_by_key(|it| it.group.leadership().borrow().term)
-            .cloned()
+        leaders.max_by_key(|it| it.term()).cloned()
     }
 }

@@ -11,10 +11,14 @@ use anyhow::{Result, bail};
 use holdfast_config::RaftConfig;
 use holdfast_consensus::{
     group::{Failover, Group, GroupLimits, MemberVersions, Raising, Retention, keep_log_within},
-    raft::{GroupId, NodeId, Parts, RaftGroup, SnapshotRate, Tuning},
+    raft::{NodeId, Parts, RaftGroup, SnapshotRate, Tuning},
 };
 use holdfast_detector::stepped::SteppedDetector;
-use holdfast_host::{StallMonitor, disk_space::DiskSpace, task::spawn};
+use holdfast_host::{
+    StallMonitor,
+    disk_space::{DiskSpace, Space},
+    task::spawn,
+};
 use holdfast_store::{
     memory_engine::MemoryDisk,
     state::{Database, StateError, StateOptions},
@@ -28,14 +32,18 @@ use tokio::{
 
 use crate::{
     determinism::TICK,
-    network::{Crash, Network, Process, ProcessId, detector, leader_poll, transport::Transport},
-    production,
+    layout::GROUP,
+    network::{
+        Crash, Network, Process, ProcessId, cpu::Cpu, detector, leader_poll, transport::Transport,
+    },
+    placement, production,
 };
 
-pub const GROUP: GroupId = 2;
+const DISK_BYTES: u64 = 1 << 40;
+const DISK_RESERVE_BYTES: u64 = 1 << 30;
 const SEGMENT_BYTES: u32 = 16 << 10;
 /// How often the state store looks for tables to flush.
-const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(25);
+const FLUSH_CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// The timeouts of Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +124,7 @@ pub struct Node {
     state_disk: MemoryDisk,
     /// A sync of the log takes a random time from this range.
     sync_times: watch::Sender<RangeInclusive<Duration>>,
+    is_disk_full: bool,
     /// The tasks that a crash ends at once.
     tasks: Vec<JoinHandle<()>>,
     /// The number of Raft snapshots that this node had installed before its latest crash.
@@ -132,6 +141,7 @@ impl Node {
             log_files: Arc::default(),
             state_disk: MemoryDisk::default(),
             sync_times: watch::Sender::new(Duration::ZERO..=Duration::ZERO),
+            is_disk_full: false,
             tasks: Vec::new(),
             snapshots: 0,
         }
@@ -146,11 +156,38 @@ impl Node {
         *self.sync_times.borrow().end()
     }
 
+    /// Fills the disk up to a part of its reserve, or frees it. The node can still write its log.
+    pub fn set_disk_full(&mut self, is_full: bool) {
+        self.is_disk_full = is_full;
+        if let Some(process) = self.network.process(self.id) {
+            self.measure_disk(process.group.raft().disk_space());
+        }
+    }
+
+    pub fn is_disk_full(&self) -> bool {
+        self.is_disk_full
+    }
+
+    fn measure_disk(&self, disk_space: &DiskSpace) {
+        let total = DISK_BYTES;
+        let free = if self.is_disk_full {
+            DISK_RESERVE_BYTES / 2
+        } else {
+            total
+        };
+        disk_space.record_measurement(&[Space { free, total }], 0);
+    }
+
     /// Starts the node from its disks, unless it runs.
     pub async fn start(&mut self) -> Result<()> {
         if self.network.process(self.id).is_some() {
             return Ok(());
         }
+        let cpu = Cpu::new(&self.network);
+        cpu.run(self.start_process(cpu.clone())).await
+    }
+
+    async fn start_process(&mut self, cpu: Arc<Cpu>) -> Result<()> {
         let (node, layout) = (self.id, self.network.layout);
         let (writer, database) = self.open_disks()?;
         let (shared_log, store) = (writer.log().clone(), database.group(GROUP)?);
@@ -159,12 +196,14 @@ impl Node {
         let sync_times = self.sync_times.subscribe();
         self.run(write_log(writer, sync_times, stall_monitor.clone()));
         self.run(flush_state(database));
+        self.run(report_event_loop(stall_monitor.clone()));
 
         let boot = rand::random_range(1..u64::MAX);
         let id = ProcessId { node, boot };
         let detector = SteppedDetector::new(node, boot, layout.nodes(), stall_monitor.clone());
         let transport = Transport::new(self.network.clone(), id, detector.reporter());
-        let disk_space = Arc::new(DiskSpace::new(0));
+        let disk_space = Arc::new(DiskSpace::new(DISK_RESERVE_BYTES));
+        self.measure_disk(&disk_space);
         let raft = RaftGroup::start(Parts {
             group_id: GROUP,
             node_id: node,
@@ -199,7 +238,7 @@ impl Node {
                 first_settings: Default::default(),
             },
         );
-        group.set_election_order(&layout.election_order());
+        group.set_election_order(&placement::election_order(&layout));
         group.set_arbiters(Vec::from_iter(layout.arbiter));
         let reporter = detector.reporter();
         let round_trips = Box::new(move || reporter.round_trips());
@@ -214,12 +253,18 @@ impl Node {
             transport,
             reporter: detector.reporter(),
             detector: inbox,
+            cpu,
+            detector_cpu: Cpu::new(&self.network),
         };
         self.network.attach(process.clone());
         self.run(failover.run());
         self.run(note_leaderships(self.network.clone(), process.clone()));
         self.run(leader_poll::follow(process.clone()));
-        self.run(detector::run(process, detector, inputs));
+        for peer in layout.others(node) {
+            self.run(process.transport.clone().keep_open(peer));
+        }
+        let detect = detector::run(process.clone(), detector, inputs);
+        self.tasks.push(process.detector_cpu.spawn(detect));
         self.run(keep_log_within(
             self.settings.log_bytes,
             SEGMENT_BYTES.into(),
@@ -308,6 +353,13 @@ async fn flush_state(database: Database) {
     loop {
         sleep(FLUSH_CHECK_EVERY).await;
         database.flush_due();
+    }
+}
+
+async fn report_event_loop(stall_monitor: Arc<StallMonitor>) {
+    loop {
+        stall_monitor.beats();
+        sleep(production::EVENT_LOOP_BEAT_INTERVAL).await;
     }
 }
 

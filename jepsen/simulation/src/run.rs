@@ -1,7 +1,7 @@
 //! One run, from its seed to its verdict.
 //!
 //! 1. Safety: faults come and go quickly, under many requests.
-//! 2. Liveness: faults stay, and a quorum that works must serve.
+//! 2. Liveness: faults stay, and a quorum that works must serve under a leader that stays.
 //! 3. All faults end. Every node must serve, the replicas must agree, and the checkers judge the history.
 
 use std::{
@@ -19,6 +19,7 @@ use holdfast_jepsen::{
     history::{History, Kind, NodeId, Op},
     run::judge::{Afterwards, judge},
 };
+use holdfast_proto::mvccpb::Event;
 use tracing_subscriber::fmt::time::uptime;
 
 use crate::{
@@ -30,6 +31,8 @@ use crate::{
     leases, liveness,
     network::Network,
     node::{Settings, Timers},
+    placement,
+    watches::Watcher,
 };
 
 /// The simulated time of the first phase.
@@ -136,7 +139,7 @@ async fn play(dir: &Path, options: &Options) -> Result<Outcome> {
     let (states, summary) = played.map_err(|error| anyhow!("{error:#}\n{cluster}"))?;
 
     let leader = cluster.network.leader();
-    let terms = leader.map_or(0, |it| it.group.leadership().borrow().term);
+    let terms = leader.map_or(0, |it| it.term());
     let snapshots = cluster.stop().await?;
     let (nodes, time) = (layout.zones.len(), start.elapsed());
     let history = std::mem::take(&mut *clients.history.lock());
@@ -158,6 +161,12 @@ async fn play_phases(
     leases::grant_lasting(&network).await?;
     clients.start();
     let short_leases = leases::start(clients);
+    let watcher = Watcher::start(network.clone());
+    let home_wait = match cluster.settings.timers {
+        Timers::Default => holdfast_placement::Policy::default().home_wait,
+        Timers::Short => Duration::from_secs(2),
+    };
+    holdfast_host::task::spawn(placement::run(network.clone(), home_wait));
     let injected = faults::inject_until(cluster, Instant::now() + FAULTY_TIME).await?;
 
     *clients.pace.lock() = Pace::CALM;
@@ -181,7 +190,9 @@ async fn play_phases(
     futures_util::future::try_join_all(nodes.map(|node| last_operations(clients, node))).await?;
     short_leases.check_that_all_expire(&network).await?;
     let states = eventually("common revision", async || final_states(&network).await).await?;
-    check_applied_once(&network)?;
+    let events = stored_events(&network)?;
+    check_applied_once(&events)?;
+    watcher.check(&events).await?;
     Ok((states, format!("{} faults, {progress}", injected.faults)))
 }
 
@@ -200,15 +211,22 @@ async fn last_operations(clients: &Clients, node: NodeId) -> Result<()> {
     Ok(())
 }
 
-/// Checks that no value was written at two revisions. The history shows that only if a read has met the further one.
-fn check_applied_once(network: &Network) -> Result<()> {
+fn stored_events(network: &Network) -> Result<Vec<Event>> {
     let process = network.process(1).context("all nodes run")?;
     let (published, view) = process.group.read();
-    let mut revisions = BTreeMap::new();
+    let mut events = Vec::new();
     for change in holdfast_mvcc::PastRevisions::new(1, published.revisions.current).changes(&view) {
-        let event = change?.event(&view, false)?;
+        events.push(change?.event(&view, false)?);
+    }
+    Ok(events)
+}
+
+/// Checks that no value was written at two revisions. The history shows that only if a read has met the further one.
+fn check_applied_once(events: &[Event]) -> Result<()> {
+    let mut revisions = BTreeMap::new();
+    for event in events {
         // A deletion has no value.
-        let Some(put) = event.kv.filter(|it| !it.value.is_empty()) else {
+        let Some(put) = event.kv.as_ref().filter(|it| !it.value.is_empty()) else {
             continue;
         };
         let (value, second) = (clients::number(&put.value), put.mod_revision);

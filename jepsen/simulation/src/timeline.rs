@@ -1,12 +1,15 @@
 //! The faults, campaigns and leaders of a run. A failed run prints them.
 
-use std::{fmt, time::Instant};
+use std::{
+    fmt,
+    time::{Duration, Instant},
+};
 
 use holdfast_consensus::raft::NodeId;
 use parking_lot::Mutex;
 
 /// The lines that are printed from the start and from the end of a long timeline.
-const PRINTED_LINES: (usize, usize) = (70, 20);
+const PRINTED_LINES: (usize, usize) = (20, 70);
 
 /// A node's request for votes.
 #[derive(Clone, Copy, Debug)]
@@ -36,6 +39,16 @@ impl Timeline {
         tracing::info!("{event}");
         let seconds = self.start.elapsed().as_secs_f64();
         self.lines.lock().push(format!("{seconds:8.3} s  {event}"));
+    }
+
+    /// Notes that a rule is broken now, and returns the error that ends the run.
+    pub fn broken(&self, rule: &str, how: impl fmt::Display) -> anyhow::Error {
+        self.note(format_args!("the rule `{rule}` is broken"));
+        anyhow::anyhow!("rule `{rule}` at {:.3?}: {how}", self.start.elapsed())
+    }
+
+    pub fn time_of(&self, instant: Instant) -> Duration {
+        instant - self.start
     }
 
     /// Records a campaign once, however many voters it asks.

@@ -63,8 +63,9 @@ fn the_copied_timeouts_are_those_of_a_node() {
         };
     }
     assert_copied!(node: APPEND_SILENCE_MAX, SNAPSHOT_STALL_MAX, LEADER_SILENCE_MAX);
+    assert_copied!(node: EVENT_LOOP_BEAT_INTERVAL);
     assert_copied!(transport: PEER_CONNECT_MAX, PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT);
     assert_copied!(node: HELLO_GRACE, GOSSIP_INTERVAL, GOSSIP_RETRY_INTERVAL, FOUNDERS_WAIT);
-    assert_copied!(transport: BULK_CHECK_EVERY, BULK_SILENT_CHECKS_MAX);
+    assert_copied!(transport: BULK_CHECK_EVERY, BULK_SILENT_CHECKS_MAX, PEER_PROBE_INTERVAL);
     assert_copied!(transport: LEADERS_ASKED_EVERY, PEER_PROBE_MAX, LARGE_FORWARD_BYTES_MIN);
 }

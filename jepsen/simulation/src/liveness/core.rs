@@ -10,7 +10,10 @@ use crate::{
     cluster::Cluster,
     faults::{HUNG, any},
     layout::Layout,
-    network::links::{Link, LinkFaults, between},
+    network::{
+        links::{Link, LinkFaults, between},
+        tcp::RETRANSMIT_AFTER,
+    },
 };
 
 /// The links of the core carry all that a run has written in a fraction of the bound.
@@ -51,24 +54,53 @@ impl Core {
         members.filter(|node| self.layout.is_full(*node)).collect()
     }
 
+    /// Returns the time in which the core must serve: 5 s to notice a fault, and ten steps to elect and to catch up.
     pub fn bound(&self, cluster: &Cluster) -> Duration {
-        let links = self.links().into_iter();
-        let round_trip = links.map(|it| cluster.network.links.round_trip(it)).max();
-        let syncs = self
-            .members
-            .iter()
-            .map(|it| cluster.nodes[it].longest_sync());
-        let pace = round_trip.unwrap_or_default() + syncs.max().unwrap_or_default();
-        Duration::from_secs(5) + 10 * pace
+        Duration::from_secs(5) + 10 * self.step(cluster)
+    }
+
+    /// Returns the longest time of one step of Raft: a round trip, a sync, and a wait for the CPU at each end.
+    ///
+    /// It counts each node that can lead. The cluster does not know the core, and rightly keeps a slower leader that works.
+    pub fn step(&self, cluster: &Cluster) -> Duration {
+        let network = &cluster.network;
+        let nodes = [self.members.clone(), self.rivals(cluster)].concat();
+        let links = between(nodes.clone(), nodes.clone()).into_iter();
+        let round_trips = links.map(|link| {
+            let faults = network.links.faults(link);
+            let round_trip = network.links.round_trip(link) + 2 * faults.jitter;
+            // A lossy link sends a message a second time.
+            if faults.loss > 0.0 {
+                2 * round_trip + RETRANSMIT_AFTER
+            } else {
+                round_trip
+            }
+        });
+        let syncs = nodes.iter().map(|it| cluster.nodes[it].longest_sync());
+        let processes = nodes.iter().filter_map(|it| network.process(*it));
+        let waits = processes.map(|it| 2 * it.cpu.wait_max());
+        [round_trips.max(), syncs.max(), waits.max()]
+            .into_iter()
+            .flatten()
+            .sum()
     }
 
     /// Makes the members work and reach each other. They stay as distant and as slow as they are.
     pub async fn repair(&self, cluster: &mut Cluster) -> Result<()> {
         cluster.network.links.change(self.links(), repair_link);
+        // Writes are rightly refused unless a quorum has space.
+        let has_space = |node| works(cluster, node) && !cluster.nodes[&node].is_disk_full();
+        let needs_space = !self.voters.is_quorum(has_space);
         for member in &self.members {
+            if let Some(process) = cluster.network.process(*member) {
+                process.pause(Duration::ZERO);
+            }
             let node = cluster.node(*member);
             if node.longest_sync() == HUNG {
                 node.set_sync_times(Duration::ZERO, Duration::ZERO);
+            }
+            if needs_space {
+                node.set_disk_full(false);
             }
             node.start().await?;
         }
@@ -82,38 +114,59 @@ impl Core {
     /// which of them is the core.
     fn connect_rivals(&self, cluster: &Cluster) {
         let links = &cluster.network.links;
-        let reaches = |from: NodeId, to: NodeId| {
-            let is_open =
-                links.faults((from, to)).carries_all() && links.faults((to, from)).cut.is_none();
-            works(cluster, from) && works(cluster, to) && (from == to || is_open)
-        };
-        let voters = self.voters.iter().copied();
-        let rivals = voters.clone().filter(|node| {
-            !self.members.contains(node) && self.voters.is_quorum(|to| reaches(*node, to))
-        });
-        let rivals = Vec::from_iter(rivals);
         let reaches_all = |node: NodeId| {
-            let mut others = voters.clone().filter(|it| works(cluster, *it));
-            others.all(|other| reaches(node, other) && reaches(other, node))
+            let mut others = self.voters.iter().copied().filter(|it| works(cluster, *it));
+            others.all(|other| reaches(cluster, node, other) && reaches(cluster, other, node))
         };
         if !self.full_nodes().into_iter().any(reaches_all) {
-            links.change(between(rivals, self.members.clone()), repair_link);
+            links.change(
+                between(self.rivals(cluster), self.members.clone()),
+                repair_link,
+            );
         }
+    }
+
+    /// Returns the voters outside the core that can lead a quorum.
+    fn rivals(&self, cluster: &Cluster) -> Vec<NodeId> {
+        let outside = self
+            .voters
+            .iter()
+            .copied()
+            .filter(|it| !self.members.contains(it));
+        let can_lead = |node: &NodeId| self.voters.is_quorum(|to| reaches(cluster, *node, to));
+        outside.filter(can_lead).collect()
     }
 
     fn links(&self) -> Vec<Link> {
         between(self.members.clone(), self.members.clone())
     }
 
-    fn repairs(&self, cluster: &Cluster) -> usize {
-        let is_broken = |link: &Link| !cluster.network.links.faults(*link).carries_all();
+    /// Returns how many of the members and of their links need a repair.
+    pub fn repairs(&self, cluster: &Cluster) -> usize {
+        let is_broken = |link: &Link| {
+            let faults = cluster.network.links.faults(*link);
+            let is_thin = faults
+                .bytes_per_second
+                .is_some_and(|it| it < BYTES_PER_SECOND_MIN);
+            is_thin || !faults.carries_all()
+        };
         let nodes = self.members.iter().filter(|node| !works(cluster, **node));
         nodes.count() + self.links().into_iter().filter(is_broken).count()
     }
 }
 
 fn works(cluster: &Cluster, node: NodeId) -> bool {
-    cluster.network.process(node).is_some() && cluster.nodes[&node].longest_sync() < HUNG
+    let runs = cluster
+        .network
+        .process(node)
+        .is_some_and(|it| !it.cpu.is_paused());
+    runs && cluster.nodes[&node].longest_sync() < HUNG
+}
+
+fn reaches(cluster: &Cluster, from: NodeId, to: NodeId) -> bool {
+    let links = &cluster.network.links;
+    let is_open = links.faults((from, to)).carries_all() && links.faults((to, from)).cut.is_none();
+    works(cluster, from) && works(cluster, to) && (from == to || is_open)
 }
 
 fn repair_link(faults: &mut LinkFaults) {

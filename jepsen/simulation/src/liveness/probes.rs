@@ -1,11 +1,12 @@
-//! Sends requests through the nodes that must serve, and measures the longest time without an answer.
+//! The rules `answers` and `calls`. Sends requests through the nodes that must serve, and judges their outcomes.
 
 use std::{
+    cell::Cell,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use futures_util::future::try_join_all;
 use holdfast_consensus::raft::NodeId;
 use holdfast_jepsen::history::{Kind, Op};
@@ -15,7 +16,7 @@ use tokio::{
 };
 
 use crate::{
-    clients::{Clients, KEYS},
+    clients::{Clients, KEYS, draw_padding},
     leases,
 };
 
@@ -45,7 +46,7 @@ impl Request {
                 return renewed.map_err(|error| error.to_string());
             }
         };
-        let outcome = clients.send(node, &op, 0).await;
+        let outcome = clients.send(node, &op, draw_padding()).await;
         if outcome.kind == Kind::Ok {
             Ok(())
         } else {
@@ -54,54 +55,76 @@ impl Request {
     }
 }
 
-/// Sends each kind of request through each node, until one is answered after `time`. Returns the longest gap between two
-/// answers, and fails as soon as a gap exceeds `bound`.
-pub async fn run(
-    clients: &Arc<Clients>,
-    nodes: &[NodeId],
-    requests: &[Request],
-    time: Duration,
-    bound: Duration,
-) -> Result<Duration> {
-    let mut probes = Vec::new();
-    for node in nodes {
-        let each = requests.iter();
-        probes.extend(each.map(|request| probe(clients, *node, *request, time, bound)));
-    }
-    let gaps = try_join_all(probes).await?;
-    Ok(gaps.into_iter().max().unwrap_or_default())
+pub struct Probes<'a> {
+    pub clients: &'a Arc<Clients>,
+    /// The nodes that must serve.
+    pub nodes: &'a [NodeId],
+    pub bound: Duration,
 }
 
-async fn probe(
-    clients: &Arc<Clients>,
-    node: NodeId,
-    request: Request,
-    time: Duration,
-    bound: Duration,
-) -> Result<Duration> {
-    let (start, (report, mut outcomes)) = (Instant::now(), mpsc::unbounded_channel());
-    let (mut answered_at, mut longest_gap) = (start, Duration::ZERO);
-    let (mut ticks, mut last_error) = (interval(bound / REQUESTS_PER_BOUND), None);
-    while answered_at < start + time {
-        tokio::select! {
-            biased;
-            Some(outcome) = outcomes.recv() => match outcome {
-                Ok(()) => {
-                    longest_gap = longest_gap.max(answered_at.elapsed());
-                    (answered_at, last_error) = (Instant::now(), None);
+impl Probes<'_> {
+    /// Sends each kind of request through each node, until `other_checks` end. The bound counts from now. Returns the
+    /// longest gap between two answers.
+    pub async fn during(
+        &self,
+        requests: &[Request],
+        other_checks: impl Future<Output = Result<()>>,
+    ) -> Result<Duration> {
+        let is_over = Cell::new(false);
+        let mut probes = Vec::new();
+        for node in self.nodes {
+            probes.extend(
+                requests
+                    .iter()
+                    .map(|request| self.probe(*node, *request, &is_over)),
+            );
+        }
+        let other_checks = async { other_checks.await.map(|()| is_over.set(true)) };
+        let (gaps, ()) = tokio::try_join!(try_join_all(probes), other_checks)?;
+        Ok(gaps.into_iter().max().unwrap_or_default())
+    }
+
+    async fn probe(
+        &self,
+        node: NodeId,
+        request: Request,
+        is_over: &Cell<bool>,
+    ) -> Result<Duration> {
+        let (timeline, bound) = (&self.clients.network.timeline, self.bound);
+        let (start, (report, mut outcomes)) = (Instant::now(), mpsc::unbounded_channel());
+        let (mut answered_at, mut longest_gap) = (start, Duration::ZERO);
+        let (mut ticks, mut last_error) = (interval(bound / REQUESTS_PER_BOUND), None);
+        let is_after_bound = |sent: Instant| sent >= start + bound;
+        // The calls that must succeed, and have not ended.
+        let mut awaited = 0;
+        while !is_over.get() || awaited > 0 {
+            tokio::select! {
+                biased;
+                Some((sent, outcome)) = outcomes.recv() => match outcome {
+                    Ok(()) => {
+                        awaited -= usize::from(is_after_bound(sent));
+                        longest_gap = longest_gap.max(answered_at.elapsed());
+                        (answered_at, last_error) = (Instant::now(), None);
+                    }
+                    Err(error) if is_after_bound(sent) => {
+                        let sent = timeline.time_of(sent);
+                        let how = format!("a {request:?} that node {node} got at {sent:.3?} has failed: {error}");
+                        return Err(timeline.broken("calls", how));
+                    }
+                    Err(error) => last_error = Some(error),
+                },
+                () = sleep_until((answered_at + bound).into()) => {
+                    let error: String = last_error.unwrap_or_else(|| "none".to_owned());
+                    let how = format!("node {node} has answered no {request:?} for {bound:.1?} (last error: {error})");
+                    return Err(timeline.broken("answers", how));
                 }
-                Err(error) => last_error = Some(error),
-            },
-            () = sleep_until((answered_at + bound).into()) => {
-                let event = format!("node {node} has answered no {request:?} for {bound:.1?}");
-                clients.network.timeline.note(&event);
-                bail!("{event}; the last error: {}", last_error.as_deref().unwrap_or("none"));
-            }
-            _ = ticks.tick() => {
-                let (sender, report) = (clients.clone(), report.clone());
-                clients.spawn(async move { drop(report.send(request.send(&sender, node).await)) });
+                _ = ticks.tick() => if !is_over.get() {
+                    let (clients, report, sent) = (self.clients.clone(), report.clone(), Instant::now());
+                    awaited += usize::from(is_after_bound(sent));
+                    self.clients.spawn(async move { drop(report.send((sent, request.send(&clients, node).await))) });
+                }
             }
         }
+        Ok(longest_gap)
     }
-    Ok(longest_gap)
 }

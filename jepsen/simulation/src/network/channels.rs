@@ -1,5 +1,5 @@
-//! The HTTP/2 connections from one process to its peers, as `holdfast-transport` keeps them. Each is dialed on demand,
-//! and closed when its pings get no answer.
+//! The HTTP/2 connections from one process to its peers, as `holdfast-transport` keeps them. Each is opened before it
+//! is needed, and closed when its pings get no answer.
 
 use std::{
     collections::BTreeMap,
@@ -29,7 +29,7 @@ use super::{
 };
 use crate::production::{
     BULK_CHECK_EVERY, BULK_SILENT_CHECKS_MAX, PEER_CONNECT_MAX, PEER_KEEPALIVE_INTERVAL,
-    PEER_KEEPALIVE_TIMEOUT,
+    PEER_KEEPALIVE_TIMEOUT, PEER_PROBE_INTERVAL,
 };
 
 /// The receiver of a stream counts its bytes one frame of HTTP/2 at a time.
@@ -46,6 +46,16 @@ pub enum Channel {
     Snapshots,
     /// The requests of clients that a degraded node passes on.
     Calls,
+}
+
+impl Channel {
+    pub const ALL: [Self; 5] = [
+        Self::Urgent,
+        Self::LargeWrites,
+        Self::Appends,
+        Self::Snapshots,
+        Self::Calls,
+    ];
 }
 
 /// An open connection.
@@ -97,6 +107,16 @@ impl Channels {
         slots.entry((peer, channel)).or_default().clone()
     }
 
+    /// Dials again whenever the connection has closed.
+    pub async fn keep_open(&self, to: NodeId, channel: Channel) {
+        loop {
+            if let Ok(line) = self.connect(to, channel).await {
+                line.socket.until_closed().await;
+            }
+            sleep(PEER_PROBE_INTERVAL).await;
+        }
+    }
+
     /// Returns the connection, after dialing if there is none. The dial goes on if the caller gives up.
     pub fn connect(&self, to: NodeId, channel: Channel) -> Dialed {
         let slot = self.slot(to, channel);
@@ -110,16 +130,19 @@ impl Channels {
         }
         let (network, me, progress) = (self.network.clone(), self.me, slot.progress.clone());
         let dial = async move {
-            let dialed = timeout(PEER_CONNECT_MAX, tcp::dial(network, me, to)).await;
+            // The machine completes the handshake, also while the process waits for a CPU.
+            let handshake = tokio::spawn(timeout(PEER_CONNECT_MAX, tcp::dial(network, me, to)));
+            let dialed = handshake.await.map_err(|error| unreachable(to, error))?;
             let dialed = dialed.map_err(|error| unreachable(to, error))?;
             let (socket, peer) = dialed.map_err(|error| unreachable(to, format!("{error:?}")))?;
-            spawn(keep_alive(socket.clone(), channel, progress));
-            Ok(Arc::new(Line {
+            let line = Arc::new(Line {
                 socket,
                 peer,
                 heartbeats: OnceCell::new(),
                 forwards: OnceCell::new(),
-            }))
+            });
+            spawn(keep_alive(line.clone(), channel, progress));
+            Ok(line)
         };
         let dialed = dial.boxed().shared();
         spawn(dialed.clone());
@@ -152,31 +175,29 @@ pub fn send_counted(
 }
 
 /// Waits for the answer to a ping, which queues behind the data of the connection.
-pub async fn ping(socket: &Socket) {
-    let (other, (answer, answered)) = (socket.other_end(), oneshot::channel());
-    socket.send(0, move || {
-        other.send(0, move || answer.send(()).unwrap_or_default());
-    });
+pub async fn ping(line: &Line) {
+    let (other, cpu) = (line.socket.other_end(), line.peer.cpu.clone());
+    let (answer, answered) = oneshot::channel();
+    let respond = async move { other.send(0, move || answer.send(()).unwrap_or_default()) };
+    line.socket.send(0, move || drop(cpu.spawn(respond)));
     if answered.await.is_err() {
         std::future::pending().await
     }
 }
 
-async fn keep_alive(socket: Socket, channel: Channel, progress: Arc<Progress>) {
+async fn keep_alive(line: Arc<Line>, channel: Channel, progress: Arc<Progress>) {
+    let socket = &line.socket;
     let until_dead = async {
         match channel {
             Channel::Urgent | Channel::LargeWrites | Channel::Calls => loop {
-                until_idle(&socket).await;
-                if timeout(PEER_KEEPALIVE_TIMEOUT, ping(&socket))
-                    .await
-                    .is_err()
-                {
+                until_idle(socket).await;
+                if timeout(PEER_KEEPALIVE_TIMEOUT, ping(&line)).await.is_err() {
                     return;
                 }
             },
             Channel::Appends | Channel::Snapshots => tokio::select! {
-                () = ping_while_idle(&socket) => {}
-                () = until_without_progress(&socket, &progress) => {}
+                () = ping_while_idle(&line) => {}
+                () = until_without_progress(socket, &progress) => {}
             },
         }
     };
@@ -193,10 +214,10 @@ async fn until_idle(socket: &Socket) {
     }
 }
 
-async fn ping_while_idle(socket: &Socket) {
+async fn ping_while_idle(line: &Line) {
     loop {
-        until_idle(socket).await;
-        ping(socket).await;
+        until_idle(&line.socket).await;
+        ping(line).await;
     }
 }
 

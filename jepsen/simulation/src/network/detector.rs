@@ -148,6 +148,7 @@ impl Driver {
         self.connections.insert(id, None);
         let dial = tcp::dial(self.network.clone(), self.me, peer);
         let inbox = self.inbox.clone();
-        spawn(async move { drop(inbox.send(Input::Dialed(id, dial.await))) });
+        // The machine completes the handshake, also while the process waits for a CPU.
+        tokio::spawn(async move { drop(inbox.send(Input::Dialed(id, dial.await))) });
     }
 }

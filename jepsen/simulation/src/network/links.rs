@@ -28,6 +28,8 @@ pub struct LinkFaults {
     pub cut: Option<Loss>,
     /// Connections that the sender dials are silent in both directions. Those that the receiver dials work.
     pub has_firewall: bool,
+    /// The sender cannot open a connection, as with a dead name server or an expired certificate. Open ones work.
+    pub failing_dials: Option<Loss>,
     /// Larger packets are lost, as with a wrong MTU.
     pub packet_bytes_max: Option<usize>,
     /// The bandwidth, which all connections share.
@@ -79,6 +81,8 @@ impl fmt::Display for LinkFaults {
         let faults = [
             self.cut.map(|how| format!("cut ({how:?})")),
             self.has_firewall.then(|| "firewall".to_owned()),
+            self.failing_dials
+                .map(|how| format!("no new connections ({how:?})")),
             self.packet_bytes_max
                 .map(|max| format!("packets up to {max} bytes")),
             self.bytes_per_second.map(|rate| format!("{rate} bytes/s")),

@@ -33,7 +33,7 @@ const PACKET_BYTES: usize = 1_500;
 /// A sender that respects [`Socket::until_writable`] waits while this much is unsent.
 const SEND_BUFFER_BYTES: usize = 64 << 10;
 /// Linux's pause before the first retransmission. A round trip is added.
-const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
+pub const RETRANSMIT_AFTER: Duration = Duration::from_millis(200);
 /// After this many retransmissions of one message, the sender gives up, as Linux does on a closed socket.
 const RETRANSMISSIONS_MAX: u32 = 8;
 
@@ -92,6 +92,11 @@ pub async fn dial(
     to: NodeId,
 ) -> Result<(Socket, Process), DialError> {
     let (there, back) = ((from.node, to), (to, from.node));
+    match network.links.faults(there).failing_dials {
+        Some(Loss::Reset) => return Err(DialError::NoRoute),
+        Some(Loss::Silent) => return std::future::pending().await,
+        None => {}
+    }
     let cross = async |link| {
         sleep(network.links.round_trip(link) / 2).await;
         let is_on = network.runs(from) && network.has_power(to);

@@ -2,7 +2,7 @@
 
 use std::{future::ready, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, future::join_all};
 use holdfast_consensus::raft::{
     NodeId, PeerTransport,
     transport::{BoxFuture, BoxStream, Progress},
@@ -59,7 +59,8 @@ pub(super) async fn call<T: Send + 'static>(
             server.send(bytes, move || drop(answer.send(served)));
         }
     };
-    line.socket.send(bytes, move || drop(spawn(handle)));
+    let cpu = line.peer.cpu.clone();
+    line.socket.send(bytes, move || drop(cpu.spawn(handle)));
     tokio::select! {
         biased;
         Ok(answer) = answered => answer,
@@ -73,8 +74,13 @@ impl Transport {
         Arc::new(Self { channels, reporter })
     }
 
+    /// Keeps all connections to a peer open.
+    pub async fn keep_open(self: Arc<Self>, to: NodeId) {
+        join_all(Channel::ALL.map(|channel| self.channels.keep_open(to, channel))).await;
+    }
+
     /// Makes a call of its own on the urgent connection.
-    pub(super) fn ask<Q, T, F>(
+    pub fn ask<Q, T, F>(
         &self,
         to: NodeId,
         request: Q,
@@ -112,7 +118,7 @@ impl Transport {
                 // The stream opens even if this caller gives up.
                 let opening = line.clone();
                 let opened = spawn(async move {
-                    let open = stream(&opening).get_or_init(|| ping(&opening.socket));
+                    let open = stream(&opening).get_or_init(|| ping(&opening));
                     tokio::select! {
                         _ = open => Ok(()),
                         () = opening.socket.until_closed() => Err(unreachable(to, "the connection broke")),
@@ -147,8 +153,9 @@ impl Transport {
 
             let (server, answer) = (line.socket.other_end(), to_client.clone());
             let arrived = UnboundedReceiverStream::new(arrived).take_until(server.until_closed());
-            let served = serve(line.peer.clone(), arrived.boxed());
-            spawn(async move {
+            let peer = line.peer.clone();
+            line.peer.cpu.spawn(async move {
+                let served = serve(peer, arrived.boxed());
                 let mut served = served.take_until(Box::pin(server.until_closed()));
                 while let Some(next) = served.next().await {
                     let (bytes, answer) = (size(&next), answer.clone());
