@@ -67,8 +67,12 @@ bugs! {
     LeaderReturnedLagging = "leader-returned-lagging":
         "leadership returns at once to a home node that lacks entries, and its log counts as complete",
     LearnerCommits = "learner-commits": "learners count for the commit of a follower",
+    LeaseClockIgnoresDistance = "lease-clock-ignores-distance":
+        "the clock of the leases stops between two confirmations by distant voters",
     LeaseEndsEarly = "lease-ends-early": "a new leader gives existing leases no time to live",
     LeaseEndsLate = "lease-ends-late": "a new leader gives each lease half a minute",
+    LeaseRestartsAtEachElection = "lease-restarts-at-each-election":
+        "each new leader gives a lease its full time again, even if it was not renewed",
     LeaseRevived = "lease-revived": "a new leader renews leases that have ended, as if it had not loaded them yet",
     LockWithTwoHolders = "lock-with-two-holders": "every waiter takes the lock when its holder leaves",
     LogPurgedPastDurable = "log-purged-past-durable": "the log is purged up to what is applied, durable or not",

@@ -247,10 +247,10 @@ fn keep_alives_make_no_log_entry_and_time_without_a_quorum_is_given_back() {
         let mut strict = through.keep_alives(true).await;
         let mut patient = through.keep_alives(false).await;
         through.grant(1, 3).await.unwrap();
-        // Each new leader appends one entry.
+        // Each new leader appends its first entry, a checkpoint of the lease, and the removal of that checkpoint.
         let entries = async || {
             let group = cluster.node(leader).default_group().await;
-            group.committed_index as i64 - group.term as i64
+            group.committed_index as i64 - 3 * group.term as i64
         };
         let before = entries().await;
         for _ in 0..20 {

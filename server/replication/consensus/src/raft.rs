@@ -105,7 +105,7 @@ pub(crate) use self::{
     awaited::{Committed, Fate, Wait},
     config_change::MembersError,
     election::{ElectionState, LogEnd, Surroundings},
-    lease_observer::LeaseChange,
+    lease_observer::LeaseEvent,
     pace::SyncTime,
     propose::ProposeError,
     read_index::{ReadClaim, ReadIndexAck},

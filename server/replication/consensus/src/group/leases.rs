@@ -1,6 +1,6 @@
 //! Leases, from the client's request to the stored state. This file answers keep-alives and TTL queries on the leader.
 //!
-//! The replicated state has each lease and its keys, but no deadline. Only the leader has the deadlines, in memory.
+//! The replicated state has each lease and its keys, but no deadline. The leader has the deadlines, in memory.
 //!
 //! ```text
 //!   grant, revoke ─────▶ Group::propose ─▶ Raft log ─▶ state machine ─▶ store: lease records, attached keys
@@ -18,9 +18,11 @@
 //! | `api/lease.rs` | The Lease service. It reads the list of leases and their keys from the local replica |
 //! | `api/lease/keep_alive.rs` | The keep-alive stream, which batches requests |
 //! | `group/leases.rs` | Sends keep-alives and TTL queries to the leader, and answers them there |
-//! | `group/leases/deadlines.rs` | The leader's deadlines, on a clock that stops without a quorum |
+//! | `group/leases/deadlines.rs` | The leader's deadlines |
+//! | `group/leases/countdowns.rs` | What remains of each checkpoint, on every replica |
+//! | `group/leases/clock.rs` | The clock of both, which stops without a leader or a quorum |
 //! | `group/leases/expiry.rs` | Loads the leases after an election; proposes revocations and checkpoints |
-//! | `raft/lease_observer.rs` | Reports applied grants and revocations to the deadlines |
+//! | `raft/lease_observer.rs` | Reports applied changes of leases to the deadlines and the countdowns |
 //! | `mvcc/lease.rs` | The lease record; applies grants and checkpoints |
 //! | `mvcc/attachment.rs` | The index from a lease to its keys |
 //! | `mvcc/execution.rs` | Attaches a key in a put; applies revocations |
@@ -31,8 +33,9 @@
 //!   [`crate::limits::lease`] says how much later it can expire.
 //! - A keep-alive is answered only after a quorum has confirmed the leader. So any later leader is elected after the
 //!   keep-alive arrived. That leader restarts the TTL of each lease, or continues from the lease's checkpoint.
-//! - A checkpoint records the remaining TTL of a long lease in the log. A keep-alive makes no log entry, except to
-//!   remove a checkpoint before it is answered.
+//! - A checkpoint records the remaining TTL of a lease in the log: after an election, and when a long lease is idle. So
+//!   elections restart a TTL only once between two keep-alives.
+//! - A keep-alive makes no log entry, except to remove a checkpoint before it is answered.
 //! - Only the leader expires leases. Its revocation is never forwarded, and names the grant that it ends. So it cannot
 //!   end a later lease with the same id.
 //! - A revocation deletes all keys of the lease in one revision.
@@ -41,7 +44,11 @@
 //! - A follower only forwards keep-alives. Its own disk and state can lag without harm to a lease, while the other
 //!   voters can still commit.
 
+mod clock;
+mod countdowns;
 mod deadlines;
+#[cfg(test)]
+mod election_tests;
 pub(super) mod expiry;
 
 use std::{
@@ -69,7 +76,7 @@ use super::{
 };
 use crate::{
     limits,
-    raft::{NodeId, ReadIndexError},
+    raft::{NodeId, Pace, ReadIndexError},
 };
 
 /// The in-memory lease state of a group. The leader uses it to track deadlines.
@@ -106,10 +113,10 @@ struct LeaseTerm {
 }
 
 impl LeaseTerm {
-    fn new(term: u64) -> Self {
+    fn new(term: u64, pace: Pace) -> Self {
         LeaseTerm {
             term,
-            deadlines: Mutex::new(Deadlines::new(Instant::now())),
+            deadlines: Mutex::new(Deadlines::new(Instant::now(), pace)),
             granted: Notify::new(),
             checkpoint_order: RwLock::new(()),
         }
@@ -271,32 +278,79 @@ impl Group {
             let removal = Op::LeaseCheckpoint(LeaseCheckpoint {
                 leases: renewed.outdated.clone(),
             });
-            if !self.propose_as_leader(removal, true).await {
+            if !self.propose_as_leader(leases, removal, true).await {
                 return Err(ReadIndexError::NotLeader(None));
             }
             let mut deadlines = leases.deadlines.lock();
-            deadlines.checkpoints_removed(&renewed.outdated);
+            deadlines.checkpoints_removed(&renewed.outdated, Instant::now());
         }
         Ok(renewed.times)
     }
 
-    /// Proposes a lease command on this node, without forwarding and without the limit on proposals in flight. Returns
-    /// whether the command was applied.
-    async fn propose_as_leader(&self, op: Op, may_share: bool) -> bool {
+    /// Proposes a lease command on this node, without forwarding and without the limit on proposals in flight. It is
+    /// appended only in the term of `leases`. Returns whether the command was applied.
+    async fn propose_as_leader(&self, leases: &LeaseTerm, op: Op, may_share: bool) -> bool {
         let command = Command {
             min_version: mvcc::LEASES,
             op: Some(op),
             ..Default::default()
         };
         let command = command.encode_to_vec().into();
-        let attempt = self.offer_here(&Offer { command, may_share }, None).await;
+        let offer = Offer { command, may_share };
+        let attempt = self.offer_here(&offer, Some(leases.term)).await;
         matches!(attempt, Attempt::Done(_))
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::{group::tests::alone, raft::scripted};
+    use std::time::Duration;
+
+    use holdfast_proto::{command::Settings, etcdserverpb::LeaseGrantRequest};
+
+    use super::*;
+    use crate::{
+        group::tests::{alone, late},
+        raft::scripted,
+    };
+
+    async fn depose_and_elect(group: &Group) {
+        let term = group.leadership().borrow().term + 1;
+        let heartbeat = peer::AppendRequest {
+            group_id: group.id(),
+            vote: Some(scripted::vote(2, term)),
+            ..Default::default()
+        };
+        group.raft.handle_heartbeat(heartbeat).await.unwrap();
+        let election = || group.raft.election_state().0;
+        scripted::until("later term", || election().ballot.term >= term).await;
+        group.raft.campaign(&election()).await.unwrap();
+        scripted::until_led(&group.raft, term + 1).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_lease_ends_although_no_term_lasts_for_a_second() {
+        let dir = tempfile::tempdir().unwrap();
+        let log = scripted::open_log(&dir.path().join("log"));
+        let group = alone(1, &log, dir.path()).await;
+        let raise = Op::SetSettings(Settings {
+            version: mvcc::LEASES,
+            ..Default::default()
+        });
+        let grant = Op::LeaseGrant(LeaseGrantRequest { id: 1, ttl: 2 });
+        let began = Instant::now();
+        for op in [raise, grant] {
+            group.propose(scripted::command(op), late()).await.unwrap();
+        }
+        let elections = async {
+            while mvcc::lease(&group.read().1, 1).unwrap().is_some() {
+                depose_and_elect(&group).await;
+                tokio::time::sleep(Duration::from_millis(700)).await;
+            }
+        };
+        scripted::within_a_minute("end of the lease", elections).await;
+        assert!(began.elapsed() >= Duration::from_secs(2));
+    }
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_table_that_gets_no_more_changes_is_not_confirmed() {

@@ -6,7 +6,8 @@
 //! - With a steady leader, by [`TICK`] and the time that its revocation waits and takes to commit. Leases that
 //!   run out together are revoked in batches of [`EXPIRY_BATCH_MAX`].
 //! - By the time in which no leader could answer keep-alives.
-//! - With each change of the leader, by the TTL, but at most by twice [`CHECKPOINT_INTERVAL`].
+//! - By its TTL at the first change of the leader since that keep-alive. Further changes add nothing.
+//! - By the time since its last checkpoint and a second, if a new leader was down or cut off during that time.
 
 use std::time::Duration;
 
@@ -17,21 +18,27 @@ pub const LEASES_MAX: usize = 2_000_000;
 /// Longest pause between two quorum checks of a leader that has leases. Each check also expires the leases that are
 /// due.
 pub const TICK: Duration = Duration::from_millis(200);
-/// Shortest pause between two checks for expired leases while none is due. Leases that expire within it share a batch.
+/// Shortest pause between two checks for expired leases. Leases that expire within it share a batch.
 pub const TICK_MIN: Duration = Duration::from_millis(20);
-/// How far the clock of the leases runs after a quorum has confirmed the leader. At the bound: it stops until the next
-/// confirmation. So between far voters a lease can end late, but never early.
-pub const CLOCK_STEP_MAX: Duration = Duration::from_millis(500);
+/// How far the clock of the leases runs after a quorum has confirmed the leader. The measured round trip and sync time
+/// lengthen this step. At its end, the clock stops until the next confirmation.
+pub const CLOCK_STEP_MIN: Duration = Duration::from_millis(500);
 /// The leader writes the remaining TTL of a lease to the log if the lease was not renewed for this long, and at least
 /// as much time remains.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(60);
-/// With many leases, [`CHECKPOINT_INTERVAL`] grows to this time for each, so that idle leases cost a bounded rate of
-/// writes.
+/// A lease that was not renewed since the election gets this many checkpoints in its TTL, but at most one a second. They
+/// serve replicas that could not count the first one down.
+pub const INHERITED_CHECKPOINTS_PER_TTL: u64 = 10;
+/// With many leases, the interval between checkpoints grows to this time for each, so that idle leases cost a bounded
+/// rate of writes.
 pub const CHECKPOINT_PAUSE_PER_LEASE: Duration = Duration::from_millis(6);
 
 /// Most leases that the leader checks and revokes between two quorum checks. At the bound: the rest follows in the next
 /// batch.
 pub const EXPIRY_BATCH_MAX: usize = 2048;
+/// Most leases that a new leader gives their first checkpoint in one command. At the bound: the rest follows after its
+/// commit, so that clients' writes and revocations pass in between.
+pub const INHERITED_BATCH_MAX: usize = 4096;
 /// Most bytes of keys that an expired lease may have for its revocation to share a log entry. A larger lease gets its
 /// own entry.
 pub const SHARED_EXPIRY_BYTES_MAX: usize = 4096;
@@ -39,9 +46,9 @@ pub const SHARED_EXPIRY_BYTES_MAX: usize = 4096;
 /// continues.
 pub const LOAD_BATCH_MAX: usize = 1024;
 
-const _: () = assert!(2 * TICK.as_millis() < CLOCK_STEP_MAX.as_millis());
+const _: () = assert!(2 * TICK.as_millis() < CLOCK_STEP_MIN.as_millis());
 // A client that renews after a third of the shortest TTL must keep its lease if the leader cannot answer for
-// `CLOCK_STEP_MAX`.
+// `CLOCK_STEP_MIN`.
 const _: () = assert!(
-    CLOCK_STEP_MAX.as_millis() < holdfast_mvcc::LEASE_TTL_SECONDS_MIN as u128 * 1000 * 2 / 3
+    CLOCK_STEP_MIN.as_millis() < holdfast_mvcc::LEASE_TTL_SECONDS_MIN as u128 * 1000 * 2 / 3
 );

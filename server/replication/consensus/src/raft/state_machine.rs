@@ -141,6 +141,7 @@ impl GroupStateMachine {
         self.collected_to = -1;
         self.version_cache.clear();
         self.shared.awaited.skipped();
+        self.shared.leases.skipped();
     }
 
     /// Returns the id of the last applied entry.

@@ -1,14 +1,8 @@
 //! The deadlines of all leases during one term of a leader. No I/O: the caller passes the time.
 //!
-//! Deadlines are on a clock that runs only while the leader can answer keep-alives:
-//!
-//! ```text
-//!   confirmed by a quorum   ▼   ▼   ▼                    ▼   ▼
-//!   clock of the leases     ━━━━━━━━━━━━━━ stopped ····· ━━━━━━━
-//!                                   └step┘
-//! ```
-//!
-//! This clock never runs faster than real time, so no lease ends early. Stopping it extends all leases at no cost.
+//! A lease is *inherited* from the election until its next keep-alive. The leader cannot know when it was last renewed,
+//! so it gets its full TTL, unless it has a checkpoint. The leader then writes a checkpoint at once. So no later election
+//! restarts the TTL again.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -16,13 +10,19 @@ use std::{
 };
 
 use holdfast_mvcc::Lease;
+use holdfast_planted::planted;
 use holdfast_proto::{
     command::{LeaseExpire, lease_checkpoint::Remaining},
     peer::lease_times::Time,
 };
 
-use crate::limits::lease::{
-    CHECKPOINT_INTERVAL, CHECKPOINT_PAUSE_PER_LEASE, CLOCK_STEP_MAX, EXPIRY_BATCH_MAX, TICK,
+use super::clock::Clock;
+use crate::{
+    limits::lease::{
+        CHECKPOINT_INTERVAL, CHECKPOINT_PAUSE_PER_LEASE, EXPIRY_BATCH_MAX, INHERITED_BATCH_MAX,
+        INHERITED_CHECKPOINTS_PER_TTL, TICK, TICK_MIN,
+    },
+    raft::Pace,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,6 +38,8 @@ struct Entry {
     ttl_seconds: u64,
     granted_at: u64,
     state: State,
+    /// This leader has neither granted nor renewed the lease.
+    is_inherited: bool,
     deadline: Duration,
     /// When the lease was last renewed, or got a checkpoint.
     idle_since: Duration,
@@ -49,12 +51,44 @@ struct Entry {
 impl Entry {
     /// Returns when the lease's next checkpoint or its revocation is due.
     fn due(&self) -> Duration {
-        if self.checkpoint_at + CHECKPOINT_INTERVAL <= self.deadline {
-            self.checkpoint_at
+        if self.is_inherited || self.checkpoint_at + CHECKPOINT_INTERVAL <= self.deadline {
+            self.checkpoint_at.min(self.deadline)
         } else {
             self.deadline
         }
     }
+
+    /// Returns how long the lease may be idle before its next checkpoint, in a table of `count` leases.
+    fn checkpoint_interval(&self, count: usize) -> Duration {
+        let wanted = if self.is_inherited {
+            let seconds = self.ttl_seconds.div_ceil(INHERITED_CHECKPOINTS_PER_TTL);
+            CHECKPOINT_INTERVAL.min(Duration::from_secs(seconds))
+        } else {
+            CHECKPOINT_INTERVAL
+        };
+        wanted.max(CHECKPOINT_PAUSE_PER_LEASE * count as u32)
+    }
+
+    /// Returns a checkpoint of the lease, and records that the log may hold it.
+    fn checkpoint(&mut self, id: i64, time: Duration) -> Remaining {
+        debug_assert_ne!(self.state, State::Expiring, "lease {id} has run out");
+        self.state = State::Checkpointed;
+        self.idle_since = time;
+        Remaining {
+            id,
+            granted_at: self.granted_at,
+            // Rounded up, so that the next leader does not end the lease early.
+            remaining_seconds: (self.deadline - time).as_secs() + 1,
+        }
+    }
+}
+
+/// An inherited lease that waits for this leader's first checkpoint. The most urgent one sorts first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Inherited {
+    has_checkpoint: bool,
+    ttl_seconds: u64,
+    id: i64,
 }
 
 /// The revocations and lease checkpoints that the leader must propose now.
@@ -83,18 +117,20 @@ pub(super) struct Deadlines {
     queue: BTreeSet<(Duration, i64)>,
     /// The leases that changed while the table was loading. The scan of the store may have outdated records of them.
     changed_while_loading: Option<HashSet<i64>>,
-    /// When a quorum last confirmed the leader: in real time, and on the clock of the leases.
-    confirmed: (Instant, Duration),
+    /// Kept apart from `queue`, so that these checkpoints delay no revocation.
+    inherited: BTreeSet<Inherited>,
+    clock: Clock,
 }
 
 impl Deadlines {
     /// Creates an empty table, ready for loading the leases from the store.
-    pub fn new(now: Instant) -> Self {
+    pub fn new(now: Instant, pace: Pace) -> Self {
         Deadlines {
             leases: HashMap::new(),
             queue: BTreeSet::new(),
             changed_while_loading: Some(HashSet::new()),
-            confirmed: (now, Duration::ZERO),
+            inherited: BTreeSet::new(),
+            clock: Clock::new(now, pace),
         }
     }
 
@@ -102,24 +138,27 @@ impl Deadlines {
         self.leases.len()
     }
 
-    /// Returns how long a lease may be idle before its next checkpoint. So the rate of checkpoints has a bound.
-    fn checkpoint_interval(&self) -> Duration {
-        CHECKPOINT_INTERVAL.max(CHECKPOINT_PAUSE_PER_LEASE * self.len() as u32)
-    }
-
-    fn clock(&self, now: Instant) -> Duration {
-        let (at, time) = self.confirmed;
-        time + now.saturating_duration_since(at).min(CLOCK_STEP_MAX)
-    }
-
-    /// Adds a lease that the scan of the store has found, unless the lease has changed since loading began.
-    pub fn load(&mut self, id: i64, lease: Lease, now: Instant) {
+    /// Adds a lease that the scan of the store has found, unless the lease has changed since loading began. `counted` is
+    /// what remains of its checkpoint, if this replica has counted that down.
+    pub fn load(&mut self, id: i64, lease: Lease, counted: Option<Duration>, now: Instant) {
         #[cfg(feature = "planted-bugs")]
         let lease = crate::planted::elections::inherited(lease);
         let changed = self.changed_while_loading.as_ref();
-        if !changed.is_some_and(|changed| changed.contains(&id)) {
-            self.insert(id, lease, now);
+        if changed.is_some_and(|changed| changed.contains(&id)) {
+            return;
         }
+        let mut entry = self.entry(lease, now);
+        planted!(LeaseRestartsAtEachElection => return self.insert(id, entry));
+        entry.is_inherited = true;
+        if let Some(remaining) = counted {
+            entry.deadline = self.clock.time(now) + remaining;
+        }
+        self.insert(id, entry);
+        self.inherited.insert(Inherited {
+            has_checkpoint: lease.remaining_seconds > 0,
+            ttl_seconds: lease.ttl_seconds,
+            id,
+        });
     }
 
     /// Records that all leases have been loaded from the store.
@@ -136,7 +175,7 @@ impl Deadlines {
         match lease {
             // A known lease changes only through this leader's own checkpoints, which the table already reflects.
             Some(_) if self.leases.contains_key(&id) => {}
-            Some(lease) => self.insert(id, lease, now),
+            Some(lease) => self.insert(id, self.entry(lease, now)),
             None => {
                 if let Some(entry) = self.leases.remove(&id) {
                     let at = entry.queued_at;
@@ -147,21 +186,26 @@ impl Deadlines {
         }
     }
 
-    fn insert(&mut self, id: i64, lease: Lease, now: Instant) {
-        let time = self.clock(now);
+    fn entry(&self, lease: Lease, now: Instant) -> Entry {
+        let time = self.clock.time(now);
         let (state, seconds) = match lease.remaining_seconds {
             0 => (State::Running, lease.ttl_seconds),
             remaining => (State::Checkpointed, remaining),
         };
-        let mut entry = Entry {
+        Entry {
             ttl_seconds: lease.ttl_seconds,
             granted_at: lease.granted_at,
             state,
+            is_inherited: false,
             deadline: time + Duration::from_secs(seconds),
             idle_since: time,
-            checkpoint_at: time + self.checkpoint_interval(),
+            checkpoint_at: time,
             queued_at: time,
-        };
+        }
+    }
+
+    fn insert(&mut self, id: i64, mut entry: Entry) {
+        entry.checkpoint_at = entry.idle_since + entry.checkpoint_interval(self.len());
         entry.queued_at = entry.due();
         self.queue.insert((entry.queued_at, id));
         let replaced = self.leases.insert(id, entry);
@@ -170,11 +214,11 @@ impl Deadlines {
 
     /// Restarts the TTL of these leases.
     pub fn renew(&mut self, ids: &[i64], now: Instant) -> Renewed {
-        let time = self.clock(now);
-        let (mut renewed, interval) = (Renewed::default(), self.checkpoint_interval());
+        let time = self.clock.time(now);
+        let (mut renewed, count) = (Renewed::default(), self.len());
         for &id in ids {
             let Some(entry) = self.leases.get_mut(&id) else {
-                holdfast_planted::planted!(LeaseRevived => if crate::planted::elections::has_inherited() {
+                planted!(LeaseRevived => if crate::planted::elections::has_inherited() {
                     renewed.times.push(Time { granted_seconds: 2, remaining_seconds: 2 });
                     continue;
                 });
@@ -202,7 +246,9 @@ impl Deadlines {
                 }
             }
             entry.deadline = time + Duration::from_secs(entry.ttl_seconds);
-            (entry.idle_since, entry.checkpoint_at) = (time, time + interval);
+            entry.is_inherited = false;
+            entry.idle_since = time;
+            entry.checkpoint_at = time + entry.checkpoint_interval(count);
             if entry.due() < entry.queued_at {
                 self.queue.remove(&(entry.queued_at, id));
                 entry.queued_at = entry.due();
@@ -213,14 +259,16 @@ impl Deadlines {
         renewed
     }
 
-    /// Records that the removal of these lease checkpoints is committed.
-    pub fn checkpoints_removed(&mut self, removed: &[Remaining]) {
+    /// Records that the removal of these lease checkpoints is committed. Their TTL restarts, because their holders have
+    /// waited for that commit.
+    pub fn checkpoints_removed(&mut self, removed: &[Remaining], now: Instant) {
         for checkpoint in removed {
             if let Some(entry) = self.leases.get_mut(&checkpoint.id)
                 && entry.granted_at == checkpoint.granted_at
                 && entry.state == State::Checkpointed
             {
                 entry.state = State::Running;
+                self.renew(&[checkpoint.id], now);
             }
         }
     }
@@ -229,7 +277,7 @@ impl Deadlines {
     /// seconds.
     pub fn time(&self, id: i64, now: Instant) -> Time {
         self.leases.get(&id).map_or_else(Time::default, |entry| {
-            let begun = self.clock(now) + Duration::from_nanos(1);
+            let begun = self.clock.time(now) + Duration::from_nanos(1);
             Time {
                 granted_seconds: entry.ttl_seconds as i64,
                 remaining_seconds: entry.deadline.saturating_sub(begun).as_secs() as i64,
@@ -237,12 +285,19 @@ impl Deadlines {
         })
     }
 
-    /// Advances the clock of the leases, and returns a batch of due revocations and checkpoints. Call it right after a
-    /// quorum has confirmed the leader.
-    pub fn tick(&mut self, now: Instant) -> Due {
-        let time = self.clock(now);
-        self.confirmed = (now, time);
-        let (mut due, interval) = (Due::default(), self.checkpoint_interval());
+    /// Keeps the clock of the leases running. Call it right after a quorum has confirmed the leader.
+    pub fn confirm(&mut self, now: Instant, pace: Pace) {
+        self.clock.confirm(now, pace);
+    }
+
+    /// Returns a batch of due revocations and checkpoints.
+    pub fn take_due(&mut self, now: Instant) -> Due {
+        let time = self.clock.time(now);
+        let count = self.len();
+        let mut due = Due {
+            expired: Vec::new(),
+            checkpoints: self.first_checkpoints(time),
+        };
         for _ in 0..EXPIRY_BATCH_MAX {
             let Some(&(at, id)) = self.queue.first().filter(|(at, _)| *at <= time) else {
                 break;
@@ -257,19 +312,14 @@ impl Deadlines {
             );
             let granted_at = entry.granted_at;
             // The interval grows with the leases that were granted after this one.
+            let interval = entry.checkpoint_interval(count);
             entry.checkpoint_at = entry.checkpoint_at.max(entry.idle_since + interval);
             if entry.deadline <= time {
                 entry.state = State::Expiring;
                 due.expired.push(LeaseExpire { id, granted_at });
             } else if entry.due() <= time {
-                entry.state = State::Checkpointed;
-                (entry.idle_since, entry.checkpoint_at) = (time, time + interval);
-                due.checkpoints.push(Remaining {
-                    id,
-                    granted_at,
-                    // Rounded up, so that the next leader does not end the lease early.
-                    remaining_seconds: (entry.deadline - time).as_secs() + 1,
-                });
+                entry.checkpoint_at = time + interval;
+                due.checkpoints.push(entry.checkpoint(id, time));
             }
             entry.queued_at = match entry.state {
                 // The revocation is proposed again if it fails.
@@ -288,10 +338,30 @@ impl Deadlines {
         due
     }
 
+    /// Returns checkpoints for the next batch of the leases that are still inherited.
+    fn first_checkpoints(&mut self, time: Duration) -> Vec<Remaining> {
+        let batch = std::iter::from_fn(|| self.inherited.pop_first()).take(INHERITED_BATCH_MAX);
+        let mut checkpoints = Vec::new();
+        for Inherited { id, .. } in batch {
+            if let Some(entry) = self.leases.get_mut(&id)
+                && entry.is_inherited
+                && entry.deadline > time
+            {
+                checkpoints.push(entry.checkpoint(id, time));
+            }
+        }
+        checkpoints
+    }
+
     /// Returns the time until a revocation or a checkpoint can be due, or `None` if there are no leases.
     pub fn next_due(&self, now: Instant) -> Option<Duration> {
         let (at, _) = self.queue.first()?;
-        Some(at.saturating_sub(self.clock(now)))
+        let pause = at.saturating_sub(self.clock.time(now));
+        if self.inherited.is_empty() {
+            Some(pause)
+        } else {
+            Some(pause.min(TICK_MIN))
+        }
     }
 }
 

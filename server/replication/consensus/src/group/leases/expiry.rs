@@ -1,9 +1,11 @@
-//! The background task that expires leases while this node is the leader.
+//! The background task of the leases. It expires them on the leader, and counts their checkpoints down on every replica.
 //!
 //! ```text
 //!   elected ─▶ first entry of the term applied ─▶ load the leases ─┐
 //!        ┌─────────────────────────────────────────────────────────┘
-//!        └─▶ wait ─▶ a quorum confirms ─▶ advance the clock ─▶ propose checkpoints and revocations ─▶ wait …
+//!        ├─▶ wait ─▶ a quorum confirms ─▶ the clock runs on ─▶ wait …
+//!        │                                   ▼
+//!        └─────────────────────────────────▶ propose checkpoints and revocations ─▶ their commit …
 //! ```
 //!
 //! Without leases, the task has no timer and sends nothing. Its proposals are never forwarded, because a later leader
@@ -20,16 +22,78 @@ use holdfast_mvcc as mvcc;
 use holdfast_mvcc::StateError;
 use holdfast_proto::command::{LeaseCheckpoint, LeaseExpire, command::Op};
 use holdfast_store::state::{self, View};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
 
-use super::LeaseTerm;
+use super::{LeaseTerm, countdowns::Countdowns};
 use crate::{
     group::Group,
     limits::lease::{LEASES_MAX, LOAD_BATCH_MAX, SHARED_EXPIRY_BYTES_MAX, TICK, TICK_MIN},
-    raft::{LeaseChange, SharedState},
+    raft::{LeaseEvent, SharedState},
 };
 
-/// Expires leases whenever this node is the leader. Runs until the group stops or is dropped.
+/// What this replica knows of the leases across terms.
+struct Replica {
+    /// The state machine also takes this lock. It is taken before the lock of the deadlines.
+    countdowns: Mutex<Countdowns>,
+    /// Wakes the task when there is a checkpoint to count down.
+    checkpointed: Notify,
+}
+
+impl Replica {
+    /// Subscribes the countdowns to the state machine, and the leader's table if there is one.
+    fn subscribe(self: &Arc<Self>, shared: &SharedState, table: Option<Arc<LeaseTerm>>) {
+        let replica = self.clone();
+        shared.leases.set(Box::new(move |event| {
+            let mut countdowns = replica.countdowns.lock();
+            countdowns.observe(event, Instant::now());
+            if !countdowns.is_empty() {
+                replica.checkpointed.notify_one();
+            }
+            if let (Some(table), LeaseEvent::Applied(changes)) = (&table, event) {
+                let mut deadlines = table.deadlines.lock();
+                if deadlines.len() == 0 {
+                    table.granted.notify_one();
+                }
+                for &(id, lease) in changes {
+                    deadlines.apply(id, lease, Instant::now());
+                }
+            }
+        }));
+    }
+}
+
+/// Runs until the group stops or is dropped.
 pub(in crate::group) async fn run(group: Weak<Group>) {
+    let replica = Arc::new(Replica {
+        countdowns: Mutex::new(Countdowns::new(Instant::now())),
+        checkpointed: Notify::new(),
+    });
+    if let Some(group) = group.upgrade() {
+        replica.subscribe(group.raft.shared(), None);
+    }
+    tokio::select! {
+        biased;
+        () = lead_each_term(&group, &replica) => {}
+        _ = count_down(&group, &replica) => {}
+    }
+}
+
+/// Keeps the clock of the countdowns running while the group has a leader. Returns only when the group is gone.
+async fn count_down(group: &Weak<Group>, replica: &Replica) -> Option<()> {
+    loop {
+        while replica.countdowns.lock().is_empty() {
+            replica.checkpointed.notified().await;
+        }
+        if group.upgrade()?.hears_leader_and_quorum() {
+            replica.countdowns.lock().confirm(Instant::now());
+        }
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+/// Expires leases whenever this node is the leader.
+async fn lead_each_term(group: &Weak<Group>, replica: &Arc<Replica>) {
     let Some((me, mut leadership)) = group.upgrade().map(|g| (g.node_id, g.leadership())) else {
         return;
     };
@@ -41,15 +105,15 @@ pub(in crate::group) async fn run(group: Weak<Group>) {
         let is_open = tokio::select! {
             biased;
             changed = leadership.changed() => changed.is_ok(),
-            None = lead(&group, now.term), if now.leader == Some(me) => false,
-            Some(()) = restore_begins(&group), if now.leader == Some(me) => true,
+            None = lead(group, replica, now.term), if now.leader == Some(me) => false,
+            Some(()) = restore_begins(group), if now.leader == Some(me) => true,
         };
         let Some(group) = group.upgrade() else {
             return;
         };
         // Withdraw the table first, so that a table that is in use has missed no change.
         group.leases.term.send_replace(None);
-        group.raft.shared().leases.set(None);
+        replica.subscribe(group.raft.shared(), None);
         group.leases.is_full.store(false, Ordering::Relaxed);
         if !is_open {
             return;
@@ -69,15 +133,16 @@ async fn restore_begins(group: &Weak<Group>) -> Option<()> {
 }
 
 /// Loads the leases and expires them during one term as the leader. Returns only when the group is gone.
-async fn lead(group: &Weak<Group>, term: u64) -> Option<()> {
+async fn lead(group: &Weak<Group>, replica: &Arc<Replica>, term: u64) -> Option<()> {
     let mut published = group.upgrade()?.raft.shared().watch();
     // Once an entry of this term is applied, the state has all lease checkpoints of earlier leaders.
     let is_ready = published.until(|now| now.term >= term && !now.is_restoring);
     is_ready.await.ok()?;
     let leases = loop {
         let shared = group.upgrade()?.raft.shared().clone();
-        match load(&shared, term).await? {
-            Ok(leases) => break leases,
+        let leases = Arc::new(LeaseTerm::new(term, group.upgrade()?.raft.pace()));
+        match load(&shared, replica.clone(), leases.clone()).await? {
+            Ok(()) => break leases,
             Err(error) => {
                 tracing::error!(%error, "the leader cannot read the leases; trying again")
             }
@@ -87,93 +152,120 @@ async fn lead(group: &Weak<Group>, term: u64) -> Option<()> {
     };
     let current = Some(leases.clone());
     group.upgrade()?.leases.term.send_replace(current);
+    // The clock must not wait for commits, because keep-alives do not.
+    let confirmed = Notify::new();
+    tokio::select! {
+        biased;
+        gone = keep_time(group, &leases, &confirmed) => gone?,
+        sealed = propose_until_sealed(group, &leases, &confirmed) => sealed?,
+    }
+    // A sealed keyspace keeps the keys of its leases, so that a restore can be undone.
+    std::future::pending().await
+}
+
+/// Asks a quorum to confirm this leader, once a tick and whenever a lease is due. Returns only when the group is gone.
+async fn keep_time(group: &Weak<Group>, leases: &LeaseTerm, confirmed: &Notify) -> Option<()> {
     loop {
-        if published.now().is_sealed {
-            // A sealed keyspace keeps the keys of its leases, so that a restore can be undone.
-            return std::future::pending().await;
-        }
         let next_due = leases.deadlines.lock().next_due(Instant::now());
         match next_due {
             None => leases.granted.notified().await,
-            Some(pause) if pause.is_zero() => {}
             Some(pause) => tokio::time::sleep(pause.clamp(TICK_MIN, TICK)).await,
         }
-        if !group.upgrade()?.tick_leases(&leases).await {
-            tokio::time::sleep(TICK_MIN).await;
+        let group = group.upgrade()?;
+        if group.confirm_term(leases).await.is_ok() {
+            let pace = group.raft.pace();
+            leases.deadlines.lock().confirm(Instant::now(), pace);
+            confirmed.notify_one();
         }
     }
 }
 
-/// Builds the lease table from the store, and subscribes it to the state machine. Returns `None` if the runtime shuts
+/// Proposes one batch after each confirmation. Returns `None` if the group is gone.
+async fn propose_until_sealed(
+    group: &Weak<Group>,
+    leases: &LeaseTerm,
+    confirmed: &Notify,
+) -> Option<()> {
+    // The first batch needs no confirmation: a quorum has just committed the first entry of the term. But keep-alives
+    // that have waited for the election go first, so that their leases need no checkpoint.
+    tokio::time::sleep(TICK_MIN).await;
+    while !group.upgrade()?.read().0.is_sealed {
+        group.upgrade()?.propose_due(leases).await;
+        confirmed.notified().await;
+    }
+    Some(())
+}
+
+/// Fills the lease table from the store, and subscribes it to the state machine. Returns `None` if the runtime shuts
 /// down.
 async fn load(
     shared: &SharedState,
-    term: u64,
-) -> Option<Result<Arc<LeaseTerm>, StateError<state::StateError>>> {
-    let leases = Arc::new(LeaseTerm::new(term));
-    let observer = leases.clone();
-    let observe = move |changes: &[LeaseChange]| {
-        let mut deadlines = observer.deadlines.lock();
-        if deadlines.len() == 0 {
-            observer.granted.notify_one();
-        }
-        for &(id, lease) in changes {
-            deadlines.apply(id, lease, Instant::now());
-        }
-    };
-    shared.leases.set(Some(Box::new(observe)));
+    replica: Arc<Replica>,
+    leases: Arc<LeaseTerm>,
+) -> Option<Result<(), StateError<state::StateError>>> {
+    replica.subscribe(shared, Some(leases.clone()));
     let (_, view) = shared.read();
     let scan = move || {
         let mut found = mvcc::leases(&view).peekable();
         while found.peek().is_some() {
             let batch: Result<Vec<_>, _> = found.by_ref().take(LOAD_BATCH_MAX).collect();
+            let countdowns = replica.countdowns.lock();
             let (mut deadlines, now) = (leases.deadlines.lock(), Instant::now());
             for (id, lease) in batch? {
-                deadlines.load(id, lease, now);
+                deadlines.load(id, lease, countdowns.remaining(id, now), now);
             }
         }
         leases.deadlines.lock().finish_loading();
-        Ok(leases)
+        Ok(())
     };
     spawn_blocking(scan).await.ok()
 }
 
 impl Group {
-    /// Advances the clock of the leases, and proposes due checkpoints and revocations. Returns false if no quorum
-    /// confirmed this leader.
-    async fn tick_leases(&self, leases: &LeaseTerm) -> bool {
-        if self.confirm_term(leases).await.is_err() {
-            return false;
-        }
+    /// Returns whether keep-alives can be answered, as far as this node can tell without a message.
+    fn hears_leader_and_quorum(&self) -> bool {
+        let suspicions = self.suspicions.borrow().clone();
+        let is_heard =
+            |node| node == self.node_id || suspicions.suspicion(self.node_id, node).is_none();
+        let leader = self.leadership().borrow().leader;
+        leader.is_some_and(is_heard) && self.raft.voters().is_quorum(is_heard)
+    }
+
+    /// Proposes a batch of due checkpoints and revocations, and waits for their commit.
+    async fn propose_due(&self, leases: &LeaseTerm) {
         let order = leases.checkpoint_order.write().await;
         let due = {
             let mut deadlines = leases.deadlines.lock();
             let is_full = deadlines.len() >= LEASES_MAX;
             self.leases.is_full.store(is_full, Ordering::Relaxed);
-            deadlines.tick(Instant::now())
+            deadlines.take_due(Instant::now())
         };
-        if !due.checkpoints.is_empty() {
-            // A failed checkpoint is safe: a later leader only gives these leases more time.
-            let leases = due.checkpoints;
-            let checkpoint = Op::LeaseCheckpoint(LeaseCheckpoint { leases });
-            self.propose_as_leader(checkpoint, true).await;
-        }
-        drop(order);
-        if !due.expired.is_empty() {
-            self.expire(due.expired).await;
-        }
-        true
+        let checkpoint = async {
+            if !due.checkpoints.is_empty() {
+                // A failed checkpoint is safe: a later leader only gives these leases more time.
+                let checkpoint = Op::LeaseCheckpoint(LeaseCheckpoint {
+                    leases: due.checkpoints,
+                });
+                self.propose_as_leader(leases, checkpoint, true).await;
+            }
+            drop(order);
+        };
+        tokio::join!(checkpoint, self.expire(leases, due.expired));
     }
 
     /// Revokes expired leases, each in its own revision. Leases with few keys share log entries.
-    async fn expire(&self, expired: Vec<LeaseExpire>) {
+    async fn expire(&self, leases: &LeaseTerm, expired: Vec<LeaseExpire>) {
+        if expired.is_empty() {
+            return;
+        }
         let (_, view) = self.read();
         let sized = spawn_blocking(move || {
             let sized = expired.into_iter().map(|e| (e, is_small(&view, e.id)));
             sized.collect::<Vec<_>>()
         });
         let sized = sized.await.unwrap_or_default().into_iter();
-        let revoke = |(lease, is_small)| self.propose_as_leader(Op::LeaseExpire(lease), is_small);
+        let revoke =
+            |(lease, is_small)| self.propose_as_leader(leases, Op::LeaseExpire(lease), is_small);
         join_all(sized.map(revoke)).await;
     }
 }

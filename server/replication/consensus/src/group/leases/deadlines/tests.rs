@@ -18,11 +18,20 @@ struct Leader {
 }
 
 impl Leader {
+    /// Returns a leader that has granted these leases.
     fn with(leases: impl IntoIterator<Item = (i64, Lease)>) -> Self {
-        let now = Instant::now();
-        let mut table = Deadlines::new(now);
+        let mut leader = Self::inheriting([]);
         for (id, lease) in leases {
-            table.load(id, lease, now);
+            leader.table.apply(id, Some(lease), leader.now);
+        }
+        leader
+    }
+
+    fn inheriting(leases: impl IntoIterator<Item = (i64, Lease)>) -> Self {
+        let now = Instant::now();
+        let mut table = Deadlines::new(now, Pace::default());
+        for (id, lease) in leases {
+            table.load(id, lease, None, now);
         }
         table.finish_loading();
         let checkpoints = Vec::new();
@@ -38,7 +47,8 @@ impl Leader {
         let (end, mut ended) = (self.now + time, Vec::new());
         while self.now < end {
             self.now += TICK;
-            let due = self.table.tick(self.now);
+            self.table.confirm(self.now, Pace::default());
+            let due = self.table.take_due(self.now);
             let remaining = due.checkpoints.iter().map(|c| c.remaining_seconds);
             self.checkpoints.extend(remaining);
             for LeaseExpire { id, .. } in due.expired {
@@ -73,9 +83,57 @@ fn time_without_a_confirmation_is_given_back() {
     let mut leader = Leader::with([(1, lease(3, 0))]);
     leader.serve(SECOND);
     leader.now += 60 * SECOND;
-    // Of the 60 seconds without a confirmation, only `CLOCK_STEP_MAX` counted against the lease.
+    // Of the 60 seconds without a confirmation, only `CLOCK_STEP_MIN` counted against the lease.
     assert_eq!(leader.serve(8 * TICK), [0; 0]);
     assert_eq!(leader.serve(TICK), [1]);
+}
+
+#[test]
+fn the_clock_keeps_real_time_at_any_distance() {
+    for round_trip in [0, 100, 700, 3_000].map(Duration::from_millis) {
+        let pace = Pace {
+            round_trip,
+            sync: Duration::ZERO,
+        };
+        let mut leader = Leader::with([(1, lease(30, 0))]);
+        let deadline = leader.now + 30 * SECOND;
+        while leader.now < deadline {
+            leader.table.confirm(leader.now, pace);
+            assert_eq!(leader.table.take_due(leader.now), Due::default());
+            // The confirmation waits for the round of a read.
+            leader.now += TICK + 2 * round_trip;
+        }
+        let due = leader.table.take_due(leader.now);
+        assert_eq!(due.expired.len(), 1, "{round_trip:?}");
+    }
+}
+
+#[test]
+fn only_the_first_keep_alive_after_an_election_writes() {
+    let mut leader = Leader::inheriting([(1, lease(20, 0)), (2, lease(20, 0))]);
+    assert_eq!(leader.renew(2).outdated, [], "it is before the checkpoint");
+    leader.serve(TICK);
+    let outdated = leader.renew(1).outdated;
+    assert_eq!(outdated.len(), 1);
+    leader.table.checkpoints_removed(&outdated, leader.now);
+    for _ in 0..10 {
+        assert_eq!(leader.serve(19 * SECOND), [0; 0]);
+        assert_eq!(leader.table.renew(&[1, 2], leader.now).outdated, []);
+    }
+    assert_eq!(leader.checkpoints, [20]);
+}
+
+#[test]
+fn many_inherited_leases_get_one_checkpoint_each_and_delay_no_revocation() {
+    let count = 100_000;
+    let long = (1..count).map(|id| (id, lease(3_600, 0)));
+    let mut leader = Leader::inheriting(long.chain([(count, lease(2, 0))]));
+    leader.serve(TICK);
+    assert_eq!(leader.checkpoints.len(), INHERITED_BATCH_MAX);
+    assert_eq!(leader.checkpoints[0], 2, "the shortest lease is first");
+    assert_eq!(leader.serve(2 * SECOND - TICK), [count]);
+    leader.serve(500 * SECOND);
+    assert_eq!(leader.checkpoints.len() as i64, count);
 }
 
 #[test]
@@ -88,7 +146,8 @@ fn a_keep_alive_wins_until_the_revocation_is_proposed() {
         id: 2,
         granted_at: 9,
     }];
-    assert_eq!(leader.table.tick(leader.now).expired, expired);
+    leader.table.confirm(leader.now, Pace::default());
+    assert_eq!(leader.table.take_due(leader.now).expired, expired);
     assert!(leader.renew(2).is_expiring);
     assert_eq!(leader.serve(TICK), [2], "a failed revocation is repeated");
 }
@@ -102,7 +161,7 @@ fn a_long_lease_gets_checkpoints_and_a_keep_alive_must_remove_them() {
     let outdated = leader.renew(1).outdated;
     assert_eq!(outdated.len(), 1);
     assert_eq!(leader.renew(1).outdated, outdated, "not committed yet");
-    leader.table.checkpoints_removed(&outdated);
+    leader.table.checkpoints_removed(&outdated, leader.now);
     assert_eq!(leader.renew(1).outdated, []);
     leader.serve(CHECKPOINT_INTERVAL);
     assert_eq!(leader.checkpoints, [171, 111, 171]);
@@ -120,7 +179,7 @@ fn many_idle_leases_get_their_checkpoints_later() {
 
 #[test]
 fn a_new_leader_continues_from_the_checkpoint() {
-    let mut leader = Leader::with([(1, lease(3600, 70)), (2, lease(3600, 70))]);
+    let mut leader = Leader::inheriting([(1, lease(3600, 70)), (2, lease(3600, 70))]);
     assert_eq!(leader.renew(2).outdated.len(), 1);
     assert_eq!(leader.serve(70 * SECOND - TICK), [0; 0]);
     assert_eq!(leader.serve(TICK), [1]);
@@ -129,12 +188,12 @@ fn a_new_leader_continues_from_the_checkpoint() {
 #[test]
 fn a_change_during_the_load_wins_over_the_scan() {
     let now = Instant::now();
-    let mut table = Deadlines::new(now);
+    let mut table = Deadlines::new(now, Pace::default());
     table.apply(1, None, now);
     table.apply(2, None, now);
     table.apply(2, Some(lease(50, 0)), now);
     for id in 1..=3 {
-        table.load(id, lease(10, 0), now);
+        table.load(id, lease(10, 0), None, now);
     }
     table.finish_loading();
     let granted = [1, 2, 3].map(|id| table.time(id, now).granted_seconds);

@@ -1,0 +1,74 @@
+//! Counts the checkpoints of leases down on every replica, so that an election loses none of the time since them.
+//!
+//! ```text
+//!   leader    checkpoint: 20 s ─────── 7.5 s ───────▶ fails
+//!   follower     applies it ━━━━━━ counts down ━━━━━━ stopped ····· elected: 12.5 s remain
+//! ```
+//!
+//! A leader answers a keep-alive only after it has removed the lease's checkpoint. So a checkpoint that still exists is
+//! younger than every answered keep-alive, and its countdown cannot end early. No I/O: the caller passes the time.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use holdfast_mvcc::Lease;
+
+use super::clock::Clock;
+use crate::raft::{LeaseEvent, Pace};
+
+/// The deadlines of the checkpoints that this replica has applied since its start or its last snapshot.
+///
+/// - Each lease in `deadlines` has had a checkpoint in the applied state ever since it was inserted.
+pub(super) struct Countdowns {
+    clock: Clock,
+    deadlines: BTreeMap<i64, Duration>,
+}
+
+impl Countdowns {
+    pub fn new(now: Instant) -> Self {
+        Countdowns {
+            clock: Clock::new(now, Pace::default()),
+            deadlines: BTreeMap::new(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.deadlines.is_empty()
+    }
+
+    /// Records that the group has a leader. The replica sees that without a message, so distance plays no part.
+    pub fn confirm(&mut self, now: Instant) {
+        self.clock.confirm(now, Pace::default());
+    }
+
+    pub fn observe(&mut self, event: LeaseEvent<'_>, now: Instant) {
+        match event {
+            LeaseEvent::Applied(changes) => {
+                for &(id, lease) in changes {
+                    self.apply(id, lease, now);
+                }
+            }
+            // The snapshot can hide that a checkpoint was removed and written again.
+            LeaseEvent::Skipped => self.deadlines.clear(),
+        }
+    }
+
+    fn apply(&mut self, id: i64, lease: Option<Lease>, now: Instant) {
+        let Some(lease) = lease.filter(|lease| lease.remaining_seconds > 0) else {
+            self.deadlines.remove(&id);
+            return;
+        };
+        let deadline = self.clock.time(now) + Duration::from_secs(lease.remaining_seconds);
+        // Each checkpoint is rounded up and arrives late. With the earliest deadline, these errors do not add up.
+        let earliest = self.deadlines.entry(id).or_insert(deadline);
+        *earliest = deadline.min(*earliest);
+    }
+
+    /// Returns the time that a lease has left, if this replica counts it down.
+    pub fn remaining(&self, id: i64, now: Instant) -> Option<Duration> {
+        let deadline = self.deadlines.get(&id)?;
+        Some(deadline.saturating_sub(self.clock.time(now)))
+    }
+}
