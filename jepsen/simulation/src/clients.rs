@@ -175,13 +175,16 @@ impl Clients {
             async move { execute(&group, &op, padding, deadline).await }.boxed()
         };
         let serve = async {
-            match op {
-                Op::Read { key, .. } if rand::random_bool(0.2) => {
-                    read_with_limit(&process.group, *key, deadline).await
-                }
-                Op::Read { .. } => process.serve(0, deadline, perform).await,
-                _ => process.serve(padding, deadline, perform).await,
+            let Op::Read { key, .. } = op else {
+                return process.serve(padding, deadline, perform).await;
+            };
+            // A read with a limit gives up long before its deadline. The client then reads without one.
+            if rand::random_bool(0.2)
+                && let Ok(read) = read_with_limit(&process.group, *key, deadline).await
+            {
+                return Ok(read);
             }
+            process.serve(0, deadline, perform).await
         };
         let done = process.cpu.run(serve).await;
         let arrives = self.network.runs(process.id);

@@ -134,7 +134,7 @@ async fn check_rules(
 /// Pauses whichever node leads, again and again, as an overcommitted host does.
 async fn pause_leaders(network: &Network) -> Infallible {
     let (period, time) = (
-        random_range(2_000..4_000) * TICK,
+        random_range(1_500..3_500) * TICK,
         random_range(300..900) * TICK,
     );
     loop {
