@@ -214,7 +214,11 @@ async fn campaign(network: &Network, node: NodeId, leader: NodeId, term: u64) ->
         last_log_id: None,
     };
     let process = network.process(node).context("the followers run")?;
-    let refusal = process.group.raft().handle_transfer_leader(request).await?;
+    let refusal = process
+        .group
+        .elector()
+        .handle_transfer_leader(request)
+        .await?;
     ensure!(
         refusal.is_none(),
         "node {node} does not campaign: {refusal:?}"

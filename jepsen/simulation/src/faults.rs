@@ -227,7 +227,7 @@ pub async fn transfer(network: Arc<Network>, to: NodeId) {
         drop(
             leader
                 .cpu
-                .run(leader.group.hand_over(Some(to), deadline()))
+                .run(leader.group.elector().hand_over(Some(to), deadline()))
                 .await,
         );
     }

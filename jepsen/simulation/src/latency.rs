@@ -39,6 +39,7 @@ async fn check_layout(zones: &'static str, dir: &Path) -> Result<()> {
             let moved = network
                 .leader()?
                 .group
+                .elector()
                 .hand_over(Some(leader), deadline())
                 .await;
             moved.ok().filter(|new| *new == leader)

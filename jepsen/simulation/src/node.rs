@@ -238,8 +238,10 @@ impl Node {
                 first_settings: Default::default(),
             },
         );
-        group.set_election_order(&placement::election_order(&layout));
-        group.set_arbiters(Vec::from_iter(layout.arbiter));
+        group.elector().set_preferences(
+            placement::election_order(&layout),
+            Vec::from_iter(layout.arbiter),
+        );
         let reporter = detector.reporter();
         let round_trips = Box::new(move || reporter.round_trips());
         let failover = Failover::new(node, transport.clone(), detector.suspicions(), round_trips);

@@ -451,7 +451,7 @@ async fn beat(stall_monitor: Arc<StallMonitor>) {
 }
 
 async fn leave(group: &Group, deadline: Instant) {
-    match group.hand_over(None, deadline).await {
+    match group.elector().hand_over(None, deadline).await {
         Ok(leader) => tracing::info!(group = group.id(), leader, "leadership handed over"),
         Err(HandOverError::NotLeader(_)) => {}
         // The only voter of a group cannot hand over.

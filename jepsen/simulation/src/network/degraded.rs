@@ -63,7 +63,7 @@ impl Process {
         let mut reports = self.reporter.report();
         reports.retain(|it| it.node != self.id.node && status.voters.contains(&it.node));
         reports.retain(|it| !matches!(it.state, State::Suspected(_)));
-        reports.retain(|it| !self.group.is_blocked_from(it.node));
+        reports.retain(|it| !self.group.elector().is_blocked_from(it.node));
         reports.sort_by_key(|it| {
             let leads = status.leadership.leader == Some(it.node);
             (it.state != State::Alive, !leads, it.round_trip)

@@ -277,7 +277,7 @@ impl PeerTransport for Transport {
             timeline.note(format_args!("node {from} hands over to node {to}"));
         }
         self.ask(to, request, wait, |it, request| async move {
-            let refusal = it.group.raft().handle_transfer_leader(request).await?;
+            let refusal = it.group.elector().handle_transfer_leader(request).await?;
             let refused_because = refusal.unwrap_or_default();
             Ok(peer::TransferLeaderResponse { refused_because })
         })

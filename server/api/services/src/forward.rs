@@ -369,7 +369,7 @@ impl ServiceContext {
         let mut replicas = keyspace.voters.clone();
         replicas.retain(|node| *node != self.config.node.id);
         if let Some(group) = group {
-            replicas.retain(|node| !group.is_blocked_from(*node));
+            replicas.retain(|node| !group.elector().is_blocked_from(*node));
         }
         order(
             &replicas,

@@ -369,7 +369,7 @@ impl Peer for PeerServer {
         let from = self.check_process(&request)?;
         let request = request.into_inner();
         let group = self.voting_group(from, request.group_id)?;
-        let refused = group.raft().handle_transfer_leader(request).await;
+        let refused = group.elector().handle_transfer_leader(request).await;
         Ok(Response::new(peer::TransferLeaderResponse {
             refused_because: refused.map_err(status)?.unwrap_or_default(),
         }))

@@ -60,6 +60,7 @@ bugs! {
         "a follower counts itself for a commit before it has synced the entry",
     FollowerCommitsOldTerm = "follower-commits-old-term": "a follower commits an earlier leader's entry by counting copies",
     FoundsAlthoughClaimed = "founds-although-claimed": "empty founders found a cluster although a running one claims them",
+    FullDiskIgnoresRank = "full-disk-ignores-rank": "a leader with a full disk hands over to a voter that reaches fewer voters",
     HealedByAnyCluster = "healed-by-any-cluster": "a directory with data gives way to another cluster with the same name",
     LastCopySetAside = "last-copy-set-aside": "a directory gives way to a quorum of old copies",
     LeaderIgnoresStalledCommits = "leader-ignores-stalled-commits":
@@ -76,6 +77,7 @@ bugs! {
     LeaseRevived = "lease-revived": "a new leader renews leases that have ended, as if it had not loaded them yet",
     LockWithTwoHolders = "lock-with-two-holders": "every waiter takes the lock when its holder leaves",
     LogPurgedPastDurable = "log-purged-past-durable": "the log is purged up to what is applied, durable or not",
+    MovingBytesExcuseBacklog = "moving-bytes-excuse-backlog": "a leader with a thin link stays, however old its backlog grows",
     NeededVoterReplaced = "needed-voter-replaced": "a member gets a new id although a keyspace has no quorum without it",
     NoticeBeforeSync = "notice-before-sync": "a leader tells followers that it has synced an entry before it has",
     OldVotersGoOn = "old-voters-go-on": "replaced voters are not informed, and continue with the other old voters",

@@ -77,11 +77,12 @@ pub fn placed_replicas(running: &[Arc<Group>]) -> peer::PlacedResponse {
         let mut placed = peer::PlacedGroup {
             group_id: group.id(),
             writes: group.writes(),
+            gave_way: group.elector().gave_way_lately(),
             ..Default::default()
         };
-        let (election, surroundings) = group.raft().election_state();
+        let (_, surroundings) = group.raft().election_state();
         let timeout = surroundings.heard_age_max + group.raft().round_trip();
-        if election.leads {
+        if group.elector().leads() {
             let status = group.status();
             // Silent followers get no lag entry. So neither the reports nor the controller count them for a quorum.
             let silent = group.raft().silent_followers(timeout);
@@ -115,7 +116,7 @@ pub fn placed_replicas(running: &[Arc<Group>]) -> peer::PlacedResponse {
             .is_some_and(|group| group.raft().disk_space().is_short()),
         blocked: running
             .first()
-            .map_or_else(Vec::new, |group| group.blocked_peers()),
+            .map_or_else(Vec::new, |group| group.elector().blocked_peers()),
         ..Default::default()
     }
 }
@@ -145,7 +146,11 @@ pub async fn hand_over_group(
 ) -> peer::HandOverResponse {
     let near = Duration::from_millis(limits::HANDOVER_MS_MAX);
     let deadline = Instant::now() + near + 4 * group.raft().round_trip();
-    match group.hand_over(Some(request.to_node), deadline).await {
+    match group
+        .elector()
+        .hand_over(Some(request.to_node), deadline)
+        .await
+    {
         Ok(leader) => peer::HandOverResponse {
             leader,
             refused_because: String::new(),

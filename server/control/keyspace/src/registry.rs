@@ -151,10 +151,8 @@ impl Registry {
 
     fn rank_leaders(&self, group: &Group, keyspace: &Keyspace) {
         let arbiters = Vec::from_iter(self.members.now().with_role(MemberRole::Arbiter));
-        let mut order = placement_spec::election_order(keyspace, &self.members.zones());
-        order.sort_by_key(|node| arbiters.contains(node));
-        group.set_election_order(&order);
-        group.set_arbiters(arbiters);
+        let order = placement_spec::election_order(keyspace, &self.members.zones());
+        group.elector().set_preferences(order, arbiters);
     }
 
     fn configure(&self, group: &Group, keyspace: &Keyspace) {

@@ -17,8 +17,11 @@ use std::{
     time::Duration,
 };
 
+use holdfast_leadership::{Fitness, successor};
+
 use crate::{
     Action, KeyspaceId, NodeId, Observation, Policy,
+    fitness::fitness,
     index::{Index, State},
     memory::{NodeRecord, Record},
     order::tie_breaker,
@@ -74,6 +77,7 @@ pub(crate) enum Wait {
     LagUnknown(NodeId),
     Lags(NodeId, u64),
     PoorlyLinked(NodeId),
+    GaveWay(NodeId),
     Steady {
         node: NodeId,
         since: Duration,
@@ -151,6 +155,18 @@ impl Subject<'_> {
         is_fit(self.view.index, self.observation, self.policy(), node)
     }
 
+    fn fitness(&self, node: NodeId) -> Fitness {
+        fitness(self.view.index, self.observation, node)
+    }
+
+    fn successor(&self, candidates: impl IntoIterator<Item = NodeId>) -> Option<NodeId> {
+        successor(
+            candidates,
+            |node| self.fitness(node),
+            |node| self.preference(node),
+        )
+    }
+
     /// Returns the leader if a step may start now, or else the condition that blocks all steps.
     fn may_act(&self) -> Result<NodeId, Wait> {
         if self.observation.changing {
@@ -226,22 +242,21 @@ impl Subject<'_> {
         if voters.contains(&leader) && !target.contains(&leader) {
             new.insert(leader);
             // The leader as an extra voter can give its zone half of the votes. Then a voter that stays leads meanwhile.
-            let index = self.view.index;
-            let must_vote_now = is_weaker(index, &new, target);
-            let successors = target.iter().filter(|node| self.is_fit(**node));
-            let successor = successors.min_by_key(|node| {
+            let must_vote_now = is_weaker(self.view.index, &new, target);
+            let candidates = target.iter().copied().filter(|node| self.is_fit(*node));
+            let preference = |node| {
                 (
-                    index.is_arbiter(**node),
-                    must_vote_now && !voters.contains(node),
-                    self.preference(**node),
+                    must_vote_now && !voters.contains(&node),
+                    self.preference(node),
                 )
-            })?;
-            if voters.contains(successor) {
+            };
+            let successor = successor(candidates, |node| self.fitness(node), preference)?;
+            if voters.contains(&successor) {
                 return Some(Proposal {
                     class,
                     action: Action::TransferLeader {
                         from: leader,
-                        to: *successor,
+                        to: successor,
                     },
                     reason: Reason::LeaderLeaves,
                 });
@@ -295,18 +310,15 @@ impl Subject<'_> {
         }
         let own = self.rank(leader);
         let wanted: BTreeSet<NodeId> = &self.observation.voters & &self.record.target;
-        let mut best: Option<(usize, i64, u64, NodeId)> = None;
+        let mut ready = Vec::new();
         let mut first_steadying = usize::MAX;
         for node in wanted {
-            let (rank, leaders, tie_breaker) = self.preference(node);
+            let rank = self.rank(node);
             if rank >= own || self.view.index.state(node) == State::Dead {
                 continue;
             }
             match self.obstacle(node) {
-                None => {
-                    let candidate = (rank, leaders, tie_breaker, node);
-                    best = Some(best.map_or(candidate, |best| best.min(candidate)));
-                }
+                None => ready.push(node),
                 Some(wait) => {
                     if matches!(wait, Wait::Steady { .. }) {
                         first_steadying = first_steadying.min(rank);
@@ -317,7 +329,9 @@ impl Subject<'_> {
         }
         // If a voter in a still better zone only needs to stay healthy a little longer, wait: one transfer instead of
         // two.
-        let (_, _, _, to) = best.filter(|(rank, ..)| *rank <= first_steadying)?;
+        let to = self
+            .successor(ready)
+            .filter(|to| self.rank(*to) <= first_steadying)?;
         if let Err(shortage) = guard_present(self.view.index, self.observation) {
             waits.push(Wait::Quorum(shortage));
             return None;
@@ -350,6 +364,9 @@ impl Subject<'_> {
         }
         if self.observation.poorly_linked.contains(&node) {
             return Some(Wait::PoorlyLinked(node));
+        }
+        if self.observation.gave_way.contains(&node) {
+            return Some(Wait::GaveWay(node));
         }
         let (healthy_for, needed) = self.steadiness(node);
         let fit_for = self.record.fit_for(node, self.now());
@@ -388,14 +405,12 @@ impl Subject<'_> {
         let peers = self.observation.voters.iter().copied();
         let peers = peers.filter(|node| {
             *node != leader
-                && !index.is_arbiter(*node)
                 && index.node(*node).is_some_and(|node| node.zone == zone)
                 && own - leaders(*node) >= 2
-                && self.is_fit(*node)
-                && !self.observation.poorly_linked.contains(node)
+                && self.fitness(*node) == Fitness::best(self.observation.voters.len())
                 && self.is_steady(*node)
         });
-        let peer = peers.min_by_key(|node| self.preference(*node))?;
+        let peer = self.successor(peers)?;
         guard_present(index, self.observation)
             .is_ok()
             .then_some(peer)

@@ -41,6 +41,7 @@ mod auto_home;
 mod choice;
 mod decide;
 mod explain;
+mod fitness;
 mod index;
 mod latency;
 mod memory;

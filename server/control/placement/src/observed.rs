@@ -32,6 +32,8 @@ pub struct Observation {
     pub lag: BTreeMap<NodeId, u64>,
     /// The voters that reach fewer voters than the leader does. As leaders they would serve fewer clients.
     pub poorly_linked: BTreeSet<NodeId>,
+    /// The voters that have lately had to give way as leaders, because they committed too slowly.
+    pub gave_way: BTreeSet<NodeId>,
     /// The total number of writes from the clients of each zone. A counter that decreases was reset.
     pub writes_by_zone: BTreeMap<String, u64>,
     /// Whether a membership change or a leadership transfer is running, even one that the planner did not start.
@@ -76,6 +78,7 @@ impl Observation {
             leader: None,
             lag: BTreeMap::new(),
             poorly_linked: BTreeSet::new(),
+            gave_way: BTreeSet::new(),
             writes_by_zone: BTreeMap::new(),
             changing: false,
             objectives: Objectives::default(),

@@ -7,9 +7,10 @@ use std::{
 
 use crate::{
     KeyspaceId, NodeId, Observation, Observed, election_order,
-    index::{Index, State},
+    fitness::fitness,
+    index::Index,
     latency::{Latency, predict},
-    quorum::{is_fit, majority, working_voters},
+    quorum::{majority, working_voters},
 };
 
 /// The predicted effect of a loss of zones or nodes on all keyspaces.
@@ -192,8 +193,7 @@ fn outlook(
     }
 }
 
-/// Predicts the next lasting leader: the first surviving voter in the election order, preferring those that are no
-/// arbiters, healthy and caught up.
+/// Predicts the next lasting leader among the surviving voters.
 fn successor(
     index: &Index<'_>,
     keyspace: KeyspaceId,
@@ -203,16 +203,14 @@ fn successor(
 ) -> Option<NodeId> {
     let auto_home = observation.found_home.as_deref();
     let order = election_order(&observation.spec, auto_home, voters, keyspace);
-    let policy = &index.cluster.policy;
-    let order = order.into_iter().filter(|node| left.contains(node));
-    order.min_by_key(|node| {
-        let is_fit = is_fit(index, observation, policy, *node);
-        (
-            index.is_arbiter(*node),
-            !is_fit,
-            index.state(*node) != State::Healthy,
-        )
-    })
+    let place = |node| order.iter().position(|listed| *listed == node);
+    // An arbiter passes the leadership on, once a full node has caught up.
+    let has_full_node = left.iter().any(|node| !index.is_arbiter(*node));
+    let lasting = left
+        .iter()
+        .copied()
+        .filter(|node| index.is_arbiter(*node) != has_full_node);
+    holdfast_leadership::successor(lasting, |node| fitness(index, observation, node), place)
 }
 
 fn broken(

@@ -315,7 +315,11 @@ fn a_large_dependency_is_used_in_one_place() {
 /// The state machine and placement get no clock, no randomness and no I/O even by mistake.
 #[test]
 fn a_pure_crate_has_no_dependency_with_side_effects() {
-    for name in ["storage/mvcc", "control/placement"] {
+    for name in [
+        "storage/mvcc",
+        "replication/leadership",
+        "control/placement",
+    ] {
         let path = root().join("server").join(name).join("Cargo.toml");
         let manifest = fs::read_to_string(path).unwrap();
         let (_, rest) = manifest.split_once("\n[dependencies]\n").unwrap();

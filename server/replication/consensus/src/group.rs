@@ -19,15 +19,13 @@ mod admission;
 mod copies;
 mod degraded;
 mod disk_space;
+mod elector;
 mod failover;
 mod forward;
-mod hand_over;
-mod health;
 mod housekeeping;
 mod leader_poll;
 mod leader_retry;
 mod leases;
-mod links;
 mod log_budget;
 mod offer;
 mod own_retry_id;
@@ -49,13 +47,13 @@ mod tests;
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
 
 use holdfast_proto::command::Answer;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 pub use self::forward::error as forward_error;
@@ -64,8 +62,8 @@ use self::{
     read_confirmation::ReadConfirmation, staleness::Freshness,
 };
 pub use self::{
+    elector::{Elector, HandOverError},
     failover::Failover,
-    hand_over::HandOverError,
     housekeeping::Retention,
     log_budget::keep_log_within,
     quota::{KeyspaceLimits, RaisedAlarms},
@@ -173,19 +171,12 @@ pub struct Group {
     log: GroupLog,
     transport: Arc<dyn PeerTransport>,
     suspicions: watch::Receiver<Arc<Suspicions>>,
-    /// Set while this node is the leader but cannot reach a quorum.
-    powerless: AtomicBool,
+    elector: Elector,
     degraded: degraded::Degraded,
     /// The number of writes that clients have sent to this node.
     writes: AtomicU64,
-    /// The voters, in the order in which placement prefers them as leader. The lock is held only to copy the list.
-    election_order: RwLock<Arc<[NodeId]>>,
-    /// The members that vote, but do not keep a leadership.
-    arbiters: RwLock<Vec<NodeId>>,
-    /// The links that drop large messages. The lock is held only to copy or replace the set.
-    blocked_links: RwLock<links::Blocked>,
     raising: Raising,
-    admission: Admission,
+    admission: Arc<Admission>,
     quota: Quota,
     own_retry_ids: RetryIds,
     /// The last term whose leader could not bind a command to its term, because it runs an older version.
@@ -210,10 +201,10 @@ pub struct Group {
 
 crate::thread_safe! {
     Group {
-        keyspace, node_id, raft, log, transport, suspicions, powerless, writes, election_order, raising, admission,
+        keyspace, node_id, raft, log, transport, suspicions, elector, writes, raising, admission,
         quota, leases, read_confirmation, index_batcher, read_batcher, confirmation, freshness, leader_silence_max,
-        proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed, own_retry_ids, arbiters,
-        blocked_links, old_leader_term, copies
+        proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed, own_retry_ids,
+        old_leader_term, copies
     }
 }
 
@@ -242,6 +233,17 @@ impl Group {
                 async move { read_confirmation.read_index(None).await }
             })
         };
+        let admission = Arc::new(Admission::new(
+            limits.proposals_in_flight_max,
+            limits.proposals_in_flight_bytes_max,
+        ));
+        let elector = Elector::new(
+            node_id,
+            raft.clone(),
+            transport.clone(),
+            suspicions.clone(),
+            admission.clone(),
+        );
         let group = Arc::new_cyclic(|weak: &std::sync::Weak<Self>| {
             let weak = weak.clone();
             Self {
@@ -255,17 +257,11 @@ impl Group {
                 log,
                 transport,
                 suspicions,
-                powerless: AtomicBool::new(false),
+                elector,
                 degraded: Default::default(),
                 writes: AtomicU64::new(0),
-                election_order: RwLock::new(Arc::from([])),
-                arbiters: RwLock::default(),
-                blocked_links: RwLock::default(),
                 raising,
-                admission: Admission::new(
-                    limits.proposals_in_flight_max,
-                    limits.proposals_in_flight_bytes_max,
-                ),
+                admission,
                 quota: Quota::default(),
                 leases: leases::Leases::default(),
                 read_confirmation,
@@ -290,7 +286,6 @@ impl Group {
             }
         });
         housekeeping::spawn(&group, retention);
-        disk_space::spawn(&group);
         sync_notices::spawn(&group);
         holdfast_host::task::spawn(leases::expiry::run(Arc::downgrade(&group)));
         group
@@ -321,27 +316,19 @@ impl Group {
         self.writes.load(Ordering::Relaxed)
     }
 
-    /// Returns the order in which voters with equal logs campaign. Empty until placement has set it.
-    pub fn election_order(&self) -> Arc<[NodeId]> {
-        self.election_order.read().clone()
+    /// Returns this replica's part in the choice of the leader.
+    pub fn elector(&self) -> &Elector {
+        &self.elector
     }
 
-    /// Sets the order in which voters with equal logs campaign.
-    pub fn set_election_order(&self, order: &[NodeId]) {
-        if **self.election_order.read() != *order {
-            *self.election_order.write() = Arc::from(order);
-        }
+    /// Returns whether the replica is stopped, stalled or far behind, so that other nodes should answer its clients.
+    pub fn is_degraded(&self) -> bool {
+        self.degraded.is_degraded()
     }
 
-    /// Sets the arbiters: voters that transfer the leadership away whenever they win it. This affects only who leads,
-    /// so nodes need not agree on it.
-    pub fn set_arbiters(&self, arbiters: Vec<NodeId>) {
-        *self.arbiters.write() = arbiters;
-    }
-
-    /// Returns whether a member is an arbiter: a voter that transfers the leadership away whenever it wins it.
-    pub fn is_arbiter(&self, node: NodeId) -> bool {
-        self.arbiters.read().contains(&node)
+    /// Waits until the replica is degraded.
+    pub async fn until_degraded(&self) {
+        self.degraded.until_degraded().await;
     }
 
     /// Returns the underlying Raft instance, which handles the messages of peers.
@@ -419,16 +406,6 @@ impl Group {
         }
         // The sender lives in `self`, so the wait cannot fail.
         let _ = collected.wait_for(|done| *done >= revision).await;
-    }
-
-    /// Returns whether this node is the leader but cannot reach a quorum. It then refuses requests instead of letting
-    /// them wait.
-    pub fn is_powerless(&self) -> bool {
-        self.powerless.load(Ordering::Relaxed)
-    }
-
-    fn set_powerless(&self, powerless: bool) {
-        self.powerless.store(powerless, Ordering::Relaxed);
     }
 
     /// Returns whether a majority of the voters suspects `leader`. An election then follows, and requests to that

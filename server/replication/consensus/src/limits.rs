@@ -11,7 +11,7 @@ pub mod watch;
 
 use std::time::Duration;
 
-pub(crate) use holdfast_host::limits::SICK_AFTER;
+pub(crate) use holdfast_leadership::limits::*;
 pub(crate) use holdfast_store::limits::{LOAD_BYTES_MAX, SNAPSHOT_CHUNK_BYTES};
 
 const KIB: u64 = 1024;
@@ -156,16 +156,11 @@ pub const LOG_BUDGET_INTERVAL: Duration = Duration::from_secs(1);
 pub const LOG_VACATE_FRACTION: u64 = 8;
 /// Time that a log is over its budget before the node reports it, and the interval between reports.
 pub const LOG_OVER_BUDGET_MAX: Duration = Duration::from_secs(60);
-/// Shortest interval between two attempts to transfer a leadership because the disk is nearly full.
-pub const DISK_FULL_HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 
 // ---- elections ----------------------------------------------------------------------------------
 
 /// openraft's sleeps below this length return at once, because tokio would round them up to a millisecond.
 pub const TIMER_WAIT_MIN: Duration = Duration::from_micros(2);
-/// Longest sync time that is added to a timeout. It covers a sync of 3 s that waits for another. A longer one is a hang,
-/// which says nothing about the next sync.
-pub const SYNC_COUNTED_MAX: Duration = Duration::from_secs(6);
 /// Longest wait for a vote, and the shortest of openraft's own election timers. openraft cannot change it while it runs,
 /// so it is far above any pace. At the bound: the vote is not counted.
 pub const VOTE_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -174,28 +169,11 @@ pub const HEARTBEATS_MISSED_MAX: u32 = 2;
 /// Delay of a heartbeat that is tolerated in addition to the missed ones. Distance delays all heartbeats alike, and a
 /// needless poll costs nothing.
 pub const HEARTBEAT_DELAY_MAX: Duration = Duration::from_millis(500);
-/// Time in which the winner of an election is expected to announce itself, plus the pace. Until then, no other voter
-/// campaigns. At the bound: the election counts as failed.
-pub const ELECTION_SETTLES_WITHIN: Duration = Duration::from_millis(120);
 /// Longest wait for a pending vote to reach the disk before this node campaigns, plus the pace. At the bound: it does
 /// not campaign.
 pub const CAMPAIGN_BEGINS_WITHIN: Duration = Duration::from_millis(200);
-/// Longest time for a candidate's own vote to reach the disk, plus the pace. At the bound: other voters campaign.
-pub const CAMPAIGN_SYNC_MAX: Duration = Duration::from_millis(500);
-/// Longest wait of a campaign for other campaigns on the same node, plus the pace. At the bound: other voters campaign.
-pub const CAMPAIGN_QUEUED_MAX: Duration = Duration::from_secs(1);
 /// Most concurrent election campaigns on a node. At the bound: further campaigns wait.
 pub const CAMPAIGNS_MAX: usize = 32;
-/// Time that each better candidate gets to begin its campaign before the next one does. Four round trips are added.
-pub const CAMPAIGN_TURN_MIN: Duration = Duration::from_millis(60);
-/// Longest time that a voter leaves to each better candidate, plus four round trips. That time doubles with each failed
-/// campaign of the voter.
-pub const CAMPAIGN_TURN_MAX: Duration = Duration::from_secs(1);
-/// Turns follow the longest round trip to a voter, up to this much more than the nearest quorum's. At the bound: a near
-/// candidate may campaign before a better one that is far away.
-pub const CAMPAIGN_TURN_BEYOND_QUORUM_MAX: Duration = Duration::from_millis(100);
-/// Most better candidates that a voter waits for before it campaigns.
-pub const CAMPAIGN_TURNS_MAX: u32 = 8;
 
 // ---- failover -----------------------------------------------------------------------------------
 
@@ -207,26 +185,13 @@ pub const POLL_GROUPS_MAX: usize = 1024;
 pub const POLL_WAIT_MIN: Duration = Duration::from_millis(60);
 /// Longest timeout for a voter's answer to a poll, plus four round trips.
 pub const POLL_WAIT_MAX: Duration = Duration::from_secs(2);
-/// First pause between two polls about a suspected leader. A round trip is added, and each further pause doubles.
-pub const POLL_PAUSE_MIN: Duration = Duration::from_millis(4);
-/// Longest pause between two polls about a suspected leader.
-pub const POLL_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Longest interval between two failover checks. One check covers all groups of a node.
 pub const FAILOVER_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// A failover check that is this late shows that the node was paused. The node then verifies that it still leads.
 pub const FAILOVER_OVERSLEPT_MIN: Duration = Duration::from_millis(200);
-/// Time after which a leader that suspects a quorum refuses requests, plus the pace. The suspicion has already allowed
-/// for the distance, so other voters challenge such a leader after this time alone.
-pub const POWERLESS_AFTER: Duration = Duration::from_millis(200);
 
 // ---- progress -----------------------------------------------------------------------------------
 
-/// Interval between two failover checks while work waits. After one without progress, plus a round trip, the link is
-/// probed.
-pub const STANDSTILL_CHECK_EVERY: Duration = Duration::from_millis(250);
-/// Longest time in which a leader commits nothing and no byte reaches a follower, plus a round trip and four syncs. At
-/// the bound: it gives way.
-pub const COMMIT_STANDSTILL_MAX: Duration = Duration::from_millis(2_500);
 /// Size of the probe of a link. It fills a jumbo frame, and fits into TCP's first window.
 pub const LINK_PROBE_BYTES: usize = 10 * KIB as usize;
 /// Time without an answer to a probe after which a link is blocked, plus three round trips or twice the time of the last
@@ -238,7 +203,7 @@ pub const LINK_PROBE_WAIT_MAX: Duration = Duration::from_secs(10);
 pub const LINK_PROVEN_FOR: Duration = Duration::from_secs(2);
 /// A node tells its peers unasked when its sync time has changed by this step, in milliseconds.
 pub const SYNC_TOLD_STEP_MS: u32 = 100;
-/// Interval at which a node repeats that its disk is slow or that one of its links is blocked.
+/// Interval at which a node repeats its condition, unless all is well.
 pub const CONDITION_TOLD_EVERY: Duration = Duration::from_secs(1);
 /// How long a peer's report of its disk and links holds, plus two round trips.
 pub const CONDITION_KEPT_FOR: Duration = Duration::from_secs(5);
@@ -248,44 +213,18 @@ pub const CONDITION_KEPT_FOR: Duration = Duration::from_secs(5);
 /// Most entries that a voter may lack and still be considered for the leadership. If it lacks more, another voter is
 /// chosen, or none.
 pub const HAND_OVER_LAG_ENTRIES_MAX: u64 = 1_000;
-/// Time for one step of a leadership transfer, plus the pace: the target catches up, or is elected. At the bound: the
-/// next voter is tried.
-pub const HAND_OVER_STEP_MAX: Duration = Duration::from_millis(500);
-/// Time after which a leader whose transfer has not finished reports that it no longer leads, plus the pace.
-pub const HAND_OVER_STUCK_AFTER: Duration = Duration::from_secs(1);
-/// First pause after a failed transfer to a better leader. It doubles with each further failure.
-pub const HAND_OVER_PAUSE_MIN: Duration = Duration::from_secs(4);
-/// Longest pause after a failed transfer to a better leader.
-pub const HAND_OVER_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Most leaderships that a node transfers by itself at a time. At the bound: further transfers wait.
 pub const HAND_OVERS_MAX: usize = 16;
-/// How long another voter must reach more voters before it gets the leadership, plus two round trips. A node that has
-/// just started suspects no other for a while, and this outlasts that.
-pub const BETTER_LINKS_STEADY_FOR: Duration =
-    holdfast_detector::limits::MEETING_GRACE.saturating_add(Duration::from_millis(500));
-/// Interval at which a leader checks whether the voter that would serve better can take over.
-pub const SUCCESSOR_CHECK_EVERY: Duration = Duration::from_millis(20);
-/// A node whose stalls are shorter than this is healthy and may lead. This and the other times of stalls count from two
-/// syncs of a quorum, if its disks are slow.
-pub const WELL_STALL_MAX: Duration = Duration::from_millis(300);
-/// If a stalled node still leads after this time, the other voters campaign against it. That is as good as a transfer,
-/// so a far node needs no more time.
-pub const SICK_OVERDUE_AFTER: Duration = Duration::from_millis(1_600);
-/// Shortest interval between two attempts to transfer a leadership because of a stall.
-pub const SICK_HAND_OVER_EVERY: Duration = Duration::from_secs(2);
-/// A peer counts as not healthy for this long after its stall has ended.
-pub const STALL_REMEMBERED: Duration = Duration::from_millis(500);
 /// A replica counts as degraded after a stall of this length. That is before a stalled leader transfers its leadership,
 /// so no write is left waiting on a node that cannot learn of the new leader.
 pub const DEGRADED_AFTER_STALL: Duration = Duration::from_millis(400);
+const _: () = assert!(DEGRADED_AFTER_STALL.as_millis() < SICK_AFTER.as_millis());
 /// A follower is degraded if it has not applied what was committed this long ago, plus the pace.
 pub const DEGRADED_AFTER_LAG: Duration = Duration::from_secs(2);
 /// A replica is degraded if it has reached its leader only through another voter for this long, plus two round trips.
 pub const DETOUR_AFTER: Duration = Duration::from_secs(1);
 /// A replica stays degraded for this long after it was last seen stalled or lagging.
 pub const DEGRADED_HOLD: Duration = Duration::from_secs(1);
-/// Interval between two checks of an ongoing stall.
-pub const STALL_CHECK_EVERY: Duration = Duration::from_millis(100);
 
 /// Entries that a recovery appends to a log at once. At the bound: the rest follows in the next batch.
 pub const RECOVERY_APPEND_ENTRIES_MAX: usize = 1_024;

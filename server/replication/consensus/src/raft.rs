@@ -23,6 +23,7 @@ mod commit_linger;
 mod committed;
 mod config_change;
 mod election;
+pub(crate) mod election_wire;
 mod follower_commit;
 mod install;
 mod lease_observer;
@@ -30,7 +31,6 @@ mod log_store;
 mod messages;
 mod network;
 pub mod offline;
-mod pace;
 mod propose;
 mod purge;
 mod read_index;
@@ -44,6 +44,7 @@ mod snapshot_transfers;
 mod state_machine;
 mod status;
 mod stop;
+mod sync_time;
 mod synced;
 mod timing;
 pub mod transport;
@@ -83,7 +84,7 @@ use openraft::{
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-pub use holdfast_detector::Voters;
+pub use holdfast_leadership::{Ballot, ElectionState, LogEnd, Pace, Surroundings, Voters};
 
 pub use self::{
     acked::{AckedStates, Broken, Reach, has_acked_nothing, reach_of},
@@ -91,7 +92,6 @@ pub use self::{
     committed::CommittedLog,
     config_change::MemberChange,
     messages::MessageError,
-    pace::Pace,
     reconcile::purge_applied,
     snapshot_rate::SnapshotRate,
     snapshot_receiver::{ReceiveError, restore_state},
@@ -104,13 +104,11 @@ pub(crate) use self::{
     announced::Announced,
     awaited::{Committed, Fate, Wait},
     config_change::MembersError,
-    election::{ElectionState, LogEnd, Surroundings},
     lease_observer::LeaseEvent,
-    pace::SyncTime,
     propose::ProposeError,
     read_index::{ReadClaim, ReadIndexAck},
     state_machine::{Published, SharedState},
-    timing::Ballot,
+    sync_time::SyncTime,
 };
 use holdfast_host::{StallMonitor, disk_space::DiskSpace};
 use holdfast_store::state::StateStore;
@@ -193,7 +191,7 @@ pub struct RaftGroup {
     acked_states: Arc<AckedStates>,
     log: GroupLog,
     flushed: Arc<log_store::Flushed>,
-    sync_timer: Arc<pace::SyncTimer>,
+    sync_timer: Arc<sync_time::SyncTimer>,
     /// The term of the last vote for itself that this node has begun to write.
     own_vote: watch::Receiver<u64>,
     timing: Arc<timing::Timing>,
@@ -394,8 +392,7 @@ impl RaftGroup {
     }
 
     /// Starts a transfer of the leadership to `to`. [`Self::leadership`] shows whether it succeeds.
-    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), ProposeError> {
-        self.timing.hands_over(self.term());
+    pub(crate) async fn transfer_leader(&self, to: NodeId) -> Result<(), ProposeError> {
         let done = self.raft.trigger().transfer_leader(to).await;
         done.map_err(|e| ProposeError::Stopped(e.to_string()))
     }

@@ -39,9 +39,9 @@ pub struct Suspicion {
 impl Suspicion {
     /// Returns whether two suspicions apply to the same boot of a node. A suspicion applies to any boot if the
     /// observer has never heard the node, or has suspected it for `MEETING_GRACE`.
-    fn is_same_boot(&self, other: &Self) -> bool {
+    fn is_same_boot(&self, other: &Self, now: Instant) -> bool {
         let hears_none = |suspicion: &Self| {
-            suspicion.boot == 0 || suspicion.since.elapsed() >= limits::MEETING_GRACE
+            suspicion.boot == 0 || now.duration_since(suspicion.since) >= limits::MEETING_GRACE
         };
         self.boot == other.boot || hears_none(self) || hears_none(other)
     }
@@ -127,12 +127,17 @@ impl Suspicions {
     /// A voter that suspects a different boot than this node does is not counted for a while. One of the two may
     /// not know yet that the subject restarted.
     pub fn is_suspected(&self, subject: NodeId, voters: &Voters) -> bool {
+        self.is_suspected_at(subject, voters, Instant::now())
+    }
+
+    /// Like [`Self::is_suspected`], without reading the clock.
+    pub fn is_suspected_at(&self, subject: NodeId, voters: &Voters, now: Instant) -> bool {
         let Some(mine) = self.suspicion(self.me, subject) else {
             return false;
         };
         let agrees = |voter| {
             let theirs = self.suspicion(voter, subject);
-            voter != subject && theirs.is_some_and(|theirs| theirs.is_same_boot(mine))
+            voter != subject && theirs.is_some_and(|theirs| theirs.is_same_boot(mine, now))
         };
         voters.contains(&self.me) && voters.is_quorum(agrees)
     }

@@ -137,13 +137,18 @@ pub(crate) async fn hand_over(
     deadline: Instant,
 ) -> Result<u64, Status> {
     let deadline = deadline.min(Instant::now() + limits::HAND_OVER_REQUEST_MAX);
-    group.hand_over(to, deadline).await.map_err(|e| match e {
-        HandOverError::NotLeader(_) => status::not_leader(),
-        HandOverError::NotAVoter(_) | HandOverError::Arbiter(_) => status::bad_transferee(),
-        HandOverError::NoVoterReady(_)
-        | HandOverError::BrokenLink(..)
-        | HandOverError::TimedOut => Status::unavailable(format!("holdfast: {e}")),
-    })
+    group
+        .elector()
+        .hand_over(to, deadline)
+        .await
+        .map_err(|e| match e {
+            HandOverError::NotLeader(_) => status::not_leader(),
+            HandOverError::NotAVoter(_) | HandOverError::Arbiter(_) => status::bad_transferee(),
+            HandOverError::NoVoterReady(_)
+            | HandOverError::BrokenLink(..)
+            | HandOverError::LessFit(..)
+            | HandOverError::TimedOut => Status::unavailable(format!("holdfast: {e}")),
+        })
 }
 
 #[tonic::async_trait]

@@ -203,6 +203,8 @@ fn observation(
             *seen.writes_by_zone.entry(zone.clone()).or_default() += group.writes;
         }
     }
+    let gave_way = reports.iter().filter(|(_, group)| group.gave_way);
+    seen.gave_way = gave_way.map(|(node, _)| *node).collect();
     let leaders: Vec<_> = reports.iter().filter(|(_, group)| group.leads).collect();
     // Two nodes can both report leadership just after an election. The next pass resolves it.
     let [(leader, group)] = leaders[..] else {

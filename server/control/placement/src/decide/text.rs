@@ -1,5 +1,7 @@
 //! Words the reasons for a placement step, and what it waits for, for the operator.
 
+use holdfast_leadership::Weakness;
+
 use super::{Reason, Subject, Wait};
 use crate::{Load, NodeId, index::State, memory::Swap, step::nodes as list};
 
@@ -116,6 +118,7 @@ impl Subject<'_> {
             Wait::PoorlyLinked(node) => {
                 format!("{} reaches fewer voters than the leader", self.place(*node))
             }
+            Wait::GaveWay(node) => format!("{} {}", self.place(*node), Weakness::GaveWay),
             Wait::Steady {
                 node,
                 since,

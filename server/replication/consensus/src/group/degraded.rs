@@ -8,13 +8,12 @@
 
 use std::time::{Duration, Instant};
 
-use holdfast_detector::Suspicions;
 use holdfast_host::Part;
+use holdfast_leadership::View;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Group, health::is_well, links::Links};
-use crate::{limits, raft::Voters};
+use crate::{limits, raft::RaftGroup};
 
 /// Tracks whether the local replica is degraded: stopped, stalled, or far behind its leader.
 #[derive(Default)]
@@ -24,89 +23,73 @@ pub(super) struct Degraded {
     symptom_at: Mutex<Option<Instant>>,
 }
 
-impl Group {
-    /// Returns whether the replica is stopped, stalled or far behind, so that other nodes should answer its clients.
-    pub fn is_degraded(&self) -> bool {
-        *self.degraded.is_degraded.borrow()
+impl Degraded {
+    pub(super) fn is_degraded(&self) -> bool {
+        *self.is_degraded.borrow()
     }
 
-    /// Waits until the replica is degraded.
-    pub async fn until_degraded(&self) {
+    pub(super) async fn until_degraded(&self) {
         // The sender lives in `self`, so the wait cannot fail.
-        let _ = self
-            .degraded
-            .is_degraded
-            .subscribe()
-            .wait_for(|is| *is)
-            .await;
+        let _ = self.is_degraded.subscribe().wait_for(|is| *is).await;
     }
 
-    /// Updates [`Self::is_degraded`]. Returns whether the replica is degraded.
-    pub(super) fn judge_degraded(
-        &self,
-        suspicions: &Suspicions,
-        voters: &Voters,
-        now: Instant,
-    ) -> bool {
+    /// Updates [`Self::is_degraded`]. `behind_since` tells since when the replica has lacked a committed entry.
+    pub(super) fn judge(&self, view: &View, raft: &RaftGroup, behind_since: Option<Instant>) {
         let was_degraded = self.is_degraded();
-        let mut symptom_at = self.degraded.symptom_at.lock();
-        if self.needs_detour(suspicions, voters, now) {
-            *symptom_at = Some(now);
-        } else if !voters.is_quorum(|voter| voter != self.node_id && is_well(suspicions, voter)) {
-            // No healthy quorum could take over. Without this rule, a stall of a shared disk would degrade all replicas
-            // at once.
+        let mut symptom_at = self.symptom_at.lock();
+        if needs_detour(view, raft) {
+            *symptom_at = Some(view.now);
+        } else if !view.has_quorum_without(view.me()) {
+            // Without this rule, a stall of a shared disk would degrade all replicas at once.
             *symptom_at = None;
-        } else if self.has_symptom(suspicions, was_degraded, now) {
-            *symptom_at = Some(now);
+        } else if has_symptom(view, raft, behind_since, was_degraded) {
+            *symptom_at = Some(view.now);
         }
-        let is_degraded = symptom_at.is_some_and(|at| now < at + limits::DEGRADED_HOLD);
+        let is_degraded = symptom_at.is_some_and(|at| view.now < at + limits::DEGRADED_HOLD);
         if is_degraded != was_degraded {
-            self.degraded.is_degraded.send_replace(is_degraded);
+            self.is_degraded.send_replace(is_degraded);
         }
-        is_degraded
     }
+}
 
-    /// Returns whether this node reaches no leader, while a voter that it reaches may.
-    fn needs_detour(&self, suspicions: &Suspicions, voters: &Voters, now: Instant) -> bool {
-        let leader = self.leadership().borrow().leader;
-        let blocked = self.blocked_links();
-        let links = Links::new(suspicions, &blocked, voters);
-        if let Some(leader) = leader
-            && suspicions.suspicion(self.node_id, leader).is_none()
-            && !self.raft.misses_leader()
-        {
-            return self.is_blocked_from(leader) && links.has_detour(leader);
-        }
-        // When a node dies, the others notice that at slightly different times.
-        let steady = limits::DETOUR_AFTER + 2 * self.raft.round_trip();
-        let mut cut_off = suspicions
-            .suspicions()
-            .filter(|(_, it)| now >= it.since + steady);
-        cut_off.any(|(node, _)| links.has_detour(node))
+/// Returns whether this node reaches no leader, while a voter that it reaches may.
+fn needs_detour(view: &View, raft: &RaftGroup) -> bool {
+    let leader = raft.leadership().borrow().leader;
+    if let Some(leader) = leader
+        && !view.suspects(leader)
+        && !raft.misses_leader()
+    {
+        return view.is_blocked(view.me(), leader) && view.has_detour(leader);
     }
+    // When a node dies, the others notice that at slightly different times.
+    let steady = limits::DETOUR_AFTER + 2 * view.pace.round_trip;
+    let mut cut_off = view
+        .suspicions
+        .suspicions()
+        .filter(|(_, it)| view.now >= it.since + steady);
+    cut_off.any(|(node, _)| view.has_detour(node))
+}
 
-    /// Returns whether the replica is stopped, stalled or lagging. The thresholds are lower for a replica that is
-    /// already degraded, which prevents flapping.
-    fn has_symptom(&self, suspicions: &Suspicions, is_degraded: bool, now: Instant) -> bool {
-        let (stall_max, lag_max) = if is_degraded {
-            (Duration::ZERO, limits::DEGRADED_HOLD)
-        } else {
-            (limits::DEGRADED_AFTER_STALL, limits::DEGRADED_AFTER_LAG)
-        };
-        // Ignore a stall of the event loop: this code runs on that loop, so the stall has ended.
-        let stall = suspicions.stalled(self.node_id);
-        let stall = stall.filter(|stall| stall.part != Part::EventLoop);
-        let (leader, has_stopped) = {
-            let leadership = self.leadership();
-            let now = leadership.borrow();
-            (now.leader, now.stopped.is_some())
-        };
-        let follows = leader.is_some_and(|leader| !self.leads(leader));
-        has_stopped
-            || stall.is_some_and(|stall| now >= stall.since + stall_max)
-            || (follows
-                && self
-                    .behind_since()
-                    .is_some_and(|since| now >= since + lag_max + self.raft.pace().two_steps()))
-    }
+/// Returns whether the replica is stopped, stalled or lagging. The thresholds are lower for a replica that is already
+/// degraded, which prevents flapping.
+fn has_symptom(
+    view: &View,
+    raft: &RaftGroup,
+    behind_since: Option<Instant>,
+    is_degraded: bool,
+) -> bool {
+    let (stall_max, lag_max) = if is_degraded {
+        (Duration::ZERO, limits::DEGRADED_HOLD)
+    } else {
+        (limits::DEGRADED_AFTER_STALL, limits::DEGRADED_AFTER_LAG)
+    };
+    // Ignore a stall of the event loop: this code runs on that loop, so the stall has ended.
+    let stall = view
+        .stall(view.me())
+        .filter(|(part, _)| *part != Part::EventLoop);
+    let known = raft.leadership().borrow().clone();
+    let follows = known.leader.is_some_and(|leader| leader != view.me());
+    let lags =
+        behind_since.is_some_and(|since| view.now >= since + lag_max + view.pace.two_steps());
+    known.stopped.is_some() || stall.is_some_and(|(_, age)| age >= stall_max) || (follows && lags)
 }

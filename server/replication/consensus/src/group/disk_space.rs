@@ -1,14 +1,10 @@
 //! Limits the growth of a group when disks are nearly full.
 //!
 //! A follower appends whatever its leader has accepted, so the leader checks the space. It accepts growth while the
-//! voters with free space form a quorum. One full disk therefore blocks no client. Its node transfers its leaderships
-//! to nodes with free space, and exits when it can no longer write.
+//! voters with free space form a quorum. One full disk therefore blocks no client. Its node is less fit to
+//! lead, and exits when it can no longer write.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Weak},
-    time::Instant,
-};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use holdfast_proto::{
@@ -18,11 +14,8 @@ use holdfast_proto::{
 };
 use prost::Message;
 
-use super::{Group, GroupError, HandOverError};
-use crate::{
-    limits,
-    raft::{NodeId, Voters},
-};
+use super::{Group, GroupError};
+use crate::raft::{NodeId, Voters};
 
 /// Returns whether the voters with free disk space form a quorum.
 fn a_quorum_has_space(voters: &Voters, short: &BTreeSet<NodeId>) -> bool {
@@ -104,83 +97,6 @@ impl Group {
         self.admit_bytes(command.len(), || grows(command.clone()))?;
         self.raft.disk_space().take(command.len());
         Ok(())
-    }
-
-    /// Transfers the leadership to a voter with free disk space, if this node leads and its disk is nearly full.
-    async fn hand_over_if_disk_is_full(&self) {
-        let short = self.short_nodes();
-        let status = self.status();
-        if !short.contains(&self.node_id) || status.leadership.leader != Some(self.node_id) {
-            return;
-        }
-        let matched = status.matched.iter();
-        let target = matched
-            .filter(|(node, _)| status.voters.contains(node) && !short.contains(node))
-            .filter(|(node, _)| **node != self.node_id && !self.is_arbiter(**node))
-            .max_by_key(|(_, matched)| **matched);
-        let Some((&target, _)) = target else {
-            return;
-        };
-        let deadline = Instant::now() + limits::DISK_FULL_HAND_OVER_EVERY / 2;
-        match self.give_up_leadership(Some(target), deadline).await {
-            Ok(leader) => tracing::info!(
-                group = self.id(),
-                leader,
-                "leadership handed over, because the disk here is nearly full"
-            ),
-            // No voter with free disk space has caught up. The transfer is retried regularly, so this is no warning.
-            Err(error @ HandOverError::NoVoterReady(_)) => {
-                tracing::debug!(group = self.id(), target, %error, "no voter with free disk space has caught up");
-            }
-            Err(error) => tracing::warn!(
-                group = self.id(),
-                target,
-                %error,
-                "the disk here is nearly full, and the leadership was not handed over; trying again"
-            ),
-        }
-    }
-}
-
-pub(super) fn spawn(group: &Arc<Group>) {
-    holdfast_host::task::spawn(leave_when_short(Arc::downgrade(group)));
-}
-
-/// Transfers the leadership whenever the local disk is nearly full. The task sleeps while there is enough space.
-async fn leave_when_short(group: Weak<Group>) {
-    let Some((mut short, mut leadership)) = group
-        .upgrade()
-        .map(|group| (group.raft.disk_space().watch(), group.leadership()))
-    else {
-        return;
-    };
-    loop {
-        let (leader, stopped) = {
-            let now = leadership.borrow_and_update();
-            (now.leader, now.stopped.is_some())
-        };
-        if stopped {
-            return;
-        }
-        if *short.borrow_and_update() {
-            let Some(group) = group.upgrade() else {
-                return;
-            };
-            if leader == Some(group.node_id) {
-                group.hand_over_if_disk_is_full().await;
-                drop(group);
-                tokio::time::sleep(limits::DISK_FULL_HAND_OVER_EVERY).await;
-                continue;
-            }
-        }
-        tokio::select! {
-            changed = short.changed() => if changed.is_err() {
-                return;
-            },
-            changed = leadership.changed() => if changed.is_err() {
-                return;
-            },
-        }
     }
 }
 

@@ -71,7 +71,7 @@ impl Group {
 
     /// Offers a command to the local Raft instance, which appends it only in `term` if one is given.
     pub(super) async fn offer_here(&self, offer: &Offer, term: Option<u64>) -> Attempt {
-        if self.is_powerless() {
+        if self.elector.is_powerless() {
             return Attempt::NotAppended(None);
         }
         if let Err(error) = self.admit_growth(&offer.command) {

@@ -107,8 +107,10 @@ impl Group {
         let is_overdue = unconfirmed > limits::GREY_FAILOVER_MAX + 2 * self.raft.pace().two_steps();
         // Small messages confirm a leader whose entries do not arrive.
         let leader = self.leadership().borrow().leader;
-        let is_lost = self.leader_is_lost() || leader.is_some_and(|it| self.is_blocked_from(it));
-        is_lost && (is_overdue || !self.reaches_quorum())
+        let view = self.elector.view();
+        let is_lost =
+            self.leader_is_lost() || leader.is_some_and(|it| view.is_blocked(self.node_id, it));
+        is_lost && (is_overdue || !view.reaches_quorum(self.node_id))
     }
 
     /// Returns how long an ordinary failover leaves reads unconfirmed. No request should fail within it.
@@ -118,14 +120,14 @@ impl Group {
 
     /// Returns how long a quorum may take to confirm the leader. This node asks the leader, and the leader a quorum.
     pub fn leader_silence_max(&self) -> Duration {
-        self.leader_silence_max + 2 * self.raft.round_trip()
+        let pace = self.raft.pace();
+        self.leader_silence_max + 2 * pace.round_trip + pace.grace()
     }
 
-    /// Returns whether the voters that this node does not suspect are too few for a quorum.
+    /// Returns whether this node suspects so many voters that the rest is no quorum, and no lapses explain that.
     fn sees_no_quorum(&self) -> bool {
-        let suspicions = self.suspicions.borrow().clone();
-        let heard = |node| suspicions.suspicion(self.node_id, node).is_none();
-        !self.raft.voters().is_quorum(heard)
+        let view = self.elector.view();
+        view.hears_no_quorum_for(self.node_id, view.pace.grace())
     }
 
     /// Returns whether the leader is unknown or suspected, or is this node and reaches no quorum.
@@ -135,7 +137,7 @@ impl Group {
             return true;
         };
         if self.leads(leader) {
-            return self.is_powerless();
+            return self.elector.is_powerless();
         }
         // A later confirmation by a quorum overrides a suspicion. This matters for old versions without a failure
         // detector, which are always suspected.

@@ -147,7 +147,7 @@ impl Group {
     /// Answers another node's request for a read index, if this node is the leader.
     pub(super) async fn index_for(&self, question: peer::ReadIndex) -> Result<u64, ReadIndexError> {
         let peer::ReadIndex { voter, term } = question;
-        if voter == 0 || self.is_powerless() {
+        if voter == 0 || self.elector.is_powerless() {
             return self.leader_index().await;
         }
         self.read_confirmation
@@ -157,7 +157,7 @@ impl Group {
 
     /// Returns a confirmed read index, if this node is the leader. Concurrent callers share one confirmation.
     pub(super) async fn leader_index(&self) -> Result<u64, ReadIndexError> {
-        if self.is_powerless() {
+        if self.elector.is_powerless() {
             return Err(ReadIndexError::NoQuorum);
         }
         match self.index_batcher.join().await {

@@ -1,7 +1,7 @@
 //! Changes the members of a group safely.
 //!
-//! A node joins as a learner and votes once it has caught up. Voters change by joint consensus (Raft dissertation,
-//! 4.3).
+//! A node joins as a learner and votes once it has caught up. One voter is added or removed in one step.
+//! Any other change of the voters uses joint consensus (Raft dissertation, 4.3).
 //!
 //! Placement chooses the members from observations that may be stale, so the leader checks again. It refuses a change
 //! that was decided for other members, or that would leave the old or the new voters without a quorum. A decision
@@ -15,7 +15,7 @@ use std::{
     time::Instant,
 };
 
-use super::{Group, health::is_well, left};
+use super::{Group, left};
 use crate::{
     limits,
     raft::{MemberChange, MembersError, NodeId, Status},
@@ -93,9 +93,9 @@ impl Group {
         deadline: Instant,
     ) -> Result<(), ChangeMembersError> {
         let (status, members) = self.raft.members();
-        let suspicions = self.suspicions.borrow().clone();
+        let view = self.elector.view();
         check(self.node_id, &status, seen, &change, &|node| {
-            node == self.node_id || is_well(&suspicions, node)
+            node == self.node_id || view.works(node)
         })?;
         if let MemberChange::AddLearner(node, _) = change
             && let Some(why) = self.version_mismatch(node)
@@ -103,7 +103,12 @@ impl Group {
             return Err(ChangeMembersError::UnsupportedVersion { node, why });
         }
         if change == MemberChange::End && !status.joining.contains(&self.node_id) {
-            let successor = self.hand_over_to_one_of(&status.joining, deadline).await;
+            let remaining = Vec::from_iter(status.joining);
+            let successor = self
+                .elector
+                .hand_over_to_one_of(&remaining, deadline)
+                .await
+                .ok();
             return Err(ChangeMembersError::NotLeader(successor));
         }
         let changed = self.raft.change_members(members, change);
@@ -113,20 +118,6 @@ impl Group {
             Ok(Err(MembersError::Refused(why))) => Err(ChangeMembersError::Refused(why)),
             Err(_) => Err(ChangeMembersError::TimedOut),
         }
-    }
-
-    /// Transfers the leadership to one of the voters that remain after a membership change. Returns the new leader.
-    async fn hand_over_to_one_of(
-        &self,
-        successors: &BTreeSet<NodeId>,
-        deadline: Instant,
-    ) -> Option<NodeId> {
-        for successor in successors {
-            if let Ok(leader) = self.give_up_leadership(Some(*successor), deadline).await {
-                return Some(leader);
-            }
-        }
-        None
     }
 
     /// Returns the voters and learners, after a quorum has confirmed that this node is the leader. Returns `None`

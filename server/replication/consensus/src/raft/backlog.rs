@@ -1,33 +1,31 @@
 //! What a leader still has to replicate and commit.
 
+use holdfast_leadership::Work;
 use openraft::async_runtime::WatchReceiver;
 
 use super::{NodeId, RaftGroup};
 
 impl RaftGroup {
-    /// Returns each member that lacks entries of this leader, with a number that changes when it gets some. For the
-    /// leader itself, that is the commit index. Empty on other nodes, and in an idle group.
-    pub(crate) fn backlog(&self) -> Vec<(NodeId, u64)> {
+    /// Returns what this leader waits for. `arrived` counts only the chunks of snapshots. Empty on other nodes.
+    pub(crate) fn backlog(&self) -> Work {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
-        let members = metrics.replication.iter().flatten();
-        let positions = members.map(|(node, matched)| {
-            let reached = if *node == self.node_id {
-                metrics.local_committed
-            } else {
-                *matched
-            };
-            (*node, reached.map(|id| id.index))
-        });
-        positions
-            .filter(|(_, index)| *index < metrics.last_log_index)
-            .map(|(node, index)| (node, index.unwrap_or(0)))
-            .collect()
-    }
-
-    /// Returns the number of snapshot chunks that followers have stored.
-    pub(crate) fn snapshot_chunks_stored(&self) -> u64 {
-        self.sending.chunks_stored()
+        let Some(replication) = &metrics.replication else {
+            return Work::default();
+        };
+        let followers = replication
+            .iter()
+            .filter(|(node, _)| **node != self.node_id);
+        let positions = followers.map(|(node, matched)| (*node, matched.map(|id| id.index)));
+        let behind = positions.filter(|(_, index)| *index < metrics.last_log_index);
+        Work {
+            waiting: behind
+                .map(|(node, index)| (node, index.unwrap_or(0)))
+                .collect(),
+            committed: metrics.local_committed.map_or(0, |id| id.index),
+            appended: metrics.last_log_index.unwrap_or(0),
+            arrived: self.sending.chunks_stored(),
+        }
     }
 
     /// Waits until `follower` has the entry at `index`, or this node no longer leads.

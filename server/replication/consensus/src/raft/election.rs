@@ -4,151 +4,23 @@
 //! votes for a leadership transfer, and [`RaftGroup::campaign`] asks for such votes.
 //!
 //! **No read depends on a lease**: [`RaftGroup::read_index`] asks a quorum each time. Votes still compare logs. So a
-//! campaign against a live leader costs only an election. `group/failover.rs` decides which voter campaigns.
+//! campaign against a live leader costs only an election. `holdfast-leadership` decides which voter campaigns.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
-use holdfast_proto::peer;
+use holdfast_leadership::{ElectionState, LogEnd, Pace, Surroundings};
 use openraft::{Instant as _, async_runtime::WatchReceiver};
 use tokio::sync::watch;
 
 use super::{
-    DecodeError, Leadership, ProposeError, Raft, RaftGroup, Voters, codec,
-    pace::{Pace, SyncTime},
-    timing::{Ballot, Timing},
-    type_config::{GroupId, Membership, NodeId, Vote},
+    Leadership, ProposeError, Raft, RaftGroup,
+    election_wire::ballot,
+    sync_time::SyncTime,
+    timing::Timing,
+    type_config::{Membership, NodeId},
     workarounds,
 };
 use crate::limits;
-
-/// The position of the last log entry. A voter grants its vote only to a candidate whose log ends at least as late.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct LogEnd {
-    /// Term of the last entry.
-    pub term: u64,
-    /// Index of the last entry.
-    pub index: u64,
-}
-
-impl LogEnd {
-    fn from_wire(wire: Option<peer::LogId>) -> Self {
-        let peer::LogId { term, index } = wire.unwrap_or_default();
-        Self { term, index }
-    }
-}
-
-/// A node's vote, log position and role in a group. Voters exchange it when they suspect their leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ElectionState {
-    /// The node's latest vote.
-    pub ballot: Ballot,
-    /// The position of the node's last log entry.
-    pub log_end: LogEnd,
-    /// The node is the leader in the term of its vote, a quorum has followed it within the leader lease, and it does not
-    /// want to be replaced.
-    pub leads: bool,
-    /// An election may be running: the node has just voted for a candidate, or is about to campaign.
-    pub settling: bool,
-}
-
-/// The local timing data and the voters that failover needs. Unlike [`ElectionState`], this is not sent to peers.
-#[derive(Clone, Debug)]
-pub struct Surroundings {
-    /// The voters of the current membership.
-    pub voters: Voters,
-    /// The time since this node cast its vote. For a vote that was read from disk, the time since the group started.
-    pub ballot_age: Duration,
-    /// The time since the last message from the leader of the current term. `None` if none has arrived since the start.
-    pub heard_age: Option<Duration>,
-    /// On a leader: the age of the last request that a quorum acknowledged, or the time since its election if that is
-    /// shorter.
-    pub quorum_age: Option<Duration>,
-    /// The longest expected interval between two messages of a healthy leader.
-    pub heard_age_max: Duration,
-    /// The time that a successful election is expected to take.
-    pub settles_within: Duration,
-    /// The time since the leader lease ended, or since this node voted for a candidate. `None` while the lease holds.
-    pub unled_for: Option<Duration>,
-    /// This node is a leader without a quorum, and must send no heartbeats for now.
-    pub is_silent: bool,
-}
-
-fn ballot(vote: &Vote) -> Ballot {
-    Ballot {
-        term: vote.leader_id.term,
-        node: vote.leader_id.voted_for,
-        committed: vote.committed,
-    }
-}
-
-impl ElectionState {
-    /// Encodes the election state for a poll or its answer.
-    pub fn to_wire(self, group_id: GroupId) -> peer::Standing {
-        peer::Standing {
-            group_id,
-            vote: Some(peer::Vote {
-                term: self.ballot.term,
-                voted_for: self.ballot.node,
-                committed: self.ballot.committed,
-            }),
-            last_log_id: Some(peer::LogId {
-                term: self.log_end.term,
-                index: self.log_end.index,
-            }),
-            leads: self.leads,
-            settling: self.settling,
-        }
-    }
-
-    /// Returns the Pre-Vote request for a campaign of `me` in the next term.
-    pub fn pre_vote(self, group_id: GroupId, me: NodeId) -> peer::VoteRequest {
-        peer::VoteRequest {
-            group_id,
-            vote: Some(peer::Vote {
-                term: self.ballot.term + 1,
-                voted_for: me,
-                committed: false,
-            }),
-            last_log_id: self.to_wire(group_id).last_log_id,
-            pre_vote: true,
-            leadership_transfer: false,
-        }
-    }
-
-    /// Returns the request for a vote for `me` in the next term. Voters grant it despite the leader's lease.
-    pub fn vote_request(self, group_id: GroupId, me: NodeId) -> peer::VoteRequest {
-        peer::VoteRequest {
-            pre_vote: false,
-            leadership_transfer: true,
-            ..self.pre_vote(group_id, me)
-        }
-    }
-
-    /// Answers a Pre-Vote request, for a voter that has no leader. Only the logs count: a candidate whose term is too
-    /// low learns that from its campaign.
-    pub(super) fn answer_pre_vote(self, their_end: Option<peer::LogId>) -> peer::VoteResponse {
-        let mine = self.to_wire(GroupId::default());
-        peer::VoteResponse {
-            vote: mine.vote,
-            granted: LogEnd::from_wire(their_end) >= self.log_end,
-            last_log_id: mine.last_log_id,
-        }
-    }
-
-    /// Decodes the election state that a peer has sent.
-    pub fn from_wire(wire: &peer::Standing) -> Result<Self, DecodeError> {
-        let vote = codec::vote_from_wire(wire.vote)?;
-        Ok(Self {
-            ballot: ballot(&vote),
-            log_end: LogEnd::from_wire(wire.last_log_id),
-            leads: wire.leads,
-            settling: wire.settling,
-        })
-    }
-}
 
 /// Returns whether `node` is the only voter. It does not allocate, because it is called often for all groups.
 fn is_alone(membership: &Membership, node: NodeId) -> bool {
@@ -157,7 +29,7 @@ fn is_alone(membership: &Membership, node: NodeId) -> bool {
 }
 
 impl RaftGroup {
-    /// Returns this node's election state, and the local timing data that failover needs.
+    /// Returns this node's election state as Raft alone sees it, and the local timing data that failover needs.
     pub fn election_state(&self) -> (ElectionState, Surroundings) {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -185,19 +57,15 @@ impl RaftGroup {
         };
         let contact_age = quorum_age.or(heard_age).unwrap_or(ballot_age);
         let unled_for = contact_age.checked_sub(lease);
-        let wants_to_lead =
-            !timing.is_stuck(ballot.term) && !timing.gives_way.load(Ordering::Relaxed);
         let election = ElectionState {
             ballot,
             log_end: LogEnd {
                 term: end.map_or(0, |end| end.term),
                 index: end.map_or(0, |end| end.index),
             },
-            leads: quorum_age.is_some() && unled_for.is_none() && wants_to_lead,
-            settling: timing.campaigns(ballot.term)
-                || (!ballot.committed
-                    && timing.is_open(ballot.term)
-                    && ballot_age < settles_within),
+            leads: quorum_age.is_some() && unled_for.is_none(),
+            // Term 0 has no election.
+            settling: !ballot.committed && ballot.term > 0 && ballot_age < settles_within,
         };
         let surroundings = Surroundings {
             voters,
@@ -205,7 +73,6 @@ impl RaftGroup {
             heard_age,
             quorum_age,
             heard_age_max: timing.heard_age_max(),
-            settles_within,
             unled_for,
             is_silent: quorum_age.is_some_and(|age| timing.is_silent(age)),
         };
@@ -241,11 +108,6 @@ impl RaftGroup {
     /// Returns a random time that a voter lets pass after the end of the lease, before it campaigns.
     pub(crate) fn election_timeout(&self) -> Duration {
         self.timing.election_timeout()
-    }
-
-    /// Sets whether this leader reports that it does not lead, so that the other voters replace it.
-    pub(crate) fn set_gives_way(&self, gives_way: bool) {
-        self.timing.gives_way.store(gives_way, Ordering::Relaxed);
     }
 
     /// Stops or resumes the regular heartbeats.
@@ -284,34 +146,14 @@ impl RaftGroup {
         committed.map_or(0, |id| id.index)
     }
 
-    /// Records that a campaign waits for other campaigns on this node. Until it starts or is abandoned, polls report a
-    /// running election.
-    pub fn queue_campaign(&self, election: &ElectionState) {
-        self.timing.campaign(election.ballot.term, true);
-    }
-
-    /// Abandons a queued campaign.
-    pub fn abandon_campaign(&self) {
-        self.timing.ends_campaign();
-    }
-
-    /// Records that the candidate of this node's vote in `term` cannot win. Polls no longer report that election.
-    pub(crate) fn close_election(&self, term: u64) {
-        self.timing.close_election(term);
-    }
-
     /// Campaigns at once. Voters grant their votes even while the leader's lease is valid.
     ///
     /// The caller must be sure that the group has no working leader. Does nothing if this node's vote has changed since
-    /// `election` was read.
-    pub async fn campaign(&self, election: &ElectionState) -> Result<(), ProposeError> {
-        self.timing.campaign(election.ballot.term, false);
+    /// `election` was read. Returns whether the campaign has begun.
+    pub async fn campaign(&self, election: &ElectionState) -> Result<bool, ProposeError> {
         let wait = limits::CAMPAIGN_BEGINS_WITHIN + self.pace().two_steps();
         let begun = workarounds::campaign(&self.raft, election.ballot, wait).await;
-        if !begun.map_err(|e| ProposeError::Stopped(e.to_string()))? {
-            self.abandon_campaign();
-        }
-        Ok(())
+        begun.map_err(|e| ProposeError::Stopped(e.to_string()))
     }
 
     /// Waits until openraft is a candidate in `term`, and has begun to write its vote.

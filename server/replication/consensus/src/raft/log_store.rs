@@ -36,7 +36,7 @@ use super::{
         entry_from_log, entry_to_log, log_id, log_id_from_bytes, log_id_to_bytes, vote_from_bytes,
         vote_to_bytes,
     },
-    pace::SyncTimer,
+    sync_time::SyncTimer,
     synced::{Position, Synced},
     type_config::{Entry, LogId, TypeConfig, Vote},
     workarounds,

@@ -10,7 +10,7 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use super::{
     RaftGroup,
     codec::{self, DecodeError},
-    snapshot, workarounds,
+    election_wire, snapshot, workarounds,
 };
 
 /// Why a message of a peer was not answered.
@@ -56,7 +56,10 @@ impl RaftGroup {
         let had_leader = surroundings.heard_age.or(surroundings.quorum_age).is_some();
         let lease_holds = had_leader && surroundings.unled_for.is_none();
         if request.pre_vote && !lease_holds {
-            return Ok(mine.answer_pre_vote(log_end_of_candidate(&request)));
+            return Ok(election_wire::answer_pre_vote(
+                mine,
+                log_end_of_candidate(&request),
+            ));
         }
         let answer = if request.pre_vote {
             self.raft.pre_vote(rpc).await
@@ -157,33 +160,21 @@ impl RaftGroup {
     }
 
     /// Handles a leadership transfer (Raft's TimeoutNow). Returns the reason if this node refuses it.
-    pub async fn handle_transfer_leader(
+    pub(crate) async fn handle_transfer_leader(
         &self,
         request: peer::TransferLeaderRequest,
     ) -> Result<Option<String>, MessageError> {
         #[cfg(feature = "planted-bugs")]
         let request = crate::planted::placement::without_the_end_of_the_log(request);
-        let term = self.term();
-        let is_chosen = request.to_node == self.node_id
-            && request.from_leader.is_some_and(|it| it.term == term);
         let request = TransferLeaderRequest::new(
             codec::vote_from_wire(request.from_leader)?,
             request.to_node,
             request.last_log_id.map(codec::log_id_from_wire),
         );
         self.check_running()?;
-        if is_chosen {
-            // Polls must show this campaign, or another voter may begin one in the same term.
-            self.timing.campaign(term, false);
-        }
         match self.raft.handle_transfer_leader(request).await {
             Ok(Ok(())) => Ok(None),
-            Ok(Err(refused)) => {
-                if is_chosen {
-                    self.abandon_campaign();
-                }
-                Ok(Some(refused.to_string()))
-            }
+            Ok(Err(refused)) => Ok(Some(refused.to_string())),
             Err(e) => Err(MessageError::Stopped(e.to_string())),
         }
     }

@@ -1,31 +1,21 @@
-//! The clocks of a group's elections: when it voted, heard its leader, campaigned and began a transfer.
+//! The clocks of a group's elections: when it voted, and when it heard its leader.
 //!
 //! openraft cannot change its timers while it runs, and a slow disk outlasts any usual setting. So it gets very long
 //! ones. The configured timers run here instead, and each grows with the [`Pace`] of the quorum.
 
 use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering},
+    sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
+use holdfast_leadership::{Ballot, Pace};
 use holdfast_proto::peer;
 use parking_lot::Mutex;
 
-use super::{Tuning, pace::Pace, type_config::NodeId};
+use super::Tuning;
 use crate::limits;
 
-/// A node's Raft vote: the highest term that it has seen, and the node that it voted for in that term.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ballot {
-    /// The highest term that the voter has seen.
-    pub term: u64,
-    /// The candidate or leader that got the vote.
-    pub node: NodeId,
-    /// A quorum has voted for `node`, so it is or was the leader of the term.
-    pub committed: bool,
-}
-
-/// Records when a group last voted, heard its leader, campaigned and began a leadership transfer.
+/// Records when a group last voted and heard its leader.
 ///
 /// - Times are nanoseconds since `epoch`.
 pub(super) struct Timing {
@@ -37,14 +27,6 @@ pub(super) struct Timing {
     heard_at: AtomicU64,
     /// This node's latest vote, and when it was first observed.
     cast: Mutex<Option<Cast>>,
-    /// The term in which this leader began a leadership transfer, and when.
-    handing_over: Mutex<Option<(u64, Instant)>>,
-    /// The last campaign of this node.
-    campaign: Mutex<Option<Campaign>>,
-    /// The last term whose election is known to be lost.
-    closed_term: AtomicU64,
-    /// This leader commits nothing, and wants the other voters to replace it.
-    pub(super) gives_way: AtomicBool,
 }
 
 /// A vote, and when it was first observed. The time is 0 for a vote that was read from disk.
@@ -53,16 +35,6 @@ struct Cast {
     term: u64,
     committed: bool,
     at: u64,
-}
-
-/// A campaign of this node that has been decided, but whose vote for itself is not visible yet.
-#[derive(Clone, Copy)]
-struct Campaign {
-    /// The node's term before the campaign.
-    out_of: u64,
-    /// True while the campaign waits for other campaigns on this node. False while its vote is being written to disk.
-    queued: bool,
-    since: Instant,
 }
 
 impl Timing {
@@ -74,10 +46,6 @@ impl Timing {
             heard_term: AtomicU64::new(0),
             heard_at: AtomicU64::new(0),
             cast: Mutex::new(None),
-            handing_over: Mutex::new(None),
-            campaign: Mutex::new(None),
-            closed_term: AtomicU64::new(0),
-            gives_way: AtomicBool::new(false),
         }
     }
 
@@ -145,57 +113,6 @@ impl Timing {
     pub(super) fn heard_age(&self, term: u64) -> Option<Duration> {
         let heard = self.heard_term.load(Ordering::Relaxed) == term.saturating_add(1);
         heard.then(|| self.age(self.heard_at.load(Ordering::Relaxed)))
-    }
-
-    pub(super) fn hands_over(&self, term: u64) {
-        let mut handing_over = self.handing_over.lock();
-        if handing_over.is_none_or(|(began_in, _)| began_in != term) {
-            *handing_over = Some((term, Instant::now()));
-        }
-    }
-
-    pub(super) fn campaign(&self, out_of: u64, queued: bool) {
-        *self.campaign.lock() = Some(Campaign {
-            out_of,
-            queued,
-            since: Instant::now(),
-        });
-    }
-
-    pub(super) fn ends_campaign(&self) {
-        *self.campaign.lock() = None;
-    }
-
-    pub(super) fn close_election(&self, term: u64) {
-        self.closed_term.fetch_max(term, Ordering::Relaxed);
-    }
-
-    /// Returns whether the election of `term` may still have a winner. Term 0 has no election.
-    pub(super) fn is_open(&self, term: u64) -> bool {
-        term > self.closed_term.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether this node is about to vote for itself.
-    pub(super) fn campaigns(&self, term: u64) -> bool {
-        let campaign = *self.campaign.lock();
-        campaign.is_some_and(|campaign| {
-            let age_max = if campaign.queued {
-                limits::CAMPAIGN_QUEUED_MAX
-            } else {
-                limits::CAMPAIGN_SYNC_MAX
-            };
-            campaign.out_of == term && campaign.since.elapsed() < age_max + self.pace().two_steps()
-        })
-    }
-
-    /// Returns whether a leadership transfer in this term has taken too long. The old leader accepts no writes until
-    /// another node is elected.
-    pub(super) fn is_stuck(&self, term: u64) -> bool {
-        let handing_over = *self.handing_over.lock();
-        handing_over.is_some_and(|(began_in, at)| {
-            began_in == term
-                && at.elapsed() > limits::HAND_OVER_STUCK_AFTER + self.pace().two_steps()
-        })
     }
 }
 

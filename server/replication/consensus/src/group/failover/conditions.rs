@@ -1,88 +1,52 @@
 //! Tells the peers how this node's disk and links work, and collects the same from them.
 //!
-//! Every poll carries the condition of its sender. A node with a slow disk or a blocked link also sends it unasked, and
+//! Every poll carries the condition of its sender. A node with any weakness also sends it unasked, and
 //! repeats it. So healthy nodes send nothing, and a node of which nothing is known counts as healthy.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
 
-use holdfast_detector::{Stall, Suspicions, limits::STALL_REPORTED_MIN};
-use holdfast_host::Part;
+use holdfast_leadership::{Condition, Conditions};
 use holdfast_proto::peer;
 
 use super::Failover;
 use crate::{
-    group::links::Blocked,
+    group::Group,
     limits,
-    raft::{NodeId, SyncTime, Voters},
+    raft::{NodeId, SyncTime},
 };
 
-/// The conditions of all nodes at one moment.
-#[derive(Debug, Default)]
-pub(super) struct Conditions {
-    /// The condition of this node, as it tells it.
-    pub(super) own: peer::Condition,
-    pub(super) blocked: Blocked,
-    /// How long a write to each node's log is expected to wait.
-    sync_times: BTreeMap<NodeId, Duration>,
+/// Decodes what a node has told. `was_short` is what it has last told a leader on this node about its disk.
+fn decode(told: &peer::Condition, was_short: bool) -> Condition {
+    Condition {
+        sync: Duration::from_millis(told.sync_ms.into()),
+        blocked: told.blocked.clone(),
+        is_short_of_space: told.short_of_space.unwrap_or(was_short),
+        gave_way_in: told.gave_way_in.iter().copied().collect(),
+        ..Condition::default()
+    }
 }
 
-impl Conditions {
-    fn new(me: NodeId, own: peer::Condition, of_peers: &[(NodeId, &peer::Condition)]) -> Self {
-        let (mut blocked, mut sync_times) = (BTreeSet::new(), BTreeMap::new());
-        for (node, condition) in of_peers.iter().chain([&(me, &own)]) {
-            blocked.extend(condition.blocked.iter().map(|other| (*node, *other)));
-            sync_times.insert(*node, Duration::from_millis(condition.sync_ms.into()));
-        }
-        Self {
-            own,
-            blocked: Arc::new(blocked),
-            sync_times,
-        }
-    }
-
-    fn sync_time(&self, node: NodeId) -> Duration {
-        self.sync_times.get(&node).copied().unwrap_or_default()
-    }
-
-    /// Returns the time in which the fastest quorum of unsuspected voters syncs. So a slow minority delays nothing.
-    pub(super) fn sync_of_quorum(&self, suspicions: &Suspicions, voters: &Voters) -> Duration {
-        let is_within = |node, time| {
-            suspicions.suspicion(suspicions.me(), node).is_none() && self.sync_time(node) <= time
-        };
-        let times = voters.iter().map(|voter| self.sync_time(*voter));
-        let enough = times.filter(|time| voters.is_quorum(|voter| is_within(voter, *time)));
-        enough.min().unwrap_or_default()
-    }
-
-    /// Returns the reports with the stalls of disks measured against `usual`, the sync time of a quorum. Only the time
-    /// beyond two usual syncs is a stall. On disks that are equally slow, every node is then as healthy as the others.
-    pub(super) fn relative_stalls(
-        &self,
-        suspicions: &Arc<Suspicions>,
-        voters: &Voters,
-        usual: Duration,
-        now: Instant,
-    ) -> Arc<Suspicions> {
-        holdfast_planted::planted!(ElectionsIgnoreSyncTime => return suspicions.clone());
-        if usual < STALL_REPORTED_MIN {
-            return suspicions.clone();
-        }
-        let part = Part::LogSync;
-        let is_syncing =
-            |node: &&NodeId| suspicions.stalled(**node).is_some_and(|it| it.part == part);
-        let mut relative = Suspicions::clone(suspicions);
-        for &node in voters.iter().filter(is_syncing) {
-            let beyond = self.sync_time(node).checked_sub(2 * usual);
-            relative = match beyond.and_then(|beyond| now.checked_sub(beyond)) {
-                Some(since) => relative.with_stall(node, Stall { part, since }),
-                None => relative.without_stall(node),
-            };
-        }
-        Arc::new(relative)
+/// Measures the condition of this node, without its links.
+fn measure(groups: &[Arc<Group>]) -> peer::Condition {
+    let sync_times = groups.iter().map(|group| group.raft.sync_time());
+    let sync = sync_times
+        .fold(SyncTime::default(), SyncTime::merge)
+        .expected();
+    let gave_way = groups
+        .iter()
+        .filter(|group| group.elector.gave_way_lately());
+    peer::Condition {
+        sync_ms: u32::try_from(sync.as_millis()).unwrap_or(u32::MAX),
+        blocked: Vec::new(),
+        // All groups share the node's disk.
+        short_of_space: groups
+            .first()
+            .map(|group| group.raft.disk_space().is_short()),
+        gave_way_in: gave_way.map(|group| group.id()).collect(),
     }
 }
 
@@ -97,11 +61,19 @@ pub(super) struct Exchange {
 }
 
 impl Exchange {
+    /// Returns what the peer has told, if that still holds. Otherwise it counts as healthy.
+    fn recent(&self, round_trip: Duration, now: Instant) -> peer::Condition {
+        let kept_for = limits::CONDITION_KEPT_FOR + 2 * round_trip;
+        let recent = self.heard.clone().filter(|(_, at)| now < *at + kept_for);
+        recent.map(|(told, _)| told).unwrap_or_default()
+    }
+
     /// Returns whether `own` must be sent now. If so, it counts as sent.
     fn tells(&mut self, own: &peer::Condition, now: Instant) -> bool {
         let rounded = peer::Condition {
             sync_ms: own.sync_ms - own.sync_ms % limits::SYNC_TOLD_STEP_MS,
-            blocked: own.blocked.clone(),
+            short_of_space: own.short_of_space.filter(|is_short| *is_short),
+            ..own.clone()
         };
         let is_healthy = rounded == peer::Condition::default();
         let is_due = match &self.told {
@@ -120,50 +92,69 @@ impl Exchange {
 impl Failover {
     /// Records the condition in a peer's poll or answer.
     pub(super) fn note_condition(&self, from: NodeId, message: &peer::SurveyMessage) {
-        let heard = message.condition.clone().map(|it| (it, Instant::now()));
-        self.peers.lock().entry(from).or_default().conditions.heard = heard;
+        let (now, mut peers) = (Instant::now(), self.peers.lock());
+        let peer = peers.entry(from).or_default();
+        let known = peer.conditions.recent(peer.round_trip.mean, now).blocked;
+        peer.conditions.heard = message.condition.clone().map(|told| (told, now));
+        // One bad interface blocks all links of its node, so check this node's links to both ends too.
+        let blocked = message.condition.iter().flat_map(|told| &told.blocked);
+        for other in blocked.filter(|other| !known.contains(other)) {
+            for end in [from, *other].into_iter().filter(|end| *end != self.me) {
+                peers.entry(end).or_default().link.doubt(now);
+            }
+        }
     }
 
-    /// Measures the condition of this node, updates the conditions of all nodes, and tells the peers if that is due.
-    pub(super) fn share_conditions(self: &Arc<Self>, suspicions: &Suspicions, now: Instant) {
-        let sync_ms = u32::try_from(self.own_sync_time().as_millis()).unwrap_or(u32::MAX);
+    /// Gives the groups the present conditions of all nodes, and tells the peers this node's if that is due.
+    pub(super) fn share_conditions(self: &Arc<Self>, groups: &[Arc<Group>]) {
+        let mut own = measure(groups);
+        let short_peers = groups
+            .first()
+            .map_or_else(BTreeSet::new, |it| it.raft.disk_space().short_peers());
+        let round_trips = (self.round_trips)();
+
         let mut peers = self.peers.lock();
+        let (now, suspicions) = (Instant::now(), self.suspicions.borrow().clone());
+        for (node, round_trip) in round_trips {
+            peers.entry(node).or_default().round_trip = round_trip;
+        }
         let blocked = peers.iter().filter(|(_, peer)| peer.link.is_blocked());
-        let own = peer::Condition {
-            sync_ms,
-            blocked: blocked.map(|(node, _)| *node).collect(),
-        };
-        let mut told = Vec::new();
+        own.blocked = blocked.map(|(node, _)| *node).collect();
+        self.own_condition.lock().clone_from(&own);
         for node in suspicions.heard().filter(|node| *node != self.me) {
             let peer = peers.entry(node).or_default();
+            if let Some(stall) = suspicions.stalled(node)
+                && now >= stall.since + limits::WELL_STALL_MAX
+            {
+                peer.last_stall = Some((stall.part, now));
+            }
             if peer.conditions.tells(&own, now) {
-                told.push((node, limits::POLL_WAIT_MAX + 4 * peer.round_trip.mean));
+                let timeout = limits::POLL_WAIT_MAX + 4 * peer.round_trip.mean;
+                holdfast_host::task::spawn(self.clone().tell(node, timeout));
             }
         }
-        let recent = peers.iter().filter_map(|(node, peer)| {
-            let (condition, at) = peer.conditions.heard.as_ref()?;
-            let kept_for = limits::CONDITION_KEPT_FOR + 2 * peer.round_trip.mean;
-            (now < *at + kept_for).then_some((*node, condition))
-        });
-        let conditions = Arc::new(Conditions::new(self.me, own, &Vec::from_iter(recent)));
-        let before = std::mem::replace(&mut *self.conditions.lock(), conditions.clone());
-        // One bad interface blocks all links of its node, so check this node's links to both ends too.
-        for (one, other) in conditions.blocked.difference(&before.blocked) {
-            for end in [one, other].into_iter().filter(|end| **end != self.me) {
-                peers.entry(*end).or_default().link.doubt(now);
-            }
-        }
-        drop(peers);
-        for (node, timeout) in told {
-            holdfast_host::task::spawn(self.clone().tell(node, timeout));
-        }
-    }
 
-    fn own_sync_time(&self) -> Duration {
-        let groups = self.groups.lock();
-        let running = groups.values().filter_map(|it| it.group.upgrade());
-        let times = running.map(|group| group.raft().sync_time());
-        times.fold(SyncTime::default(), SyncTime::merge).expected()
+        let mut conditions = Conditions::new();
+        for (node, peer) in peers.iter() {
+            let told = peer.conditions.recent(peer.round_trip.mean, now);
+            let condition = Condition {
+                round_trip: peer.answers_after(),
+                restarted_at: peer.restarted_at,
+                last_stall: peer.last_stall,
+                ..decode(&told, short_peers.contains(node))
+            };
+            conditions.insert(*node, condition);
+        }
+        conditions.insert(self.me, decode(&own, false));
+        let mut lapses = self.lapses.lock();
+        lapses.observe(&suspicions, now);
+        for (node, condition) in &mut conditions {
+            condition.lapse = lapses.of(*node);
+        }
+        let conditions = Arc::new(conditions);
+        for group in groups {
+            group.elector.set_conditions(&conditions);
+        }
     }
 
     async fn tell(self: Arc<Self>, node: NodeId, timeout: Duration) {
@@ -180,53 +171,14 @@ impl Failover {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_detector::{Evidence, Suspicion};
-
     use super::*;
 
     fn syncs_in(sync_ms: u32) -> peer::Condition {
         peer::Condition {
             sync_ms,
-            blocked: Vec::new(),
+            short_of_space: Some(false),
+            ..Default::default()
         }
-    }
-
-    fn of_three([one, two, three]: [u32; 3]) -> Conditions {
-        let of_peers = [(2, &syncs_in(two)), (3, &syncs_in(three))];
-        Conditions::new(1, syncs_in(one), &of_peers)
-    }
-
-    #[test]
-    fn a_slow_disk_sets_the_pace_only_if_a_quorum_needs_it() {
-        let (conditions, voters) = (of_three([2, 9_000, 3]), Voters::new(1..=3));
-        let usual = |suspicions| conditions.sync_of_quorum(&suspicions, &voters).as_millis();
-        assert_eq!(usual(Suspicions::new(1)), 3);
-        let gone = Suspicion {
-            evidence: Evidence::Gone,
-            boot: 7,
-            since: Instant::now(),
-        };
-        assert_eq!(usual(Suspicions::new(1).with_suspicion(1, 3, gone)), 9_000);
-    }
-
-    #[test]
-    fn among_slow_disks_only_one_that_is_much_slower_has_stalled() {
-        let (voters, now) = (Voters::new(1..=3), Instant::now());
-        let stall = Stall {
-            part: Part::LogSync,
-            since: now - Duration::from_secs(30),
-        };
-        let all = (1..=3).fold(Suspicions::new(1), |all, node| all.with_stall(node, stall));
-        let all = Arc::new(all);
-        let stalls = |sync_ms| {
-            let conditions = of_three(sync_ms);
-            let usual = conditions.sync_of_quorum(&all, &voters);
-            let relative = conditions.relative_stalls(&all, &voters, usual, now);
-            [1, 2, 3].map(|node| relative.stalled(node).map(|it| (now - it.since).as_secs()))
-        };
-        assert_eq!(stalls([2_000, 3_000, 2_000]), [None; 3]);
-        assert_eq!(stalls([2_000, 9_000, 2_000]), [None, Some(5), None]);
-        assert_eq!(stalls([1, 1, 1]), [Some(30); 3], "the reports hold");
     }
 
     #[test]

@@ -14,7 +14,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_detector::Suspicions;
 use holdfast_host::Part;
 
 use super::Failover;
@@ -119,11 +118,8 @@ impl LinkProbe {
 
 impl Failover {
     /// Probes the doubted links. Returns the time of the next check, if a verdict is open.
-    pub(super) fn probe_links(
-        self: &Arc<Self>,
-        suspicions: &Suspicions,
-        now: Instant,
-    ) -> Option<Instant> {
+    pub(super) fn probe_links(self: &Arc<Self>, now: Instant) -> Option<Instant> {
+        let suspicions = self.suspicions.borrow().clone();
         let runs = |node| {
             suspicions
                 .stalled(node)

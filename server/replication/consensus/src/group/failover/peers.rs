@@ -3,19 +3,19 @@
 use std::time::{Duration, Instant};
 
 use holdfast_detector::RoundTripTimes;
+use holdfast_host::Part;
 
 use super::{Failover, conditions::Exchange, link_probe::LinkProbe};
-use crate::{
-    limits,
-    raft::{NodeId, Voters},
-};
+use crate::{limits, raft::NodeId};
 
 /// The state of one peer.
 #[derive(Default)]
 pub(super) struct Peer {
     boot: Option<u64>,
     /// When this node noticed the peer's latest restart.
-    restarted_at: Option<Instant>,
+    pub(super) restarted_at: Option<Instant>,
+    /// The component that has stalled last, and when that was last seen.
+    pub(super) last_stall: Option<(Part, Instant)>,
     suspected: bool,
     /// The recent round-trip time to the peer, as measured by the failure detector.
     pub(super) round_trip: RoundTripTimes,
@@ -59,45 +59,9 @@ impl Failover {
         has_returned
     }
 
-    pub(super) fn restarted_since(&self, node: NodeId, at: Instant) -> bool {
-        let peers = self.peers.lock();
-        let restarted_at = peers.get(&node).and_then(|peer| peer.restarted_at);
-        restarted_at.is_some_and(|restarted| restarted > at)
-    }
-
-    pub(super) fn measure_round_trips(&self) {
-        let round_trips = (self.round_trips)();
-        let mut peers = self.peers.lock();
-        for (node, round_trip) in round_trips {
-            peers.entry(node).or_default().round_trip = round_trip;
-        }
-    }
-
     pub(super) fn is_any_distant(&self, voters: &[NodeId]) -> bool {
         let peers = self.peers.lock();
         let mut of_voters = voters.iter().filter_map(|voter| peers.get(voter));
         of_voters.any(|peer| peer.round_trip.floor >= limits::DISTANT_ROUND_TRIP_MIN)
-    }
-
-    /// Returns the longest time in which a voter that is not suspected answers.
-    pub(super) fn longest_round_trip(&self, voters: &[NodeId]) -> Duration {
-        let peers = self.peers.lock();
-        let of_voters = voters.iter().filter_map(|voter| peers.get(voter));
-        let heard = of_voters.filter(|peer| !peer.suspected);
-        heard.map(Peer::answers_after).max().unwrap_or_default()
-    }
-
-    /// Returns the time in which the nearest quorum of unsuspected voters answers, if there is one.
-    pub(super) fn round_trip_of_quorum(&self, voters: &Voters) -> Option<Duration> {
-        let peers = self.peers.lock();
-        let time_of = |voter| match peers.get(&voter) {
-            Some(peer) if voter != self.me => (!peer.suspected).then(|| peer.answers_after()),
-            _ => Some(Duration::ZERO),
-        };
-        let times = voters.iter().filter_map(|voter| time_of(*voter));
-        let is_enough = |time: &Duration| {
-            voters.is_quorum(|voter| time_of(voter).is_some_and(|it| it <= *time))
-        };
-        times.filter(is_enough).min()
     }
 }

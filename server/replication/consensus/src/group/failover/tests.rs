@@ -15,7 +15,7 @@ use std::{
 
 use futures_util::StreamExt;
 use holdfast_detector::{Evidence, Stall, Suspicion};
-use holdfast_host::Part;
+use holdfast_host::{Part, disk_space::Space};
 use holdfast_proto::peer;
 use parking_lot::Mutex;
 use tempfile::TempDir;
@@ -26,7 +26,7 @@ use crate::{
     group::{GroupError, tests as group_tests},
     raft::{
         TransportError,
-        scripted::{self, AppendAnswers, AppendRequests, Eventual, NEVER, Script, vote},
+        scripted::{self, AppendAnswers, AppendRequests, Eventual, Script, vote},
     },
 };
 
@@ -279,48 +279,12 @@ async fn a_leader_that_says_that_it_does_not_lead_is_replaced_and_one_that_leads
     world.until_led_by(ME).await;
 }
 
-/// Puts the node in its state after a restart: its stored vote names a leader that has sent no message yet.
-fn suspects_its_leader(world: &World) {
-    let (election, surroundings) = world.group.raft().election_state();
-    let known = Known {
-        me: ME,
-        election: &election,
-        surroundings: &Surroundings {
-            heard_age: None,
-            ..surroundings
-        },
-        is_dead: &|_| false,
-        resigned: false,
-    };
-    let mut suspicion = LeaderSuspicion::default();
-    assert_eq!(
-        suspicion.check(&known, Instant::now()),
-        Action::Ask(Cause::Unheard(LEADER))
-    );
-    let mut groups = world.failover.groups.lock();
-    groups.get_mut(&GROUP).unwrap().suspicion = suspicion;
-}
-
-async fn asks_the_others(world: &World) {
-    let (election, surroundings) = world.group.raft().election_state();
-    let asked = Asked {
-        id: GROUP,
-        group: world.group.clone(),
-        election,
-        voters: surroundings.voters,
-        cause: Cause::Unheard(LEADER),
-    };
-    world.failover.clone().poll(vec![asked]).await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_has_lost_its_data_and_stays_out_is_replaced() {
-    let world = World::follower().await;
-    world.failover.watch(&world.group);
+    let world = World::following().await;
     world.say(THIRD, says(false, &[]));
-    // The leader does not answer, but it may still be starting.
-    suspects_its_leader(&world);
-    asks_the_others(&world).await;
+    // The voter doubts its leader, but gets no answer from it.
+    world.suspect(&[ME, THIRD]);
     tokio::time::sleep(A_WHILE).await;
     assert_eq!(world.term(), 1);
     let out = peer::SurveyMessage {
@@ -328,14 +292,8 @@ async fn a_leader_that_has_lost_its_data_and_stays_out_is_replaced() {
         ..Default::default()
     };
     world.say(LEADER, out);
-    // The logs are equal, so another voter may have the first turn to campaign.
-    let stands = async {
-        while world.term() == 1 {
-            asks_the_others(&world).await;
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    scripted::within_a_minute("campaign", stands).await;
+    world.report(all_well());
+    world.failover.answer(LEADER, &says(false, &[]));
     world.until_led_by(ME).await;
     assert_eq!(world.term(), 2);
 }
@@ -360,9 +318,9 @@ async fn a_leader_that_reaches_no_quorum_refuses_until_it_does_again() {
         .with_suspicion(ME, THIRD, suspicion());
     world.report(all_suspected);
     tokio::time::sleep(A_WHILE).await;
-    assert!(!world.group.is_powerless());
+    assert!(!world.group.elector.is_powerless());
     world.others.deaf.store(true, Ordering::Relaxed);
-    scripted::until("loss of the quorum", || world.group.is_powerless()).await;
+    scripted::until("loss of the quorum", || world.group.elector.is_powerless()).await;
     let last = world.group.status().last_log_index;
     // The error must be the same for every deadline.
     for millis in 0..30 {
@@ -372,7 +330,10 @@ async fn a_leader_that_reaches_no_quorum_refuses_until_it_does_again() {
     }
     assert_eq!(world.group.status().last_log_index, last);
     world.report(Suspicions::new(ME));
-    scripted::until("return of the quorum", || !world.group.is_powerless()).await;
+    scripted::until("return of the quorum", || {
+        !world.group.elector.is_powerless()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -406,8 +367,8 @@ async fn a_transfer_that_waits_for_others_is_dropped_when_its_reason_has_passed(
         let places = u32::try_from(limits::HAND_OVERS_MAX).unwrap();
         let taken = world.failover.hand_overs.acquire_many(places).await;
         world.report(only_me.clone());
-        let waits = || world.failover.groups.lock()[&GROUP].handed_over_at;
-        scripted::until("transfer that waits", || waits().is_some()).await;
+        let waits = || world.group.elector.state() == "preparing";
+        scripted::until("transfer that waits", waits).await;
         world.report(later);
         drop(taken);
         tokio::time::sleep(A_WHILE).await;
@@ -436,53 +397,40 @@ async fn the_last_node_to_recover_from_a_shared_stall_is_degraded_only_if_its_st
     scripted::until("recovery", || !world.group.is_degraded()).await;
 }
 
-fn is_dead(suspicions: &Suspicions, node: NodeId, voters: &Voters) -> bool {
-    let view = View {
-        suspicions: Arc::new(suspicions.clone()),
-        conditions: Arc::default(),
-        voters: voters.clone(),
-        pace: Pace::default(),
-        now: Instant::now(),
-    };
-    view.is_dead(node)
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_with_a_full_disk_hands_over_to_a_voter_that_is_no_arbiter() {
+    let world = World::leading().await;
+    world
+        .group
+        .elector
+        .set_preferences(vec![ME, LEADER, THIRD], vec![LEADER]);
+    world.write().await;
+    let full = Space { free: 0, total: 1 };
+    world.group.raft.disk_space().record_measurement(&[full], 1);
+    scripted::until("transfer", || *world.others.transfers.lock() == [THIRD]).await;
 }
 
-/// The leader can send but not receive. Its heartbeats prevent elections, but it can commit nothing.
-#[test]
-fn a_leader_that_says_that_it_hears_no_majority_counts_as_dead() {
-    let voters = Voters::new([ME, LEADER, THIRD]);
-    let old = || Suspicion {
-        since: Instant::now() - limits::POWERLESS_AFTER,
-        ..suspicion()
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transfer_on_request_is_refused_if_the_target_has_told_of_a_weakness() {
+    let world = World::leading().await;
+    world.report(all_well());
+    let full = peer::Condition {
+        short_of_space: Some(true),
+        ..Default::default()
     };
-    let one = Suspicions::new(ME)
-        .with_report(THIRD, 3)
-        .with_suspicion(LEADER, THIRD, old());
-    assert!(!is_dead(&one, LEADER, &voters));
-    let young = one.clone().with_suspicion(LEADER, ME, suspicion());
-    assert!(!is_dead(&young, LEADER, &voters));
-    let none = one.with_suspicion(LEADER, ME, old());
-    assert!(is_dead(&none, LEADER, &voters));
-    assert!(!is_dead(&none, THIRD, &voters));
-}
-
-#[test]
-fn a_sick_leader_that_did_not_hand_over_counts_as_dead_to_a_majority_that_is_well() {
-    let stall = |age| stalled(Part::LogSync, age);
-    let voters = Voters::new([ME, LEADER, THIRD]);
-    let overdue = limits::SICK_OVERDUE_AFTER;
-    let sick = Suspicions::new(ME)
-        .with_report(THIRD, 3)
-        .with_stall(LEADER, stall(overdue));
-    assert!(is_dead(&sick, LEADER, &voters));
-    let soon = Suspicions::new(ME)
-        .with_report(THIRD, 3)
-        .with_stall(LEADER, stall(limits::SICK_AFTER));
-    assert!(!is_dead(&soon, LEADER, &voters), "it has time to hand over");
-    let both = sick.with_stall(THIRD, stall(overdue));
-    assert!(
-        !is_dead(&both, LEADER, &voters),
-        "a shared disk has stalled"
-    );
-    assert!(NEVER > overdue);
+    let slow = peer::Condition {
+        gave_way_in: vec![GROUP],
+        ..Default::default()
+    };
+    for (condition, reason) in [(full, "full disk"), (slow, "too slowly")] {
+        let told = peer::SurveyMessage {
+            condition: Some(condition),
+            ..Default::default()
+        };
+        world.failover.answer(THIRD, &told);
+        world.failover.check(&Event::Tick);
+        let refused = world.group.elector.hand_over(Some(THIRD), Instant::now());
+        let error = refused.await.unwrap_err().to_string();
+        assert!(error.contains(reason), "{error}");
+    }
 }

@@ -133,7 +133,7 @@ impl Node {
 
     /// Returns the request of node 3, with the same log, for a vote despite the lease.
     fn request_of_rival(&self) -> peer::VoteRequest {
-        self.group.election_state().0.vote_request(1, 3)
+        crate::raft::election_wire::vote_request(self.group.election_state().0, 1, 3)
     }
 }
 
@@ -222,7 +222,7 @@ async fn the_flag_overrides_the_lease_of_a_vote_that_is_not_on_disk_yet() {
 async fn a_restarted_follower_has_no_lease_until_it_hears_its_leader() {
     let (node, _dir) = Node::follower().await;
     let node = node.restart().await;
-    let pre_vote = node.group.election_state().0.pre_vote(1, 3);
+    let pre_vote = crate::raft::election_wire::pre_vote(node.group.election_state().0, 1, 3);
     assert!(node.grants(pre_vote).await);
     node.append(heartbeat(2, END.term)).await;
     assert!(!node.grants(pre_vote).await);

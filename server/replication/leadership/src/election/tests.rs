@@ -1,13 +1,14 @@
 //! Tests of the decisions from a poll, with fixed answers.
 
 use super::*;
+use crate::LogEnd;
 
 /// A group id for which the tie-breaker prefers lower node ids.
-const GROUP: GroupId = 101;
+const GROUP: u64 = 101;
 
 const LEADER: NodeId = 3;
 
-fn stand(rank: usize) -> Decision {
+fn stand(rank: u32) -> Decision {
     Decision::Stand { rank }
 }
 
@@ -49,8 +50,11 @@ fn decision_with(
         voters: &Voters::new(voters.iter().copied()),
         order: &[],
         elections: &elections.iter().copied().collect(),
-        is_dead: &|node, _| dead.contains(&node),
-        is_sick: &|node| sick.contains(&node),
+        has_failed: &|node, _| dead.contains(&node),
+        fitness: &|node| Fitness {
+            works: !sick.contains(&node),
+            ..Fitness::best(3)
+        },
     };
     answers.decision()
 }
@@ -78,13 +82,13 @@ fn among_equal_logs_the_order_of_placement_decides_and_a_longer_log_goes_before_
             voters: &Voters::new(1..=4),
             order: &[4, 2, 1, 3],
             elections: &answers.iter().copied().collect(),
-            is_dead: &|node, _| node == LEADER,
-            is_sick: &|_| false,
+            has_failed: &|node, _| node == LEADER,
+            fitness: &|_| Fitness::best(3),
         };
         answers.decision()
     };
     let equal = [(1, follower(9)), (2, follower(9)), (4, follower(9))];
-    for (expected, node) in [4, 2, 1].into_iter().enumerate() {
+    for (expected, node) in (0..).zip([4, 2, 1]) {
         assert_eq!(rank(node, &equal), stand(expected));
     }
     let longer = [(1, follower(10)), (2, follower(9)), (4, follower(9))];
@@ -104,8 +108,8 @@ fn groups_whose_logs_are_equal_are_shared_by_the_voters() {
                 voters: &voters,
                 order: &[],
                 elections: &answers.iter().copied().collect(),
-                is_dead: &|node, _| node == LEADER,
-                is_sick: &|_| false,
+                has_failed: &|node, _| node == LEADER,
+                fitness: &|_| Fitness::best(3),
             };
             answers.decision()
         };
@@ -205,8 +209,8 @@ fn a_vote_is_lost_once_too_few_voters_can_still_grant_it() {
             voters: &Voters::new(1..=3),
             order: &[],
             elections: &mine.iter().chain(others).copied().collect(),
-            is_dead: &|node, _| dead.contains(&node),
-            is_sick: &|_| false,
+            has_failed: &|node, _| dead.contains(&node),
+            fitness: &|_| Fitness::best(3),
         };
         answers.is_vote_lost()
     };
@@ -240,7 +244,7 @@ fn a_stalled_voter_campaigns_only_if_no_healthy_one_can_win() {
     assert_eq!(of(1, &[1, 2]), stand(0), "all are stalled");
     let longer = [(1, follower(10)), (2, follower(9))];
     let decision = decision_with(1, &[1, 2, 3], &longer, &[LEADER], &[1]);
-    assert_eq!(decision, stand(1));
+    assert_eq!(decision, stand(0), "the other voter cannot win");
 }
 
 #[test]
@@ -253,8 +257,8 @@ fn during_a_change_a_candidate_needs_a_majority_of_each_set() {
             voters: &Voters::joint(&[[1, 2, 3].into(), new.into()]),
             order: &[1],
             elections: &elections.collect(),
-            is_dead: &|node, _| node == LEADER,
-            is_sick: &|_| false,
+            has_failed: &|node, _| node == LEADER,
+            fitness: &|_| Fitness::best(3),
         };
         answers.decision()
     };
@@ -264,4 +268,31 @@ fn during_a_change_a_candidate_needs_a_majority_of_each_set() {
     assert_eq!(decision([1, 4, 5], &only_new), Decision::NoQuorum);
     let old_is_ahead = [(1, 7), (2, 9), (4, 7), (5, 7)];
     assert_eq!(decision([1, 4, 5], &old_is_ahead), Decision::Behind);
+}
+
+fn answer(term: u64, leads: bool) -> ElectionState {
+    ElectionState {
+        ballot: Ballot {
+            term,
+            node: 1,
+            committed: true,
+        },
+        log_end: LogEnd::default(),
+        leads,
+        settling: false,
+    }
+}
+
+#[test]
+fn a_restart_ends_a_leadership() {
+    assert!(is_ended_by_restart(2, 2, None));
+    assert!(is_ended_by_restart(2, 2, Some(&answer(2, false))));
+    let outdated = answer(1, true);
+    assert!(is_ended_by_restart(1, 2, Some(&outdated)));
+}
+
+#[test]
+fn a_restart_that_is_reported_late_does_not_end_the_next_leadership() {
+    assert!(!is_ended_by_restart(2, 2, Some(&answer(2, true))));
+    assert!(!is_ended_by_restart(3, 2, None));
 }

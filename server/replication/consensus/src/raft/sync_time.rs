@@ -1,4 +1,4 @@
-//! How fast a quorum of a group works. The times of elections and leadership transfers follow it.
+//! Measures how long writes to the log wait for the disk. The times of elections and transfers follow that.
 
 use std::{
     collections::VecDeque,
@@ -6,33 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_planted::planted;
 use parking_lot::Mutex;
-
-use crate::limits;
-
-/// The measured speed of the links and disks of a group's voters.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pace {
-    /// The longest recent round trip to a voter.
-    pub round_trip: Duration,
-    /// The time in which a quorum of the voters syncs a write to its logs.
-    pub sync: Duration,
-}
-
-impl Pace {
-    /// Returns the time for two steps in a row, each of which sends a message, syncs it and answers. A step may wait
-    /// for the one before it, so every timeout allows for two.
-    pub fn two_steps(self) -> Duration {
-        planted!(ElectionsIgnoreSyncTime => return 2 * self.round_trip);
-        2 * (self.round_trip + self.sync.min(limits::SYNC_COUNTED_MAX))
-    }
-
-    /// Returns the time from a vote until its winner is expected to have announced itself.
-    pub fn settles_within(self) -> Duration {
-        limits::ELECTION_SETTLES_WITHIN + self.two_steps()
-    }
-}
 
 /// How long the writes of one group or node wait for the disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -1,0 +1,209 @@
+//! Ranks the voters as leaders. One order serves every occasion: elections, hand-overs and placement.
+//!
+//! A leader hands over by itself only to a voter whose [`Fitness`] is strictly higher, and on request only to one whose
+//! fitness is not lower. So no two rules can pass a leadership back and forth.
+
+use std::{cmp::Reverse, fmt, time::Duration};
+
+use holdfast_detector::Evidence;
+
+use crate::{NodeId, View, limits};
+
+/// How well a voter would lead. Higher is better, and the fields are compared from the top.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Fitness {
+    /// It exchanges messages of every size with a quorum.
+    pub reaches_quorum: bool,
+    /// It is not suspected, and has not stalled.
+    pub works: bool,
+    /// It is no arbiter.
+    pub is_full_node: bool,
+    /// It has not had to give way lately. Some weaknesses, such as a thin link, show only while a node leads.
+    pub is_trusted: bool,
+    /// The number of voters that it reaches. The others must serve their clients by a detour.
+    pub reach: usize,
+    /// Its disk is not nearly full.
+    pub has_space: bool,
+}
+
+/// The first field in which one [`Fitness`] is lower than another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Weakness {
+    /// It reaches no quorum, or fewer voters.
+    Links,
+    /// It does not work.
+    Stall,
+    /// It is an arbiter.
+    Arbiter,
+    /// It has had to give way lately.
+    GaveWay,
+    /// Its disk is nearly full.
+    Space,
+}
+
+/// Returns the candidate that should lead: the fittest, and among equals the one with the lowest preference key.
+pub fn successor<Key: Ord>(
+    candidates: impl IntoIterator<Item = NodeId>,
+    fitness: impl Fn(NodeId) -> Fitness,
+    preference: impl Fn(NodeId) -> Key,
+) -> Option<NodeId> {
+    let rank = |node: &NodeId| (Reverse(fitness(*node)), preference(*node), *node);
+    candidates.into_iter().min_by_key(rank)
+}
+
+impl Fitness {
+    /// Returns the fitness of a voter without any weakness, among this many voters.
+    pub fn best(voters: usize) -> Self {
+        Self {
+            reaches_quorum: true,
+            works: true,
+            is_full_node: true,
+            is_trusted: true,
+            reach: voters,
+            has_space: true,
+        }
+    }
+
+    /// Returns whether the voter would commit as a leader.
+    pub fn can_lead(self) -> bool {
+        self.reaches_quorum && self.works
+    }
+
+    /// Returns why this fitness is lower than `other`, if it is.
+    pub fn weakness(self, other: Self) -> Option<Weakness> {
+        if self >= other {
+            return None;
+        }
+        let fields = [
+            (self.reaches_quorum != other.reaches_quorum, Weakness::Links),
+            (self.works != other.works, Weakness::Stall),
+            (self.is_full_node != other.is_full_node, Weakness::Arbiter),
+            (self.is_trusted != other.is_trusted, Weakness::GaveWay),
+            (self.reach != other.reach, Weakness::Links),
+            (self.has_space != other.has_space, Weakness::Space),
+        ];
+        fields
+            .into_iter()
+            .find_map(|(differs, weakness)| differs.then_some(weakness))
+    }
+}
+
+/// Completes a sentence whose subject is a node.
+impl fmt::Display for Weakness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Links => "reaches fewer voters",
+            Self::Stall => "has a stalled component",
+            Self::Arbiter => "is an arbiter",
+            Self::GaveWay => "has lately committed too slowly as the leader",
+            Self::Space => "has a nearly full disk",
+        })
+    }
+}
+
+impl View {
+    /// Returns how well `node` would lead.
+    pub fn fitness(&self, node: NodeId) -> Fitness {
+        Fitness {
+            reaches_quorum: self.reaches_quorum(node),
+            works: self.works(node),
+            is_full_node: !self.is_arbiter(node),
+            is_trusted: !self.condition(node, |it| it.gave_way_in.contains(&self.group)),
+            reach: self.reach(node),
+            has_space: !self.condition(node, |it| it.is_short_of_space),
+        }
+    }
+
+    /// Returns the [`successor`] among `candidates`, with placement's preference.
+    pub fn successor(&self, candidates: impl IntoIterator<Item = NodeId>) -> Option<NodeId> {
+        let order = &self.preferences.order;
+        successor(
+            candidates,
+            |node| self.fitness(node),
+            |node| preference(self.group, order, node),
+        )
+    }
+
+    /// Returns why a leadership that this node gave to `node` would come back.
+    pub fn objection_to(&self, node: NodeId) -> Option<Weakness> {
+        // The fitness of a node that is not heard is unknown. An old version has no failure detector.
+        if !self.suspicions.hears(node) {
+            return None;
+        }
+        let own = self.fitness(self.me());
+        // A short stall moves no leader, and a node in a long one does not catch up.
+        let theirs = Fitness {
+            works: own.works,
+            ..self.fitness(node)
+        };
+        theirs.weakness(own)
+    }
+
+    /// Returns whether `node` is not suspected, and has no long stall.
+    pub fn works(&self, node: NodeId) -> bool {
+        !self.suspects(node) && self.stalled_for(node) < limits::WELL_STALL_MAX
+    }
+
+    /// Returns whether the voters that work are a quorum even without `node`.
+    pub fn has_quorum_without(&self, node: NodeId) -> bool {
+        self.voters
+            .is_quorum(|voter| voter != node && self.works(voter))
+    }
+
+    /// Returns whether other voters may campaign against the leader `node`. One broken link is not enough.
+    pub fn has_failed(&self, node: NodeId) -> bool {
+        node != self.me() && (self.is_down(node) || self.is_disabled(node))
+    }
+
+    /// Returns whether a majority of the voters suspects `node`, and no lapse explains that.
+    pub(crate) fn is_down(&self, node: NodeId) -> bool {
+        let Some(suspicion) = self.suspicions.suspicion(self.me(), node) else {
+            return false;
+        };
+        let is_beyond_lapse = suspicion.evidence == Evidence::Gone
+            || self.has_suspected_for(self.me(), node, self.pace.grace());
+        is_beyond_lapse
+            && self
+                .suspicions
+                .is_suspected_at(node, &self.voters, self.now)
+    }
+
+    /// Returns whether `node` answers, but cannot lead, and has had its time to hand over.
+    pub(crate) fn is_disabled(&self, node: NodeId) -> bool {
+        // No leader moves when a disk that all nodes share stalls.
+        if self.stalled_for(node) >= limits::SICK_OVERDUE_AFTER && self.has_quorum_without(node) {
+            return true;
+        }
+        // A one-way partition: its messages arrive, but the answers do not reach it.
+        if self.hears_no_quorum_for(node, limits::POWERLESS_AFTER + self.pace.grace()) {
+            return true;
+        }
+        // Its links drop large messages. A node that cannot lead either may itself be the cause of that.
+        let has_blocked_link = self
+            .voters
+            .iter()
+            .any(|voter| self.is_blocked(node, *voter));
+        has_blocked_link && !self.reaches_quorum(node) && self.fitness(self.me()).can_lead()
+    }
+
+    /// Returns whether `node` reports that it has heard no quorum for this long.
+    pub fn hears_no_quorum_for(&self, node: NodeId, time: Duration) -> bool {
+        !self
+            .voters
+            .is_quorum(|voter| !self.has_suspected_for(node, voter, time))
+    }
+}
+
+/// Returns placement's preference key for `node`. Without a place in `order`, a lot spreads the leaderships of a failed
+/// node over the remaining voters.
+pub(crate) fn preference(group: u64, order: &[NodeId], node: NodeId) -> (usize, u64) {
+    let place = order.iter().position(|listed| *listed == node);
+    // SplitMix64's mixer. All nodes and versions must compute the same lot.
+    let mix = |z: u64| {
+        let z = z.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        z ^ (z >> 31)
+    };
+    (place.unwrap_or(usize::MAX), mix(mix(group) ^ node))
+}

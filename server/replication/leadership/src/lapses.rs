@@ -1,0 +1,76 @@
+//! Measures lapses: short times in which a process did not run, after which it went on.
+//!
+//! With too little CPU, every node has lapses, and the leader has the longest because it works most. Another leader
+//! would do no better. So once several voters have had lapses, every timeout allows for them ([`Pace`](crate::Pace)).
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use holdfast_detector::{Evidence, Suspicions, limits::SILENCE_MIN};
+use holdfast_host::Part;
+
+use crate::{NodeId, limits};
+
+/// The recent lapses of all nodes, as one node has seen them.
+#[derive(Debug, Default)]
+pub struct Lapses {
+    /// The nodes that do not run now, and since when.
+    ongoing: BTreeMap<NodeId, Instant>,
+    /// Each node's longest recent lapse, and when its last one ended.
+    ended: BTreeMap<NodeId, (Duration, Instant)>,
+}
+
+impl Lapses {
+    /// Records the failure detector's latest reports.
+    pub fn observe(&mut self, suspicions: &Suspicions, now: Instant) {
+        // The lapses of a former leader are remembered while its successor has some. Otherwise it would lead again.
+        let latest = self.ended.values().map(|(_, at)| *at).max();
+        let is_calm = latest.is_some_and(|at| now >= at + limits::LAPSES_OVER_AFTER);
+        self.ended
+            .retain(|_, (_, at)| !is_calm && now < *at + limits::LAPSE_REMEMBERED_MAX);
+
+        let suspected = suspicions.suspicions().map(|(node, _)| node);
+        let nodes = suspicions.heard().chain(suspected);
+        let ongoing = nodes.filter_map(|node| Some((node, absent_since(suspicions, node)?)));
+        for (node, since) in std::mem::replace(&mut self.ongoing, ongoing.collect()) {
+            if let Some(still) = self.ongoing.get_mut(&node) {
+                *still = since.min(*still);
+            } else if suspicions.hears(node) {
+                self.record(node, now.duration_since(since), now);
+            }
+        }
+    }
+
+    /// Records that `node` runs again after an absence of this length.
+    pub fn record(&mut self, node: NodeId, length: Duration, now: Instant) {
+        // A longer absence is an outage, which says nothing about the next one.
+        if (limits::LAPSE_MIN..=limits::LAPSE_MAX).contains(&length) {
+            self.ended.insert(node, (length.max(self.of(node)), now));
+        }
+    }
+
+    /// Returns the longest recent lapse of `node`, or zero.
+    pub fn of(&self, node: NodeId) -> Duration {
+        self.ended
+            .get(&node)
+            .map_or(Duration::ZERO, |(length, _)| *length)
+    }
+}
+
+/// Returns since when the event loop of `node` has stalled, or the node has been silent.
+fn absent_since(suspicions: &Suspicions, node: NodeId) -> Option<Instant> {
+    if let Some(stall) = suspicions.stalled(node) {
+        return (stall.part == Part::EventLoop).then_some(stall.since);
+    }
+    let own = suspicions.suspicion(suspicions.me(), node)?;
+    // A silence that no second node notices is a fault of a link.
+    let witnesses = suspicions
+        .heard()
+        .filter(|it| suspicions.suspicion(*it, node).is_some());
+    if own.evidence != Evidence::Silent || witnesses.count() < 2 {
+        return None;
+    }
+    own.since.checked_sub(SILENCE_MIN)
+}

@@ -1,0 +1,435 @@
+//! The state machine of one replica.
+//!
+//! ```text
+//!                 a cause to doubt              a poll shows that            a permit
+//!   Following ──────────────────────▶ Doubting ───────────────────▶ Queued ───────────▶ Campaigning
+//!    ▲   │   ◀──────────────────────   ▲    │    it is its turn                           ▲     │
+//!    │   │       a leader is heard     │    └──── election timeout, and a Pre-Vote ───────┤     │
+//!    │   └─────────────────────────────┼───────── the leader has chosen this node ────────┘     │
+//!    │                                 └───────── its own vote is on disk, or Raft refused ─────┘
+//!    │
+//!    └── a later term ── Leading (see tenure.rs) ◀── Raft has won an election, from any state
+//! ```
+//!
+//! A voter that doubts its leader polls the others. One round trip later, each knows whether the group has a leader,
+//! and who is the best candidate. So an election takes milliseconds. Raft's election timeout needs neither the failure
+//! detector nor polls: they can make a failover faster, but never prevent one.
+
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
+
+use crate::{
+    Action, Ballot, Cause, ElectionState, Event, Facts, NodeId, Pace, Permit, Poll, View,
+    election::{self, Decision},
+    limits,
+    progress::Progress,
+    tenure::{self, Tenure},
+    timers::{Backoff, ElectionTimer, Polls, doubled},
+};
+
+#[derive(Debug, Default)]
+enum State {
+    /// Has a leader, or is a learner.
+    #[default]
+    Following,
+    Doubting(Doubt),
+    /// Has decided to campaign at this time, and waits for other campaigns on this node.
+    Queued(Cause, Instant),
+    /// Has begun to write its vote for itself at this time.
+    Campaigning(Cause, Instant),
+    Leading(Tenure),
+}
+
+/// A period in which a voter doubts its leader, or has none.
+#[derive(Debug)]
+struct Doubt {
+    cause: Cause,
+    polls: Polls,
+    /// What peers have said in their own polls since this node's last one. It stands in for missing answers.
+    overheard: BTreeMap<NodeId, ElectionState>,
+    /// When a poll first showed that this node can win an election.
+    eligible_since: Option<Instant>,
+    /// The candidate that has this node's vote can no longer win.
+    is_vote_lost: bool,
+}
+
+/// Decides when one replica polls, campaigns, hands over and gives way.
+///
+/// - The state is `Leading` exactly while Raft leads. A leader never campaigns.
+/// - Any other state holds for one vote. What was learned under an earlier vote is dropped.
+/// - A campaign follows a poll that allows it, a granted Pre-Vote, or the leader's choice.
+/// - The n-th best voter campaigns n turns after it has learned that it may.
+#[derive(Debug, Default)]
+pub struct Leadership {
+    state: State,
+    /// The vote for which `state` holds.
+    ballot: Option<Ballot>,
+    /// This node's campaigns since it last had a leader.
+    campaigns: u32,
+    election_timer: ElectionTimer,
+    progress: Progress,
+    /// The wait after a failed hand-over.
+    retry: Backoff,
+    /// The time for which a forced loss of the leadership counts against this node.
+    distrust: Backoff,
+}
+
+impl Leadership {
+    /// Handles an event, and returns what the caller must do.
+    #[must_use]
+    pub fn step(&mut self, facts: &Facts, event: Event<'_>) -> Vec<Action> {
+        self.observe(facts);
+        let actions = match event {
+            Event::Tick => self.tick(facts),
+            Event::Detected => {
+                self.detected(facts.view.now);
+                self.tick(facts)
+            }
+            Event::Answered(poll) => Vec::from_iter(self.answered(facts, poll)),
+            Event::PreVoted(ballot) => Vec::from_iter(self.pre_voted(facts, ballot)),
+            Event::Permitted(permit) => Vec::from_iter(self.permitted(facts, permit)),
+            event => {
+                self.note(facts, &event);
+                Vec::new()
+            }
+        };
+        self.check(facts, &actions);
+        actions
+    }
+
+    /// Returns what this node tells its peers. `facts` must be those of the last step.
+    pub fn report(&self, facts: &Facts) -> ElectionState {
+        debug_assert_eq!(
+            self.ballot,
+            Some(facts.raft.ballot),
+            "the state is outdated"
+        );
+        let mut report = facts.raft;
+        match &self.state {
+            State::Following => {}
+            // On slow disks an election takes long. No voter should wait for one that is lost.
+            State::Doubting(doubt) => report.settling &= !doubt.is_vote_lost,
+            State::Queued(_, since) => {
+                let patience = limits::CAMPAIGN_QUEUED_MAX + facts.view.pace.two_steps();
+                report.settling = facts.view.now < *since + patience;
+            }
+            State::Campaigning(..) => report.settling = true,
+            State::Leading(tenure) => report.leads &= tenure.wants_to_lead(),
+        }
+        report
+    }
+
+    /// Returns whether this node leads, but has asked the other voters to replace it.
+    pub fn has_resigned(&self) -> bool {
+        matches!(&self.state, State::Leading(tenure) if !tenure.wants_to_lead())
+    }
+
+    /// Returns whether a forced loss of the leadership still counts against this node.
+    pub fn gave_way_lately(&self, now: Instant) -> bool {
+        self.distrust.is_waiting(now)
+    }
+
+    /// Returns the name of the state, for logs and tests.
+    pub fn state(&self) -> &'static str {
+        match &self.state {
+            State::Following => "following",
+            State::Doubting(_) => "doubting",
+            State::Queued(..) => "queued",
+            State::Campaigning(..) => "campaigning",
+            State::Leading(tenure) => tenure.name(),
+        }
+    }
+
+    /// Moves to the state that the facts demand, whatever the event is.
+    fn observe(&mut self, facts: &Facts) {
+        let (view, ballot) = (&facts.view, facts.raft.ballot);
+        let leads = facts.surroundings.quorum_age.is_some();
+        let before = self.ballot.replace(ballot);
+        let still_holds = match &self.state {
+            State::Leading(_) => leads && before.is_some_and(|it| it.term == ballot.term),
+            _ => !leads && before == Some(ballot),
+        };
+        if !still_holds {
+            if matches!(&self.state, State::Leading(tenure) if tenure.gives_way()) {
+                self.distrust
+                    .fail(limits::DISTRUST_MIN, limits::DISTRUST_MAX, view.now);
+            }
+            self.progress = Progress::default();
+            self.state = if leads {
+                State::Leading(Tenure::new(view.now))
+            } else {
+                State::Following
+            };
+        }
+        self.progress.measure(facts);
+
+        match &mut self.state {
+            State::Leading(tenure) => {
+                self.campaigns = 0;
+                tenure.observe(view, &self.progress);
+            }
+            State::Campaigning(cause, since) if view.now >= given_up_at(*since, view.pace) => {
+                self.state = doubting(*cause, view.now);
+            }
+            State::Queued(..) | State::Campaigning(..) => {}
+            State::Doubting(Doubt {
+                cause: Cause::Resigned(_),
+                ..
+            }) if view.voters.contains(&view.me()) => {}
+            state => match (election::cause_to_doubt(facts), state) {
+                (Some((cause, _)), State::Doubting(doubt)) => doubt.cause = cause,
+                (Some((cause, wait)), state) => {
+                    *state = doubting(cause, view.now + wait.min(limits::POLL_PAUSE_MAX));
+                }
+                (None, state) => {
+                    *state = State::Following;
+                    self.campaigns = 0;
+                }
+            },
+        }
+    }
+
+    /// Returns what is due now, and when to look again.
+    fn tick(&mut self, facts: &Facts) -> Vec<Action> {
+        let (view, report) = (&facts.view, self.report(facts));
+        let mut actions = match &mut self.state {
+            State::Following | State::Queued(..) => Vec::new(),
+            State::Doubting(doubt) => {
+                let action = doubt.polls.tick(report, view.now);
+                if matches!(action, Some(Action::Poll(_))) {
+                    doubt.overheard.clear();
+                }
+                Vec::from_iter(action)
+            }
+            State::Campaigning(_, since) => vec![Action::TickAt(given_up_at(*since, view.pace))],
+            State::Leading(tenure) => tenure.tick(facts, report, &self.progress, &self.retry),
+        };
+        actions.extend(self.check_election_timer(facts, report));
+
+        // A heartbeat proves nothing about the path of the data.
+        let doubted_after = limits::STANDSTILL_CHECK_EVERY + view.pace.round_trip;
+        for node in self.progress.awaited() {
+            if node != view.me() && self.progress.standstill(node) >= doubted_after {
+                actions.push(Action::Probe(node));
+            }
+        }
+        if view.is_in_flux() {
+            actions.push(Action::TickAt(view.now + limits::STALL_CHECK_EVERY));
+        } else if self.progress.awaited().next().is_some() {
+            actions.push(Action::TickAt(view.now + limits::STANDSTILL_CHECK_EVERY));
+        }
+        actions
+    }
+
+    fn check_election_timer(&mut self, facts: &Facts, report: ElectionState) -> Option<Action> {
+        let may_campaign = facts.may_campaign && !matches!(self.state, State::Leading(_));
+        let Some(unled_for) = facts.surroundings.unled_for.filter(|_| may_campaign) else {
+            self.election_timer = ElectionTimer::default();
+            return None;
+        };
+        let left = self.election_timer.check(unled_for, facts.election_timeout);
+        if !left.is_zero() {
+            return Some(Action::TickAt(facts.view.now + left));
+        }
+        // The running election may be slower than the timeout that was drawn before it.
+        (!report.settling).then_some(Action::PreVote(report))
+    }
+
+    /// Polls again at once, because the answers may have changed.
+    fn detected(&mut self, now: Instant) {
+        match &mut self.state {
+            // A running election keeps its time, and so does a better candidate.
+            State::Doubting(doubt) if doubt.polls.sent > 0 && doubt.eligible_since.is_none() => {
+                doubt.polls.hurry(now)
+            }
+            State::Leading(tenure) => tenure.polls.hurry(now),
+            _ => {}
+        }
+    }
+
+    /// Handles an event that causes no action.
+    fn note(&mut self, facts: &Facts, event: &Event<'_>) {
+        let (now, term) = (facts.view.now, facts.raft.ballot.term);
+        match (event, &mut self.state) {
+            (Event::Polled(from, theirs), _) => self.polled(facts, *from, *theirs),
+            (Event::TransferSent, State::Leading(tenure)) => tenure.transfer_sent(now),
+            (Event::TransferEnded(transfer), state) => {
+                tenure::back_off(&mut self.retry, *transfer, now);
+                if let State::Leading(tenure) = state {
+                    tenure.transfer_ended();
+                }
+            }
+            (Event::Chosen(_), State::Leading(_)) => {}
+            // Polls must show this campaign, or another voter may begin one in the same term.
+            (Event::Chosen(by), state) if *by == term => {
+                *state = State::Campaigning(Cause::Chosen, now)
+            }
+            (Event::CampaignRefused(out_of), &mut State::Campaigning(cause, _))
+                if *out_of == term =>
+            {
+                self.doubt_again(&facts.view, cause);
+            }
+            // The state has changed since the event was caused.
+            _ => {}
+        }
+    }
+
+    fn polled(&mut self, facts: &Facts, from: NodeId, theirs: ElectionState) {
+        let (now, ballot) = (facts.view.now, facts.raft.ballot);
+        let is_from_leader = ballot.committed && ballot.node == from;
+        // A poll from before the leader's term proves nothing.
+        let resigns = is_from_leader && theirs.ballot.term >= ballot.term && !theirs.leads;
+        if resigns && matches!(self.state, State::Following) {
+            self.state = doubting(Cause::Resigned(from), now);
+        }
+        if let State::Doubting(doubt) = &mut self.state {
+            doubt.overheard.insert(from, theirs);
+            if resigns {
+                doubt.cause = Cause::Resigned(from);
+            }
+        }
+    }
+
+    fn answered(&mut self, facts: &Facts, mut poll: Poll<'_>) -> Option<Action> {
+        let (now, pace) = (facts.view.now, pace_of_turns(&facts.view));
+        let doubt = match &mut self.state {
+            State::Doubting(doubt) if poll.asked.ballot == facts.raft.ballot => doubt,
+            // A leader's poll only informs the others.
+            State::Leading(tenure) => {
+                tenure.polls.next = Some(now + tenure.polls.pause(pace));
+                return None;
+            }
+            // The vote has changed or a leader has appeared, so the answers are out of date.
+            _ => return None,
+        };
+        for (node, state) in std::mem::take(&mut doubt.overheard) {
+            poll.states.entry(node).or_insert(state);
+        }
+        let (decision, is_vote_lost) = election::conclude(facts, poll);
+        doubt.is_vote_lost |= is_vote_lost;
+        let Decision::Stand { rank } = decision else {
+            doubt.eligible_since = None;
+            let pause = match decision {
+                Decision::Led(leader) => {
+                    // The doubt ends at the next step, if Raft hears that leader.
+                    doubt.cause = Cause::Unheard(leader);
+                    limits::POLL_PAUSE_MAX
+                }
+                Decision::ElectionUnderWay => pace.settles_within().min(limits::POLL_PAUSE_MAX),
+                _ => doubt.polls.pause(pace),
+            };
+            doubt.polls.next = Some(now + pause);
+            return None;
+        };
+        // After two failed campaigns, the next voter goes first. One turn would make both campaign together.
+        let turns_yielded = if self.campaigns > 1 { 2 } else { 0 };
+        let turns = (rank + turns_yielded).min(limits::CAMPAIGN_TURNS_MAX);
+        let due = *doubt.eligible_since.get_or_insert(now) + turns * turn(pace, self.campaigns);
+        if now < due {
+            // Poll again before the turn: entries in flight can still extend logs, and so change the order.
+            doubt.polls.next = Some(due.min(now + doubt.polls.pause(pace)));
+            return None;
+        }
+        self.campaigns += 1;
+        self.state = State::Queued(doubt.cause, now);
+        Some(Action::Await(Permit::Campaign))
+    }
+
+    fn pre_voted(&mut self, facts: &Facts, ballot: Ballot) -> Option<Action> {
+        let is_unled =
+            facts.surroundings.unled_for.is_some() && !matches!(self.state, State::Leading(_));
+        let is_current = ballot == facts.raft.ballot && !self.report(facts).settling;
+        (is_unled && is_current).then(|| self.campaign(facts, Cause::Timeout))
+    }
+
+    fn permitted(&mut self, facts: &Facts, permit: Permit) -> Option<Action> {
+        match (permit, &mut self.state) {
+            (Permit::HandOver, State::Leading(tenure)) => {
+                tenure.permitted(&facts.view, &self.progress)
+            }
+            (Permit::Campaign, &mut State::Queued(cause, _)) => {
+                // The leader may have recovered during the wait.
+                if let Cause::Dead(leader) = cause
+                    && !facts.view.has_failed(leader)
+                    && !election::has_restarted(facts, leader)
+                {
+                    self.doubt_again(&facts.view, cause);
+                    return None;
+                }
+                Some(self.campaign(facts, cause))
+            }
+            _ => None,
+        }
+    }
+
+    fn campaign(&mut self, facts: &Facts, cause: Cause) -> Action {
+        self.state = State::Campaigning(cause, facts.view.now);
+        Action::Campaign(facts.raft, cause)
+    }
+
+    /// Returns to polling after a campaign that did not begin. Another voter gets a turn first.
+    fn doubt_again(&mut self, view: &View, cause: Cause) {
+        let election = view.pace.settles_within().min(limits::POLL_PAUSE_MAX);
+        let turn = turn(view.pace, self.campaigns.saturating_sub(1));
+        self.state = doubting(cause, view.now + election + turn);
+    }
+
+    /// Asserts the invariants.
+    fn check(&self, facts: &Facts, actions: &[Action]) {
+        let (state, leads) = (&self.state, facts.surroundings.quorum_age.is_some());
+        debug_assert_eq!(
+            matches!(state, State::Leading(_)),
+            leads,
+            "{state:?} contradicts Raft"
+        );
+        for action in actions {
+            let fits = match action {
+                Action::Campaign(..) => matches!(state, State::Campaigning(..)),
+                Action::Await(Permit::Campaign) => matches!(state, State::Queued(..)),
+                Action::PreVote(_) => !leads,
+                Action::Await(Permit::HandOver) | Action::HandOver(..) | Action::Heartbeat => leads,
+                Action::Poll(report) => !report.leads,
+                Action::Probe(node) => *node != facts.view.me(),
+                Action::TickAt(at) => *at > facts.view.now,
+            };
+            debug_assert!(fits, "{action:?} in {state:?}");
+        }
+    }
+}
+
+fn doubting(cause: Cause, first_poll: Instant) -> State {
+    State::Doubting(Doubt {
+        cause,
+        polls: Polls::starting_at(first_poll),
+        overheard: BTreeMap::new(),
+        eligible_since: None,
+        is_vote_lost: false,
+    })
+}
+
+/// Returns when a candidate whose own vote has not reached the disk lets other voters campaign.
+fn given_up_at(began: Instant, pace: Pace) -> Instant {
+    began + limits::CAMPAIGN_SYNC_MAX + pace.two_steps()
+}
+
+/// Returns the pace at which the candidates take turns. A minority that is far away does not slow it down.
+fn pace_of_turns(view: &View) -> Pace {
+    let longest = view.pace.round_trip;
+    let of_quorum = view.of_best_quorum(|it| it.round_trip).unwrap_or(longest);
+    Pace {
+        round_trip: longest.min(of_quorum + limits::CAMPAIGN_TURN_BEYOND_QUORUM_MAX),
+        ..view.pace
+    }
+}
+
+/// Returns how long a better candidate has to begin its campaign. It doubles with each failed campaign of this node.
+/// Disks do not matter here, because a poll shows a campaign before its vote is synced.
+fn turn(pace: Pace, campaigns: u32) -> Duration {
+    doubled(
+        limits::CAMPAIGN_TURN_MIN,
+        campaigns,
+        limits::CAMPAIGN_TURN_MAX,
+    ) + 4 * pace.round_trip
+}

@@ -1,0 +1,300 @@
+//! Decides when a leader goes. A tenure is one node's leadership in one term.
+//!
+//! ```text
+//!               a fitter voter is there                  it has caught up
+//!   Serving ─────────────────────────────▶ Preparing ─────────────────────▶ Transferring ── too long ──▶ Stuck
+//!    │   ▲ ◀────────────────────────────────── │                                 ▲
+//!    │   │         none catches up             │                                 └── an operator or placement asks
+//!    │   │                                     │
+//!    ▼   │ no other quorum would do better     │
+//!   GivingWay ◀──── commits stand still, or stay overdue
+//! ```
+//!
+//! A transfer is the gentle way: it loses no entry. It needs a voter that catches up, which a leader with a backlog
+//! does not have. So in `GivingWay` and `Stuck` the leader tells the others that it no longer leads, and they elect.
+
+use std::time::{Duration, Instant};
+
+use holdfast_planted::planted;
+
+use crate::{
+    Action, ElectionState, Facts, Fitness, NodeId, Pace, Permit, Transfer, View, Weakness, limits,
+    progress::Progress,
+    timers::{Backoff, Polls},
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Serving,
+    /// Waits for a permit, and then for a fitter voter to catch up. Writes go on.
+    Preparing,
+    /// Has told a voter to take over at this time. Raft accepts no more writes in this term.
+    Transferring(Instant),
+    /// The transfer has not led to an election.
+    Stuck,
+    /// A lossy link lets a commit through now and then. That does not end this phase.
+    GivingWay(Failing),
+}
+
+/// How a leader fails to make progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Failing {
+    /// It commits nothing, and no byte reaches a follower.
+    Standstill,
+    /// It commits, but more slowly than writes arrive.
+    Backlog,
+}
+
+/// The state of a leader.
+///
+/// - Once a transfer is sent, the leader never serves again in its term.
+/// - Each voter that it hands over to is strictly fitter than itself.
+#[derive(Debug)]
+pub(crate) struct Tenure {
+    phase: Phase,
+    /// Since when a fitter voter has been there without a break.
+    outranked_since: Option<Instant>,
+    /// Tell the other voters that this node no longer leads.
+    pub(crate) polls: Polls,
+}
+
+impl Tenure {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            phase: Phase::Serving,
+            outranked_since: None,
+            polls: Polls::starting_at(now),
+        }
+    }
+
+    pub(crate) fn name(&self) -> &'static str {
+        match self.phase {
+            Phase::Serving => "serving",
+            Phase::Preparing => "preparing",
+            Phase::Transferring(_) => "transferring",
+            Phase::Stuck => "stuck",
+            Phase::GivingWay(_) => "giving way",
+        }
+    }
+
+    pub(crate) fn gives_way(&self) -> bool {
+        matches!(self.phase, Phase::GivingWay(_))
+    }
+
+    pub(crate) fn wants_to_lead(&self) -> bool {
+        !self.gives_way() && self.phase != Phase::Stuck
+    }
+
+    /// Moves to the phase that the facts demand.
+    pub(crate) fn observe(&mut self, view: &View, progress: &Progress) {
+        self.phase = match self.phase {
+            Phase::Serving | Phase::Preparing => match failing(view, progress) {
+                Some(failing) if others_do_better(view, failing) => Phase::GivingWay(failing),
+                _ => self.phase,
+            },
+            Phase::GivingWay(failing) if !others_do_better(view, failing) => Phase::Serving,
+            Phase::Transferring(since) if view.now >= stuck_at(since, view.pace) => Phase::Stuck,
+            phase => phase,
+        };
+        debug_assert!(
+            !self.gives_way() || view.others().count() > 0,
+            "the only voter gives way"
+        );
+    }
+
+    /// Returns what is due now. `retry` is the wait after a failed transfer.
+    pub(crate) fn tick(
+        &mut self,
+        facts: &Facts,
+        report: ElectionState,
+        progress: &Progress,
+        retry: &Backoff,
+    ) -> Vec<Action> {
+        let view = &facts.view;
+        let mut actions = Vec::new();
+        if report.leads {
+            self.polls = Polls::starting_at(view.now);
+        } else {
+            actions.extend(self.polls.tick(report, view.now));
+        }
+        let hears_no_quorum = view.hears_no_quorum_for(view.me(), Duration::ZERO);
+        if hears_no_quorum {
+            // Raft's connections may still work while those of the failure detector are cut.
+            actions.push(Action::Heartbeat);
+        }
+        // The detector reports no change of Raft's connections, so look for one while the two disagree.
+        if hears_no_quorum != facts.is_powerless() {
+            actions.push(Action::TickAt(view.now + limits::STALL_CHECK_EVERY));
+        }
+        match self.phase {
+            Phase::Serving => {
+                let due = self.hand_over_at(view, progress);
+                match due.map(|due| retry.until.map_or(due, |until| due.max(until))) {
+                    Some(due) if due <= view.now => {
+                        self.phase = Phase::Preparing;
+                        actions.push(Action::Await(Permit::HandOver));
+                    }
+                    due => actions.extend(due.map(Action::TickAt)),
+                }
+            }
+            Phase::Transferring(since) => actions.push(Action::TickAt(stuck_at(since, view.pace))),
+            Phase::Preparing | Phase::Stuck | Phase::GivingWay(_) => {}
+        }
+        actions
+    }
+
+    /// Returns when this leader should hand over, if a fitter voter is there.
+    fn hand_over_at(&mut self, view: &View, progress: &Progress) -> Option<Instant> {
+        if fitter_voters(view, progress).is_empty() {
+            self.outranked_since = None;
+            return None;
+        }
+        let since = *self.outranked_since.get_or_insert(view.now);
+        // An arbiter serves no clients, so it does not wait.
+        if view.is_arbiter(view.me()) {
+            return Some(view.now);
+        }
+        // A fault that comes and goes must not move the leadership each time.
+        let steady_at = since + limits::OUTRANKED_STEADY_FOR + 2 * view.pace.round_trip;
+        if view.works(view.me()) {
+            return Some(steady_at);
+        }
+        // Clients wait during a stall. But a short one costs them less than a transfer.
+        Some(view.now + limits::SICK_AFTER.saturating_sub(view.stalled_for(view.me())))
+    }
+
+    /// Begins the hand-over, unless its reason has passed during the wait for the permit.
+    pub(crate) fn permitted(&mut self, view: &View, progress: &Progress) -> Option<Action> {
+        if self.phase != Phase::Preparing {
+            return None;
+        }
+        if self
+            .hand_over_at(view, progress)
+            .is_none_or(|due| view.now < due)
+        {
+            self.phase = Phase::Serving;
+            return None;
+        }
+        let fitter = fitter_voters(view, progress);
+        let best = view.successor(fitter.iter().copied())?;
+        planted!(ArbiterPassesBlindly => return Some(Action::HandOver(fitter, Weakness::Arbiter)));
+        planted!(FullDiskIgnoresRank => return Some(Action::HandOver(fitter, Weakness::Space)));
+        let weakness: Option<Weakness> = view.fitness(view.me()).weakness(view.fitness(best));
+        Some(Action::HandOver(
+            fitter,
+            weakness.expect("a hand-over raises the fitness"),
+        ))
+    }
+
+    pub(crate) fn transfer_sent(&mut self, now: Instant) {
+        if !matches!(self.phase, Phase::Transferring(_) | Phase::Stuck) {
+            self.phase = Phase::Transferring(now);
+        }
+    }
+
+    pub(crate) fn transfer_ended(&mut self) {
+        if self.phase == Phase::Preparing {
+            self.phase = Phase::Serving;
+        }
+    }
+}
+
+/// Sets the wait before the next hand-over.
+pub(crate) fn back_off(retry: &mut Backoff, transfer: Transfer, now: Instant) {
+    planted!(ArbiterPassesBlindly => return);
+    match transfer {
+        Transfer::Done => *retry = Backoff::default(),
+        Transfer::NotBegun => retry.until = Some(now + limits::SUCCESSOR_CHECK_EVERY),
+        Transfer::Failed => retry.fail(
+            limits::HAND_OVER_PAUSE_MIN,
+            limits::HAND_OVER_PAUSE_MAX,
+            now,
+        ),
+    }
+}
+
+fn stuck_at(sent: Instant, pace: Pace) -> Instant {
+    sent + limits::HAND_OVER_STUCK_AFTER + pace.two_steps()
+}
+
+/// Returns the voters that are strictly fitter than this leader, and can take over from it.
+fn fitter_voters(view: &View, progress: &Progress) -> Vec<NodeId> {
+    let own = view.fitness(view.me());
+    // The usual case, for hundreds of groups at each tick.
+    if own == Fitness::best(view.voters.len()) {
+        return Vec::new();
+    }
+    let is_fitter = |node: &NodeId| {
+        let fitness = view.fitness(*node);
+        // An arbiter would only pass the leadership on.
+        if !fitness.is_full_node {
+            return false;
+        }
+        planted!(ArbiterPassesBlindly => if !own.is_full_node { return fitness.works });
+        // The successor must get this node's last entries.
+        let keeps_up =
+            progress.standstill(*node) < limits::HAND_OVER_STEP_MAX + view.pace.two_steps();
+        if !keeps_up || !view.is_linked(view.me(), *node) {
+            return false;
+        }
+        planted!(FullDiskIgnoresRank => if !own.has_space { return fitness.has_space });
+        fitness.can_lead() && fitness > own
+    };
+    view.others().filter(is_fitter).collect()
+}
+
+/// Returns how this leader fails to make progress, if it does.
+fn failing(view: &View, progress: &Progress) -> Option<Failing> {
+    // A commit can wait for several syncs in a row, but for only one round trip, because bytes that arrive count.
+    let of_disks = Pace {
+        sync: view.pace.sync,
+        ..Pace::default()
+    };
+    let patience = limits::COMMIT_STANDSTILL_MAX
+        + view.pace.round_trip
+        + 2 * of_disks.two_steps()
+        + view.pace.grace();
+    if progress.standstill(view.me()) >= patience {
+        return Some(Failing::Standstill);
+    }
+    (progress.backlog() >= patience).then_some(Failing::Backlog)
+}
+
+/// Returns whether a voter that is fitter than this failing leader has a quorum without it. If every quorum needs this
+/// node, another leader would commit no faster.
+fn others_do_better(view: &View, failing: Failing) -> bool {
+    let best = Fitness::best(view.voters.len());
+    let own = match failing {
+        Failing::Standstill => Fitness {
+            works: false,
+            ..best
+        },
+        // A voter that has had to give way too is not fitter. So thin links at all nodes bring the leadership to rest.
+        Failing::Backlog => Fitness {
+            is_trusted: false,
+            ..best
+        },
+    };
+    view.others().any(|candidate| {
+        let follows =
+            |voter| voter != view.me() && view.works(voter) && view.is_linked(candidate, voter);
+        view.fitness(candidate) > own && view.voters.is_quorum(follows)
+    })
+}
+
+impl Facts {
+    /// Returns whether this node is the leader, but reaches no quorum. It then refuses requests instead of letting them
+    /// wait.
+    pub fn is_powerless(&self) -> bool {
+        let Some(unheard_by_raft) = self.surroundings.quorum_age else {
+            return false;
+        };
+        // Its lease has ended.
+        if self.surroundings.unled_for.is_some() {
+            return true;
+        }
+        // An answer on either path shows that the quorum is there.
+        let patience = limits::POWERLESS_AFTER + self.view.pace.two_steps();
+        unheard_by_raft >= patience && self.view.hears_no_quorum_for(self.view.me(), patience)
+    }
+}

@@ -1,0 +1,275 @@
+//! What a node knows about the voters of a group: who reaches whom, who stalls, and how fast a quorum works.
+//!
+//! A node or a link of which nothing is known counts as healthy.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use holdfast_detector::{Suspicions, limits::STALL_REPORTED_MIN};
+use holdfast_host::Part;
+use holdfast_planted::planted;
+
+use crate::{NodeId, Voters, limits};
+
+/// What is known about a node, besides the failure detector's latest reports.
+#[derive(Clone, Debug, Default)]
+pub struct Condition {
+    /// How long a write to its log is expected to wait.
+    pub sync: Duration,
+    /// How long it is expected to take to answer a poll.
+    pub round_trip: Duration,
+    /// Its longest recent [lapse](crate::Lapses).
+    pub lapse: Duration,
+    /// The peers that answer its heartbeats, but not its large messages.
+    pub blocked: Vec<NodeId>,
+    /// Its disk is nearly full.
+    pub is_short_of_space: bool,
+    /// The groups in which a forced loss of the leadership still counts against it.
+    pub gave_way_in: BTreeSet<u64>,
+    /// When its latest restart was noticed.
+    pub restarted_at: Option<Instant>,
+    /// For a peer: the component that has stalled last, and when that was last seen.
+    pub last_stall: Option<(Part, Instant)>,
+}
+
+/// The conditions of all nodes. The groups of a node share them.
+pub type Conditions = BTreeMap<NodeId, Condition>;
+
+/// What placement wants for a group. It affects only who leads, so nodes need not agree on it.
+#[derive(Clone, Debug, Default)]
+pub struct Preferences {
+    /// The voters, the preferred leader first. Empty until placement has set it.
+    pub order: Vec<NodeId>,
+    /// The members that vote, but keep no leadership.
+    pub arbiters: Vec<NodeId>,
+}
+
+/// The measured speed of the links, disks and processes of a group's voters.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pace {
+    /// The longest recent round trip to a voter.
+    pub round_trip: Duration,
+    /// The time in which a quorum of the voters syncs a write to its logs.
+    pub sync: Duration,
+    /// The longest recent [lapse](crate::Lapses) of a voter, if several voters have had one. Otherwise zero.
+    pub lapse: Duration,
+}
+
+impl Pace {
+    /// Returns the time for two steps in a row, each of which sends a message, syncs it and answers. A step may wait
+    /// for the one before it, so every timeout allows for two.
+    pub fn two_steps(self) -> Duration {
+        planted!(ElectionsIgnoreSyncTime => return 2 * self.round_trip);
+        2 * (self.round_trip + self.sync.min(limits::SYNC_COUNTED_MAX)) + self.grace()
+    }
+
+    /// Returns the time from a vote until its winner is expected to have announced itself.
+    pub fn settles_within(self) -> Duration {
+        limits::ELECTION_SETTLES_WITHIN + self.two_steps()
+    }
+
+    /// Returns how much of a silence or a stall is excused, because other voters do no better.
+    pub fn grace(self) -> Duration {
+        2 * self.lapse
+    }
+}
+
+/// What this node knows about the voters of one group at one moment.
+#[derive(Clone, Debug)]
+pub struct View {
+    /// The id of the group.
+    pub group: u64,
+    /// The voters of the current membership.
+    pub voters: Voters,
+    /// The failure detector's reports.
+    pub suspicions: Arc<Suspicions>,
+    /// The speed of the voters, which follows from the other fields.
+    pub pace: Pace,
+    /// The moment of this view.
+    pub now: Instant,
+    pub(crate) preferences: Arc<Preferences>,
+    conditions: Arc<Conditions>,
+}
+
+impl View {
+    /// Combines what is known, and computes the pace.
+    pub fn new(
+        group: u64,
+        voters: Voters,
+        suspicions: Arc<Suspicions>,
+        conditions: Arc<Conditions>,
+        preferences: Arc<Preferences>,
+        now: Instant,
+    ) -> Self {
+        let mut view = Self {
+            group,
+            voters,
+            suspicions,
+            pace: Pace::default(),
+            now,
+            preferences,
+            conditions,
+        };
+        let heard = view.others().filter(|voter| !view.suspects(*voter));
+        let round_trips = heard.map(|voter| view.condition(voter, |it| it.round_trip));
+        view.pace = Pace {
+            round_trip: round_trips.max().unwrap_or_default(),
+            sync: view.of_best_quorum(|it| it.sync).unwrap_or_default(),
+            lapse: view.shared_lapse(),
+        };
+        view
+    }
+
+    /// Returns the node whose view this is.
+    pub fn me(&self) -> NodeId {
+        self.suspicions.me()
+    }
+
+    /// Returns the voters without this node.
+    pub fn others(&self) -> impl Iterator<Item = NodeId> {
+        self.voters
+            .iter()
+            .copied()
+            .filter(|voter| *voter != self.me())
+    }
+
+    /// Returns whether this node's own failure detector suspects `node`.
+    pub fn suspects(&self, node: NodeId) -> bool {
+        self.suspicions.suspicion(self.me(), node).is_some()
+    }
+
+    /// Returns whether `observer` has suspected `subject` for at least this long.
+    pub(crate) fn has_suspected_for(
+        &self,
+        observer: NodeId,
+        subject: NodeId,
+        time: Duration,
+    ) -> bool {
+        let suspicion = self.suspicions.suspicion(observer, subject);
+        suspicion.is_some_and(|it| self.now.duration_since(it.since) >= time)
+    }
+
+    /// Returns whether `node` votes, but keeps no leadership.
+    pub fn is_arbiter(&self, node: NodeId) -> bool {
+        self.preferences.arbiters.contains(&node)
+    }
+
+    /// Returns one part of a node's condition.
+    pub(crate) fn condition<T: Default>(&self, node: NodeId, part: impl Fn(&Condition) -> T) -> T {
+        self.conditions.get(&node).map(part).unwrap_or_default()
+    }
+
+    /// Returns the time of the fastest quorum of unsuspected voters. So a slow minority delays nothing.
+    pub(crate) fn of_best_quorum(&self, time: fn(&Condition) -> Duration) -> Option<Duration> {
+        let is_within =
+            |voter, bound| !self.suspects(voter) && self.condition(voter, time) <= bound;
+        let times = self.voters.iter().map(|voter| self.condition(*voter, time));
+        times
+            .filter(|bound| self.voters.is_quorum(|voter| is_within(voter, *bound)))
+            .min()
+    }
+
+    fn shared_lapse(&self) -> Duration {
+        let lapses = self
+            .voters
+            .iter()
+            .map(|voter| self.condition(*voter, |it| it.lapse));
+        // The lapses of a single voter are its own fault.
+        if lapses.clone().filter(|lapse| !lapse.is_zero()).count() < 2 {
+            return Duration::ZERO;
+        }
+        lapses.max().unwrap_or_default()
+    }
+
+    /// Returns the stalled component of `node`, and how much longer it has stalled than is usual among the voters.
+    pub fn stall(&self, node: NodeId) -> Option<(Part, Duration)> {
+        let reported = self.suspicions.stalled(node).and_then(|stall| {
+            let age = self.now.duration_since(stall.since);
+            Some((stall.part, age.checked_sub(self.pace.grace())?))
+        });
+        // The stalls of a shared disk never end at exactly the same time. The last node to recover must not look like
+        // the only stalled one.
+        let last_stall = self.condition(node, |it| it.last_stall);
+        let recent = last_stall.filter(|(_, seen)| self.now < *seen + limits::STALL_REMEMBERED);
+        let remembered = recent.map(|(part, _)| (part, limits::WELL_STALL_MAX));
+        let (part, age) = remembered
+            .into_iter()
+            .chain(reported)
+            .max_by_key(|(_, age)| *age)?;
+        planted!(ElectionsIgnoreSyncTime => return Some((part, age)));
+        // Among slow disks, only the time beyond two syncs of a quorum is a stall.
+        if part == Part::LogSync && self.pace.sync >= STALL_REPORTED_MIN {
+            let beyond = self
+                .condition(node, |it| it.sync)
+                .checked_sub(2 * self.pace.sync)?;
+            return Some((part, beyond));
+        }
+        Some((part, age))
+    }
+
+    /// Returns the length of [`Self::stall`], or zero.
+    pub(crate) fn stalled_for(&self, node: NodeId) -> Duration {
+        self.stall(node).map_or(Duration::ZERO, |(_, age)| age)
+    }
+
+    /// Returns whether either end has found that a link drops large messages.
+    pub fn is_blocked(&self, one: NodeId, other: NodeId) -> bool {
+        let reports = |node, peer| self.condition(node, |it| it.blocked.contains(&peer));
+        reports(one, other) || reports(other, one)
+    }
+
+    /// Returns whether a link drops large messages, or one end has suspected the other for this long.
+    fn is_broken_for(&self, one: NodeId, other: NodeId, time: Duration) -> bool {
+        self.has_suspected_for(one, other, time)
+            || self.has_suspected_for(other, one, time)
+            || self.is_blocked(one, other)
+    }
+
+    /// Returns whether two nodes exchange messages of every size.
+    pub fn is_linked(&self, one: NodeId, other: NodeId) -> bool {
+        !self.is_broken_for(one, other, Duration::ZERO)
+    }
+
+    /// Returns whether `node` is linked with a quorum.
+    pub fn reaches_quorum(&self, node: NodeId) -> bool {
+        self.voters.is_quorum(|voter| self.is_linked(node, voter))
+    }
+
+    /// Returns the number of voters that `node` reaches, itself included.
+    pub(crate) fn reach(&self, node: NodeId) -> usize {
+        // The voters notice a death at slightly different times. The last to notice must not look like the best linked.
+        let settled =
+            limits::SUSPICION_SETTLES_WITHIN + 2 * self.pace.round_trip + self.pace.grace();
+        let voters = self.voters.iter();
+        voters
+            .filter(|voter| !self.is_broken_for(node, **voter, settled))
+            .count()
+    }
+
+    /// Returns whether this node hears a voter that reaches both a quorum and the voter `target`.
+    pub fn has_detour(&self, target: NodeId) -> bool {
+        let leads_there = |via: NodeId| {
+            self.suspicions.hears(via)
+                && self.is_linked(self.me(), via)
+                && self.is_linked(via, target)
+                && self.reaches_quorum(via)
+        };
+        self.voters.contains(&target) && self.voters.iter().any(|via| leads_there(*via))
+    }
+
+    /// Returns whether a stall or a suspicion is so young that time alone can change a decision.
+    pub(crate) fn is_in_flux(&self) -> bool {
+        let settled = 2 * limits::POWERLESS_AFTER + self.pace.two_steps();
+        let is_young = |observer, subject| {
+            self.suspicions.suspicion(observer, subject).is_some()
+                && !self.has_suspected_for(observer, subject, settled)
+        };
+        self.others().chain([self.me()]).any(|node| {
+            self.suspicions.stalled(node).is_some()
+                || self.voters.iter().any(|subject| is_young(node, *subject))
+        })
+    }
+}
