@@ -92,6 +92,7 @@ fn time_without_a_confirmation_is_given_back() {
 fn the_clock_keeps_real_time_at_any_distance() {
     for round_trip in [0, 100, 700, 3_000].map(Duration::from_millis) {
         let pace = Pace {
+            lapse: Duration::ZERO,
             round_trip,
             sync: Duration::ZERO,
         };
