@@ -37,14 +37,18 @@ bugs! {
     ApplySkippedOnRestart = "apply-skipped-on-restart":
         "the entry after the checkpoint is treated as applied after a restart",
     ArbiterPassesBlindly = "arbiter-passes-blindly": "an arbiter passes its leadership to a node that reaches no quorum",
+    AttemptLostInItsTerm = "attempt-lost-in-its-term":
+        "a write counts as lost when another entry of its own term is applied",
     AuthorityFallsBack = "authority-falls-back":
         "a host that names a keyspace which does not run on this node reaches `default`",
     BackupLosesDelete = "backup-loses-delete":
         "a set of changes lacks the deletes that follow another event of their revision",
     BackupSkipsRevision = "backup-skips-revision":
         "a new leader continues the backup one revision after the end of the archive",
+    CommandIgnoresItsTerm = "command-ignores-its-term": "a leader appends a command that is bound to another term",
     CompareOnStaleState = "compare-on-stale-state":
         "comparisons of a transaction are decided on local state, before replication",
+    CopyTakenTwice = "copy-taken-twice": "a leader appends each copy of a command",
     DeposedLeaderReads = "deposed-leader-reads":
         "a node that believes it is the leader answers reads without asking a quorum",
     DuplicateOnForwardTimeout = "duplicate-on-forward-timeout":
@@ -58,7 +62,12 @@ bugs! {
     EventsOutOfOrder = "events-out-of-order": "revisions that are read together are sent newest first",
     FollowerCommitsBeforeSync = "follower-commits-before-sync":
         "a follower counts itself for a commit before it has synced the entry",
+    FollowerCommitsBeyondOwnLog = "follower-commits-beyond-own-log":
+        "a follower commits entries that only other voters have",
     FollowerCommitsOldTerm = "follower-commits-old-term": "a follower commits an earlier leader's entry by counting copies",
+    FollowerCommitsUnannounced = "follower-commits-unannounced": "a follower commits without the notice of its leader",
+    FollowerCountsOtherTerms = "follower-counts-other-terms":
+        "notices of other terms count for the commit of a follower",
     FoundsAlthoughClaimed = "founds-although-claimed": "empty founders found a cluster although a running one claims them",
     FullDiskIgnoresRank = "full-disk-ignores-rank": "a leader with a full disk hands over to a voter that reaches fewer voters",
     HealedByAnyCluster = "healed-by-any-cluster": "a directory with data gives way to another cluster with the same name",
@@ -81,11 +90,21 @@ bugs! {
     NeededVoterReplaced = "needed-voter-replaced": "a member gets a new id although a keyspace has no quorum without it",
     NoticeBeforeSync = "notice-before-sync": "a leader tells followers that it has synced an entry before it has",
     OldVotersGoOn = "old-voters-go-on": "replaced voters are not informed, and continue with the other old voters",
+    OneLogCapsAllNotices = "one-log-caps-all-notices":
+        "a read index covers notices only up to the shortest reported log",
     OnlyFirstOperationChecked = "only-first-operation-checked":
         "only the first operation of a transaction needs a permission",
     QuarantineIgnored = "quarantine-ignored": "a node that is told to quarantine its replica keeps serving it",
+    QuorumReadIgnoresMembership = "quorum-read-ignores-membership":
+        "voters with another membership count for a read from the nearest quorum",
     QuorumReadOfCommits = "quorum-read-of-commits":
         "a read from the nearest quorum waits for commit indexes instead of the ends of the logs",
+    QuorumReadOfHalf = "quorum-read-of-half": "half of the voters confirm a read on a follower",
+    ReadAwaitsDiscardedEntry = "read-awaits-discarded-entry":
+        "a read index is an announced entry that a later leader has discarded",
+    ReadBeforeFirstCommit = "read-before-first-commit": "a leader gives read indexes before its first commit",
+    ReadConfirmedByLaterTerm = "read-confirmed-by-later-term":
+        "a voter that has voted in a later term confirms a read index",
     ReadIndexCoversAllSynced = "read-index-covers-all-synced":
         "a leader's read index waits for all that the leader has synced, even if no follower has received it",
     ReadIndexMissesNotices = "read-index-misses-notices": "a leader's read index lacks what only followers have committed",
@@ -97,11 +116,13 @@ bugs! {
     SerializableGoesBack = "serializable-goes-back":
         "serializable reads use a state that each thread keeps for a while",
     ServingQuorumGivesWay = "serving-quorum-gives-way": "nodes that serve give their data up when they hear of a recovery",
+    SnapshotKeepsAttempts = "snapshot-keeps-attempts": "a write that a snapshot contains later counts as lost",
     SnapshotWithoutTombstones = "snapshot-without-tombstones": "snapshots leave deletions out",
     StaleAfterRejoin = "stale-after-rejoin":
         "reads use the read index of an earlier round when the leader does not answer",
     StaleCachedValue = "stale-cached-value": "a deletion leaves the old value in the cache of latest values",
     StrangerMovesAddress = "stranger-moves-address": "a member's address is taken from any node that uses its id",
+    TicketOfAnyIssuer = "ticket-of-any-issuer": "a node takes another node's command for its own",
     TornBatch = "torn-batch": "the applied position is written to the checkpoint before its data",
     TruncateIgnored = "truncate-ignored": "a follower keeps entries that conflict with the leader's",
     TwoReplacementsAtOnce = "two-replacements-at-once": "all lost voters of a keyspace are replaced at the same time",
@@ -110,6 +131,8 @@ bugs! {
         "a request with an unknown client id is treated as a new client's request",
     UnknownOperationSkipped = "unknown-operation-skipped":
         "one node of three does not know the operations of version 2 and skips them",
+    UnsettledVotersCount = "unsettled-voters-count":
+        "notices and reads from the nearest quorum go on while the voters change",
     VoteNotPersisted = "vote-not-persisted": "votes and terms are not on disk",
     VoteWithLostLog = "vote-with-lost-log":
         "a node votes and serves with any log, even one that lacks what it has acknowledged",

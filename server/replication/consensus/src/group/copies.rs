@@ -3,6 +3,8 @@
 //! The log cannot prove that such a command is lost, because its term goes on. So the sender numbers its attempts, and the
 //! leader takes only the first copy of each. Its memory is enough: a command is bound to one term, and no node leads a term
 //! again after a restart.
+//!
+//! `jepsen/model` compiles this file too.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -10,6 +12,7 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
+use holdfast_planted::planted;
 use parking_lot::Mutex;
 
 use crate::limits;
@@ -59,6 +62,7 @@ impl Copies {
 
     /// Records that a copy has arrived while this node is in `own_term`. Returns whether it is the first of its attempt.
     pub(super) fn is_first(&self, binding: Binding, own_term: u64) -> bool {
+        planted!(CopyTakenTwice => return true);
         let mut senders = self.received.lock();
         if !senders.contains_key(&binding.sender) {
             // A command of an earlier term can no longer be appended.

@@ -78,6 +78,9 @@ impl Group {
             return Attempt::Failed(error);
         }
         let command = offer.command.clone();
+        #[cfg(feature = "planted-bugs")]
+        let term =
+            term.filter(|_| !holdfast_planted::is(holdfast_planted::Bug::CommandIgnoresItsTerm));
         let proposed = if offer.may_share {
             self.raft.propose_shared(command, term).await
         } else {

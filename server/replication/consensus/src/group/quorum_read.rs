@@ -13,11 +13,12 @@
 //! - A log can end in entries that never commit. Ends compare by term first, so the first entry of the next leader ends
 //!   the wait.
 
-use std::collections::BTreeSet;
+mod log_ends;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use holdfast_proto::peer;
 
+use self::log_ends::LogEnds;
 use super::Group;
 use crate::{limits, raft::Voters};
 
@@ -39,18 +40,17 @@ impl Group {
             |voter| async move { (voter, self.read_confirmation.request_report(voter).await) };
         let mut reports: FuturesUnordered<_> = others.map(ask).collect();
 
-        let mut latest = own.log_end.map(|end| (end.term, end.index));
-        let mut counted = BTreeSet::from([self.node_id]);
-        while !voters.is_quorum(|voter| counted.contains(&voter)) {
-            let (voter, report) = reports.next().await?;
-            // A voter of an older version reports no membership, so its answer does not count.
-            if let Some(report) = report.filter(|it| it.membership == own.membership) {
-                latest = latest.max(report.log_end.map(|end| (end.term, end.index)));
-                counted.insert(voter);
+        let mut ends = LogEnds::new(self.node_id, own);
+        while !ends.is_quorum(voters) {
+            if let (voter, Some(report)) = reports.next().await? {
+                ends.count(voter, report);
             }
         }
         let mut published = self.raft.shared().watch();
-        let applied = published.until(|now| now.index.map(|index| (now.term, index)) >= latest);
+        let applied = published.until(|now| {
+            now.index
+                .is_some_and(|index| ends.are_covered_by(now.term, index))
+        });
         applied.await.ok()?.index
     }
 }

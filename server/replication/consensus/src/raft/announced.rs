@@ -8,12 +8,14 @@
 //!   suspects, and none while much data waits for its commit.
 //! - A committed entry stays in the log of that follower, and in the logs of a quorum. So the end of a voter's log,
 //!   reported after the read arrived, caps the bound.
+//!
+//! `jepsen/model` compiles this file too.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_planted::planted;
 
-use super::{NodeId, Voters};
+use super::{NodeId, Voters, type_config::LogId};
 
 /// The notices that this node has sent in its last term as the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,6 +72,9 @@ impl Announced {
 
     /// Returns the highest index that a follower can have committed by these notices.
     pub fn bound(&self) -> u64 {
+        planted!(OneLogCapsAllNotices => if let Some(end) = self.log_ends.values().min() {
+            return *end;
+        });
         // A voter that has not reported may have any entry.
         let log_end = |node| self.log_ends.get(&node).copied().unwrap_or(u64::MAX);
         let shares = self
@@ -81,6 +86,17 @@ impl Announced {
         let log_ends = self.voters.iter().map(|node| log_end(*node));
         let held_by_a_quorum = log_ends.filter(has_quorum).max().unwrap_or(u64::MAX);
         known_to_a_follower.min(held_by_a_quorum)
+    }
+
+    /// Returns a read index that covers the bound, if this node's last commit allows for one.
+    pub(super) fn covered_by(&self, committed: LogId) -> Option<u64> {
+        let bound = self.bound();
+        // A later leader may discard the entry at the bound. So its first commit also ends the wait.
+        if (committed.leader_id.term, committed.index) < (self.term(), bound) {
+            return None;
+        }
+        planted!(ReadAwaitsDiscardedEntry => return Some(bound));
+        Some(bound.min(committed.index))
     }
 }
 

@@ -8,12 +8,15 @@
 //!   an entry of a later term ───▶ lost: terms in a log never fall, so the command can never commit
 //!   a snapshot ─────────────────▶ unknown: the snapshot may contain the command
 //! ```
+//!
+//! `jepsen/model` compiles this file too.
 
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicU64, Ordering},
 };
 
+use holdfast_planted::planted;
 use holdfast_proto::command::{Answer, Ticket};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
@@ -87,22 +90,32 @@ impl Awaited {
         }
     }
 
+    fn has_issued(&self, ticket: &Ticket) -> bool {
+        planted!(TicketOfAnyIssuer => return true);
+        ticket.issuer == self.issuer
+    }
+
     /// Removes and returns the waiter for a ticket, if this replica has issued it. The state machine must call this for
     /// every command that it applies. Otherwise the command would later count as lost.
     pub(super) fn take(&self, ticket: Option<Ticket>) -> Option<oneshot::Sender<Fate>> {
-        let ticket = ticket.filter(|ticket| ticket.issuer == self.issuer)?;
+        let ticket = ticket.filter(|ticket| self.has_issued(ticket))?;
         let waiter = self.attempts.lock().waiters.remove(&ticket.number)?;
         Some(waiter.fate)
     }
 
     /// Returns whether this node waits for the outcome of the command with this ticket.
     pub(super) fn has(&self, ticket: Option<Ticket>) -> bool {
-        let own = ticket.filter(|ticket| ticket.issuer == self.issuer);
+        let own = ticket.filter(|ticket| self.has_issued(ticket));
         own.is_some_and(|ticket| self.attempts.lock().waiters.contains_key(&ticket.number))
     }
 
     /// Records that the log is applied up to an entry of `term`. The remaining attempts of earlier terms are lost.
     pub(super) fn applied(&self, term: u64) {
+        #[cfg(feature = "planted-bugs")]
+        let term = term
+            + u64::from(holdfast_planted::is(
+                holdfast_planted::Bug::AttemptLostInItsTerm,
+            ));
         let mut attempts = self.attempts.lock();
         if term <= attempts.applied_term {
             return;
@@ -120,6 +133,7 @@ impl Awaited {
 
     /// Records that a snapshot has replaced the state. The log can no longer tell the fate of the present attempts.
     pub(super) fn skipped(&self) {
+        planted!(SnapshotKeepsAttempts => return);
         self.attempts.lock().waiters.clear();
     }
 }

@@ -15,6 +15,9 @@
 
 #[cfg(feature = "planted-bugs")]
 mod planted;
+#[cfg(feature = "planted-bugs")]
+mod planted_proof;
+mod proof;
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -24,9 +27,10 @@ use holdfast_wal::GroupLog;
 use openraft::{RaftState, async_runtime::WatchReceiver};
 use tokio::sync::watch;
 
+use self::proof::proven;
 use super::{
-    Announced, NodeId, RaftGroup, Reach, Voters, codec,
-    synced::{Position, Positions},
+    Announced, NodeId, RaftGroup, Reach, codec,
+    synced::Position,
     type_config::{LogId, Membership, StoredMembership, TypeConfig, Vote},
     voters::{settled_membership, voters_of},
 };
@@ -56,36 +60,6 @@ impl Facts {
             membership,
         })
     }
-}
-
-/// Returns the last entry that the voters' synced log positions prove to be committed under the leader of `vote`.
-fn proven(me: NodeId, vote: &Vote, voters: &Voters, positions: &Positions) -> Option<LogId> {
-    let leader_term = vote.leader_id.term;
-    // A position from another term describes the log of another leader.
-    let synced = |node| {
-        let position = positions.get(&node)?;
-        (position.term == leader_term).then_some(position.entry)
-    };
-    // Only voters count, never learners.
-    let has_quorum = |entry: &LogId| voters.is_quorum(|voter| synced(voter) >= Some(*entry));
-    let synced_by_voters = voters.iter().filter_map(|voter| synced(*voter));
-    let synced_by_quorum = synced_by_voters.filter(has_quorum).max()?;
-    // This node's log is known to match the leader's only as far as it has accepted and synced it.
-    let synced_here = synced(me)?;
-    // The leader's read indexes cover only what it has announced.
-    let announced_by_leader = synced(vote.leader_id.voted_for)?;
-
-    let candidate = synced_by_quorum.min(synced_here).min(announced_by_leader);
-    // An entry of an earlier term can still be overwritten (Raft paper, figure 8). It commits with a later entry.
-    if candidate.leader_id.term != leader_term {
-        return None;
-    }
-    debug_assert!(candidate <= synced_here, "{candidate} is not on this disk");
-    debug_assert!(
-        has_quorum(&candidate),
-        "no quorum of {voters:?} has {candidate}: {positions:?}"
-    );
-    Some(candidate)
 }
 
 /// Returns the followers that can commit sooner if `me` tells them how far it has synced its log.
@@ -166,7 +140,10 @@ impl RaftGroup {
         send: impl Fn(NodeId, peer::Synced),
     ) {
         #[cfg(feature = "planted-bugs")]
-        use self::planted::{commits_soon, proven, recipients};
+        use self::{
+            planted::{commits_soon, recipients},
+            planted_proof::proven,
+        };
 
         let me = self.node_id;
         // Copy the synced log positions first. The membership is then at least as new as every entry that this node has
@@ -253,16 +230,12 @@ impl RaftGroup {
 
     /// Waits until this node has committed all that followers can have committed by these notices, and returns an index
     /// that covers it. Returns `None` if the group has stopped.
-    ///
-    /// A read must not simply wait for the bound, because a later leader may discard that entry.
     pub(crate) async fn commit_covering(&self, announced: &Announced) -> Option<u64> {
-        let bound = codec::log_id(announced.term(), announced.bound());
         let mut metrics = self.raft.data_metrics();
         loop {
             let committed = metrics.borrow_and_update().local_committed;
-            // Log ids compare by term first, so the commit of a later leader also ends the wait.
-            if let Some(committed) = committed.filter(|it| *it >= bound) {
-                return Some(bound.index.min(committed.index));
+            if let Some(index) = committed.and_then(|it| announced.covered_by(it)) {
+                return Some(index);
             }
             metrics.changed().await.ok()?;
         }
@@ -274,7 +247,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::raft::Voter;
+    use crate::raft::{Voter, Voters};
 
     /// Returns the index that node 2 commits under leader 1 of term 5. A position is (node, term, entry's term, index).
     fn commits(voters: &[NodeId], positions: &[(NodeId, u64, u64, u64)]) -> Option<u64> {

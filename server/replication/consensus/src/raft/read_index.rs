@@ -16,7 +16,9 @@
 //! Heartbeats would prove the same. But only one heartbeat per voter is in flight, so a read that arrives just after
 //! one would wait for two round trips.
 
-use std::{collections::BTreeSet, time::Duration};
+mod claim;
+
+use std::time::Duration;
 
 use holdfast_planted::planted;
 use holdfast_proto::peer;
@@ -26,56 +28,9 @@ use openraft::{
     errors::{LinearizableReadError, RaftError},
 };
 
-use super::{NodeId, RaftGroup, ReadIndexError, Voters, codec::log_id_to_wire};
+pub use self::claim::{ReadClaim, ReadIndexAck};
+use super::{RaftGroup, ReadIndexError, Voters, codec::log_id_to_wire};
 use crate::limits;
-
-/// A voter's statement that it has not voted in any term after `term`. It counts towards the quorum of a read index.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ReadIndexAck {
-    /// The voter that makes the statement.
-    pub voter: NodeId,
-    /// The term of the voter's last vote.
-    pub term: u64,
-}
-
-/// A leader's read index that becomes valid once a quorum has confirmed the leader's term.
-///
-/// - Each acknowledgement must have been created after the read arrived.
-#[derive(Clone, Debug)]
-pub struct ReadClaim {
-    index: u64,
-    term: u64,
-    voters: Voters,
-    acked_by: BTreeSet<NodeId>,
-}
-
-impl ReadClaim {
-    /// Counts a voter's acknowledgement, unless the voter has voted in a later term.
-    pub fn acknowledge(&mut self, ack: ReadIndexAck) {
-        if ack.term <= self.term {
-            self.acked_by.insert(ack.voter);
-        }
-    }
-
-    /// Returns the read index if a quorum has confirmed it.
-    pub fn confirmed(&self) -> Option<u64> {
-        let acked_by = |voter| self.acked_by.contains(&voter);
-        let is_confirmed = self.voters.is_quorum(acked_by);
-        debug_assert!(
-            !is_confirmed || self.voters.len() == 1 || self.acked_by.len() > 1,
-            "the leader alone has confirmed a read index of several voters: {self:?}"
-        );
-        is_confirmed.then_some(self.index)
-    }
-
-    /// Returns the voters that have not acknowledged yet.
-    pub fn silent(&self) -> BTreeSet<NodeId> {
-        let voters = self.voters.iter().copied();
-        voters
-            .filter(|voter| !self.acked_by.contains(voter))
-            .collect()
-    }
-}
 
 /// A read index from the recent past. It covers every write that any leader had acknowledged `age` ago.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -169,8 +124,7 @@ impl RaftGroup {
     }
 
     /// Returns the leader's commit index as an unconfirmed read index. Returns `None` if this node is not the leader,
-    /// or has committed nothing in its term. In that case, earlier leaders may have acknowledged writes beyond its
-    /// commit index.
+    /// or has committed nothing in its term.
     pub async fn claim_read_index(&self) -> Option<ReadClaim> {
         let me = self.node_id;
         let claim = self.raft.with_raft_state(move |state| {
@@ -179,12 +133,8 @@ impl RaftGroup {
             let committed = state.local_committed()?;
             let leads = vote.committed && vote.leader_id.voted_for == me;
             let membership = state.membership_state.effective().membership();
-            (leads && committed.leader_id.term == term).then(|| ReadClaim {
-                index: committed.index,
-                term,
-                voters: super::voters::voters_of(membership),
-                acked_by: BTreeSet::from([me]),
-            })
+            let voters = super::voters::voters_of(membership);
+            ReadClaim::new(me, term, *committed, voters).filter(|_| leads)
         });
         claim.await.ok()?
     }

@@ -1,4 +1,6 @@
 //! Records how far this node and the other voters have synced their logs. `follower_commit.rs` acts on it.
+//!
+//! `jepsen/model` compiles this file too.
 
 use std::{
     collections::BTreeMap,

@@ -23,6 +23,7 @@ pub(super) fn settled_membership(state: &RaftState<TypeConfig>) -> Option<Arc<St
         state.membership_state.effective(),
         state.membership_state.committed(),
     );
+    holdfast_planted::planted!(UnsettledVotersCount => return Some(last.clone()));
     let is_settled =
         last.log_id() == committed.log_id() && last.membership().get_joint_config().len() == 1;
     is_settled.then(|| last.clone())

@@ -8,9 +8,8 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-use super::*;
 use crate::raft::{
-    ReadIndexError, TransportError,
+    NodeId, ReadIndexError, TransportError,
     scripted::{self, AppendAnswers, AppendRequests, Eventual, Script},
 };
 
