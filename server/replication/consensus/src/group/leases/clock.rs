@@ -47,5 +47,10 @@ impl Clock {
 /// Returns the longest time between two confirmations of a healthy leader. Each can wait for the round before it.
 fn step(pace: Pace) -> Duration {
     planted!(LeaseClockIgnoresDistance => return CLOCK_STEP_MIN);
-    CLOCK_STEP_MIN + pace.two_steps()
+    // A leader that does not run answers no keep-alive, however usual that is.
+    let running = Pace {
+        lapse: Duration::ZERO,
+        ..pace
+    };
+    CLOCK_STEP_MIN + running.two_steps()
 }

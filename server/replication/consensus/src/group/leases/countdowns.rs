@@ -16,7 +16,10 @@ use std::{
 use holdfast_mvcc::Lease;
 
 use super::clock::Clock;
-use crate::raft::{LeaseEvent, Pace};
+use crate::{
+    limits::lease::TICK,
+    raft::{LeaseEvent, Pace},
+};
 
 /// The deadlines of the checkpoints that this replica has applied since its start or its last snapshot.
 ///
@@ -66,9 +69,15 @@ impl Countdowns {
         *earliest = deadline.min(*earliest);
     }
 
-    /// Returns the time that a lease has left, if this replica counts it down.
-    pub fn remaining(&self, id: i64, now: Instant) -> Option<Duration> {
-        let deadline = self.deadlines.get(&id)?;
-        Some(deadline.saturating_sub(self.clock.time(now)))
+    /// Returns the time that a new leader gives a lease, if it has counted that lease down.
+    ///
+    /// A keep-alive may have waited for a commit of the old leader, while the countdown went on. It gets the time to
+    /// reach the new leader.
+    pub fn inherited(&self, id: i64, now: Instant, pace: Pace) -> Option<Duration> {
+        let remaining = self
+            .deadlines
+            .get(&id)?
+            .saturating_sub(self.clock.time(now));
+        Some(remaining.max(TICK + pace.round_trip))
     }
 }

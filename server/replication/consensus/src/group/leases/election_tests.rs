@@ -78,7 +78,8 @@ impl Cluster {
         if let Some(node) = self.lagging.take() {
             self.replicas[node].observe(LeaseEvent::Skipped, self.now);
         }
-        let counted = self.replicas[self.rng.random_range(0..3)].remaining(ID, self.now);
+        let counted =
+            self.replicas[self.rng.random_range(0..3)].inherited(ID, self.now, Pace::default());
         self.table = Deadlines::new(self.now, Pace::default());
         self.table.load(ID, self.stored, counted, self.now);
         self.table.finish_loading();
@@ -114,7 +115,8 @@ fn a_dead_holders_lease_ends_within_twice_its_ttl_under_any_number_of_elections(
             assert!(cluster.served <= 2 * cluster.ttl(), "seed {seed}");
             cluster.now += TICK * cluster.rng.random_range(0..2);
             cluster.elect();
-            term_ticks = 1..2 + seed % 40;
+            // In its first tick, a leader waits for keep-alives.
+            term_ticks = 2..3 + seed % 40;
         }
     }
 }
@@ -159,5 +161,24 @@ fn a_countdown_stops_without_a_leader() {
     assert!(cluster.serve(1..2));
     cluster.now += 10 * cluster.ttl();
     cluster.elect();
+    assert!(cluster.serve(5..6));
+}
+
+#[test]
+fn a_keep_alive_that_waited_for_a_stuck_leader_reaches_the_next_one_in_time() {
+    let mut cluster = Cluster::new(0);
+    cluster.elect();
+    assert!(cluster.serve(1..2));
+    // The followers still hear the leader, but it commits nothing.
+    let end = cluster.now + 2 * cluster.ttl();
+    while cluster.now < end {
+        cluster.now += TICK;
+        for replica in &mut cluster.replicas {
+            replica.confirm(cluster.now);
+        }
+    }
+    cluster.elect();
+    assert!(cluster.serve(1..2));
+    cluster.renew();
     assert!(cluster.serve(5..6));
 }

@@ -29,7 +29,7 @@ use super::{LeaseTerm, countdowns::Countdowns};
 use crate::{
     group::Group,
     limits::lease::{LEASES_MAX, LOAD_BATCH_MAX, SHARED_EXPIRY_BYTES_MAX, TICK, TICK_MIN},
-    raft::{LeaseEvent, SharedState},
+    raft::{LeaseEvent, Pace, SharedState},
 };
 
 /// What this replica knows of the leases across terms.
@@ -140,8 +140,9 @@ async fn lead(group: &Weak<Group>, replica: &Arc<Replica>, term: u64) -> Option<
     is_ready.await.ok()?;
     let leases = loop {
         let shared = group.upgrade()?.raft.shared().clone();
-        let leases = Arc::new(LeaseTerm::new(term, group.upgrade()?.raft.pace()));
-        match load(&shared, replica.clone(), leases.clone()).await? {
+        let pace = group.upgrade()?.raft.pace();
+        let leases = Arc::new(LeaseTerm::new(term, pace));
+        match load(&shared, replica.clone(), leases.clone(), pace).await? {
             Ok(()) => break leases,
             Err(error) => {
                 tracing::error!(%error, "the leader cannot read the leases; trying again")
@@ -202,6 +203,7 @@ async fn load(
     shared: &SharedState,
     replica: Arc<Replica>,
     leases: Arc<LeaseTerm>,
+    pace: Pace,
 ) -> Option<Result<(), StateError<state::StateError>>> {
     replica.subscribe(shared, Some(leases.clone()));
     let (_, view) = shared.read();
@@ -212,7 +214,7 @@ async fn load(
             let countdowns = replica.countdowns.lock();
             let (mut deadlines, now) = (leases.deadlines.lock(), Instant::now());
             for (id, lease) in batch? {
-                deadlines.load(id, lease, countdowns.remaining(id, now), now);
+                deadlines.load(id, lease, countdowns.inherited(id, now, pace), now);
             }
         }
         leases.deadlines.lock().finish_loading();
@@ -224,11 +226,10 @@ async fn load(
 impl Group {
     /// Returns whether keep-alives can be answered, as far as this node can tell without a message.
     fn hears_leader_and_quorum(&self) -> bool {
-        let suspicions = self.suspicions.borrow().clone();
-        let is_heard =
-            |node| node == self.node_id || suspicions.suspicion(self.node_id, node).is_none();
+        let view = self.elector.view();
         let leader = self.leadership().borrow().leader;
-        leader.is_some_and(is_heard) && self.raft.voters().is_quorum(is_heard)
+        leader.is_some_and(|leader| view.fitness(leader).can_lead())
+            && view.reaches_quorum(self.node_id)
     }
 
     /// Proposes a batch of due checkpoints and revocations, and waits for their commit.

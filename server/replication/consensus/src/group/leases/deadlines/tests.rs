@@ -89,6 +89,20 @@ fn time_without_a_confirmation_is_given_back() {
 }
 
 #[test]
+fn a_pause_of_the_leader_uses_up_no_lease_although_such_pauses_are_usual() {
+    let mut leader = Leader::with([(1, lease(2, 0))]);
+    let pace = Pace {
+        lapse: SECOND,
+        ..Pace::default()
+    };
+    leader.table.confirm(leader.now, pace);
+    assert_eq!(
+        leader.table.take_due(leader.now + 3 * SECOND),
+        Due::default()
+    );
+}
+
+#[test]
 fn the_clock_keeps_real_time_at_any_distance() {
     for round_trip in [0, 100, 700, 3_000].map(Duration::from_millis) {
         let pace = Pace {
