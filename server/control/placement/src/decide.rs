@@ -244,13 +244,11 @@ impl Subject<'_> {
             // The leader as an extra voter can give its zone half of the votes. Then a voter that stays leads meanwhile.
             let must_vote_now = is_weaker(self.view.index, &new, target);
             let candidates = target.iter().copied().filter(|node| self.is_fit(*node));
-            let preference = |node| {
-                (
-                    must_vote_now && !voters.contains(&node),
-                    self.preference(node),
-                )
-            };
-            let successor = successor(candidates, |node| self.fitness(node), preference)?;
+            let staying = candidates
+                .clone()
+                .filter(|node| voters.contains(node) && !self.view.index.is_arbiter(*node));
+            let interim = self.successor(staying).filter(|_| must_vote_now);
+            let successor = interim.or_else(|| self.successor(candidates))?;
             if voters.contains(&successor) {
                 return Some(Proposal {
                     class,

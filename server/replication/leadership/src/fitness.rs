@@ -114,6 +114,14 @@ impl View {
         }
     }
 
+    /// Returns the fitness of `node` while it leads. Its commits then show more than its past.
+    pub(crate) fn fitness_as_leader(&self, node: NodeId) -> Fitness {
+        Fitness {
+            is_trusted: true,
+            ..self.fitness(node)
+        }
+    }
+
     /// Returns the [`successor`] among `candidates`, with placement's preference.
     pub fn successor(&self, candidates: impl IntoIterator<Item = NodeId>) -> Option<NodeId> {
         let order = &self.preferences.order;
@@ -130,11 +138,11 @@ impl View {
         if !self.suspicions.hears(node) {
             return None;
         }
-        let own = self.fitness(self.me());
+        let own = self.fitness_as_leader(self.me());
         // A short stall moves no leader, and a node in a long one does not catch up.
         let theirs = Fitness {
             works: own.works,
-            ..self.fitness(node)
+            ..self.fitness_as_leader(node)
         };
         theirs.weakness(own)
     }
@@ -144,10 +152,16 @@ impl View {
         !self.suspects(node) && self.stalled_for(node) < limits::WELL_STALL_MAX
     }
 
+    /// Returns whether `node` works, and did so a moment ago. The stalls of a shared disk never end at exactly the same
+    /// time, and the last node to recover must not look like the only stalled one.
+    pub(crate) fn works_steadily(&self, node: NodeId) -> bool {
+        self.works(node) && !self.has_just_stalled(node)
+    }
+
     /// Returns whether the voters that work are a quorum even without `node`.
     pub fn has_quorum_without(&self, node: NodeId) -> bool {
         self.voters
-            .is_quorum(|voter| voter != node && self.works(voter))
+            .is_quorum(|voter| voter != node && self.works_steadily(voter))
     }
 
     /// Returns whether other voters may campaign against the leader `node`. One broken link is not enough.

@@ -254,11 +254,17 @@ impl Leadership {
         let (now, term) = (facts.view.now, facts.raft.ballot.term);
         match (event, &mut self.state) {
             (Event::Polled(from, theirs), _) => self.polled(facts, *from, *theirs),
-            (Event::TransferSent, State::Leading(tenure)) => tenure.transfer_sent(now),
+            (Event::TransferSent, State::Leading(tenure)) => {
+                if tenure.gives_way() {
+                    self.distrust
+                        .fail(limits::DISTRUST_MIN, limits::DISTRUST_MAX, now);
+                }
+                tenure.transfer_sent(now);
+            }
             (Event::TransferEnded(transfer), state) => {
                 tenure::back_off(&mut self.retry, *transfer, now);
                 if let State::Leading(tenure) = state {
-                    tenure.transfer_ended();
+                    tenure.transfer_ended(now);
                 }
             }
             (Event::Chosen(_), State::Leading(_)) => {}

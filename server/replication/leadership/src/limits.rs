@@ -66,6 +66,8 @@ pub const HAND_OVER_PAUSE_MIN: Duration = Duration::from_secs(4);
 pub const HAND_OVER_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Interval at which a leader checks whether the voter that would serve better can take over.
 pub const SUCCESSOR_CHECK_EVERY: Duration = Duration::from_millis(20);
+/// That interval doubles up to this one, while the voter is far behind.
+pub const CATCH_UP_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How long another voter must be fitter before it gets the leadership, plus two round trips. A node that has just
 /// started suspects no other for a while, and this outlasts that.
 pub const OUTRANKED_STEADY_FOR: Duration =

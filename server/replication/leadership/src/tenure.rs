@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use holdfast_planted::planted;
 
 use crate::{
-    Action, ElectionState, Facts, Fitness, NodeId, Pace, Permit, Transfer, View, Weakness, limits,
+    Action, ElectionState, Facts, Fitness, NodeId, Pace, Permit, Transfer, View, limits,
     progress::Progress,
     timers::{Backoff, Polls},
 };
@@ -54,6 +54,8 @@ pub(crate) struct Tenure {
     phase: Phase,
     /// Since when a fitter voter has been there without a break.
     outranked_since: Option<Instant>,
+    /// The wait after a hand-over in which no voter caught up.
+    catch_up: Backoff,
     /// Tell the other voters that this node no longer leads.
     pub(crate) polls: Polls,
 }
@@ -63,6 +65,7 @@ impl Tenure {
         Self {
             phase: Phase::Serving,
             outranked_since: None,
+            catch_up: Backoff::default(),
             polls: Polls::starting_at(now),
         }
     }
@@ -129,7 +132,8 @@ impl Tenure {
         match self.phase {
             Phase::Serving => {
                 let due = self.hand_over_at(view, progress);
-                match due.map(|due| retry.until.map_or(due, |until| due.max(until))) {
+                let not_before = retry.until.max(self.catch_up.until).unwrap_or(view.now);
+                match due.map(|due| due.max(not_before)) {
                     Some(due) if due <= view.now => {
                         self.phase = Phase::Preparing;
                         actions.push(Action::Await(Permit::HandOver));
@@ -177,9 +181,11 @@ impl Tenure {
         }
         let fitter = fitter_voters(view, progress);
         let best = view.successor(fitter.iter().copied())?;
-        planted!(ArbiterPassesBlindly => return Some(Action::HandOver(fitter, Weakness::Arbiter)));
-        planted!(FullDiskIgnoresRank => return Some(Action::HandOver(fitter, Weakness::Space)));
-        let weakness: Option<Weakness> = view.fitness(view.me()).weakness(view.fitness(best));
+        planted!(ArbiterPassesBlindly => return Some(Action::HandOver(fitter, crate::Weakness::Arbiter)));
+        planted!(FullDiskIgnoresRank => return Some(Action::HandOver(fitter, crate::Weakness::Space)));
+        let weakness = view
+            .fitness_as_leader(view.me())
+            .weakness(view.fitness(best));
         Some(Action::HandOver(
             fitter,
             weakness.expect("a hand-over raises the fitness"),
@@ -187,24 +193,33 @@ impl Tenure {
     }
 
     pub(crate) fn transfer_sent(&mut self, now: Instant) {
-        if !matches!(self.phase, Phase::Transferring(_) | Phase::Stuck) {
-            self.phase = Phase::Transferring(now);
-        }
+        self.phase = match self.phase {
+            Phase::Serving | Phase::Preparing => Phase::Transferring(now),
+            // The election of the others goes on, in case the transfer fails.
+            Phase::GivingWay(_) => Phase::Stuck,
+            phase @ (Phase::Transferring(_) | Phase::Stuck) => phase,
+        };
     }
 
-    pub(crate) fn transfer_ended(&mut self) {
+    /// Serves on if the hand-over has ended without a transfer.
+    pub(crate) fn transfer_ended(&mut self, now: Instant) {
         if self.phase == Phase::Preparing {
             self.phase = Phase::Serving;
+            self.catch_up.fail(
+                limits::SUCCESSOR_CHECK_EVERY,
+                limits::CATCH_UP_PAUSE_MAX,
+                now,
+            );
         }
     }
 }
 
-/// Sets the wait before the next hand-over.
+/// Sets the wait before the next hand-over. It outlasts the term, because a failed transfer has stopped the writes.
 pub(crate) fn back_off(retry: &mut Backoff, transfer: Transfer, now: Instant) {
     planted!(ArbiterPassesBlindly => return);
     match transfer {
         Transfer::Done => *retry = Backoff::default(),
-        Transfer::NotBegun => retry.until = Some(now + limits::SUCCESSOR_CHECK_EVERY),
+        Transfer::NotBegun => {}
         Transfer::Failed => retry.fail(
             limits::HAND_OVER_PAUSE_MIN,
             limits::HAND_OVER_PAUSE_MAX,
@@ -219,7 +234,7 @@ fn stuck_at(sent: Instant, pace: Pace) -> Instant {
 
 /// Returns the voters that are strictly fitter than this leader, and can take over from it.
 fn fitter_voters(view: &View, progress: &Progress) -> Vec<NodeId> {
-    let own = view.fitness(view.me());
+    let own = view.fitness_as_leader(view.me());
     // The usual case, for hundreds of groups at each tick.
     if own == Fitness::best(view.voters.len()) {
         return Vec::new();
@@ -238,7 +253,7 @@ fn fitter_voters(view: &View, progress: &Progress) -> Vec<NodeId> {
             return false;
         }
         planted!(FullDiskIgnoresRank => if !own.has_space { return fitness.has_space });
-        fitness.can_lead() && fitness > own
+        fitness.reaches_quorum && view.works_steadily(*node) && fitness > own
     };
     view.others().filter(is_fitter).collect()
 }
@@ -276,8 +291,9 @@ fn others_do_better(view: &View, failing: Failing) -> bool {
         },
     };
     view.others().any(|candidate| {
-        let follows =
-            |voter| voter != view.me() && view.works(voter) && view.is_linked(candidate, voter);
+        let follows = |voter| {
+            voter != view.me() && view.works_steadily(voter) && view.is_linked(candidate, voter)
+        };
         view.fitness(candidate) > own && view.voters.is_quorum(follows)
     })
 }

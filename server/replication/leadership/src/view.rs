@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_detector::{Suspicions, limits::STALL_REPORTED_MIN};
+use holdfast_detector::{Stall, Suspicions, limits::STALL_REPORTED_MIN};
 use holdfast_host::Part;
 use holdfast_planted::planted;
 
@@ -186,19 +186,11 @@ impl View {
 
     /// Returns the stalled component of `node`, and how much longer it has stalled than is usual among the voters.
     pub fn stall(&self, node: NodeId) -> Option<(Part, Duration)> {
-        let reported = self.suspicions.stalled(node).and_then(|stall| {
-            let age = self.now.duration_since(stall.since);
-            Some((stall.part, age.checked_sub(self.pace.grace())?))
-        });
-        // The stalls of a shared disk never end at exactly the same time. The last node to recover must not look like
-        // the only stalled one.
-        let last_stall = self.condition(node, |it| it.last_stall);
-        let recent = last_stall.filter(|(_, seen)| self.now < *seen + limits::STALL_REMEMBERED);
-        let remembered = recent.map(|(part, _)| (part, limits::WELL_STALL_MAX));
-        let (part, age) = remembered
-            .into_iter()
-            .chain(reported)
-            .max_by_key(|(_, age)| *age)?;
+        let Stall { part, since } = self.suspicions.stalled(node)?;
+        let age = self
+            .now
+            .duration_since(since)
+            .checked_sub(self.pace.grace())?;
         planted!(ElectionsIgnoreSyncTime => return Some((part, age)));
         // Among slow disks, only the time beyond two syncs of a quorum is a stall.
         if part == Part::LogSync && self.pace.sync >= STALL_REPORTED_MIN {
@@ -208,6 +200,18 @@ impl View {
             return Some((part, beyond));
         }
         Some((part, age))
+    }
+
+    /// Returns whether a peer had a stall a moment ago, of a kind that is not usual among the voters.
+    pub(crate) fn has_just_stalled(&self, node: NodeId) -> bool {
+        let Some((part, seen)) = self.condition(node, |it| it.last_stall) else {
+            return false;
+        };
+        let is_usual = match part {
+            Part::LogSync => self.pace.sync >= STALL_REPORTED_MIN,
+            Part::EventLoop | Part::Apply => !self.pace.lapse.is_zero(),
+        };
+        !is_usual && self.now < seen + limits::STALL_REMEMBERED
     }
 
     /// Returns the length of [`Self::stall`], or zero.

@@ -64,6 +64,18 @@ fn a_home_with_a_broken_link_gets_no_leadership_until_ten_seconds_after_its_repa
 }
 
 #[test]
+fn a_home_that_had_to_give_way_gets_no_leadership_while_that_counts() {
+    let mut world = three();
+    world.run(secs(30));
+    world.seen(7).leader = Some(2);
+    world.seen(7).gave_way.insert(1);
+    assert_eq!(world.run(secs(60)), none());
+    world.seen(7).gave_way.clear();
+    let taken = world.run(secs(30));
+    assert_eq!(taken, ["90 s: 7: transfer leadership from 2 to 1"]);
+}
+
+#[test]
 fn a_sick_home_gets_no_leadership() {
     let mut world = three();
     world.seen(7).leader = Some(2);

@@ -10,10 +10,10 @@
 //! | `silent N BY...`, `gone N BY...`, `cut N M` | Suspicions of the failure detectors |
 //! | `stall N...`, `starve N...` | The logs or the event loops of these nodes stall |
 //! | `unheard`, `heal` | Raft hears nothing from now on; or that, all suspicions and all stalls end |
-//! | `full N`, `gave_way N`, `restart N`, `sync MS...` | Conditions of the nodes |
+//! | `full N`, `gave_way N`, `just_stalled N`, `restart N`, `sync MS...` | Conditions of the nodes |
 //! | `answer N... [leads=N] [longer=N]` | These voters answer the poll, with this node's vote and log |
 //! | `resign N` | N polls, and says that it does not lead |
-//! | `permit`, `pre_voted`, `chosen`, `refused`, `sent`, `failed` | The other events |
+//! | `permit`, `pre_voted`, `chosen`, `refused`, `not_begun`, `sent`, `failed` | The other events |
 
 use std::{
     collections::BTreeSet,
@@ -77,6 +77,7 @@ impl goldenscript::Runner for Runner {
             ("chosen", []) => self.step(Event::Chosen(own.ballot.term)),
             ("refused", []) => self.step(Event::CampaignRefused(own.ballot.term)),
             ("sent", []) => self.step(Event::TransferSent),
+            ("not_begun", []) => self.step(Event::TransferEnded(Transfer::NotBegun)),
             ("failed", []) => self.step(Event::TransferEnded(Transfer::Failed)),
             (name, numbers) => change_facts(&mut self.node, name, numbers)?,
         }
@@ -121,6 +122,7 @@ fn change_facts(node: &mut Node, name: &str, numbers: &[u64]) -> Result<(), Stri
         ("heal", []) => node.heal(),
         ("full", &[id]) => node.condition(id).is_short_of_space = true,
         ("gave_way", &[id]) => node.condition(id).gave_way_in = [GROUP].into(),
+        ("just_stalled", &[id]) => node.condition(id).last_stall = Some((Part::LogSync, now)),
         ("restart", &[id]) => node.condition(id).restarted_at = Some(now),
         ("sync", times) => {
             for (id, ms) in (1..).zip(times) {

@@ -411,26 +411,22 @@ async fn a_leader_with_a_full_disk_hands_over_to_a_voter_that_is_no_arbiter() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transfer_on_request_is_refused_if_the_target_has_told_of_a_weakness() {
+async fn what_a_peer_tells_of_its_weaknesses_lowers_its_fitness() {
     let world = World::leading().await;
     world.report(all_well());
-    let full = peer::Condition {
+    let condition = Some(peer::Condition {
         short_of_space: Some(true),
-        ..Default::default()
-    };
-    let slow = peer::Condition {
         gave_way_in: vec![GROUP],
         ..Default::default()
+    });
+    let told = peer::SurveyMessage {
+        condition,
+        ..Default::default()
     };
-    for (condition, reason) in [(full, "full disk"), (slow, "too slowly")] {
-        let told = peer::SurveyMessage {
-            condition: Some(condition),
-            ..Default::default()
-        };
-        world.failover.answer(THIRD, &told);
-        world.failover.check(&Event::Tick);
-        let refused = world.group.elector.hand_over(Some(THIRD), Instant::now());
-        let error = refused.await.unwrap_err().to_string();
-        assert!(error.contains(reason), "{error}");
-    }
+    world.failover.answer(THIRD, &told);
+    world.failover.check(&Event::Tick);
+    assert!(!world.group.elector.view().fitness(THIRD).is_trusted);
+    let refused = world.group.elector.hand_over(Some(THIRD), Instant::now());
+    let error = refused.await.unwrap_err().to_string();
+    assert!(error.contains("full disk"), "{error}");
 }
