@@ -13,11 +13,14 @@
 //! - Faults start and end at once, also on open connections.
 //! - A cut does not end a connection. During a cut, the kernel still accepts new connections. They wait until both
 //!   directions are healed.
-//! - If the node is down, a connection to its proxy is reset at once.
+//! - The proxy of a node that the harness has ended refuses connections. A refusal must not cross a cut, and a port
+//!   cannot refuse only some callers. So the port stays open while a caller is cut off from the node.
+//! - If the port is open and the node does not listen, a connection is reset at once.
 //! - A peer connection that no node opened is reset, counted and logged, because no fault could be applied to it. A
 //!   connection whose opener has already closed it is closed without a log line.
 
 mod links;
+mod port;
 
 use std::{
     io,
@@ -32,12 +35,13 @@ use std::{
 use holdfast_links::{carry, reset};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{
-    net::{TcpListener, TcpStream},
+    net::TcpStream,
     task::{JoinHandle, JoinSet, spawn_blocking},
     time::sleep,
 };
 
 pub use self::links::Links;
+use self::port::Port;
 use super::{
     End,
     attribution::{Owners, Unattributed},
@@ -90,13 +94,12 @@ struct TurnedAway {
 }
 
 impl Proxy {
-    /// Serves the connections of a listener. Must be called within a tokio runtime.
+    /// Serves the connections of a listener that was bound by its number. Must be called within a tokio runtime.
     pub fn start(listener: std::net::TcpListener, front: Front) -> io::Result<Self> {
-        listener.set_nonblocking(true)?;
         let addr = listener.local_addr()?;
-        let listener = TcpListener::from_std(listener)?;
+        let port = Port::new(listener)?;
         let turned_away = Arc::<TurnedAway>::default();
-        let accepting = tokio::spawn(accept(listener, addr, front, turned_away.clone()));
+        let accepting = tokio::spawn(accept(port, addr, front, turned_away.clone()));
         Ok(Self {
             addr,
             turned_away,
@@ -133,18 +136,23 @@ impl Drop for Proxy {
     }
 }
 
-async fn accept(
-    listener: TcpListener,
-    here: SocketAddr,
-    front: Front,
-    turned_away: Arc<TurnedAway>,
-) {
+async fn accept(mut port: Port, here: SocketAddr, front: Front, turned_away: Arc<TurnedAway>) {
     let mut rng = StdRng::seed_from_u64(front.seed);
     // Aborting this task drops the set, which ends all connections.
     let mut connections = JoinSet::new();
+    let mut changes = front.links.changes();
     loop {
+        let next = async {
+            if front.links.refuses(front.node, &front.openers) {
+                port.refuse()?;
+                std::future::pending().await
+            } else {
+                port.accept().await
+            }
+        };
         let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
+            accepted = next => accepted,
+            Ok(()) = changes.changed() => continue,
             Some(_) = connections.join_next() => continue,
         };
         match accepted {

@@ -123,6 +123,8 @@ async fn smoke(options: LocalOptions) {
     cluster.kill(victim.id).await.unwrap();
     assert!(!cluster.is_running(victim.id).await);
     expect_refusals(victim).await;
+    let refused = std::net::TcpStream::connect(&victim.endpoint).unwrap_err();
+    assert_eq!(refused.kind(), std::io::ErrorKind::ConnectionRefused);
     write(target, others[0], "without-the-killed").await;
     assert!(matches!(
         cluster.pause(victim.id).await,

@@ -13,6 +13,25 @@ use crate::{
     history::NodeId,
 };
 
+impl LocalCluster {
+    /// Runs `kill`, which may end `nodes`. Their proxies refuse first, because a peer dials as soon as a connection ends.
+    async fn killing<T>(&self, nodes: &[NodeId], kill: impl Future<Output = T>) -> T {
+        for node in nodes {
+            self.links.set_down(*node, true);
+        }
+        let result = kill.await;
+        for node in nodes {
+            self.update_proxies(*node);
+        }
+        result
+    }
+
+    fn update_proxies(&self, node: NodeId) {
+        let is_down = matches!(self.machine.is_running(node), Ok(false));
+        self.links.set_down(node, is_down);
+    }
+}
+
 #[async_trait]
 impl Cluster for LocalCluster {
     fn describe(&self) -> Description {
@@ -61,12 +80,14 @@ impl Cluster for LocalCluster {
     }
 
     async fn kill(&self, node: NodeId) -> Result<(), FaultError> {
-        self.machine.kill(node).await
+        self.killing(&[node], self.machine.kill(node)).await
     }
 
     /// Returns [`FaultError::Failed`] if the node did not stop in time and was killed. The node is down either way.
     async fn stop(&self, node: NodeId) -> Result<(), FaultError> {
-        self.machine.stop(node).await
+        let stopped = self.machine.stop(node).await;
+        self.update_proxies(node);
+        stopped
     }
 
     async fn pause(&self, node: NodeId) -> Result<(), FaultError> {
@@ -104,7 +125,7 @@ impl Cluster for LocalCluster {
 
     async fn cut_power(&self, nodes: &[NodeId]) -> Result<(), FaultError> {
         if !self.options.set_up.disk_images {
-            return self.machine.cut_power(nodes).await;
+            return self.killing(nodes, self.machine.cut_power(nodes)).await;
         }
         let disks = || {
             nodes
@@ -118,8 +139,8 @@ impl Cluster for LocalCluster {
                 disk.cut_power().map_err(failed(node, "cut the power of"))
             })
         };
-        let (killed, cut) =
-            futures_util::future::join(self.machine.kill_together(nodes), cut).await;
+        let kill = self.killing(nodes, self.machine.kill_together(nodes));
+        let (killed, cut) = futures_util::future::join(kill, cut).await;
         for (node, disk) in Vec::from_iter(disks()) {
             disk.unmount()
                 .await

@@ -37,6 +37,7 @@ impl LocalCluster {
             log: self.machine.output(node),
             descriptors_max: self.options.nofile,
         };
+        self.links.set_down(node, false);
         self.machine.spawn(node, &launch)
     }
 

@@ -1,10 +1,16 @@
 //! The faults of all links of a local cluster, shared by its proxies.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use holdfast_links::LinkState;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
+use super::Openers;
 use crate::{
     cluster::{End, FaultError, Link, LinkFault},
     history::NodeId,
@@ -17,6 +23,9 @@ pub struct Links {
     states: BTreeMap<Link, Arc<LinkState>>,
     /// The delay that a link has even when it is healthy.
     distances: Mutex<BTreeMap<Link, Duration>>,
+    /// The nodes whose process has ended.
+    down: Mutex<BTreeSet<NodeId>>,
+    changed: watch::Sender<()>,
 }
 
 impl Links {
@@ -33,6 +42,8 @@ impl Links {
         Self {
             states: pairs.map(|link| (link, Arc::default())).collect(),
             distances: Mutex::default(),
+            down: Mutex::default(),
+            changed: watch::Sender::default(),
         }
     }
 
@@ -65,6 +76,37 @@ impl Links {
     fn set_one(&self, link: &Link, mut fault: LinkFault) {
         fault.delay += self.distances.lock().get(link).copied().unwrap_or_default();
         self.states[link].set(fault);
+        self.changed.send_replace(());
+    }
+
+    /// Records that the process of a node ends, or that it starts.
+    pub fn set_down(&self, node: NodeId, is_down: bool) {
+        if is_down {
+            self.down.lock().insert(node);
+        } else {
+            self.down.lock().remove(&node);
+        }
+        self.changed.send_replace(());
+    }
+
+    /// Returns whether `node` is down, and its refusal of a connection would reach all running `openers`.
+    pub(super) fn refuses(&self, node: NodeId, openers: &Openers) -> bool {
+        let down = self.down.lock();
+        let may_open = |end| match end {
+            End::Clients => matches!(openers, Openers::Clients),
+            End::Node(other) => matches!(openers, Openers::Nodes(_)) && !down.contains(&other),
+        };
+        let joins = |one, other| one == End::Node(node) && may_open(other);
+        let hides_refusal = |(link, state): (&Link, &Arc<LinkState>)| {
+            let is_used = joins(link.from, link.to) || joins(link.to, link.from);
+            is_used && state.watch().borrow().is_cut()
+        };
+        down.contains(&node) && !self.states.iter().any(hides_refusal)
+    }
+
+    /// Subscribes to the changes that can affect [`Self::refuses`].
+    pub(super) fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
     }
 
     /// Heals all links.

@@ -1,12 +1,15 @@
 //! Tests of the proxy's link faults on plain TCP connections, without a store.
 
+mod refusals;
+
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
     time::{Instant, timeout},
 };
 
 use super::*;
-use crate::cluster::{CUT, FaultError, Link, LinkFault, RESET};
+use crate::cluster::{CUT, FaultError, Link, LinkFault, RESET, ports};
 
 /// Timeout for each step of a test. A working machine never reaches it.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -48,7 +51,7 @@ impl Rig {
             log: Arc::new(ClusterLog::open(&log).unwrap()),
             seed: SEED,
         };
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let listener = ports::free(1).unwrap().remove(0);
         before(listener.local_addr().unwrap());
         Self {
             links,
@@ -357,7 +360,7 @@ async fn a_reset_reaches_the_other_end() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_down_refuses_at_once() {
+async fn a_connection_to_a_node_that_does_not_listen_is_reset_at_once() {
     let Rig {
         proxy,
         behind,
