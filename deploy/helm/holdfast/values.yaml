@@ -96,6 +96,7 @@ resources:
 # For all objects and pods.
 commonLabels: {}
 podLabels: {}
+# The peer port, 2380, needs plain TCP. If a service mesh treats it as HTTP or gRPC, exclude it from the mesh here.
 podAnnotations: {}
 nodeSelector: {}
 # It is merged into the chart's own, which prefers a machine for each pod.

@@ -37,8 +37,8 @@ pub const CLIENT_CONNECTIONS_MAX: u64 = 16 * 1024;
 pub const CLIENT_CONNECTIONS_FEW: u64 = 512;
 /// Client connections that a node accepts even if file descriptors could run out, so that it stays reachable.
 pub const CLIENT_CONNECTIONS_MIN: u64 = 16;
-/// Connections to and from each other member, per direction: five in use, plus broken ones that are not yet detected.
-pub const CONNECTIONS_PER_PEER_MAX: u64 = 12;
+/// Connections to and from each other member, per direction: seven in use, plus broken ones that are not yet detected.
+pub const CONNECTIONS_PER_PEER_MAX: u64 = 14;
 /// Connections to the peer port from non-members, in addition to those reserved for members. At the bound: an
 /// unverified connection is closed, or else the new one. A call signed by a member verifies a connection.
 pub const PEER_PORT_UNVERIFIED_MAX: u64 = 16;

@@ -198,6 +198,7 @@ impl Node {
             me: identity.node_id,
             boot: sender.process_id,
             peers: follow_roster::watched_peers(&config, &roster),
+            names: transport.names.clone(),
             trust: Some(Arc::new(detector_trust)),
         };
         let detector = Detector::start(watched, stall_monitor.clone())?;

@@ -57,4 +57,5 @@ spec:
     {{- include "holdfast.selector" . | nindent 4 }}
   ports:
     - {name: client, port: 2379, targetPort: client}
-    - {name: peer, port: 2380, targetPort: peer}
+    # The failure detector's protocol is not HTTP, so a service mesh must pass this port as plain TCP.
+    - {name: peer, port: 2380, targetPort: peer, appProtocol: tcp}

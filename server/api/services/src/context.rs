@@ -136,6 +136,7 @@ impl ServiceContext {
         let mut warnings = self.tls.warnings();
         warnings.extend(self.gossip.transport.trust.own_problem(self.config.node.id));
         warnings.extend(self.gossip.transport.trust.client_warning());
+        warnings.extend(self.gossip.transport.warnings());
         warnings.extend(self.standing.read(Standing::warnings));
         if self.access.policies.known().is_enabled() && !self.tls.peers.is_required() {
             let warning = "authentication is on, but the peer port has no TLS, so anyone who can reach it can pose as a node; see docs/security.md";

@@ -5,7 +5,7 @@
 //! connection is closed when it is silent and that number stands still.
 
 use std::{
-    io::{self, IoSlice},
+    io,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -13,29 +13,36 @@ use std::{
 
 use holdfast_consensus::raft::transport::Progress;
 use holdfast_proto::channel::connect_over;
-use holdfast_tls::Dialer;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, ReadBuf},
+    io::{AsyncRead, ReadBuf},
     time::{Instant, Interval, MissedTickBehavior, interval},
 };
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt;
 
-use crate::limits;
+use crate::{
+    limits,
+    route::{Lane, Route},
+};
 
 /// Creates a channel that connects on first use. `progress` has the peer's reports of how many bytes have arrived.
-pub(super) fn channel(dialer: &Dialer, endpoint: &Endpoint, progress: Arc<Progress>) -> Channel {
+pub(super) fn channel(
+    route: &Arc<Route>,
+    lane: Lane,
+    endpoint: &Endpoint,
+    progress: Arc<Progress>,
+) -> Channel {
     // Pings are still sent, so that a healthy idle connection is not silent.
     let endpoint = endpoint
         .clone()
         .keep_alive_timeout(limits::BULK_PING_WAIT_MAX);
     let watch = move |connection| Watched::new(connection, progress.clone());
-    connect_over(&endpoint, dialer.connector(&endpoint).map_response(watch))
+    connect_over(&endpoint, route.connector(lane).map_response(watch))
 }
 
 /// A connection whose reads fail after a time without input and without progress.
 struct Watched<S> {
-    inner: S,
+    socket: S,
     progress: Arc<Progress>,
     progress_seen: Option<Instant>,
     checks: Interval,
@@ -45,11 +52,11 @@ struct Watched<S> {
 }
 
 impl<S> Watched<S> {
-    fn new(inner: S, progress: Arc<Progress>) -> Self {
+    fn new(socket: S, progress: Arc<Progress>) -> Self {
         let mut checks = interval(limits::BULK_CHECK_EVERY);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
-            inner,
+            socket,
             progress,
             progress_seen: None,
             checks,
@@ -64,7 +71,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Poll::Ready(read) = Pin::new(&mut self.inner).poll_read(cx, buf) {
+        if let Poll::Ready(read) = Pin::new(&mut self.socket).poll_read(cx, buf) {
             self.silent_checks = 0;
             return Poll::Ready(read);
         }
@@ -83,35 +90,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.inner).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.inner.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.inner).poll_shutdown(cx)
-    }
-}
+holdfast_net::delegate_writes!(Watched);
 
 #[cfg(test)]
 mod tests {

@@ -1,34 +1,43 @@
 //! The connections from this node to its peers.
 //!
-//! Each peer has several, so large messages never delay urgent ones. They are opened on demand, also after a failure.
+//! Each peer has several, so large messages never delay urgent ones. All are kept open (`reachability.rs`).
 
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
-use futures_util::{FutureExt, StreamExt};
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
 use holdfast_consensus::raft::{
     NodeId, PeerTransport, TransportError,
     transport::{BoxFuture, BoxStream, Progress},
 };
-use holdfast_detector::{PeerTrust, Reporter};
+use holdfast_detector::{Names, PeerTrust, Reporter};
 use holdfast_monitor::traces::Span;
-use holdfast_proto::peer::{self, forward::Request};
+use holdfast_proto::{
+    metadata::PROCESS_ID,
+    peer::{self, forward::Request},
+};
 use holdfast_standing::Outward;
 use parking_lot::RwLock;
 use tokio::sync::watch;
-use tonic::{Status, Streaming, transport::Error};
+use tonic::{Status, Streaming};
 
 pub use super::connections::PeerAddress;
 use super::{
-    carried::Messages, compression::Compressible, connections::PeerConnection, signature::Sender,
-    traffic::Traffic, trust::Trust, until_error,
+    carried::{Client, Messages},
+    compression::Compressible,
+    connections::{AddressError, PeerConnection},
+    route::Route,
+    signature::{Sender, number},
+    traffic::Traffic,
+    trust::Trust,
+    until_error,
 };
 use crate::{heard::Heard, limits};
 
-/// The gRPC connections to all peers. They are opened on demand, and reopened after a failure.
+/// The gRPC connections to all peers. A call opens its connection if that is closed.
 pub struct GrpcTransport {
     peers: RwLock<BTreeMap<NodeId, Arc<PeerConnection>>>,
     /// The current address of each peer. Subscribers are notified when the peers change.
@@ -40,10 +49,12 @@ pub struct GrpcTransport {
     standing: watch::Receiver<Outward>,
     /// Dials peers and verifies their certificates.
     pub trust: Trust,
+    /// Resolves the hosts of peers. The failure detector shares it.
+    pub names: Names,
     /// When each peer last called this node. The peer port records it.
     pub(super) heard: Heard,
     /// The source of the round trips. The failure detector starts after the transport.
-    reporter: Arc<OnceLock<Reporter>>,
+    pub(super) reporter: Arc<OnceLock<Reporter>>,
 }
 
 fn patience_with(reporter: &OnceLock<Reporter>, peer: NodeId, near: Duration) -> Duration {
@@ -70,6 +81,7 @@ impl GrpcTransport {
             forward_queue_max,
             standing,
             trust,
+            names: Names::default(),
             heard: Heard::default(),
             reporter: Arc::default(),
         }
@@ -91,7 +103,7 @@ impl GrpcTransport {
     }
 
     /// Replaces the set of peers. A peer with an unchanged address keeps its connections.
-    pub fn set_peers(&self, addresses: Vec<PeerAddress>) -> Result<(), Error> {
+    pub fn set_peers(&self, addresses: Vec<PeerAddress>) -> Result<(), AddressError> {
         let mut peers = BTreeMap::new();
         for address in &addresses {
             let (reporter, id, near) = (self.reporter.clone(), address.id, self.connect_timeout);
@@ -101,8 +113,7 @@ impl GrpcTransport {
                 None => Arc::new(PeerConnection::new(
                     self.sender,
                     address,
-                    &self.trust.dialer(address.id, &address.url),
-                    self.connect_timeout,
+                    self.route_to(address)?,
                     move || patience_with(&reporter, id, near),
                     self.forward_queue_max,
                 )?),
@@ -112,6 +123,13 @@ impl GrpcTransport {
         *self.peers.write() = peers;
         self.addresses.send_replace(addresses);
         Ok(())
+    }
+
+    fn route_to(&self, peer: &PeerAddress) -> Result<Route, AddressError> {
+        let name = self.names.of(&peer.url);
+        let name = name.ok_or_else(|| AddressError(peer.clone()))?;
+        let dialer = self.trust.dialer(peer.id, &peer.url);
+        Ok(Route::new(name, dialer, self.connect_timeout))
     }
 
     /// Returns the counters of each peer.
@@ -136,9 +154,17 @@ impl GrpcTransport {
             .map_err(|status| failed(to, &status))
     }
 
-    /// Checks that a peer is reachable, by opening an empty heartbeat stream.
+    /// Checks that a peer is reachable.
     pub async fn probe(&self, to: NodeId) -> Result<(), TransportError> {
-        let mut client = self.peer(to)?.client.clone();
+        self.empty_call(to, self.peer(to)?.client.clone()).await
+    }
+
+    /// Makes a call that has no effect, and that every version answers: an empty heartbeat stream.
+    pub(super) async fn empty_call(
+        &self,
+        to: NodeId,
+        mut client: Client,
+    ) -> Result<(), TransportError> {
         let nothing = futures_util::stream::empty::<peer::HeartbeatBatch>();
         let answer = client.heartbeat(nothing);
         let patience = self.patience_with(to, limits::PEER_PROBE_MAX);
@@ -153,7 +179,14 @@ impl GrpcTransport {
         let connection = self.peer(to)?;
         let mut client = connection.client.clone();
         let shares_lineage = self.standing.borrow().lets(to);
-        let asked = client.leading(peer::LeadingRequest {});
+        let asked_at = Instant::now();
+        let asked = client
+            .leading(peer::LeadingRequest {})
+            .inspect_ok(|answer| {
+                if shares_lineage && let Some(boot) = number(answer.metadata(), PROCESS_ID) {
+                    self.report_alive(to, boot, asked_at);
+                }
+            });
         let answer = asked.map(|answer| match answer {
             Err(e) if e.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(None)),
             answer => answer.map(|response| response.map(Some)),
@@ -171,6 +204,13 @@ impl GrpcTransport {
             }
         }
         Ok(answer)
+    }
+
+    /// Tells the failure detector that `peer` has answered. That counts only while the peer calls this node too.
+    fn report_alive(&self, peer: NodeId, boot: u64, asked_at: Instant) {
+        if let Some((reporter, called_at)) = self.reporter.get().zip(self.heard.last(peer)) {
+            reporter.calls_passed(peer, boot, asked_at.min(called_at));
+        }
     }
 
     /// Asks a peer for a snapshot of a group. The stream ends early when the connection breaks.
@@ -307,9 +347,17 @@ impl PeerTransport for GrpcTransport {
         timeout: Duration,
     ) -> BoxFuture<Result<(), TransportError>> {
         // A probe that is stuck blocks its connection. Snapshots could not pass such a link anyway.
-        let client = self.peer(to).map(|p| p.snapshots.clone());
+        let peer = self.peer(to);
         Box::pin(async move {
-            let mut client = client?;
+            let peer = peer?;
+            // A refusal does not count against the link. The node's warnings name the cause.
+            let check_route = || match peer.obstacle_to_probe().map(|it| it.to_string()) {
+                Some(why) => Err(TransportError::Refused { to, why }),
+                None => Ok(()),
+            };
+            // Another dial could take longer than the caller waits before it blames the link.
+            check_route()?;
+            let mut client = peer.snapshots.clone();
             // Random bytes, because a tunnel may compress.
             let padding = rand::random_iter::<u8>().take(bytes).collect();
             let asked = client.probe_link(peer::LinkProbe { padding });
@@ -318,7 +366,8 @@ impl PeerTransport for GrpcTransport {
                 Err(e) if e.code() == tonic::Code::Unimplemented => Ok(tonic::Response::new(())),
                 answer => answer.map(|response| response.map(drop)),
             });
-            within(to, timeout, answer).await
+            let answer = within(to, timeout, answer).await;
+            check_route().and(answer)
         })
     }
 

@@ -9,17 +9,21 @@ use std::{
 };
 
 use holdfast_consensus::raft::{NodeId, TransportError, transport::Progress};
-use holdfast_proto::peer::{self, peer_client::PeerClient};
-use holdfast_tls::Dialer;
-use tonic::transport::{Endpoint, Error};
+use holdfast_proto::{
+    channel::connect_over,
+    peer::{self, peer_client::PeerClient},
+};
+use tonic::transport::Endpoint;
 
 use crate::{
     backoff::Unreached,
     bulk,
     carried::{Client, Forwards, Heartbeats},
     compression::Compressible,
+    dial::DialError,
     limits,
     link::{Carried, Link},
+    route::{Lane, Route},
     signature::{Calls, Sender, Signature},
     traffic::{Counted, Traffic},
 };
@@ -33,8 +37,16 @@ pub struct PeerAddress {
     pub url: String,
 }
 
+/// A peer URL that is not valid.
+#[derive(Debug, thiserror::Error)]
+#[error("{:?} is not a valid URL for node {}", .0.url, .0.id)]
+pub struct AddressError(pub(super) PeerAddress);
+
 /// The connections to one peer. There are several, so that large messages never delay urgent ones.
 pub(super) struct PeerConnection {
+    pub(super) route: Arc<Route>,
+    /// One client for each of the channels below, to open its connection.
+    lanes: Vec<(Lane, Client)>,
     pub(super) client: Client,
     pub(super) appends: Client,
     pub(super) unreached: Arc<Unreached>,
@@ -57,33 +69,40 @@ impl PeerConnection {
     pub(super) fn new(
         sender: Sender,
         peer: &PeerAddress,
-        dialer: &Dialer,
-        connect_timeout: Duration,
+        route: Route,
         open_timeout: impl Fn() -> Duration + Clone + Send + 'static,
         forward_queue_max: usize,
-    ) -> Result<Self, Error> {
-        // TLS needs a second round trip.
-        let round_trips = if dialer.is_secure() { 2 } else { 1 };
-        let endpoint = Endpoint::from_shared(peer.url.clone())?
-            .connect_timeout(round_trips * connect_timeout)
-            .tcp_nodelay(true)
-            .tcp_keepalive(Some(limits::PEER_KEEPALIVE_INTERVAL))
+    ) -> Result<Self, AddressError> {
+        let route = Arc::new(route);
+        let endpoint = Endpoint::from_shared(peer.url.clone())
+            .map_err(|_| AddressError(peer.clone()))?
             .http2_keep_alive_interval(limits::PEER_KEEPALIVE_INTERVAL)
             .keep_alive_timeout(limits::PEER_KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(limits::PEER_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(limits::PEER_CONNECTION_WINDOW_BYTES);
         let traffic = Traffic::default();
-        let connect = |channel| {
+        let client_of = |calls| {
             let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
-            let calls = Calls::new(channel, Signature::new(sender, peer.id));
             PeerClient::new(Counted::client(calls, traffic.clone()))
                 .max_decoding_message_size(message_max)
                 .max_encoding_message_size(message_max)
         };
-        let client = connect(dialer.channel(&endpoint));
         let [append_progress, snapshot_progress] = <[Arc<Progress>; 2]>::default();
-        let narrow = (endpoint.clone()).initial_stream_window_size(limits::NARROW_WINDOW_BYTES);
+        let mut lanes = Vec::new();
+        let mut add = |lane| {
+            let channel = match lane {
+                Lane::Appends => bulk::channel(&route, lane, &endpoint, append_progress.clone()),
+                Lane::Snapshots => {
+                    bulk::channel(&route, lane, &endpoint, snapshot_progress.clone())
+                }
+                _ => connect_over(&with_windows(endpoint.clone(), lane), route.connector(lane)),
+            };
+            let calls = Calls::new(channel, Signature::new(sender, peer.id));
+            lanes.push((lane, client_of(calls.clone())));
+            calls
+        };
+        let client = client_of(add(Lane::Urgent));
         let batch_bytes_max = limits::FORWARD_BATCH_BYTES_MAX as usize;
         let forwards = |client: Client| {
             let carried = Forwards(client.max_decoding_message_size(usize::MAX));
@@ -104,19 +123,38 @@ impl PeerConnection {
                 open_timeout.clone(),
             ),
             forwards: forwards(client.clone()),
-            large_forwards: forwards(connect(dialer.channel(&endpoint))),
+            large_forwards: forwards(client_of(add(Lane::LargeForwards))),
             client,
-            appends: connect(bulk::channel(dialer, &endpoint, append_progress.clone())),
+            appends: client_of(add(Lane::Appends)),
             unreached: Arc::default(),
-            snapshots: connect(bulk::channel(dialer, &endpoint, snapshot_progress.clone())),
-            calls: Calls::new(dialer.channel(&endpoint), Signature::new(sender, peer.id)),
-            narrow_calls: Calls::new(dialer.channel(&narrow), Signature::new(sender, peer.id)),
-            watches: for_watches(endpoint, dialer, Signature::new(sender, peer.id)),
+            snapshots: client_of(add(Lane::Snapshots)),
+            calls: add(Lane::Calls),
+            narrow_calls: add(Lane::NarrowCalls),
+            watches: add(Lane::Watches),
+            lanes,
+            route,
             traffic,
             append_progress,
             snapshot_progress,
             compresses: Arc::default(),
         })
+    }
+
+    pub(super) fn are_all_open(&self) -> bool {
+        self.lanes.iter().all(|(lane, _)| self.route.is_open(*lane))
+    }
+
+    /// Returns one client for each connection.
+    pub(super) fn clients(&self) -> impl Iterator<Item = Client> {
+        self.lanes.iter().map(|(_, client)| client.clone())
+    }
+
+    /// Returns why no probe of the link can be sent, if the cause is not the size of packets.
+    pub(super) fn obstacle_to_probe(&self) -> Option<DialError> {
+        let (_, error) = self.route.failure()?;
+        // Certificates fill large packets, so a wrong MTU can stop a handshake.
+        let may_be_mtu = error == DialError::TlsUnanswered;
+        (!self.route.is_open(Lane::Snapshots) && !may_be_mtu).then_some(error)
     }
 
     /// Queues a request for another replica of its group. The future waits for the reply.
@@ -156,10 +194,13 @@ impl PeerConnection {
     }
 }
 
-/// A connection for relayed watch streams. Their clients may stop reading, so each stream gets a small window.
-fn for_watches(endpoint: Endpoint, dialer: &Dialer, signature: Signature) -> Calls {
-    let endpoint = endpoint
-        .initial_stream_window_size(limits::WATCH_RELAY_WINDOW_BYTES)
-        .initial_connection_window_size(limits::WATCH_RELAY_CONNECTION_WINDOW_BYTES);
-    Calls::new(dialer.channel(&endpoint), signature)
+/// Gives small windows to the streams of those lanes whose clients may stop reading.
+fn with_windows(endpoint: Endpoint, lane: Lane) -> Endpoint {
+    match lane {
+        Lane::NarrowCalls => endpoint.initial_stream_window_size(limits::NARROW_WINDOW_BYTES),
+        Lane::Watches => endpoint
+            .initial_stream_window_size(limits::WATCH_RELAY_WINDOW_BYTES)
+            .initial_connection_window_size(limits::WATCH_RELAY_CONNECTION_WINDOW_BYTES),
+        _ => endpoint,
+    }
 }

@@ -23,9 +23,13 @@ impl Heard {
         self.0.lock().contains_key(&peer)
     }
 
+    /// Returns when `peer` last called.
+    pub(super) fn last(&self, peer: NodeId) -> Option<Instant> {
+        self.0.lock().get(&peer).copied()
+    }
+
     /// Returns whether `peer` has called in the last `time`.
     pub(super) fn within(&self, peer: NodeId, time: Duration) -> bool {
-        let heard = self.0.lock().get(&peer).copied();
-        heard.is_some_and(|at| at.elapsed() <= time)
+        self.last(peer).is_some_and(|at| at.elapsed() <= time)
     }
 }

@@ -5,7 +5,9 @@
 //!                                 channel 2: append streams
 //!                                 channel 3: snapshots
 //!                                 channel 4: client requests for keyspaces without a local replica
-//!                                 channel 5: relayed watch streams
+//!                                 channel 5: the same, with small windows
+//!                                 channel 6: relayed watch streams
+//!                                 channel 7: Link<large forwards>
 //!   PeerServer    ◀── checks the sender, then gives the message to its group
 //! ```
 //!
@@ -22,6 +24,7 @@ mod carried;
 pub mod client;
 mod compression;
 mod connections;
+mod dial;
 mod each_peer;
 pub mod evidence;
 mod forward;
@@ -39,22 +42,22 @@ mod placement;
 mod port;
 pub mod reachability;
 pub mod roster_exchange;
+mod route;
 pub mod server;
 mod signature;
 #[cfg(test)]
 mod tests;
 pub mod traffic;
 pub mod trust;
+mod warnings;
 mod zones;
 
 use futures_util::Stream;
 use tonic::Streaming;
 
-/// The error for a peer URL that is not valid.
-pub use tonic::transport::Error as AddressError;
-
 pub use self::{
     client::GrpcTransport,
+    connections::AddressError,
     forward::{Forwarded, Narrow},
     hello::Introduction,
     participation::Participation,

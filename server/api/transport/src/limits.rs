@@ -50,12 +50,14 @@ pub const PEER_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 pub const PEER_PROBE_INTERVAL_QUIET: Duration = Duration::from_secs(5);
 /// Timeout of a reachability probe, plus the distance.
 pub const PEER_PROBE_MAX: Duration = Duration::from_secs(2);
-/// Time for which probes must fail before a peer is logged as unreachable. Plus the distance, it is also the age at
-/// which the proof of a leader on another node expires.
+/// Time for which probes must fail before a peer is logged as unreachable, or dials before a warning. Plus the
+/// distance, it is also the age at which the proof of a leader on another node expires.
 pub const PEER_LOST_AFTER: Duration = Duration::from_secs(3);
 /// Longest wait for each round trip of a new connection to a peer. Plus the distance, it is also the longest wait for
 /// the first answer on a stream of requests.
 pub const PEER_CONNECT_MAX: Duration = Duration::from_secs(1);
+/// Time without an answer from one address of a peer, after which its next address is dialed too.
+pub const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 /// After a failed attempt to reach a peer, no group tries again for this long. This is also the longest extra delay in
 /// noticing that the peer is back.
 pub const PEER_ATTEMPT_SHARED_FOR: Duration = Duration::from_millis(30);

@@ -1,7 +1,10 @@
-//! Logs once when a peer becomes unreachable, and once when it is back.
+//! Keeps the connections to each peer open. Logs once when a peer becomes unreachable, and once when it is back.
 //!
 //! A follower of an idle group sends nothing to most peers, so it would notice a lost peer only when it needs it. This
 //! module therefore sends each peer a cheap probe: rarely while calls pass in both directions, else every second.
+//!
+//! When a peer answers, all its connections are opened, also those that only a leader uses. So a failover needs no
+//! name server and no handshake, which could fail just then.
 //!
 //! An unreachable peer may still send messages to this node. Then its process runs, and either it listens on another
 //! address or the network works in only one direction.
@@ -11,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use holdfast_consensus::raft::TransportError;
 
 use super::{GrpcTransport, client::PeerAddress};
@@ -71,7 +74,7 @@ impl Reachability {
     }
 }
 
-/// Probes all peers and logs changes of their reachability. Never returns.
+/// Probes all peers, opens their connections, and logs changes of their reachability. Never returns.
 pub fn watch(transport: Arc<GrpcTransport>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         transport
@@ -87,21 +90,28 @@ async fn watch_one(transport: &GrpcTransport, peer: PeerAddress) -> Option<()> {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
+        let Ok(connection) = transport.peer(peer.id) else {
+            continue;
+        };
         let is_heard = transport
             .heard
             .within(peer.id, 2 * limits::PEER_PROBE_INTERVAL);
         if is_heard
+            && connection.are_all_open()
             && answered_at.is_some_and(|at| at.elapsed() < limits::PEER_PROBE_INTERVAL_QUIET)
         {
             continue;
         }
         let answer = transport.probe(peer.id).await;
-        answered_at = answer.is_ok().then(Instant::now);
-        if answer.is_err()
-            && let Ok(connection) = transport.peer(peer.id)
-        {
+        if answer.is_err() {
             connection.traffic.failures.fetch_add(1, Ordering::Relaxed);
+            connection.route.leave_old_addresses();
+        } else if answered_at.is_none() || !connection.are_all_open() {
+            // A call opens its connection, and shows the peer that a member holds it. The route records a failure.
+            let open = |client| transport.empty_call(peer.id, client);
+            join_all(connection.clients().map(open)).await;
         }
+        answered_at = answer.is_ok().then(Instant::now);
         let trouble = match &answer {
             Ok(()) => None,
             Err(TransportError::Refused { .. }) => Some(Trouble::Refuses),

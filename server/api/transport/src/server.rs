@@ -27,6 +27,7 @@ use super::{
     compression::Compressible,
     hello, leader_poll,
     participation::Participation,
+    signature::number,
     trust::Trust,
     until_error, zones,
 };
@@ -83,7 +84,7 @@ impl PeerServer {
     fn check<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let (founding_id, me) = self.data.ids();
         let field = |name: &'static str| -> Result<u64, Status> {
-            number(request, name)
+            number(request.metadata(), name)
                 .ok_or_else(|| Status::invalid_argument(format!("metadata {name} is missing")))
         };
         let cluster = field(metadata::CLUSTER_ID)?;
@@ -131,7 +132,7 @@ impl PeerServer {
     pub(super) fn check_incarnation<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let from = self.check(request)?;
         holdfast_planted::planted!(WipedVoterVotes => return Ok(from));
-        let theirs = number(request, metadata::INCARNATION);
+        let theirs = number(request.metadata(), metadata::INCARNATION);
         match (self.data.expected_incarnation(from), theirs) {
             (Some(known), Some(theirs)) if known != theirs => Err(Status::failed_precondition(
                 format!("node {from} has lost its data and must stay out"),
@@ -153,7 +154,7 @@ impl PeerServer {
 
     /// Returns a function that tells whether the sender of a stream is by then known to be a duplicate process.
     fn copy_check<T>(&self, from: NodeId, request: &Request<T>) -> impl Fn() -> bool + use<T> {
-        let process_id = number(request, metadata::PROCESS_ID);
+        let process_id = number(request.metadata(), metadata::PROCESS_ID);
         let participation = self.participation.clone();
         move || {
             process_id.is_some_and(|id| participation.recall(|it| it.knows_other_process(from, id)))
@@ -173,10 +174,6 @@ impl PeerServer {
             .by_id(id)
             .ok_or_else(|| Status::unavailable(format!("group {id} does not run on this node")))
     }
-}
-
-fn number<T>(request: &Request<T>, key: &'static str) -> Option<u64> {
-    request.metadata().get(key)?.to_str().ok()?.parse().ok()
 }
 
 /// Records how far the leader says it has synced its log, so that a later data loss on the leader is detected.
@@ -381,14 +378,23 @@ impl Peer for PeerServer {
     ) -> Reply<peer::LeadingResponse> {
         let from = self.check_incarnation(&request)?;
         // Report no leaderships to a peer that has not confirmed that this node has lost no data.
-        let mut answer = if self.participation.outward().lets(from) {
+        let takes_part = self.participation.outward().lets(from);
+        let mut answer = if takes_part {
             leader_poll::led_here(&self.keyspaces)
         } else {
             peer::LeadingResponse::default()
         };
         let peer = self.gossip.transport.peer(from).ok();
         answer.arrived = peer.map(|peer| peer.traffic.arrived());
-        Ok(Response::new(answer))
+        let mut answer = Response::new(answer);
+        if takes_part {
+            // The peer's failure detector takes this as a sign of life.
+            let process_id = self.gossip.sender.process_id.into();
+            answer
+                .metadata_mut()
+                .insert(metadata::PROCESS_ID, process_id);
+        }
+        Ok(answer)
     }
 
     async fn placed(&self, request: Request<peer::PlacedRequest>) -> Reply<peer::PlacedResponse> {

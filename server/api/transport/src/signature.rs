@@ -6,7 +6,7 @@ use holdfast_consensus::raft::NodeId;
 use holdfast_proto::metadata;
 use tonic::{
     Request, Status,
-    metadata::{Ascii, MetadataValue},
+    metadata::{Ascii, MetadataMap, MetadataValue},
     service::{Interceptor, interceptor::InterceptedService},
     transport::Channel,
 };
@@ -54,4 +54,9 @@ impl Interceptor for Signature {
         }
         Ok(request)
     }
+}
+
+/// Reads one of the ids from the metadata of a call or an answer.
+pub(super) fn number(metadata: &MetadataMap, key: &'static str) -> Option<u64> {
+    metadata.get(key)?.to_str().ok()?.parse().ok()
 }

@@ -1,5 +1,7 @@
 //! Tests of the transport against a fake peer: stalled streams, and peers that have not confirmed this node's data.
 
+mod dialing;
+
 use std::{
     sync::{
         Arc,
@@ -11,6 +13,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use holdfast_consensus::raft::{NodeId, PeerTransport, TransportError};
+use holdfast_detector::Names;
 use holdfast_proto::peer::{
     self,
     peer_server::{Peer, PeerServer as PeerGrpc},
@@ -168,9 +171,10 @@ impl Peer for PartlyStalled {
     }
 }
 
-async fn transport(confirmed_by: &[u64]) -> GrpcTransport {
+/// Starts the fake peer, and returns its address.
+fn serve() -> std::net::SocketAddr {
     let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
-    let url = format!("http://{}", incoming.local_addr().unwrap());
+    let address = incoming.local_addr().unwrap();
     let message_max = limits::PEER_MESSAGE_BYTES_MAX as usize;
     let service = PeerGrpc::new(PartlyStalled).max_decoding_message_size(message_max);
     tokio::spawn(
@@ -178,13 +182,28 @@ async fn transport(confirmed_by: &[u64]) -> GrpcTransport {
             .add_service(service)
             .serve_with_incoming(incoming),
     );
+    address
+}
+
+async fn transport(confirmed_by: &[u64]) -> GrpcTransport {
+    transport_to(
+        &format!("http://{}", serve()),
+        Names::default(),
+        confirmed_by,
+    )
+}
+
+fn transport_to(url: &str, names: Names, confirmed_by: &[u64]) -> GrpcTransport {
     let sender = Sender {
         cluster_id: 1,
         node_id: 1,
         incarnation: 1,
         process_id: 1,
     };
-    let peers = [PeerAddress { id: TO, url }];
+    let peers = [PeerAddress {
+        id: TO,
+        url: url.to_owned(),
+    }];
     let gate = Some(confirmed_by.iter().copied().collect());
     let (_, gate) = tokio::sync::watch::channel(holdfast_standing::Outward {
         gate,
@@ -192,7 +211,8 @@ async fn transport(confirmed_by: &[u64]) -> GrpcTransport {
     });
     let members = holdfast_keyspace::roster::Members::new(Default::default());
     let trust = super::trust::Trust::new(&Default::default(), Arc::new(members));
-    let transport = GrpcTransport::new(sender, Duration::from_secs(60), 16, gate, trust);
+    let mut transport = GrpcTransport::new(sender, Duration::from_secs(60), 16, gate, trust);
+    transport.names = names;
     transport.set_peers(peers.to_vec()).unwrap();
     transport
 }

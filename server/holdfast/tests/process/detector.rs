@@ -1,12 +1,18 @@
-//! The failure detector, seen through logs and the admin API, when a node is killed, paused or stopped.
+//! The failure detector, seen through logs and the admin API, when a node is killed, paused, stopped or behind a proxy.
 
-use std::time::Instant;
+use std::{net::SocketAddr, time::Instant};
 
 use holdfast_proto::v1::{PeerState, PeersRequest};
+use holdfast_server::config::PeerRoute;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+};
 
 use crate::{
     crashes::steps::ensure,
-    harness::{Cluster, PATIENCE, run_alone, until},
+    harness::{Cluster, PATIENCE, run, run_alone, until},
+    tls::until_warnings,
 };
 
 /// Waits until each node in `skip` has logged `line` about the peer `subject`, after the given offset in its log.
@@ -86,5 +92,45 @@ fn peers_distinguish_a_killed_a_paused_and_a_stopped_node() {
         let skip = lengths(&cluster, &cluster.others(leaves));
         cluster.node_mut(leaves).stop().await;
         all_log(&cluster, &skip, leaves, "a peer has stopped").await;
+    });
+}
+
+/// Starts a proxy that passes only HTTP/2 to `target`, and returns its URL.
+async fn http_proxy(target: SocketAddr) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        while let Ok((mut opener, _)) = listener.accept().await {
+            tokio::spawn(async move {
+                let mut first = [0];
+                opener.peek(&mut first).await?;
+                if b"PRI * HTTP/2.0".starts_with(&first) {
+                    copy_bidirectional(&mut opener, &mut TcpStream::connect(target).await?).await?;
+                }
+                std::io::Result::Ok(())
+            });
+        }
+    });
+    url
+}
+
+#[test]
+fn a_peer_behind_an_http_proxy_is_alive_while_it_replicates() {
+    run(async |rng| {
+        let mut cluster = Cluster::down(rng, |_| {});
+        for id in 1..=3 {
+            let url = http_proxy(cluster.node(id).config.node.peer_addr).await;
+            let route = PeerRoute { id, url };
+            for node in cluster.nodes.iter_mut().filter(|node| node.id != id) {
+                node.configure(|it| it.node.peer_routes.push(route.clone()));
+            }
+        }
+        cluster.start_all_and_wait().await;
+        for id in 1..=3 {
+            until_warnings(cluster.node(id), &["need plain TCP"; 2]).await;
+            all_report(&cluster, id, PeerState::Alive).await;
+        }
+        cluster.node_mut(3).kill9();
+        all_report(&cluster, 3, PeerState::Silent).await;
     });
 }

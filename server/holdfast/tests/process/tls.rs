@@ -1,5 +1,6 @@
 //! Clusters with TLS: new certificates and the move to TLS under load, joining and healing, and warnings.
 
+mod expiry;
 mod joining;
 pub mod ports;
 mod protocols;
@@ -92,7 +93,7 @@ async fn restart(cluster: &mut Cluster, id: u64) {
 }
 
 /// Waits until the node has exactly one warning for each text in `wanted`, in this order.
-async fn until_warnings(node: &Node, wanted: &[&str]) {
+pub async fn until_warnings(node: &Node, wanted: &[&str]) {
     until("the warnings", PATIENCE, async || {
         let reply = node.admin().warnings(WarningsRequest {}).await;
         let reply = reply.map_err(|it| it.to_string())?.into_inner().warnings;

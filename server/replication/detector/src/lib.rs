@@ -16,6 +16,7 @@
 pub mod limits;
 mod machine;
 mod message;
+mod names;
 mod patience;
 mod peer;
 mod report;
@@ -32,6 +33,7 @@ mod timeout;
 mod voters;
 
 pub use self::{
+    names::{Name, Names, Resolved},
     report::{Report, Reporter, RoundTripTimes, State},
     shell::{ConnectionSender, Detector, DetectorError, FIRST_BYTE, PeerList, PeerTrust, Watched},
     suspicions::{Evidence, Stall, Suspicion, Suspicions},

@@ -41,6 +41,9 @@ pub const ONE_WAY_SILENCE_MIN: Duration = Duration::from_secs(1);
 /// suspicion of this age also applies to any later boot of the peer. A far peer that needs longer is cleared by its
 /// first answer.
 pub const MEETING_GRACE: Duration = Duration::from_secs(2);
+/// Timeout for a peer whose heartbeats do not arrive, and that only its calls show to be alive. It covers several of the
+/// transport's polls. It is fixed because only heartbeats measure the round trip.
+pub const CALLS_SILENCE_MAX: Duration = Duration::from_secs(3);
 
 // ---- messages -----------------------------------------------------------------------------------
 
@@ -66,8 +69,8 @@ pub const DIAL_PAUSE_REFUSED_MAX: Duration = Duration::from_millis(250);
 pub const DIAL_PAUSE_SILENT_MAX: Duration = Duration::from_secs(3);
 /// Addresses of one peer that are dialed. At the bound: the rest are ignored.
 pub const ADDRESSES_PER_PEER_MAX: usize = 8;
-/// Shortest time between two DNS look-ups of a peer's host name.
-pub const LOOKUP_INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Shortest time between two DNS look-ups of a peer's host name. Only a peer that is dialed or fails is looked up.
+pub const LOOKUP_INTERVAL_MIN: Duration = Duration::from_millis(200);
 
 /// How long a connection must have lasted until its link counts as steady. Until then, no leader returns home over it.
 pub const CONNECTION_STEADY_AFTER: Duration = Duration::from_secs(1);

@@ -194,6 +194,15 @@ impl Machine {
         }
     }
 
+    /// Records for each peer with which boot, and when, the transport's calls have passed in both directions.
+    pub fn calls_passed(&mut self, calls: impl Iterator<Item = (NodeId, (u64, Time))>) {
+        for (peer, (boot, at)) in calls {
+            if let Some(peer) = self.peers.get_mut(&peer) {
+                peer.calls.passed(boot, at);
+            }
+        }
+    }
+
     fn peer_of(&mut self, id: ConnectionId) -> Option<&mut Peer> {
         self.peers.get_mut(self.connections.get(&id)?)
     }
@@ -369,7 +378,7 @@ impl Machine {
         let own_lateness = self.lateness.bound();
         let mut next = self.next_beat;
         for peer in self.peers.values() {
-            if peer.suspicion.is_none() {
+            if peer.by_heartbeats.is_none() {
                 let verdict = peer.silent_at(peer.timeout(own_lateness));
                 next = next.min(verdict + Duration::from_micros(1));
             }
@@ -420,6 +429,7 @@ impl Machine {
                 heard: peer.proved_at().map(|at| at.on(start)),
                 alive_since: peer.alive_since().map(|at| at.on(start)),
                 connected_since: peer.outgoing.as_ref().map(|it| it.since.on(start)),
+                lacks_heartbeats: peer.calls.alive_since().is_some(),
             };
             (peer.id, measured)
         })
@@ -451,7 +461,7 @@ fn peer_change(
 ) -> Option<PeerChange> {
     match (before, peer.suspicion) {
         (None, Some(suspected)) => {
-            let silence = peer.silence(now)?;
+            let silence = now.since(peer.proved_at()?);
             Some(match suspected.evidence {
                 Evidence::Gone if peer.has_left() => PeerChange::Left,
                 Evidence::Gone => PeerChange::Gone,

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use holdfast_host::Part;
 
+use self::calls::Calls;
 use super::{
     message::{Kind, Message, SentSuspicion},
     suspicions::Evidence,
@@ -24,6 +25,7 @@ use super::{
 };
 use crate::{NodeId, limits};
 
+mod calls;
 mod dialing;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -103,7 +105,7 @@ pub(super) enum Failure {
 ///
 /// - `boot` is the peer's boot that last proved to be alive, and `proved_at` is the time of that proof. Both are
 ///   set, or neither.
-/// - `reported` is set only while the peer is not suspected.
+/// - `reported` is set only without `by_heartbeats`, and `suspicion` only with it.
 /// - `refused` means that a dial was refused after the last open connection had closed.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
@@ -113,6 +115,8 @@ pub(super) struct Peer {
     /// The time of the latest echo on a connection that the peer dialed. Without one, the time when its boot was
     /// first heard.
     proved_incoming_at: Time,
+    /// Whether `boot` has ever sent such an echo.
+    has_dialed_in: bool,
     /// The earliest times from which silence is counted: on any connection, and on incoming connections.
     counts_from: Time,
     incoming_counts_from: Time,
@@ -128,6 +132,10 @@ pub(super) struct Peer {
     /// The time at which the last suspicion of the peer ended. The outage may have delayed messages sent before then.
     cleared_at: Time,
     pub reported: Option<Reported>,
+    /// The suspicion that the heartbeats alone would raise.
+    pub by_heartbeats: Option<Suspected>,
+    pub calls: Calls,
+    /// The suspicion that this node publishes.
     pub suspicion: Option<Suspected>,
 
     pub outgoing: Option<Connection>,
@@ -145,6 +153,7 @@ impl Peer {
             boot: None,
             proved_at: None,
             proved_incoming_at: now,
+            has_dialed_in: false,
             counts_from: now + limits::MEETING_GRACE,
             incoming_counts_from: now,
             restarts: 0,
@@ -154,6 +163,8 @@ impl Peer {
             excused_at: Time::default(),
             cleared_at: Time::default(),
             reported: None,
+            by_heartbeats: None,
+            calls: Calls::default(),
             suspicion: None,
             outgoing: None,
             attempt: None,
@@ -219,7 +230,7 @@ impl Peer {
                 && echo > self.excused_at
             {
                 let round_trip = now.since(echo).saturating_sub(held);
-                let of_outage = self.suspicion.is_some() || echo <= self.cleared_at;
+                let of_outage = self.by_heartbeats.is_some() || echo <= self.cleared_at;
                 self.round_trip.measured(round_trip, of_outage, now);
             }
             obsolete = self.proved(message.boot, echo, is_incoming, now);
@@ -247,6 +258,7 @@ impl Peer {
             self.proved_at = None;
             self.reported = None;
             self.proved_incoming_at = now;
+            self.has_dialed_in = false;
             let others = self.connections().filter(|other| match other.boot {
                 Some(other) => other != boot,
                 // The pending connection attempt may have dialed the peer's previous process.
@@ -259,6 +271,7 @@ impl Peer {
         // The peer has now been heard, so its initial grace period ends.
         self.counts_from = self.counts_from.min(now);
         if on_incoming {
+            self.has_dialed_in = true;
             self.proved_incoming_at = self.proved_incoming_at.max(at);
         }
         if at > self.counts_from {
@@ -277,7 +290,7 @@ impl Peer {
     }
 
     fn store_report(&mut self, message: &Message, now: Time) {
-        if self.suspicion.is_some()
+        if self.by_heartbeats.is_some()
             || self
                 .reported
                 .as_ref()
@@ -327,6 +340,7 @@ impl Peer {
     /// Discounts the peer's silence during a scheduling delay of this detector.
     pub fn excuse(&mut self, delay: Duration, now: Time) {
         self.excused_at = now;
+        self.calls.excuse(delay);
         if self.restarts < limits::SILENCE_RESTARTS_MAX {
             self.restarts += 1;
             self.counts_from = self.counts_from.max(now);
@@ -348,12 +362,12 @@ impl Peer {
 
     /// Returns the time at which the peer last proved to be alive.
     pub fn proved_at(&self) -> Option<Time> {
-        self.proved_at
+        self.proved_at.max(self.calls.proved_at())
     }
 
     /// Returns the time since which the peer has been continuously alive. `None` if it was never heard.
     pub fn alive_since(&self) -> Option<Time> {
-        self.alive_since
+        self.calls.alive_since().or(self.alive_since)
     }
 
     /// Returns the time at which the peer will be suspected if no further message arrives.
@@ -375,19 +389,23 @@ impl Peer {
     }
 
     fn is_gone(&self) -> bool {
-        self.has_left() || (self.refused && !self.is_open())
+        self.has_left() || self.refuses()
     }
 
-    /// Starts, updates or ends the suspicion of the peer. Returns whether the suspicion has changed.
-    pub fn judge(&mut self, timeout: Duration, now: Time) -> bool {
-        let before = self.suspicion;
+    fn refuses(&self) -> bool {
+        self.refused && !self.is_open()
+    }
+
+    /// Starts, updates or ends the suspicion by heartbeats. Returns whether it has changed.
+    fn judge_heartbeats(&mut self, timeout: Duration, now: Time) -> bool {
+        let before = self.by_heartbeats;
         let boot = self.boot.unwrap_or(0);
         let evidence = if self.is_gone() {
             Some(Evidence::Gone)
         } else {
             (now > self.silent_at(timeout)).then_some(Evidence::Silent)
         };
-        self.suspicion = match before {
+        self.by_heartbeats = match before {
             None => evidence.map(|evidence| Suspected {
                 subject: self.id,
                 evidence,
@@ -401,7 +419,7 @@ impl Peer {
                 ..suspected
             }),
         };
-        if self.suspicion.is_some() {
+        if self.by_heartbeats.is_some() {
             self.reported = None;
         } else if before.is_some() {
             self.alive_since = Some(now);
@@ -411,13 +429,13 @@ impl Peer {
             self.failures = 0;
             self.dial_at = now;
         }
-        self.suspicion != before
+        self.by_heartbeats != before
     }
 
     /// Returns whether a suspected peer has proved again that it is alive and can reach this node. A restarted silence
     /// timer is no such proof.
     fn is_back(&self, timeout: Duration, now: Time) -> bool {
-        let (Some(suspected), Some(proved_at)) = (&self.suspicion, self.proved_at) else {
+        let (Some(suspected), Some(proved_at)) = (&self.by_heartbeats, self.proved_at) else {
             return false;
         };
         let since_then = suspected.evidence != Evidence::Gone

@@ -14,7 +14,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{Evidence, Suspicions};
-use crate::{NodeId, limits::CONNECTION_STEADY_AFTER};
+use crate::{
+    NodeId,
+    limits::{CALLS_SILENCE_MAX, CONNECTION_STEADY_AFTER},
+    time::Time,
+};
 
 /// The detector's measurements of one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,13 +35,16 @@ pub(super) struct Measured {
     pub alive_since: Option<Instant>,
     /// The time at which this node's present connection to the peer was established.
     pub connected_since: Option<Instant>,
+    /// Whether only the transport's calls show that the peer is alive.
+    pub lacks_heartbeats: bool,
 }
 
 impl Measured {
     /// Returns whether the connection was just replaced, although the peer has been alive for longer.
     fn is_reconnecting(&self, now: Instant) -> bool {
         let is_older = |since: Option<Instant>, age| since.is_some_and(|it| it + age < now);
-        is_older(self.alive_since, 2 * CONNECTION_STEADY_AFTER)
+        !self.lacks_heartbeats
+            && is_older(self.alive_since, 2 * CONNECTION_STEADY_AFTER)
             && !is_older(self.connected_since, CONNECTION_STEADY_AFTER)
     }
 }
@@ -98,6 +105,8 @@ pub struct Reporter {
     pub(super) start: Instant,
     pub(super) suspicions: watch::Receiver<Arc<Suspicions>>,
     pub(super) measured: Measurements,
+    /// The boot and the time of each peer's latest calls, until the detector takes them.
+    pub(super) calls: Arc<Mutex<BTreeMap<NodeId, (u64, Time)>>>,
 }
 
 impl Reporter {
@@ -120,6 +129,26 @@ impl Reporter {
         let (measured, now) = (self.measured.lock(), Instant::now());
         let peers = measured.iter().filter(|(_, it)| it.is_reconnecting(now));
         peers.map(|(node, _)| *node).collect()
+    }
+
+    /// Tells the detector that `peer` takes part in Raft in `boot`, and that calls to it and from it have passed at `at`
+    /// or later. Such a peer is alive, even if its heartbeats do not arrive.
+    pub fn calls_passed(&self, peer: NodeId, boot: u64, at: Instant) {
+        let at = Time::of(at, self.start);
+        self.calls.lock().insert(peer, (boot, at));
+    }
+
+    /// Takes the reported calls. If the lock is held, they wait for the next tick: the detector must not block.
+    pub(super) fn take_calls(&self) -> impl Iterator<Item = (NodeId, (u64, Time))> {
+        let calls = self.calls.try_lock().map(|mut it| std::mem::take(&mut *it));
+        calls.into_iter().flatten()
+    }
+
+    /// Returns for how long only calls have shown that `peer` is alive.
+    pub fn alive_without_heartbeats(&self, peer: NodeId) -> Option<Duration> {
+        let measured = *self.measured.lock().get(&peer)?;
+        let since = measured.alive_since.filter(|_| measured.lacks_heartbeats)?;
+        Some(since.elapsed())
     }
 
     /// Returns the recent round trips to each peer that was heard.
@@ -172,7 +201,11 @@ fn of_peer(suspicions: &Suspicions, node: NodeId, measured: &Measured, now: Inst
         state,
         since: since.map(age),
         round_trip: measured.round_trip,
-        patience: Some(measured.timeout),
+        patience: Some(if measured.lacks_heartbeats {
+            CALLS_SILENCE_MAX
+        } else {
+            measured.timeout
+        }),
         heard: measured.heard.map(age),
     }
 }
@@ -189,6 +222,7 @@ mod tests {
             start: Instant::now() - Duration::from_secs(60),
             suspicions: watch::channel(Arc::new(suspicions)).1,
             measured: Arc::new(Mutex::new(BTreeMap::from([(2, measured)]))),
+            calls: Arc::default(),
         }
     }
 
@@ -204,6 +238,7 @@ mod tests {
             heard: Some(ago(4)),
             alive_since: Some(ago(30)),
             connected_since: Some(ago(30)),
+            lacks_heartbeats: false,
         }
     }
 

@@ -32,7 +32,6 @@ use tokio::sync::watch;
 pub use self::{dial::PeerList, tls::PeerTrust};
 use self::{
     operator::{raise_priority, report},
-    resolve::{Addresses, Resolver},
     socket::{Read, Socket, Stage},
 };
 use super::{
@@ -40,14 +39,14 @@ use super::{
     machine::{Action, Machine},
     message::{Greeting, MAGIC},
     peer::{ConnectionId, Failure},
-    report::{Measurements, Reporter, note},
+    report::{Reporter, note},
     time::Time,
 };
-use crate::{NodeId, limits};
+use crate::{Name, Names, NodeId, limits};
 
+mod addresses;
 mod dial;
 mod operator;
-mod resolve;
 mod socket;
 #[cfg(test)]
 mod tests;
@@ -69,6 +68,8 @@ pub struct Watched {
     pub boot: u64,
     /// The peers, with their peer URLs.
     pub peers: Vec<(NodeId, String)>,
+    /// Resolves the hosts in these URLs.
+    pub names: Names,
     /// The TLS rules for peers. With `None`, the detector dials without TLS and checks no certificate.
     pub trust: Option<Arc<dyn PeerTrust>>,
 }
@@ -142,13 +143,13 @@ impl Detector {
             says_goodbye: AtomicBool::new(false),
             new_peers: Mutex::default(),
         });
-        let mut resolvers = BTreeMap::new();
+        let mut names = BTreeMap::new();
         for (peer, url) in &watched.peers {
-            let resolver = Resolver::new(url).ok_or_else(|| DetectorError::Url {
+            let name = watched.names.of(url).ok_or_else(|| DetectorError::Url {
                 peer: *peer,
                 url: url.clone(),
             })?;
-            resolvers.insert(*peer, resolver);
+            names.insert(*peer, name);
         }
         let (accepted, handed_in) = sync_channel(limits::DETECTOR_UNVERIFIED_MAX);
         let peers = watched.peers.iter().map(|(peer, _)| *peer);
@@ -158,6 +159,7 @@ impl Detector {
             start,
             suspicions,
             measured: Arc::new(Mutex::new(machine.measured(start).collect())),
+            calls: Arc::default(),
         };
         let shell = Shell {
             watched,
@@ -166,14 +168,14 @@ impl Detector {
             poll,
             wakeup: wakeup.clone(),
             handed_in,
-            resolvers,
+            names,
             machine,
             sockets: BTreeMap::new(),
             tokens: BTreeMap::new(),
             next_token: WAKER.0 + 1,
             unread: Vec::new(),
             publish,
-            measured: reporter.measured.clone(),
+            reporter: reporter.clone(),
         };
         let thread = std::thread::Builder::new()
             .name("detector".to_string())
@@ -240,7 +242,7 @@ struct Shell {
     poll: Poll,
     wakeup: Arc<Wakeup>,
     handed_in: Receiver<(TcpStream, Option<Connection>)>,
-    resolvers: BTreeMap<NodeId, Resolver>,
+    names: BTreeMap<NodeId, Arc<Name>>,
     machine: Machine,
     sockets: BTreeMap<Token, Socket>,
     tokens: BTreeMap<ConnectionId, Token>,
@@ -248,7 +250,7 @@ struct Shell {
     /// Sockets that reached the read limit in the last iteration, and may have more data.
     unread: Vec<Token>,
     publish: watch::Sender<Arc<Suspicions>>,
-    measured: Measurements,
+    reporter: Reporter,
 }
 
 impl Shell {
@@ -282,6 +284,7 @@ impl Shell {
                 }
             }
             self.close_unverified(now);
+            self.machine.calls_passed(self.reporter.take_calls());
             self.machine.stays_out(self.stall_monitor.stays_out(), now);
             let stall = self.stall_monitor.worst(Instant::now());
             self.machine
@@ -309,7 +312,7 @@ impl Shell {
             }
             changed
         });
-        note(&self.measured, self.machine.measured(self.start));
+        note(&self.reporter.measured, self.machine.measured(self.start));
     }
 
     // ---- connections ------------------------------------------------------------------------------
@@ -363,8 +366,8 @@ impl Shell {
                     };
                     socket.stage = Stage::Open { id };
                     socket.queue(&greeting.encode());
-                    if let Some(resolver) = self.resolvers.get_mut(&peer) {
-                        resolver.works(socket.address);
+                    if let Some((name, address)) = self.names.get(&peer).zip(socket.address) {
+                        name.prefer(address);
                     }
                     self.machine.connected(id, now);
                 }
@@ -486,12 +489,6 @@ impl Shell {
             }
         }
     }
-}
-
-/// A failed dial: the error, and the peer's addresses that have not been tried yet.
-struct Dialed {
-    error: io::Error,
-    left: Addresses,
 }
 
 fn socket_write(sockets: &mut BTreeMap<Token, Socket>, token: Token) -> io::Result<()> {

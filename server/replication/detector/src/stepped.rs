@@ -51,6 +51,7 @@ impl SteppedDetector {
             start,
             suspicions,
             measured: Arc::new(Mutex::new(machine.measured(start).collect())),
+            calls: Arc::default(),
         };
         Self {
             machine,
@@ -113,6 +114,7 @@ impl SteppedDetector {
 
     /// Ends a round of events: judges the peers and publishes the result. Returns the next steps, in their order.
     pub fn tick(&mut self) -> Vec<(u64, Step)> {
+        self.machine.calls_passed(self.reporter.take_calls());
         let stall = self.stall_monitor.worst(Instant::now());
         self.machine
             .set_idle(self.stall_monitor.is_log_idle(Instant::now()));

@@ -1,12 +1,12 @@
 //! Dials peers, and follows changes to the list of peers.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use holdfast_tls::Dialer;
 
 use super::{
-    Dialed, Shell, Wakeup,
-    resolve::{Addresses, Resolver},
+    Shell, Wakeup,
+    addresses::{Addresses, Dialed},
     socket::Socket,
 };
 use crate::{NodeId, peer::ConnectionId, time::Time};
@@ -28,25 +28,19 @@ impl Shell {
         let Some(peers) = self.wakeup.new_peers.lock().take() else {
             return;
         };
-        let mut resolvers = BTreeMap::new();
-        for peer in &peers {
-            let known = self.resolvers.remove(&peer.0);
-            let known = known.filter(|_| self.watched.peers.contains(peer));
-            let resolver = known.or_else(|| Resolver::new(&peer.1));
-            resolvers.extend(resolver.map(|resolver| (peer.0, resolver)));
-        }
+        let name_of = |(id, url): &(NodeId, String)| Some((*id, self.watched.names.of(url)?));
+        self.names = peers.iter().filter_map(name_of).collect();
         let ids: Vec<NodeId> = peers.iter().map(|(id, _)| *id).collect();
         self.machine.set_peers(&ids, now);
-        self.measured.lock().retain(|id, _| ids.contains(id));
-        self.resolvers = resolvers;
+        self.reporter
+            .measured
+            .lock()
+            .retain(|id, _| ids.contains(id));
         self.watched.peers = peers;
     }
 
     pub(super) fn dial(&mut self, peer: NodeId, id: ConnectionId, now: Time) {
-        let addresses = match self.resolvers.get_mut(&peer) {
-            Some(resolver) => resolver.addresses(now, &self.wakeup),
-            None => Addresses::default(),
-        };
+        let addresses = self.names.get(&peer).map(Addresses::of).unwrap_or_default();
         self.dial_next(peer, id, addresses, now);
     }
 
@@ -55,7 +49,7 @@ impl Shell {
         let url = self.watched.peers.iter().find(|(known, _)| *known == peer);
         let trust = self.watched.trust.as_ref().zip(url);
         let dialer = trust.map_or(Dialer::Plain, |(trust, (_, url))| trust.dialer(peer, url));
-        let host = self.resolvers.get(&peer).map(Resolver::host);
+        let host = self.names.get(&peer).map(|name| name.host());
         let host = host.unwrap_or_default().to_owned();
         while let Some(address) = left.next() {
             let (token, tls) = (self.new_token(), (dialer.clone(), host.as_str()));

@@ -13,8 +13,7 @@ use holdfast_tls::{Certificate, DETECTOR_PROTOCOL, Dialer, Revocation, rustls::C
 use mio::{Interest, Poll, Token, net::TcpStream};
 
 use super::{
-    Dialed,
-    resolve::Addresses,
+    addresses::{Addresses, Dialed},
     tls::{self, PeerTrust},
 };
 use crate::{

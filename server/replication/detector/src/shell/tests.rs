@@ -9,7 +9,7 @@ use std::{
 use holdfast_host::Part;
 use holdfast_testing::wait;
 
-use super::*;
+use super::{addresses::Addresses, *};
 use crate::{Evidence, Report, State, Voters, message::LONGEST_MESSAGE_BYTES};
 
 const WAIT_MAX: Duration = Duration::from_secs(60);
@@ -28,6 +28,7 @@ impl Running {
         let stall_monitor = Arc::new(StallMonitor::default());
         let watched = Watched {
             trust: None,
+            names: Names::default(),
             cluster_id: 77,
             me,
             boot,
