@@ -35,7 +35,7 @@
 //! | `controller/placement/system.rs` | Adds members to `system`; removes departed ones from it and from the roster |
 //! | `controller/placement/votes.rs` | Records when a new member has its votes |
 //! | `controller/membership/readiness.rs` | Decides whether the other nodes can rely on this one |
-//! | `consensus/group/reconfigure.rs` | The leader's check of a step, before the joint consensus |
+//! | `consensus/group/reconfigure.rs` | The leader's check of a step, before Raft performs it |
 //! | `keyspace/reconciler.rs` | Starts a node's new replicas, and deletes those that it has left |
 //!
 //! # Guarantees
@@ -46,7 +46,7 @@
 //! - A node is not admitted in place of a member that is running, or that a keyspace needs for its quorum.
 //! - A drain or removal is refused if a keyspace has lost its quorum, or would. Without `force`, it is also refused if
 //!   a working voter has no replacement.
-//! - A new replica catches up as a learner before it votes. Voters change by joint consensus, and only if both the old
+//! - A new replica catches up as a learner before it votes. Voters change only if both the old
 //!   and the new voters have a quorum.
 //! - An outage never lowers the number of voters. A dead voter is only exchanged for a new one.
 //! - A node deletes a replica only after a confirmed leader has said that the node is no longer in the group.

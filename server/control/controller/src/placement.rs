@@ -45,7 +45,7 @@ use tokio::task::JoinSet;
 pub use self::move_replicas::{change_members_here, members_here};
 use holdfast_consensus::{
     group::Group,
-    raft::{GroupId, Leadership, NodeId},
+    raft::{GroupId, KnownLeader, NodeId},
 };
 pub use holdfast_keyspace::peers::PlacementPeers;
 
@@ -176,7 +176,7 @@ pub struct Controller {
 }
 
 /// Returns whether `node` leads `system` and so runs the controller. A stopped group may still name its last leader.
-fn may_decide(now: &Leadership, node: NodeId) -> bool {
+fn may_decide(now: &KnownLeader, node: NodeId) -> bool {
     now.leader == Some(node) && now.stopped.is_none()
 }
 
@@ -431,13 +431,13 @@ mod tests {
 
     #[test]
     fn the_last_leader_of_a_stopped_system_group_does_not_run_the_controller() {
-        let leads = Leadership {
+        let leads = KnownLeader {
             leader: Some(1),
             ..Default::default()
         };
         assert!(may_decide(&leads, 1));
         assert!(!may_decide(&leads, 2));
-        let stopped = Leadership {
+        let stopped = KnownLeader {
             stopped: Some("the disk failed".into()),
             ..leads
         };

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   voters    an unwanted learner    ─▶ remove it
-//!             a wanted voter missing ─▶ add it as learner ─▶ caught up? ─▶ one joint change to the wanted voters
+//!             a wanted voter missing ─▶ add it as learner ─▶ caught up? ─▶ one change to the wanted voters
 //!                                                             (a leader that is to leave hands over first)
 //!   readers   with the wanted voters, a wanted reader missing ─▶ add it as learner
 //!   leader    a voter in a better zone, healthy and caught up for long enough ─▶ transfer

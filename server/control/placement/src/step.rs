@@ -11,7 +11,7 @@ pub enum Action {
     AddLearner(NodeId),
     /// Removes the learner from the group.
     RemoveLearner(NodeId),
-    /// Makes exactly these nodes the voters, in one joint-consensus change. Listed learners become voters, and unlisted
+    /// Makes exactly these nodes the voters, in one change. Listed learners become voters, and unlisted
     /// voters become learners.
     ChangeVoters(BTreeSet<NodeId>),
     /// Transfers the leadership to another voter.

@@ -77,7 +77,7 @@ use holdfast_wal::GroupLog;
 
 use crate::{
     raft::{
-        GroupId, Leadership, NodeId, PeerTransport, Pin, Published, RaftGroup, ReadIndexError,
+        GroupId, KnownLeader, NodeId, PeerTransport, Pin, Published, RaftGroup, ReadIndexError,
         Status,
     },
     watch::{Hub, HubSlot},
@@ -352,7 +352,7 @@ impl Group {
     }
 
     /// Subscribes to changes of the leader and the term.
-    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+    pub fn leadership(&self) -> watch::Receiver<KnownLeader> {
         self.raft.leadership()
     }
 

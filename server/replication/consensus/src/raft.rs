@@ -96,7 +96,7 @@ pub use self::{
     snapshot_rate::SnapshotRate,
     snapshot_receiver::{ReceiveError, restore_state},
     state_machine::{Pin, VersionCache},
-    status::{Leadership, Status},
+    status::{KnownLeader, Status},
     transport::{PeerTransport, TransportError},
     type_config::{GroupId, NodeId, Voter},
 };
@@ -169,7 +169,7 @@ pub struct RaftGroup {
     node_id: NodeId,
     raft: Raft,
     shared: Arc<SharedState>,
-    leadership: watch::Receiver<Leadership>,
+    leadership: watch::Receiver<KnownLeader>,
     /// Commands that wait to be batched into one log entry.
     sharing: Arc<propose::Sharing>,
     disk_space: Arc<DiskSpace>,
@@ -292,7 +292,7 @@ impl RaftGroup {
             let log_store = LogStore::new(log.clone()).reporting_to(synced.clone());
             let (flushed, sync_timer) = (log_store.flushed(), log_store.sync_timer());
             let own_vote = log_store.own_vote();
-            let (publisher, leadership) = watch::channel(Leadership::default());
+            let (publisher, leadership) = watch::channel(KnownLeader::default());
             let observer = Observer {
                 group_id,
                 acked_states: acked_states.clone(),
@@ -356,7 +356,7 @@ impl RaftGroup {
     }
 
     /// Subscribes to changes of the leader and the term.
-    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+    pub fn leadership(&self) -> watch::Receiver<KnownLeader> {
         self.leadership.clone()
     }
 

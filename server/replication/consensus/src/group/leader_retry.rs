@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use super::{Group, left};
 use crate::{
     limits,
-    raft::{Leadership, NodeId},
+    raft::{KnownLeader, NodeId},
 };
 
 /// How long a request that is safe to retry still waits for the answer of a replaced leader that is alive. It may be
@@ -38,7 +38,7 @@ pub(super) struct Presumed {
 pub(super) struct LeaderRetry<'a> {
     group: &'a Group,
     /// The leadership as it was when the last attempt began.
-    leadership: watch::Receiver<Leadership>,
+    leadership: watch::Receiver<KnownLeader>,
     /// The leader that was named in the last answer.
     hint: Option<Presumed>,
     /// The previous redirect was followed without a pause.

@@ -30,7 +30,7 @@ use super::{
     leader_retry::{Asked, LeaderRetry, Presumed},
     offer::{Attempt, Offer},
 };
-use crate::raft::{Committed, Fate, Leadership, Wait};
+use crate::raft::{Committed, Fate, KnownLeader, Wait};
 
 /// A command on its way to the log.
 struct Write<'a> {
@@ -236,7 +236,7 @@ impl Group {
     }
 
     /// Waits until the leadership satisfies `wanted`, or the group is gone.
-    async fn until_leadership(&self, wanted: impl FnMut(&Leadership) -> bool) {
+    async fn until_leadership(&self, wanted: impl FnMut(&KnownLeader) -> bool) {
         let _ = self.leadership().wait_for(wanted).await;
     }
 }

@@ -215,7 +215,7 @@ mod tests {
     use super::*;
     use crate::{
         group::tests::alone,
-        raft::{Leadership, Voter, scripted},
+        raft::{KnownLeader, Voter, scripted},
     };
 
     const ME: NodeId = 1;
@@ -225,7 +225,7 @@ mod tests {
     fn leads(lags: &[(NodeId, u64)]) -> Status {
         let matched = lags.iter().map(|(node, lag)| (*node, Some(5_000 - lag)));
         Status {
-            leadership: Leadership {
+            leadership: KnownLeader {
                 leader: Some(ME),
                 term: 1,
                 stopped: None,
@@ -323,7 +323,7 @@ mod tests {
         let two = check(&changing, (&voters, &learners));
         assert_eq!(two, Err(ChangeMembersError::Changing));
         let follows = Status {
-            leadership: Leadership {
+            leadership: KnownLeader {
                 leader: Some(2),
                 ..Default::default()
             },

@@ -12,6 +12,7 @@ use holdfast_proto::peer;
 use openraft::{EntryPayload, raft::AppendError};
 
 use super::type_config::{Entry, LeaderId, LogId, Membership, Proposal, TypeConfig, Vote};
+use super::workarounds::conflict_hint;
 
 /// Kind of a log entry, on disk and on the wire.
 const KIND_BLANK: u8 = 0;
@@ -254,7 +255,7 @@ pub(super) fn append_result_from_wire(
         Some(Wire::Matched(m)) => Ok(Ok(m.log_id.map(log_id_from_wire))),
         Some(Wire::Conflict(id)) => Ok(Err(AppendError::Conflict {
             log_id: log_id_from_wire(id),
-            hint: response.log_end.map(super::workarounds::conflict_hint),
+            hint: response.log_end.map(log_id_from_wire).map(conflict_hint),
         })),
         Some(Wire::HigherVote(vote)) => {
             let vote = vote_from_wire(Some(vote))?;

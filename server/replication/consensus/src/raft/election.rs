@@ -13,7 +13,7 @@ use openraft::{Instant as _, async_runtime::WatchReceiver};
 use tokio::sync::watch;
 
 use super::{
-    Leadership, ProposeError, Raft, RaftGroup,
+    KnownLeader, ProposeError, Raft, RaftGroup,
     election_wire::ballot,
     sync_time::SyncTime,
     timing::Timing,
@@ -184,7 +184,7 @@ impl RaftGroup {
 ///
 /// It follows the vote on disk. All metrics change with every message of a leader, and would wake hundreds of groups
 /// needlessly.
-pub(super) fn follow_leadership(raft: &Raft, timing: Arc<Timing>, tx: watch::Sender<Leadership>) {
+pub(super) fn follow_leadership(raft: &Raft, timing: Arc<Timing>, tx: watch::Sender<KnownLeader>) {
     let (mut votes, mut whole) = (raft.watch_vote_progress(), raft.metrics());
     holdfast_host::task::spawn(async move {
         loop {
@@ -198,7 +198,7 @@ pub(super) fn follow_leadership(raft: &Raft, timing: Arc<Timing>, tx: watch::Sen
                 continue;
             }
             timing.ballot_age(ballot(&vote));
-            let now = Leadership {
+            let now = KnownLeader {
                 leader,
                 term: vote.leader_id.term,
                 stopped: None,

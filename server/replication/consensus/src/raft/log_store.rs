@@ -7,7 +7,7 @@
 //!
 //! - `entries_stream` is for applying. The entries are committed and not purged, so a missing one is an error that
 //!   stops the group. Applying past a gap would make the replica diverge silently. It leaves out large
-//!   commands, see [`workarounds::without_command`].
+//!   commands, see [`without_command`].
 //! - `limited_get_log_entries` is for sending. An ended stream may ask once more for entries that are purged by then.
 //!   It gets nothing, never later entries.
 //! - `try_get_log_entries` is for inspection. Entries may be missing at both ends.
@@ -39,7 +39,7 @@ use super::{
     sync_time::SyncTimer,
     synced::{Position, Synced},
     type_config::{Entry, LogId, TypeConfig, Vote},
-    workarounds,
+    workarounds::{may_prefetch, without_command},
 };
 use crate::limits;
 
@@ -266,7 +266,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         // Read in batches: a node that catches up may apply far more entries than fit into memory.
         let store = self.clone();
         let range = bounds(&range);
-        let may_prefetch = workarounds::may_prefetch(&self.log, range.clone());
+        let may_prefetch = may_prefetch(&self.log, range.clone());
         let batches = stream::unfold(Some(range), move |rest| {
             let store = store.clone();
             async move {
@@ -275,10 +275,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
                     Ok(mut entries) => {
                         let next = after(entries.last()?.log_id.index);
                         if !may_prefetch {
-                            entries = entries
-                                .into_iter()
-                                .map(workarounds::without_command)
-                                .collect();
+                            entries = entries.into_iter().map(without_command).collect();
                         }
                         if next < range.end {
                             tokio::task::yield_now().await;

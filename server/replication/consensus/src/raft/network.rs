@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
-    Leadership, Tuning,
+    KnownLeader, Tuning,
     acked::{AckedStates, Reach},
     append_stream::{self, Silences},
     codec::{
@@ -69,7 +69,7 @@ pub(super) struct Observer {
     pub(super) flushed: Arc<Flushed>,
     /// The snapshots that are being sent to followers.
     pub(super) sending: Arc<Sending>,
-    pub(super) leadership: watch::Receiver<Leadership>,
+    pub(super) leadership: watch::Receiver<KnownLeader>,
 }
 
 /// The facts about an append request that are needed to interpret its answer.

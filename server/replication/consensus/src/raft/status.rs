@@ -8,7 +8,7 @@ use super::{NodeId, RaftGroup, type_config::TypeConfig};
 
 /// The leader and the term of a group, as this node sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Leadership {
+pub struct KnownLeader {
     /// The leader, if one is known.
     pub leader: Option<NodeId>,
     /// The current Raft term.
@@ -21,7 +21,7 @@ pub struct Leadership {
 #[derive(Clone, Debug, Default)]
 pub struct Status {
     /// The leader and the term.
-    pub leadership: Leadership,
+    pub leadership: KnownLeader,
     /// The voters of the current membership.
     pub voters: Vec<NodeId>,
     /// Last index in the log.

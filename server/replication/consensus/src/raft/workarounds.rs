@@ -11,23 +11,20 @@
 //! None of this affects safety. No read depends on a lease, votes still compare terms and logs, and a hint only chooses
 //! the next request. The tests state what each function assumes of openraft.
 
-use std::{io, ops::Range, time::Duration};
+mod log;
 
-use bytes::Bytes;
-use holdfast_proto::peer;
-use holdfast_wal::GroupLog;
+use std::time::Duration;
+
 use openraft::{
-    EntryPayload,
     async_runtime::WatchReceiver,
     errors::{Fatal, RaftError},
-    raft::{ConflictHint, TransferLeaderRequest, VoteRequest, VoteResponse},
+    raft::{TransferLeaderRequest, VoteRequest, VoteResponse},
 };
 
-use super::{
-    Ballot, LogStore, Raft, codec,
-    type_config::{Entry, TypeConfig},
+pub(super) use self::log::{
+    conflict_hint, may_prefetch, synced_end, with_command, without_command,
 };
-use crate::limits;
+use super::{Ballot, Raft, type_config::TypeConfig};
 
 /// Starts an election without a pre-vote. Returns `false` if this node's vote is no longer `seen`, or does not reach the
 /// disk within `wait`. A leader ignores the call.
@@ -86,47 +83,6 @@ pub(super) async fn vote_despite_lease(
         // The metrics show a vote only once it is on disk.
         own_vote = answer.vote;
     }
-}
-
-/// Returns the last entry of `log` that is on disk. Leaders of older versions count it as acknowledged.
-pub(super) fn synced_end(log: &GroupLog, flushed: u64) -> Option<peer::LogId> {
-    let index = log.state().last?.index.min(flushed);
-    let term = log.term_of(index)?;
-    Some(peer::LogId { term, index })
-}
-
-/// Makes a hint of a follower's [`synced_end`]. If the leader has entries of that term, it continues after the last
-/// common one. Otherwise it searches by bisection.
-pub(super) fn conflict_hint(end: peer::LogId) -> ConflictHint<TypeConfig> {
-    ConflictHint::new(vec![codec::log_id_from_wire(end)])
-}
-
-/// Returns whether the entries in `range` are small enough to wait in memory. openraft reads all of a range before it
-/// applies the first entry, and never counts bytes.
-pub(super) fn may_prefetch(log: &GroupLog, range: Range<u64>) -> bool {
-    let entries = range.end.saturating_sub(range.start);
-    let bytes_max = entries.saturating_mul(limits::APPLY_PREFETCH_ENTRY_BYTES_MAX);
-    log.is_within(range, bytes_max.min(limits::APPEND_BYTES_MAX))
-}
-
-/// Empties the command of an entry that waits to be applied. The state machine calls [`with_command`].
-pub(super) fn without_command(mut entry: Entry) -> Entry {
-    if let EntryPayload::Normal(command) = &mut entry.payload {
-        command.0 = Bytes::new();
-    }
-    entry
-}
-
-/// Reads an entry again if its command is empty. It is committed and not applied, so the log still has it.
-pub(super) fn with_command(log: &LogStore, entry: Entry) -> io::Result<Entry> {
-    if !matches!(&entry.payload, EntryPayload::Normal(command) if command.0.is_empty()) {
-        return Ok(entry);
-    }
-    let index = entry.log_id.index;
-    let stored = log.read_due(index..index + 1)?.pop();
-    let stored = stored.expect("a missing entry is an error");
-    assert_eq!(stored.log_id, entry.log_id, "a committed entry has changed");
-    Ok(stored)
 }
 
 #[cfg(test)]

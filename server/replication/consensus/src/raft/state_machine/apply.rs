@@ -41,7 +41,7 @@ impl GroupStateMachine {
         {
             let (mut entry, responder) = item?;
             if let Some(log) = &self.log {
-                entry = crate::raft::workarounds::with_command(log, entry)?;
+                entry = crate::raft::workarounds::with_command(entry, |range| log.read_due(range))?;
             }
             let id = entry.log_id;
             let commands = self.begin_entry(entry)?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use holdfast_proto::{command::command::Op, etcdserverpb::PutRequest};
+use holdfast_proto::{command::command::Op, etcdserverpb::PutRequest, peer};
 use holdfast_wal::Log;
 use openraft::RaftLogReader;
 use parking_lot::Mutex;
@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::raft::{
-    NodeId, RaftGroup, Voter,
+    LogStore, NodeId, RaftGroup, Voter,
     scripted::{self, AppendAnswers, AppendRequests, Eventual, NEVER, Script, until},
 };
 

@@ -1,0 +1,57 @@
+//! The workarounds that concern the log: the search for a follower's position, and the memory of a catch-up.
+
+use std::{io, ops::Range};
+
+use bytes::Bytes;
+use holdfast_proto::peer;
+use holdfast_wal::GroupLog;
+use openraft::{EntryPayload, raft::ConflictHint};
+
+use crate::{
+    limits,
+    raft::type_config::{Entry, LogId, TypeConfig},
+};
+
+/// Returns the last entry of `log` that is on disk. Leaders of older versions count it as acknowledged.
+pub(in crate::raft) fn synced_end(log: &GroupLog, flushed: u64) -> Option<peer::LogId> {
+    let index = log.state().last?.index.min(flushed);
+    let term = log.term_of(index)?;
+    Some(peer::LogId { term, index })
+}
+
+/// Makes a hint of a follower's [`synced_end`]. If the leader has entries of that term, it continues after the last
+/// common one. Otherwise it searches by bisection.
+pub(in crate::raft) fn conflict_hint(end: LogId) -> ConflictHint<TypeConfig> {
+    ConflictHint::new(vec![end])
+}
+
+/// Returns whether the entries in `range` are small enough to wait in memory. openraft reads all of a range before it
+/// applies the first entry, and never counts bytes.
+pub(in crate::raft) fn may_prefetch(log: &GroupLog, range: Range<u64>) -> bool {
+    let entries = range.end.saturating_sub(range.start);
+    let bytes_max = entries.saturating_mul(limits::APPLY_PREFETCH_ENTRY_BYTES_MAX);
+    log.is_within(range, bytes_max.min(limits::APPEND_BYTES_MAX))
+}
+
+/// Empties the command of an entry that waits to be applied. The state machine calls [`with_command`].
+pub(in crate::raft) fn without_command(mut entry: Entry) -> Entry {
+    if let EntryPayload::Normal(command) = &mut entry.payload {
+        command.0 = Bytes::new();
+    }
+    entry
+}
+
+/// Reads an entry again if its command is empty. It is committed and not applied, so the log still has it.
+pub(in crate::raft) fn with_command(
+    entry: Entry,
+    read: impl FnOnce(Range<u64>) -> io::Result<Vec<Entry>>,
+) -> io::Result<Entry> {
+    if !matches!(&entry.payload, EntryPayload::Normal(command) if command.0.is_empty()) {
+        return Ok(entry);
+    }
+    let index = entry.log_id.index;
+    let stored = read(index..index + 1)?.pop();
+    let stored = stored.expect("a missing entry is an error");
+    assert_eq!(stored.log_id, entry.log_id, "a committed entry has changed");
+    Ok(stored)
+}
