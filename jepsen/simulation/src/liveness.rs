@@ -34,10 +34,11 @@ use holdfast_proto::command::command::Op;
 use rand::{random_bool, random_range};
 use tokio::time::sleep;
 
+pub use self::outage::Outage;
 use self::{
     core::Core,
     dead_holder::DeadHolder,
-    outage::{Outage, write_in_background},
+    outage::write_in_background,
     probes::{Probes, Request},
 };
 use crate::{
@@ -54,8 +55,12 @@ const CONGESTED_BOUND_MAX: Duration = Duration::from_secs(12);
 const BACKLOG_FORMS_IN: Duration = Duration::from_secs(5);
 
 /// Plays the phase, and returns its summary.
-pub async fn check(cluster: &mut Cluster, clients: &Arc<Clients>) -> Result<String> {
-    let (network, outage) = (&clients.network, Outage::draw(cluster));
+pub async fn check(
+    cluster: &mut Cluster,
+    clients: &Arc<Clients>,
+    outage: Outage,
+) -> Result<String> {
+    let network = &clients.network;
     outage.prepare(cluster).await?;
     // A holder that dies before the outage meets its elections. One that dies later mostly has a single leader.
     let mut holder = None;
@@ -133,10 +138,9 @@ async fn check_rules(
 
 /// Pauses whichever node leads, again and again, as an overcommitted host does.
 async fn pause_leaders(network: &Network) -> Infallible {
-    let (period, time) = (
-        random_range(1_500..3_500) * TICK,
-        random_range(300..900) * TICK,
-    );
+    // The nodes learn to wait for pauses that they all have. Only the longer ones go on causing elections.
+    let time = any([300, 700, 1_700, 2_000]) * TICK;
+    let period = time + random_range(500..1_500) * TICK;
     loop {
         sleep(period).await;
         if let Some(leader) = network.leader() {

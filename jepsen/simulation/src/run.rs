@@ -28,7 +28,8 @@ use crate::{
     determinism::simulate,
     faults::{self, any},
     layout::Layout,
-    leases, liveness,
+    leases,
+    liveness::{self, Outage},
     network::Network,
     node::{Settings, Timers},
     placement,
@@ -51,6 +52,9 @@ pub struct Options {
     /// Leave out the second phase, in which faults last. The first phase stays the same
     #[arg(long)]
     no_liveness: bool,
+    /// The kind of faults in the second phase [default: the seed decides]
+    #[arg(long, conflicts_with = "no_liveness")]
+    outage: Option<Outage>,
 }
 
 struct Outcome {
@@ -133,9 +137,12 @@ async fn play(dir: &Path, options: &Options) -> Result<Outcome> {
         log_bytes: any([64 << 10, 1 << 30, 1 << 30]),
     };
     tracing::info!(?layout, ?settings);
+    // It is drawn before any node runs, so that a change of the server leaves a seed its kind of outage.
+    let outage = options.outage.unwrap_or(Outage::draw(&layout));
+    let outage = (!options.no_liveness).then_some(outage);
     let mut cluster = Cluster::found(layout, settings, dir).await?;
     let clients = Clients::new(cluster.network.clone());
-    let played = play_phases(&mut cluster, &clients, options).await;
+    let played = play_phases(&mut cluster, &clients, outage).await;
     let (states, summary) = played.map_err(|error| anyhow!("{error:#}\n{cluster}"))?;
 
     let leader = cluster.network.leader();
@@ -155,7 +162,7 @@ async fn play(dir: &Path, options: &Options) -> Result<Outcome> {
 async fn play_phases(
     cluster: &mut Cluster,
     clients: &Arc<Clients>,
-    options: &Options,
+    outage: Option<Outage>,
 ) -> Result<(Vec<NodeState>, String)> {
     let network = cluster.network.clone();
     leases::grant_lasting(&network).await?;
@@ -176,10 +183,9 @@ async fn play_phases(
         cluster.heal().await?;
         cluster.complete_members().await?;
     }
-    let progress = if options.no_liveness {
-        "no second phase".to_owned()
-    } else {
-        liveness::check(cluster, clients).await?
+    let progress = match outage {
+        Some(outage) => liveness::check(cluster, clients, outage).await?,
+        None => "no second phase".to_owned(),
     };
 
     network.timeline.note("all faults end");

@@ -9,7 +9,9 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use clap::Args;
+use clap::{Args, ValueEnum};
+
+use crate::liveness::Outage;
 
 #[derive(Args)]
 pub struct Options {
@@ -28,6 +30,9 @@ pub struct Options {
     /// Leave out the second phase of each run, in which faults last
     #[arg(long)]
     no_liveness: bool,
+    /// The kind of faults in the second phase [default: each seed decides]
+    #[arg(long, conflicts_with = "no_liveness")]
+    outage: Option<Outage>,
     /// Go on after a seed has failed, and count the failures
     #[arg(long)]
     keep_going: bool,
@@ -64,12 +69,13 @@ pub fn run(options: &Options) -> Result<()> {
 
 fn run_seed(seed: u64, options: &Options) -> Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
-    let flag = if options.no_liveness {
-        " --no-liveness"
-    } else {
-        ""
-    };
-    let arguments = format!("run {seed}{flag}");
+    let mut arguments = format!("run {seed}");
+    if options.no_liveness {
+        arguments += " --no-liveness";
+    }
+    if let Some(outage) = options.outage.and_then(|it| it.to_possible_value()) {
+        arguments += &format!(" --outage {}", outage.get_name());
+    }
     let output = command.args(arguments.split(' ')).output()?;
     ensure!(
         output.status.success(),

@@ -14,6 +14,7 @@ use crate::{
     cluster::Cluster,
     determinism::TICK,
     faults::{self, Fault, any, victim},
+    layout::Layout,
     node::Timers,
     placement,
     production::{
@@ -42,8 +43,9 @@ const LASTING_FAULTS: [Fault; 17] = [
     Fault::Starvation,
 ];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Outage {
+    /// Any faults, in any combination.
     Mixed,
     /// The zones with full nodes lose their links. An arbiter is there for that.
     SplitZones,
@@ -58,8 +60,8 @@ pub enum Outage {
 }
 
 impl Outage {
-    pub fn draw(cluster: &Cluster) -> Self {
-        if cluster.network.layout.arbiter.is_some() && random_bool(0.4) {
+    pub fn draw(layout: &Layout) -> Self {
+        if layout.arbiter.is_some() && random_bool(0.4) {
             return Self::SplitZones;
         }
         match random_range(0..100) {
