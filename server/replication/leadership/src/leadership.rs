@@ -126,9 +126,14 @@ impl Leadership {
         matches!(&self.state, State::Leading(tenure) if !tenure.wants_to_lead())
     }
 
-    /// Returns whether a forced loss of the leadership still counts against this node.
+    /// Returns whether this node gives way, or such a loss still counts against it. Its peers must know that before they
+    /// have replaced it.
     pub fn gave_way_lately(&self, now: Instant) -> bool {
-        self.distrust.is_waiting(now)
+        self.gives_way() || self.distrust.is_waiting(now)
+    }
+
+    fn gives_way(&self) -> bool {
+        matches!(&self.state, State::Leading(tenure) if tenure.gives_way())
     }
 
     /// Returns the name of the state, for logs and tests.
@@ -152,7 +157,7 @@ impl Leadership {
             _ => !leads && before == Some(ballot),
         };
         if !still_holds {
-            if matches!(&self.state, State::Leading(tenure) if tenure.gives_way()) {
+            if self.gives_way() {
                 self.distrust
                     .fail(limits::DISTRUST_MIN, limits::DISTRUST_MAX, view.now);
             }

@@ -232,7 +232,7 @@ fn stuck_at(sent: Instant, pace: Pace) -> Instant {
     sent + limits::HAND_OVER_STUCK_AFTER + pace.two_steps()
 }
 
-/// Returns the voters that are strictly fitter than this leader, and can take over from it.
+/// Returns the fittest of the voters that are strictly fitter than this leader, and can take over from it.
 fn fitter_voters(view: &View, progress: &Progress) -> Vec<NodeId> {
     let own = view.fitness_as_leader(view.me());
     // The usual case, for hundreds of groups at each tick.
@@ -255,7 +255,14 @@ fn fitter_voters(view: &View, progress: &Progress) -> Vec<NodeId> {
         planted!(FullDiskIgnoresRank => if !own.has_space { return fitness.has_space });
         fitness.reaches_quorum && view.works_steadily(*node) && fitness > own
     };
-    view.others().filter(is_fitter).collect()
+    let mut fitter: Vec<NodeId> = view.others().filter(is_fitter).collect();
+    planted!(ArbiterPassesBlindly => return fitter);
+    // Otherwise the first to catch up would lead, even one that has just given way.
+    let best = view
+        .successor(fitter.iter().copied())
+        .map(|node| view.fitness(node));
+    fitter.retain(|node| Some(view.fitness(*node)) == best);
+    fitter
 }
 
 /// Returns how this leader fails to make progress, if it does.

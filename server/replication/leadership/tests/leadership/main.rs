@@ -92,5 +92,9 @@ fn a_full_disk_outranks_both_ends_of_a_broken_link_only() {
         arbiters: Vec::new(),
     };
     assert_eq!(targets_of(1, &faults), [4, 5]);
+    let faults = Faults {
+        full: vec![1, 4, 5],
+        ..faults
+    };
     assert_eq!(targets_of(2, &faults), [1, 4, 5]);
 }
