@@ -187,9 +187,8 @@ async fn propose_until_sealed(
     leases: &LeaseTerm,
     confirmed: &Notify,
 ) -> Option<()> {
-    // The first batch needs no confirmation: a quorum has just committed the first entry of the term. But keep-alives
-    // that have waited for the election go first, so that their leases need no checkpoint.
-    tokio::time::sleep(TICK_MIN).await;
+    // Keep-alives that have waited for the election get an earlier confirmation. So their leases need no checkpoint.
+    confirmed.notified().await;
     while !group.upgrade()?.read().0.is_sealed {
         group.upgrade()?.propose_due(leases).await;
         confirmed.notified().await;
