@@ -295,6 +295,7 @@ impl RaftGroup {
             let (publisher, leadership) = watch::channel(KnownLeader::default());
             let observer = Observer {
                 group_id,
+                log: log.clone(),
                 acked_states: acked_states.clone(),
                 flushed: flushed.clone(),
                 leadership: leadership.clone(),

@@ -14,6 +14,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use futures_util::{Stream, StreamExt, stream};
 use holdfast_host::disk_space::DiskSpace;
 use holdfast_proto::peer;
+use holdfast_wal::GroupLog;
 use openraft::{
     OptionalSend, RaftNetworkFactory,
     errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable},
@@ -41,6 +42,7 @@ use super::{
     snapshot_transfers::Sending,
     transport::{BoxFuture, PeerTransport, TransportError},
     type_config::{GroupId, NodeId, TypeConfig, Vote, Voter},
+    workarounds::last_shared_at_most,
 };
 use crate::limits;
 
@@ -65,6 +67,7 @@ pub struct NetworkFactory {
 #[derive(Clone)]
 pub(super) struct Observer {
     pub(super) group_id: GroupId,
+    pub(super) log: GroupLog,
     pub(super) acked_states: Arc<AckedStates>,
     pub(super) flushed: Arc<Flushed>,
     /// The snapshots that are being sent to followers.
@@ -334,7 +337,13 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 answers = opening => answers.map_err(Self::rpc_error)?,
                 () = &mut deposed => return Ok(stream::empty().boxed()),
             };
-            let answers = answers.take_until(deposed).map(move |answer| {
+            let answers = answers.take_until(deposed).map(move |mut answer| {
+                if let Ok(peer::AppendResponse {
+                    log_end: Some(end), ..
+                }) = &mut answer
+                {
+                    *end = last_shared_at_most(&observer.log.term_starts(), *end);
+                }
                 let answer = Self::result(&disk_space, target, answer);
                 if let Some(sent) = under_way.lock().pop_front() {
                     observer.answered(target, sent, &answer);

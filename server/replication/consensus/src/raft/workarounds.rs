@@ -22,7 +22,7 @@ use openraft::{
 };
 
 pub(super) use self::log::{
-    conflict_hint, may_prefetch, synced_end, with_command, without_command,
+    conflict_hint, last_shared_at_most, may_prefetch, synced_end, with_command, without_command,
 };
 use super::{Ballot, Raft, type_config::TypeConfig};
 

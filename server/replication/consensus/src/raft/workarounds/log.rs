@@ -4,7 +4,7 @@ use std::{io, ops::Range};
 
 use bytes::Bytes;
 use holdfast_proto::peer;
-use holdfast_wal::GroupLog;
+use holdfast_wal::{GroupLog, LogPos};
 use openraft::{EntryPayload, raft::ConflictHint};
 
 use crate::{
@@ -19,8 +19,25 @@ pub(in crate::raft) fn synced_end(log: &GroupLog, flushed: u64) -> Option<peer::
     Some(peer::LogId { term, index })
 }
 
-/// Makes a hint of a follower's [`synced_end`]. If the leader has entries of that term, it continues after the last
-/// common one. Otherwise it searches by bisection.
+/// Returns the last entry of the leader that a follower can have, whose log ends at `end`. That end alone would tell
+/// openraft little, if the leader has no entry of its term.
+pub(in crate::raft) fn last_shared_at_most(
+    term_starts: &[LogPos],
+    end: peer::LogId,
+) -> peer::LogId {
+    // The follower has no entry of a later term.
+    let later = term_starts.iter().find(|start| start.term > end.term);
+    let index = later.map_or(end.index, |later| {
+        end.index.min(later.index.saturating_sub(1))
+    });
+    match term_starts.iter().rfind(|start| start.index <= index) {
+        Some(&LogPos { term, .. }) => peer::LogId { term, index },
+        // That entry is purged.
+        None => end,
+    }
+}
+
+/// Makes openraft try the entries after `end` next, instead of a bisection. A wrong guess costs a round trip.
 pub(in crate::raft) fn conflict_hint(end: LogId) -> ConflictHint<TypeConfig> {
     ConflictHint::new(vec![end])
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
 use holdfast_proto::{command::command::Op, etcdserverpb::PutRequest, peer};
-use holdfast_wal::Log;
+use holdfast_wal::{Log, LogPos};
 use openraft::RaftLogReader;
 use parking_lot::Mutex;
 use prost::Message;
@@ -286,4 +286,18 @@ async fn a_large_command_is_applied_and_sent_whole_but_does_not_wait_in_memory()
             .await;
         assert_eq!(waiting == sent, waits_whole);
     }
+}
+
+#[test]
+fn the_search_skips_a_term_that_only_the_follower_has() {
+    let starts = [(2, 10), (4, 45), (6, 50)].map(|(term, index)| LogPos { term, index });
+    let guess = |term, index| {
+        let guess = last_shared_at_most(&starts, peer::LogId { term, index });
+        (guess.term, guess.index)
+    };
+    assert_eq!(guess(3, 47), (2, 44));
+    assert_eq!(guess(5, 30), (2, 30));
+    assert_eq!(guess(4, 47), (4, 47));
+    assert_eq!(guess(4, 60), (4, 49));
+    assert_eq!(guess(1, 20), (1, 20), "the leader has purged that term");
 }
