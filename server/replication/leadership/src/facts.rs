@@ -31,6 +31,8 @@ pub struct Work {
     pub committed: u64,
     /// On a leader: the last index in its log.
     pub appended: u64,
+    /// On a leader: the size of the entries that are not committed.
+    pub uncommitted_bytes: u64,
     /// On a leader: a number that changes when bytes of entries or snapshots reach a follower.
     pub arrived: u64,
 }

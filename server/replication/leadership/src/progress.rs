@@ -32,6 +32,9 @@ struct Backlog {
     committed: (u64, Duration),
     /// The longest time between two commits.
     longest_gap: Duration,
+    /// The uncommitted bytes at the start of the period.
+    first_bytes: u64,
+    bytes: u64,
 }
 
 impl Progress {
@@ -85,7 +88,10 @@ impl Progress {
             since: clock,
             committed: (work.committed, clock),
             longest_gap: Duration::ZERO,
+            first_bytes: work.uncommitted_bytes,
+            bytes: 0,
         });
+        backlog.bytes = work.uncommitted_bytes;
         let (committed, committed_at) = backlog.committed;
         backlog.longest_gap = backlog.longest_gap.max(clock - committed_at);
         if committed != work.committed {
@@ -109,8 +115,11 @@ impl Progress {
     /// one large write.
     pub(crate) fn backlog(&self) -> Duration {
         planted!(MovingBytesExcuseBacklog => return Duration::ZERO);
-        self.backlog
+        // A burst of writes drains by itself. Another leader would have to send it all again.
+        let lasting = self
+            .backlog
             .as_ref()
-            .map_or(Duration::ZERO, |it| self.clock - it.since - it.longest_gap)
+            .filter(|it| it.bytes >= it.first_bytes);
+        lasting.map_or(Duration::ZERO, |it| self.clock - it.since - it.longest_gap)
     }
 }

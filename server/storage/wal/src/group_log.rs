@@ -57,6 +57,11 @@ impl GroupLog {
         self.group.view.lock().is_within(range, bytes_max)
     }
 
+    /// Returns the bytes that the entries in `range` take on disk. It reads no entry.
+    pub fn bytes_of(&self, range: Range<u64>) -> u64 {
+        self.group.view.lock().sizes(range).sum()
+    }
+
     /// Returns the last purged position, followed by the first stored entry of each term, in ascending order.
     pub fn term_starts(&self) -> Vec<LogPos> {
         self.group.view.lock().term_starts()

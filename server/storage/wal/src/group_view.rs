@@ -123,13 +123,18 @@ impl GroupView {
 
     /// Returns whether the entries in `range` take at most `bytes_max` bytes on disk.
     pub fn is_within(&self, range: Range<u64>, bytes_max: u64) -> bool {
-        let live = self.range();
-        let mut indexes = range.start.max(live.start)..range.end.min(live.end);
         let mut bytes = 0;
-        indexes.all(|index| {
-            bytes += u64::from(self.slots[(index - self.first) as usize].len);
+        self.sizes(range).all(|size| {
+            bytes += size;
             bytes <= bytes_max
         })
+    }
+
+    /// Returns the bytes that each entry in `range` takes on disk.
+    pub fn sizes(&self, range: Range<u64>) -> impl Iterator<Item = u64> {
+        let live = self.range();
+        let indexes = range.start.max(live.start)..range.end.min(live.end);
+        indexes.map(|index| u64::from(self.slots[(index - self.first) as usize].len))
     }
 
     /// Returns the index range of the entries that are neither purged nor truncated.

@@ -18,12 +18,15 @@ impl RaftGroup {
             .filter(|(node, _)| **node != self.node_id);
         let positions = followers.map(|(node, matched)| (*node, matched.map(|id| id.index)));
         let behind = positions.filter(|(_, index)| *index < metrics.last_log_index);
+        let committed = metrics.local_committed.map_or(0, |id| id.index);
+        let appended = metrics.last_log_index.unwrap_or(0);
         Work {
             waiting: behind
                 .map(|(node, index)| (node, index.unwrap_or(0)))
                 .collect(),
-            committed: metrics.local_committed.map_or(0, |id| id.index),
-            appended: metrics.last_log_index.unwrap_or(0),
+            committed,
+            appended,
+            uncommitted_bytes: self.log.bytes_of(committed + 1..appended + 1),
             arrived: self.sending.chunks_stored(),
         }
     }

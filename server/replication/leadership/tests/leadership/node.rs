@@ -98,8 +98,8 @@ impl Node {
 
     pub fn step(&mut self, event: Event<'_>) -> Vec<Action> {
         self.lapses.observe(&self.suspicions, self.now);
-        for node in self.voters.to_vec() {
-            self.condition(node).lapse = self.lapses.of(node);
+        for &node in self.voters.iter() {
+            self.conditions.entry(node).or_default().lapse = self.lapses.of(node);
         }
         self.machine.step(&self.facts(), event)
     }
@@ -137,7 +137,10 @@ impl Node {
                 unled_for,
                 is_silent: false,
             },
-            work: self.work.clone(),
+            work: Work {
+                uncommitted_bytes: 1_000 * (self.work.appended - self.work.committed),
+                ..self.work.clone()
+            },
             may_campaign: true,
             election_timeout: Duration::from_secs(3),
             view,

@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `wait MS` | Time passes. The node gets only the ticks that it asks for, and one each second |
 //! | `load MS APPEND COMMIT` | The same, while bytes move, and entries are appended and committed at these intervals |
-//! | `append` | The leader appends an entry, and nothing moves |
+//! | `append COUNT` | The leader appends entries, and nothing moves |
 //! | `voters COUNT`, `arbiter N`, `prefer N...` | The members, and placement's order |
 //! | `elect N`, `vote N` | In the next term, N has won, or has only this node's vote |
 //! | `silent N BY...`, `gone N BY...`, `cut N M` | Suspicions of the failure detectors |
@@ -89,7 +89,7 @@ impl goldenscript::Runner for Runner {
 fn change_facts(node: &mut Node, name: &str, numbers: &[u64]) -> Result<(), String> {
     let now = node.now;
     match (name, numbers) {
-        ("append", []) => node.work.appended += 1,
+        ("append", &[count]) => node.work.appended += count,
         ("voters", &[count]) => node.voters = Voters::new(1..=count),
         ("arbiter", &[arbiter]) => node.preferences.arbiters.push(arbiter),
         ("prefer", order) => node.preferences.order = order.to_vec(),
