@@ -83,13 +83,21 @@ pub async fn status(
             None
         }
     };
-    let (rows, notes, backups, data_bytes) = tokio::join!(
+    let (rows, mut notes, backups, data_bytes) = tokio::join!(
         ask_all(client, given, &nodes, placement.as_ref()),
         Notes::ask(client, &nodes),
         Backups::ask(client, placement.is_some()),
         data_bytes(client, placement.is_some())
     );
     let mut rows = rows?;
+    for (id, row) in rows.iter().filter(|(_, row)| row.status.is_ok()) {
+        if nodes
+            .get(id)
+            .is_some_and(|node| strip(&node.client_url) != strip(&row.endpoint))
+        {
+            notes.ask_at(client, *id, &row.endpoint).await;
+        }
+    }
     if args.hash {
         add_hashes(client, &mut rows).await;
     }

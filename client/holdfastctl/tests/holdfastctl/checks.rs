@@ -57,6 +57,16 @@ fn endpoints_of_two_clusters_are_reported_with_both_ids() {
     assert_eq!(second.json(count)["count"], 0);
 }
 
+#[test]
+fn status_shows_the_warnings_of_a_node_that_answers_only_at_the_given_endpoint() {
+    let mut cluster = Cluster::start(&THREE_ZONES);
+    let wrong = cluster.advertise_wrongly(1);
+    cluster.until_ok(&format!("holdfastctl member list | grep {wrong}"));
+    cluster.until_ok("holdfastctl user add root:secret");
+    cluster.until_ok("holdfastctl auth enable");
+    cluster.until_ok("holdfastctl --user root:secret status | grep 'node 1.*peer port has no TLS'");
+}
+
 mod slow {
     use super::*;
 

@@ -85,6 +85,15 @@ impl Cluster {
         self.start_node(id);
     }
 
+    /// Restarts a node with an advertised client URL at which nothing listens. Returns that address.
+    pub fn advertise_wrongly(&mut self, id: u64) -> SocketAddr {
+        self.stop_node(id);
+        let wrong = holdfast_testing::ports::free_address();
+        self.servers.node_mut(id).config.node.advertise_client_url = format!("http://{wrong}");
+        self.start_node(id);
+        wrong
+    }
+
     fn start_node(&mut self, id: u64) {
         let node = self.servers.node_mut(id);
         node.start();

@@ -49,6 +49,17 @@ impl Notes {
         }
     }
 
+    /// Asks for missing warnings at the endpoint where a node has answered. Its advertised name may not resolve, and
+    /// that may be what it warns of.
+    pub async fn ask_at(&mut self, client: &Client, node: u64, endpoint: &str) {
+        if !self.warnings.contains_key(&node)
+            && let Ok(warnings) = client.with_timeout(TIMEOUT).warnings(endpoint).await
+            && !warnings.is_empty()
+        {
+            self.warnings.insert(node, warnings);
+        }
+    }
+
     pub fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
         if let Some(list) = &self.list {
