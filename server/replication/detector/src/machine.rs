@@ -8,7 +8,7 @@
 //!
 //! In each iteration, the caller calls `woke`, passes in all events, and then calls `tick`, which evaluates the peers.
 //! So a detector that ran late reads the waiting messages before it suspects a peer. It detects its own delay by
-//! comparing the time with the requested time of the tick. Messages that waited meanwhile are not used to measure the
+//! comparing the time with the requested time of the tick. Messages that waited meanwhile give only bounds of the
 //! round trip.
 //!
 //! - This module uses no clock, no sockets and no randomness.
@@ -24,7 +24,7 @@ use holdfast_host::Part;
 
 use super::{
     message::{Kind, Message, SentSuspicion},
-    peer::{Attempt, Connection, ConnectionId, Failure, Peer, Suspected, same_stall},
+    peer::{Arrival, Attempt, Connection, ConnectionId, Failure, Peer, Suspected, same_stall},
     report::Measured,
     suspicions::{Evidence, Stall, Suspicion, Suspicions},
     time::Time,
@@ -80,6 +80,9 @@ pub(super) struct Machine {
     due: Time,
     /// Whether the thread woke late, so that unread messages may have waited for an unknown time.
     is_late: bool,
+    woke_at: Time,
+    /// All messages that had arrived by this time have been read.
+    read_up_to: Time,
     stays_out: bool,
     connections: BTreeMap<ConnectionId, NodeId>,
     connections_made: u64,
@@ -104,6 +107,8 @@ impl Machine {
             beat_interval: limits::BEAT_INTERVAL,
             due: now,
             is_late: false,
+            woke_at: now,
+            read_up_to: now,
             stays_out: false,
             connections: BTreeMap::new(),
             connections_made: 0,
@@ -143,7 +148,11 @@ impl Machine {
     /// Records that the thread has woken, and measures its scheduling delay. After a late wake-up, the detector counts
     /// as late until all waiting input is read.
     pub fn woke(&mut self, has_unread: bool, now: Time) {
-        self.is_late &= has_unread;
+        if !has_unread {
+            self.is_late = false;
+            self.read_up_to = self.woke_at;
+        }
+        self.woke_at = now;
         if now < self.due {
             return;
         }
@@ -187,9 +196,14 @@ impl Machine {
 
     /// Handles a message from a peer, and closes the connections that it makes obsolete.
     pub fn received(&mut self, id: ConnectionId, message: &Message, now: Time) {
-        let is_late = self.is_late;
+        let arrival = Arrival {
+            after: self.read_up_to,
+            read_at: now,
+            is_late: self.is_late,
+            lateness: self.lateness.bound(),
+        };
         if let Some(peer) = self.peer_of(id) {
-            let obsolete = peer.received(id, message, is_late, now);
+            let obsolete = peer.received(id, message, arrival);
             obsolete.into_iter().for_each(|id| self.close(id, now));
         }
     }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use holdfast_host::Part;
 
 use self::calls::Calls;
+pub(super) use self::measuring::Arrival;
 use super::{
     message::{Kind, Message, SentSuspicion},
     suspicions::Evidence,
@@ -27,6 +28,7 @@ use crate::{NodeId, limits};
 
 mod calls;
 mod dialing;
+mod measuring;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct ConnectionId(pub u64);
@@ -127,7 +129,7 @@ pub(super) struct Peer {
     left: Option<u64>,
     pub round_trip: RoundTrip,
     /// The last time that this detector ran late. Echoes of earlier messages were delayed locally, so they give no
-    /// round trip.
+    /// exact round trip.
     excused_at: Time,
     /// The time at which the last suspicion of the peer ended. The outage may have delayed messages sent before then.
     cleared_at: Time,
@@ -196,15 +198,15 @@ impl Peer {
 
     // ---- events -----------------------------------------------------------------------------------
 
-    /// Handles a message from the peer. `is_late` means that it may have arrived well before `now`. Returns the
-    /// connections to close: those of another boot of the peer, and an outgoing one that this connection replaces.
+    /// Handles a message from the peer. Returns the connections to close: those of another boot of the peer, and an
+    /// outgoing one that this connection replaces.
     pub fn received(
         &mut self,
         id: ConnectionId,
         message: &Message,
-        is_late: bool,
-        now: Time,
+        arrival: Arrival,
     ) -> Vec<ConnectionId> {
+        let now = arrival.read_at;
         let is_incoming = self.incoming.iter().any(|incoming| incoming.id == id);
         let Some(connection) = self.connections().find(|connection| connection.id == id) else {
             return Vec::new();
@@ -212,7 +214,8 @@ impl Peer {
         if *connection.boot.get_or_insert(message.boot) != message.boot {
             return vec![id];
         }
-        connection.heard = Some((message.sent_at, (!is_late).then_some(now)));
+        let sent_before = connection.heard.map(|(sent_at, _)| sent_at);
+        connection.heard = Some((message.sent_at, (!arrival.is_late).then_some(now)));
         // Answer goodbyes too: a node that no longer votes or serves still tracks which peers are alive.
         connection.owes_answer = is_incoming;
         let sent_at = connection.sent_at;
@@ -225,14 +228,7 @@ impl Peer {
         }
         let mut obsolete = Vec::new();
         if let Some(echo) = echo {
-            if let Some(held) = message.held
-                && !is_late
-                && echo > self.excused_at
-            {
-                let round_trip = now.since(echo).saturating_sub(held);
-                let of_outage = self.by_heartbeats.is_some() || echo <= self.cleared_at;
-                self.round_trip.measured(round_trip, of_outage, now);
-            }
+            self.measure(echo, message, sent_before, arrival);
             obsolete = self.proved(message.boot, echo, is_incoming, now);
             obsolete.extend(self.promote(id));
         }

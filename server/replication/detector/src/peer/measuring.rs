@@ -1,0 +1,90 @@
+//! Learns the round trip to a peer from its echoes.
+//!
+//! An echo that has waited for a CPU gives no exact sample. On an overloaded machine far from its peer, every echo has
+//! waited. It still shows between which bounds the round trip lies. Without that, the timeout could stay below the
+//! round trip, and the peer would be suspected for good.
+
+use std::time::Duration;
+
+use super::Peer;
+use crate::{limits, message::Message, time::Time};
+
+/// What this detector knows about the arrival of a message.
+#[derive(Clone, Copy)]
+pub(crate) struct Arrival {
+    /// The message was not there yet at this time.
+    pub after: Time,
+    pub read_at: Time,
+    /// The detector ran late, so the message may have waited long.
+    pub is_late: bool,
+    /// The detector's usual scheduling delay.
+    pub lateness: Duration,
+}
+
+impl Peer {
+    /// Handles the first message that echoes the one sent at `echo`. `sent_before` is the time, on the peer's clock, of
+    /// its previous message on that connection.
+    pub(super) fn measure(
+        &mut self,
+        echo: Time,
+        message: &Message,
+        sent_before: Option<Time>,
+        arrival: Arrival,
+    ) {
+        let elapsed = arrival.read_at.since(echo);
+        let longest = elapsed.saturating_sub(message.held.unwrap_or_default());
+        let is_exact = message.held.is_some() && !arrival.is_late && echo > self.excused_at;
+        let is_overloaded = arrival.lateness.max(message.lateness) >= limits::OWN_DELAY_MIN;
+        let sample = if is_exact {
+            longest
+        } else if is_overloaded && let Some(sent_before) = sent_before {
+            // The peer did not have the echoed message when it sent its previous one.
+            let held_max = message.held.unwrap_or(message.sent_at.since(sent_before));
+            let shortest = arrival.after.since(echo).saturating_sub(held_max);
+            // The estimate moves only as far as the echo proves it wrong.
+            let estimate = self.round_trip.mean().unwrap_or_default();
+            estimate.max(shortest).min(longest)
+        } else {
+            // After a single pause, exact samples follow.
+            return;
+        };
+        let of_outage = self.by_heartbeats.is_some() || echo <= self.cleared_at;
+        self.round_trip.measured(sample, of_outage, arrival.read_at);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use rand::RngExt;
+
+    use super::*;
+    use crate::simulation::{Latency, World};
+
+    #[test]
+    fn overloaded_nodes_learn_the_round_trip_and_suspect_no_peer() {
+        let ms = Duration::from_millis;
+        for seed in 0..20 {
+            let round_trip = ms([2, 700][seed as usize % 2]);
+            let mut world = World::new(seed, 3, |_| Latency {
+                least: round_trip / 2,
+                jitter: Duration::ZERO,
+            });
+            for _ in 0..200 {
+                let wait = ms(world.rng.random_range(80..120));
+                (1..=3).for_each(|node| world.delay(node, wait));
+                world.run(world.now + wait + ms(1), |_, _| ());
+            }
+            world.is_calm().unwrap();
+            let machine = world.nodes[&1].machine.as_ref().unwrap();
+            for (_, measured) in machine.measured(Instant::now()) {
+                let measured = measured.round_trip.unwrap();
+                assert!(
+                    measured.abs_diff(round_trip) <= ms(2) + round_trip / 4,
+                    "seed {seed}: {measured:?}"
+                );
+            }
+        }
+    }
+}
