@@ -6,8 +6,9 @@
 //! - With a steady leader, by [`TICK`] and the time that its revocation waits and takes to commit. Leases that
 //!   run out together are revoked in batches of [`EXPIRY_BATCH_MAX`].
 //! - By the time in which no leader could answer keep-alives.
-//! - By its TTL at the first change of the leader since that keep-alive. A further change only leaves it at least
-//!   [`TICK`] and a round trip, so that a waiting keep-alive reaches the new leader.
+//! - By its TTL at the first change of the leader since that keep-alive.
+//! - By [`TICK`] and a round trip, once for each voter that is elected when the lease has run out. In that time, a
+//!   waiting keep-alive reaches the new leader.
 //! - By the time since its last checkpoint and a second, if a new leader was down or cut off during that time.
 
 use std::time::Duration;

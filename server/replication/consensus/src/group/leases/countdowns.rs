@@ -26,7 +26,13 @@ use crate::{
 /// - Each lease in `deadlines` has had a checkpoint in the applied state ever since it was inserted.
 pub(super) struct Countdowns {
     clock: Clock,
-    deadlines: BTreeMap<i64, Duration>,
+    deadlines: BTreeMap<i64, Deadline>,
+}
+
+struct Deadline {
+    at: Duration,
+    /// As a new leader, this replica has let the lease live beyond `at`.
+    had_grace: bool,
 }
 
 impl Countdowns {
@@ -63,21 +69,26 @@ impl Countdowns {
             self.deadlines.remove(&id);
             return;
         };
-        let deadline = self.clock.time(now) + Duration::from_secs(lease.remaining_seconds);
+        let at = self.clock.time(now) + Duration::from_secs(lease.remaining_seconds);
+        let deadline = self.deadlines.entry(id).or_insert(Deadline {
+            at,
+            had_grace: false,
+        });
         // Each checkpoint is rounded up and arrives late. With the earliest deadline, these errors do not add up.
-        let earliest = self.deadlines.entry(id).or_insert(deadline);
-        *earliest = deadline.min(*earliest);
+        deadline.at = deadline.at.min(at);
     }
 
-    /// Returns the time that a new leader gives a lease, if it has counted that lease down.
-    ///
-    /// A keep-alive may have waited for a commit of the old leader, while the countdown went on. It gets the time to
-    /// reach the new leader.
-    pub fn inherited(&self, id: i64, now: Instant, pace: Pace) -> Option<Duration> {
-        let remaining = self
-            .deadlines
-            .get(&id)?
-            .saturating_sub(self.clock.time(now));
-        Some(remaining.max(TICK + pace.round_trip))
+    /// Returns the time that this replica gives a lease when it is elected, if it has counted that lease down.
+    pub fn inherit(&mut self, id: i64, now: Instant, pace: Pace) -> Option<Duration> {
+        let deadline = self.deadlines.get_mut(&id)?;
+        let remaining = deadline.at.saturating_sub(self.clock.time(now));
+        // A keep-alive may have waited for a commit of the old leader, while the countdown went on. It gets the time to
+        // reach the new leader. It gets that once, because a series of short terms would otherwise keep the lease.
+        let grace = TICK + pace.round_trip;
+        if remaining < grace && !deadline.had_grace {
+            deadline.had_grace = true;
+            return Some(grace);
+        }
+        Some(remaining)
     }
 }

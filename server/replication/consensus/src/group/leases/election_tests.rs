@@ -79,7 +79,7 @@ impl Cluster {
             self.replicas[node].observe(LeaseEvent::Skipped, self.now);
         }
         let counted =
-            self.replicas[self.rng.random_range(0..3)].inherited(ID, self.now, Pace::default());
+            self.replicas[self.rng.random_range(0..3)].inherit(ID, self.now, Pace::default());
         self.table = Deadlines::new(self.now, Pace::default());
         self.table.load(ID, self.stored, counted, self.now);
         self.table.finish_loading();
@@ -117,6 +117,21 @@ fn a_dead_holders_lease_ends_within_twice_its_ttl_under_any_number_of_elections(
             cluster.elect();
             // In its first tick, a leader waits for keep-alives.
             term_ticks = 2..3 + seed % 40;
+        }
+    }
+}
+
+#[test]
+fn a_dead_holders_lease_ends_although_no_term_outlasts_the_wait_for_keep_alives() {
+    for seed in 0..500 {
+        let mut cluster = Cluster::new(seed);
+        let one_wait_of_each_replica = TICK * cluster.replicas.len() as u32;
+        let served_max = 2 * cluster.ttl() + one_wait_of_each_replica;
+        let mut term_ticks = 1..5 * cluster.stored.ttl_seconds;
+        while cluster.serve(term_ticks) {
+            assert!(cluster.served <= served_max, "seed {seed}");
+            cluster.elect();
+            term_ticks = 1..2;
         }
     }
 }

@@ -210,10 +210,10 @@ async fn load(
         let mut found = mvcc::leases(&view).peekable();
         while found.peek().is_some() {
             let batch: Result<Vec<_>, _> = found.by_ref().take(LOAD_BATCH_MAX).collect();
-            let countdowns = replica.countdowns.lock();
+            let mut countdowns = replica.countdowns.lock();
             let (mut deadlines, now) = (leases.deadlines.lock(), Instant::now());
             for (id, lease) in batch? {
-                deadlines.load(id, lease, countdowns.inherited(id, now, pace), now);
+                deadlines.load(id, lease, countdowns.inherit(id, now, pace), now);
             }
         }
         leases.deadlines.lock().finish_loading();
