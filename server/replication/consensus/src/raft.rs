@@ -300,6 +300,7 @@ impl RaftGroup {
                 flushed: flushed.clone(),
                 leadership: leadership.clone(),
                 sending: Arc::default(),
+                timing: timing.clone(),
             };
             let sending = observer.sending.clone();
             let network = NetworkFactory::new(observer, transport, disk_space.clone(), &tuning);

@@ -40,6 +40,7 @@ use super::{
     snapshot::{self, SnapshotData},
     snapshot_rate::SnapshotRate,
     snapshot_transfers::Sending,
+    timing::Timing,
     transport::{BoxFuture, PeerTransport, TransportError},
     type_config::{GroupId, NodeId, TypeConfig, Vote, Voter},
     workarounds::last_shared_at_most,
@@ -73,6 +74,7 @@ pub(super) struct Observer {
     /// The snapshots that are being sent to followers.
     pub(super) sending: Arc<Sending>,
     pub(super) leadership: watch::Receiver<KnownLeader>,
+    pub(super) timing: Arc<Timing>,
 }
 
 /// The facts about an append request that are needed to interpret its answer.
@@ -299,9 +301,11 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 };
                 let sent = observer.sent(target, &request);
                 let request = append_to_wire(group_id, request, observer.flushed.get());
-                // openraft sends no further heartbeat until this one has ended.
+                // openraft sends no further heartbeat until this one has ended. Its time limit is the interval, which
+                // can be shorter than the round trip to a quorum.
+                let patience = option.hard_ttl() + 2 * observer.timing.pace().round_trip;
                 let answer = self.transport.heartbeat(target, request);
-                let answer = tokio::time::timeout(option.hard_ttl(), answer).await;
+                let answer = tokio::time::timeout(patience, answer).await;
                 let answer = answer.map_err(|e| RPCError::Network(NetworkError::new(&e)))?;
                 let answer = Self::result(&disk_space, target, answer);
                 observer.answered(target, sent, &answer);

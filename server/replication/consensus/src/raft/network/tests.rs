@@ -6,6 +6,7 @@ use holdfast_testing::{until, within_a_minute};
 
 use super::*;
 use crate::raft::{
+    Pace,
     acked::Broken,
     scripted::{self, AppendAnswers, AppendRequests, Eventual, Script, answered, confirm, put},
 };
@@ -129,6 +130,43 @@ async fn a_lost_heartbeat_does_not_hold_back_the_next() {
         peers.heartbeats.load(Ordering::Relaxed) > 1
     })
     .await;
+}
+
+/// Followers whose answers to heartbeats take a round trip.
+struct Distant {
+    round_trip: Duration,
+    answers: Arc<AtomicUsize>,
+}
+
+impl Script for Distant {
+    fn append(&self, _: NodeId, requests: AppendRequests) -> Eventual<AppendAnswers> {
+        answered(requests, confirm)
+    }
+
+    fn heartbeat(&self, _: NodeId, request: peer::AppendRequest) -> Eventual<peer::AppendResponse> {
+        let (round_trip, answers) = (self.round_trip, self.answers.clone());
+        Box::pin(async move {
+            tokio::time::sleep(round_trip).await;
+            answers.fetch_add(1, Ordering::Relaxed);
+            Ok(confirm(&request))
+        })
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_heartbeat_is_answered_although_the_round_trip_is_longer_than_its_interval() {
+    let tuning = scripted::of_a_lasting_leader();
+    let round_trip = 4 * tuning.heartbeat_interval;
+    let peers = Arc::new(Distant {
+        round_trip,
+        answers: Arc::default(),
+    });
+    let (raft, _log, _dir) = scripted::leader(peers.clone(), tuning).await;
+    raft.set_pace(Pace {
+        round_trip,
+        ..Pace::default()
+    });
+    until("an answer", || peers.answers.load(Ordering::Relaxed) > 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
