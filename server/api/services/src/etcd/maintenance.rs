@@ -141,14 +141,21 @@ pub(crate) async fn hand_over(
         .elector()
         .hand_over(to, deadline)
         .await
-        .map_err(|e| match e {
-            HandOverError::NotLeader(_) => status::not_leader(),
-            HandOverError::NotAVoter(_) | HandOverError::Arbiter(_) => status::bad_transferee(),
-            HandOverError::NoVoterReady(_)
-            | HandOverError::BrokenLink(..)
-            | HandOverError::LessFit(..)
-            | HandOverError::TimedOut => Status::unavailable(format!("holdfast: {e}")),
-        })
+        .map_err(|error| hand_over_status(&error))
+}
+
+fn hand_over_status(error: &HandOverError) -> Status {
+    match error {
+        HandOverError::NotLeader(_) => status::not_leader(),
+        HandOverError::NotAVoter(_) | HandOverError::Arbiter(_) => status::bad_transferee(),
+        // A client takes "unavailable" to mean that the transfer may have begun.
+        HandOverError::BrokenLink(..) | HandOverError::LessFit(..) => {
+            Status::failed_precondition(format!("holdfast: {error}"))
+        }
+        HandOverError::NoVoterReady(_) | HandOverError::TimedOut => {
+            Status::unavailable(format!("holdfast: {error}"))
+        }
+    }
 }
 
 #[tonic::async_trait]
@@ -331,5 +338,22 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(MoveLeaderResponse {
             header: self.header(&replica).await,
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tonic::Code;
+
+    use super::*;
+
+    #[test]
+    fn a_refused_transfer_does_not_look_like_one_that_may_have_begun() {
+        let code = |error| hand_over_status(&error).code();
+        assert_eq!(
+            code(HandOverError::BrokenLink(2, 3)),
+            Code::FailedPrecondition
+        );
+        assert_eq!(code(HandOverError::TimedOut), Code::Unavailable);
     }
 }
