@@ -9,7 +9,7 @@
 //!       encoding (hex, base64, escapes) ──────────────────────────────┘      exit: the exit code
 //! ```
 
-use std::{io::Write, process::ExitCode};
+use std::{io::Write, process::ExitCode, time::Duration};
 
 use clap::CommandFactory;
 use holdfast_client::Client;
@@ -35,6 +35,9 @@ use output::Screen;
 /// Uses mimalloc, because requests make many small, short-lived allocations on many threads.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// How long background tasks get to clean up after the command has ended.
+const SHUTDOWN_WAIT_MAX: Duration = Duration::from_millis(500);
 
 fn main() -> ExitCode {
     let args = Args::from_process();
@@ -68,7 +71,10 @@ fn run(args: Args) -> Result<Code, Failure> {
         runtime.worker_threads(bench::threads(bench.load.as_ref()));
     }
     let runtime = runtime.enable_all().build()?;
-    runtime.block_on(dispatch(args))
+    let result = runtime.block_on(dispatch(args));
+    // A look-up cannot be cancelled, and a dead name server would delay the exit.
+    runtime.shutdown_timeout(SHUTDOWN_WAIT_MAX);
+    result
 }
 
 async fn dispatch(args: Args) -> Result<Code, Failure> {
