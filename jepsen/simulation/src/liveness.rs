@@ -9,7 +9,7 @@
 //!
 //! | rule | what must hold |
 //! | --- | --- |
-//! | `answers` | No full node of the core goes longer than the bound without an answered write, read and keep-alive |
+//! | `answers` | No full node of the core goes longer than the bound without an answered write, read and keep-alive. A keep-alive gets two more commits |
 //! | `calls` | No call fails that starts at such a node after the bound |
 //! | `rest` | After the bound, the term stops rising |
 //! | `lease` | The lease of a dead holder ends in time |
@@ -82,6 +82,7 @@ pub async fn check(
         clients,
         nodes: &nodes,
         bound,
+        checkpoint_time: core.checkpoint_time(cluster),
     };
     let checked = async {
         let gap = check_rules(cluster, &probes, &core, outage, holder).await?;
@@ -186,6 +187,11 @@ async fn check_congested(cluster: &mut Cluster, probes: &Probes<'_>, leader: Nod
     let bytes = THIN_UPLINK_BYTES_PER_SECOND as f64 * time.as_secs_f64();
     write_in_background(probes.clients, leader, bytes as usize);
     let requests = [Request::Read, Request::KeepAlive];
+    // No election comes before these keep-alives, so they need no commit.
+    let probes = Probes {
+        checkpoint_time: Duration::ZERO,
+        ..*probes
+    };
     let probed = probes.during(&requests, sleep(time).map(Ok)).await;
     probed
         .map(drop)

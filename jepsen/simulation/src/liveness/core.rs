@@ -59,6 +59,12 @@ impl Core {
         Duration::from_secs(5) + 10 * self.step(cluster)
     }
 
+    /// Returns how much longer than a write the first keep-alive after an election can take. It waits for the commit of
+    /// a checkpoint, and then for that of its removal. Each commit can wait for a sync that is under way.
+    pub fn checkpoint_time(&self, cluster: &Cluster) -> Duration {
+        4 * self.step(cluster)
+    }
+
     /// Returns the longest time of one step of Raft: a round trip, a sync, and a wait for the CPU at each end.
     ///
     /// It counts each node that can lead. The cluster does not know the core, and rightly keeps a slower leader that works.

@@ -60,6 +60,8 @@ pub struct Probes<'a> {
     /// The nodes that must serve.
     pub nodes: &'a [NodeId],
     pub bound: Duration,
+    /// How much longer than `bound` the gap between two answered keep-alives may be.
+    pub checkpoint_time: Duration,
 }
 
 impl Probes<'_> {
@@ -94,6 +96,10 @@ impl Probes<'_> {
         let (start, (report, mut outcomes)) = (Instant::now(), mpsc::unbounded_channel());
         let (mut answered_at, mut longest_gap) = (start, Duration::ZERO);
         let (mut ticks, mut last_error) = (interval(bound / REQUESTS_PER_BOUND), None);
+        let gap_max = match request {
+            Request::Write | Request::Read => bound,
+            Request::KeepAlive => bound + self.checkpoint_time,
+        };
         let is_after_bound = |sent: Instant| sent >= start + bound;
         // The calls that must succeed, and have not ended.
         let mut awaited = 0;
@@ -113,9 +119,9 @@ impl Probes<'_> {
                     }
                     Err(error) => last_error = Some(error),
                 },
-                () = sleep_until((answered_at + bound).into()) => {
+                () = sleep_until((answered_at + gap_max).into()) => {
                     let error: String = last_error.unwrap_or_else(|| "none".to_owned());
-                    let how = format!("node {node} has answered no {request:?} for {bound:.1?} (last error: {error})");
+                    let how = format!("node {node} has answered no {request:?} for {gap_max:.1?} (last error: {error})");
                     return Err(timeline.broken("answers", how));
                 }
                 _ = ticks.tick() => if !is_over.get() {
