@@ -54,6 +54,10 @@ impl RaftGroup {
             flushed.map_err(stopped)?;
         }
         let upto = upto.min(*store.durable_applied().borrow());
+        // The store also reports 0 when nothing is durable. The first entry goes with the next purge.
+        if upto == 0 {
+            return Ok(());
+        }
         self.purge(upto).await
     }
 

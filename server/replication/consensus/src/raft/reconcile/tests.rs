@@ -213,6 +213,10 @@ async fn nothing_is_purged_that_was_applied_again_and_is_not_on_the_disk() {
     let raft = leads(&log, &store, dir.path(), 2).await;
     let durable = store.durable_applied();
     assert_eq!(*durable.borrow(), 0);
+    raft.checkpoint_and_purge(0).await.unwrap();
+    // openraft handles its calls in order, so the purge would be over after this write.
+    raft.propose(put()).await.unwrap();
+    assert_eq!(log.group(1).unwrap().state().purged, None);
     raft.checkpoint_and_purge(10).await.unwrap();
     assert!(*durable.borrow() >= 10, "{durable:?}");
     raft.shutdown().await;
