@@ -15,6 +15,7 @@
 
 mod choice;
 mod error;
+mod leases;
 mod new_members;
 mod registry;
 mod replay;
@@ -181,10 +182,14 @@ impl Plan {
                     let (replayed, safe) = Replay::run(survivor, group, &replica)?;
                     let (voter, kept) = (survivor.node.node_id, replayed.revisions().current);
                     let continues_at = Clock::now().above_lost(kept, 0, SKIPPED_REVISIONS);
+                    let mut commands = skip_to(continues_at);
+                    let removals =
+                        leases::remove_checkpoints(&replayed.state).map_err(survivor.failed())?;
+                    commands.extend(removals.into_iter().map(command));
                     takeovers.push(Takeover {
                         group,
                         voter,
-                        commands: skip_to(continues_at),
+                        commands,
                     });
                     keyspace.voters = vec![voter];
                     keyspace.readers.clear();

@@ -6,6 +6,7 @@ use std::{
     path::PathBuf,
     process::{Command, Stdio},
     sync::Arc,
+    time::Instant,
 };
 
 use holdfast_client::{
@@ -146,6 +147,36 @@ fn the_stated_loss_contains_the_real_loss() {
             with_loss += usize::from(trial(rng, [5, 3][number % 2]).await > 0);
         }
         println!("{trials} trials, {with_loss} with lost writes, 0 outside the stated range");
+    });
+}
+
+#[test]
+fn a_lease_keeps_its_time_although_the_survivor_has_missed_its_keep_alive() {
+    const TTL: i64 = 30;
+    run(async |rng| {
+        let mut cluster = Cluster::start(rng).await;
+        let client = cluster.client(2).await;
+        let lease = client.lease_grant(TTL).await.unwrap().id;
+        // A new leader writes the remaining time to the log, every three seconds.
+        client.transfer_leader(0).await.unwrap();
+        until("two checkpoints", PATIENCE, async || {
+            let left = client.lease_time_to_live(lease).await.unwrap().ttl;
+            ensure(left < TTL - 7, &left)
+        })
+        .await;
+        cluster.node_mut(1).kill9();
+        let renewed_at = Instant::now();
+        client.lease_keep_alive_once(lease).await.unwrap();
+        cluster.node_mut(2).kill9();
+        cluster.node_mut(3).kill9();
+
+        let (is_ok, done) = recover(&cluster, &[1], &CONFIRM);
+        assert!(is_ok, "{done}");
+        cluster.node_mut(1).start();
+        let client = cluster.client(1).await;
+        let left = client.lease_time_to_live(lease).await.unwrap().ttl;
+        let passed = renewed_at.elapsed().as_secs() as i64 + 1;
+        assert!(left >= TTL - passed, "{left} s are left after {passed} s");
     });
 }
 

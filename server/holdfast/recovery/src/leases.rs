@@ -1,0 +1,27 @@
+//! Gives the leases of a recovered keyspace their full time again.
+//!
+//! A keep-alive removes the checkpoint of its lease. That entry may be among the lost ones, and the lease would then end
+//! before the time that its holder was promised.
+
+use holdfast_consensus::limits::lease::INHERITED_BATCH_MAX;
+use holdfast_mvcc::{Reader, StateError};
+use holdfast_proto::command::{LeaseCheckpoint, command::Op, lease_checkpoint::Remaining};
+
+/// Returns the operations that remove all checkpoints of leases from `state`.
+pub(crate) fn remove_checkpoints<R: Reader>(state: &R) -> Result<Vec<Op>, StateError<R::Error>> {
+    let mut removals = Vec::new();
+    for found in holdfast_mvcc::leases(state) {
+        let (id, lease) = found?;
+        if lease.remaining_seconds > 0 {
+            removals.push(Remaining {
+                id,
+                granted_at: lease.granted_at,
+                remaining_seconds: 0,
+            });
+        }
+    }
+    let batches = removals.chunks(INHERITED_BATCH_MAX).map(<[_]>::to_vec);
+    Ok(batches
+        .map(|leases| Op::LeaseCheckpoint(LeaseCheckpoint { leases }))
+        .collect())
+}
