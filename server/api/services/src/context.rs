@@ -30,7 +30,7 @@ use holdfast_proto::{
     metadata::{CLIENT_ID, HAS_LEADER, KEYSPACE, REQUEST_SEQ, RETRY},
 };
 use holdfast_standing::Standing;
-use holdfast_transport::{Participation, roster_exchange::Gossip};
+use holdfast_transport::{Forwarded, Participation, roster_exchange::Gossip};
 use http::{Extensions, HeaderMap};
 use tokio::sync::watch;
 use tonic::{Request, Status, metadata::MetadataMap};
@@ -198,6 +198,10 @@ impl ServiceContext {
                 Box::pin(self.missing_group(name, headers, deadline)).await?
             }
         };
+        // This node may have no way to the leader either, and it must not forward again. The sender tries the next one.
+        if request.extensions().get::<Forwarded>().is_some() && group.is_degraded() {
+            return Err(status::degraded());
+        }
         // An etcd node forgets its leader after an election timeout, so a quorum confirmation of that age suffices.
         // Clients that require a leader on every request then do not cause a read-index round each time.
         if wants_leader(headers)

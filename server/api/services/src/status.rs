@@ -75,6 +75,11 @@ pub(super) fn not_served(why: impl Display) -> Status {
     not_appended(Status::unavailable(format!("holdfast: {why}")))
 }
 
+/// Refuses a request because the local replica is degraded.
+pub(super) fn degraded() -> Status {
+    not_served("the replica on this node is degraded; ask another node")
+}
+
 fn with_reason(mut status: Status, reason: impl Display) -> Status {
     let value = MetadataValue::from_bytes(reason.to_string().as_bytes());
     status.metadata_mut().insert_bin(REASON, value);

@@ -57,7 +57,8 @@ impl Cluster {
         Self::new(rng, 3, settings)
     }
 
-    fn new(rng: &mut StdRng, nodes: u64, settings: impl Fn(&mut Config)) -> Self {
+    /// Like [`Self::down`], with any number of nodes.
+    pub fn new(rng: &mut StdRng, nodes: u64, settings: impl Fn(&mut Config)) -> Self {
         let (workdir, ports) = (Workdir::new(), free_ports(rng, 2 * nodes as usize));
         let member = |(id, ports): (u64, &[u16])| Member {
             id,

@@ -1,6 +1,6 @@
 //! Tests of links that fail while every node runs. A majority is connected, so its clients must be served.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use holdfast_client::Client;
 use holdfast_links::{LinkFault, LinkState};
@@ -107,6 +107,28 @@ fn both_sites_serve_while_only_the_arbiter_connects_them() {
 #[test]
 fn both_sites_serve_while_only_the_arbiter_carries_large_packets() {
     run(async |rng| check_detour(rng, wrong_mtu()).await);
+}
+
+#[test]
+fn a_site_without_the_leader_writes_although_its_nodes_are_nearer_than_the_arbiter() {
+    run(async |rng| {
+        let mut cluster = Cluster::new(rng, 5, |_| {});
+        cluster
+            .node_mut(5)
+            .configure(|it| it.node.role = Role::Arbiter);
+        let [between_sites, to_arbiter] = <[Arc<LinkState>; 2]>::default();
+        to_arbiter.set(LinkFault::distance(Duration::from_millis(10)));
+        for node in [3, 4] {
+            route_through(&mut cluster, node, 1, &between_sites).await;
+            route_through(&mut cluster, node, 2, &between_sites).await;
+            route_through(&mut cluster, node, 5, &to_arbiter).await;
+        }
+        cluster.start_all_and_wait().await;
+        cluster.make_leader(1).await;
+        let client = cluster.stock_client(3).await;
+        between_sites.set(cut());
+        until_written(&client, b"through the arbiter").await;
+    });
 }
 
 async fn check_detour(rng: &mut StdRng, between_sites: LinkFault) {

@@ -2,7 +2,7 @@
 //!
 //! Serializable reads are not forwarded: they need neither the disk nor the leader, and on one voter they must never go
 //! back in time. Hash requests are not forwarded, because they describe this replica. A request that another node has
-//! forwarded is never forwarded again.
+//! forwarded is refused, so that this node is not chosen just because it is near.
 
 use std::{sync::Arc, time::Instant};
 
@@ -18,7 +18,7 @@ use crate::{context::ServiceContext, status};
 /// Returns the status for a request that a degraded replica did not execute. The status is marked so that the fast path
 /// forwards the request.
 pub(crate) fn refusal<T>(group: &Group, request: &tonic::Request<T>) -> Status {
-    let mut refusal = status::not_served("the replica on this node is degraded; ask another node");
+    let mut refusal = status::degraded();
     let elsewhere = Elsewhere::new(group.keyspace(), request.metadata().as_ref().clone());
     refusal.set_source(Arc::new(elsewhere));
     refusal
