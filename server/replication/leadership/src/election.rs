@@ -3,7 +3,7 @@
 //! A vote for a leader gives it a leader lease, during which the voter elects no other node. Failover treats that lease
 //! as *void* when the answers show that the leader has failed ([`Answers::lease`]).
 //!
-//! When every lease in the answers is void, the logs decide who can win. The fittest of those campaigns, and the others
+//! When the lease of the last winner is void, the logs decide who can win. The fittest of those campaigns, and the others
 //! wait for their turn. Voters that have the same answers compute the same order.
 //!
 //! No voter campaigns during an election. On slow disks that is a long wait, so it ends when the answers show that the
@@ -256,15 +256,19 @@ impl Answers<'_> {
         if !self.is_quorum(|_| true) {
             return Decision::NoQuorum;
         }
+        // Each election that was won has ended the leaderships of all earlier terms.
+        let ballots = self.of_voters().map(|(_, election)| election.ballot);
+        let won = ballots.filter(|ballot| ballot.committed);
+        let last_won = won.max_by_key(|ballot| ballot.term);
         // A leader that answers stays, unless it has failed in another way, as by a stalled disk.
         for (node, election) in self.of_voters() {
-            if election.leads && !(self.has_failed)(node, election.ballot.term) {
+            let is_replaced = last_won.is_some_and(|won| won.term > election.ballot.term);
+            if election.leads && !is_replaced && !(self.has_failed)(node, election.ballot.term) {
                 return Decision::Led(node);
             }
         }
-        // Every lease in the answers must be void.
-        let ballots = self.of_voters().map(|(_, election)| election.ballot);
-        for ballot in ballots.filter(|ballot| ballot.committed) {
+        // The lease of the last winner must be void.
+        if let Some(ballot) = last_won {
             match self.lease(ballot.node, ballot.term) {
                 Lease::Held => return Decision::Held(ballot.node),
                 Lease::Undecided => return Decision::ElectionUnderWay,

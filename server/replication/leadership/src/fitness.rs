@@ -6,6 +6,7 @@
 use std::{cmp::Reverse, fmt, time::Duration};
 
 use holdfast_detector::Evidence;
+use holdfast_host::Part;
 
 use crate::{NodeId, View, limits};
 
@@ -116,7 +117,12 @@ impl View {
 
     /// Returns the fitness of `node` while it leads. Its commits then show more than its past.
     pub(crate) fn fitness_as_leader(&self, node: NodeId) -> Fitness {
+        // If every quorum needs this node, another leader would wait for its log and its answers too.
+        let holds_up_any_leader = self
+            .stall(node)
+            .is_some_and(|(part, _)| part != Part::Apply && !self.has_quorum_without(node));
         Fitness {
+            works: self.works(node) || holds_up_any_leader,
             is_trusted: true,
             ..self.fitness(node)
         }
@@ -158,10 +164,25 @@ impl View {
         self.works(node) && !self.has_just_stalled(node)
     }
 
-    /// Returns whether the voters that work are a quorum even without `node`.
+    /// Returns whether another voter could commit without `node`.
     pub fn has_quorum_without(&self, node: NodeId) -> bool {
-        self.voters
-            .is_quorum(|voter| voter != node && self.works_steadily(voter))
+        let mut others = self.voters.iter().copied().filter(|voter| *voter != node);
+        others.any(|other| self.works_steadily(other) && self.commits_without(other, node))
+    }
+
+    /// Returns whether `leader` is linked with a quorum of voters that work, even without `node`.
+    pub(crate) fn commits_without(&self, leader: NodeId, node: NodeId) -> bool {
+        let follows =
+            |voter| voter != node && self.works_steadily(voter) && self.is_linked(leader, voter);
+        self.voters.is_quorum(follows)
+    }
+
+    /// Returns the voters that a poll asks. It waits for all of them, so it leaves out those that will hardly answer.
+    pub fn polled(&self) -> impl Iterator<Item = NodeId> {
+        // A lost large message holds up all later ones on its connection.
+        let is_stuck = |node| self.is_blocked(self.me(), node) && self.is_disabled(node);
+        self.others()
+            .filter(move |node| !self.suspects(*node) && !is_stuck(*node))
     }
 
     /// Returns whether other voters may campaign against the leader `node`. One broken link is not enough.

@@ -298,10 +298,7 @@ fn others_do_better(view: &View, failing: Failing) -> bool {
         },
     };
     view.others().any(|candidate| {
-        let follows = |voter| {
-            voter != view.me() && view.works_steadily(voter) && view.is_linked(candidate, voter)
-        };
-        view.fitness(candidate) > own && view.voters.is_quorum(follows)
+        view.fitness(candidate) > own && view.commits_without(candidate, view.me())
     })
 }
 

@@ -1,7 +1,7 @@
 //! Decides whether the replica on this node is degraded, so that other nodes should answer its clients.
 //!
 //! A replica is degraded if it has stopped, if its disk or its state machine stalls, or if it is far behind its leader.
-//! A quorum of the other voters must be healthy, because otherwise no other node would do better.
+//! A quorum of the other voters must be healthy and linked, because otherwise no other node would do better.
 //!
 //! It is also degraded if it reaches its leader only through another voter. Mostly that voter then gets the leadership.
 //! But an arbiter does not, and no leader moves for a reader.
@@ -37,15 +37,14 @@ impl Degraded {
     pub(super) fn judge(&self, view: &View, raft: &RaftGroup, behind_since: Option<Instant>) {
         let was_degraded = self.is_degraded();
         let mut symptom_at = self.symptom_at.lock();
-        if needs_detour(view, raft) {
-            *symptom_at = Some(view.now);
-        } else if !view.has_quorum_without(view.me()) {
+        if !view.has_quorum_without(view.me()) {
             // Without this rule, a stall of a shared disk would degrade all replicas at once.
             *symptom_at = None;
         } else if has_symptom(view, raft, behind_since, was_degraded) {
             *symptom_at = Some(view.now);
         }
-        let is_degraded = symptom_at.is_some_and(|at| view.now < at + limits::DEGRADED_HOLD);
+        let is_ill = symptom_at.is_some_and(|at| view.now < at + limits::DEGRADED_HOLD);
+        let is_degraded = is_ill || needs_detour(view, raft);
         if is_degraded != was_degraded {
             self.is_degraded.send_replace(is_degraded);
         }
@@ -57,7 +56,7 @@ fn needs_detour(view: &View, raft: &RaftGroup) -> bool {
     let leader = raft.leadership().borrow().leader;
     if let Some(leader) = leader
         && !view.suspects(leader)
-        && !raft.misses_leader()
+        && (leader == view.me() || !raft.misses_leader())
     {
         return view.is_blocked(view.me(), leader) && view.has_detour(leader);
     }
@@ -67,7 +66,8 @@ fn needs_detour(view: &View, raft: &RaftGroup) -> bool {
         .suspicions
         .suspicions()
         .filter(|(_, it)| view.now >= it.since + steady);
-    cut_off.any(|(node, _)| view.has_detour(node))
+    // During an election, no other voter has a leader either.
+    cut_off.any(|(node, _)| view.has_detour(node)) && !raft.election_state().0.settling
 }
 
 /// Returns whether the replica is stopped, stalled or lagging. The thresholds are lower for a replica that is already

@@ -81,8 +81,10 @@ impl RaftGroup {
 
     /// Returns whether the leader that this node follows has gone silent. It may have a successor that this node cannot hear.
     pub(crate) fn misses_leader(&self) -> bool {
-        let age = self.timing.heard_age(self.term());
-        age.is_some_and(|age| age > self.timing.heard_age_max())
+        // A snapshot can name a leader that sends no heartbeat afterwards.
+        let heard_age = self.timing.heard_age(self.term());
+        let age = heard_age.unwrap_or_else(|| self.election_state().1.ballot_age);
+        age > self.timing.heard_age_max()
     }
 
     /// Sets the measured speed of the voters. The times of elections and transfers grow with it.

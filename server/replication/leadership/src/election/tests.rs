@@ -296,3 +296,19 @@ fn a_restart_that_is_reported_late_does_not_end_the_next_leadership() {
     assert!(!is_ended_by_restart(2, 2, Some(&answer(2, true))));
     assert!(!is_ended_by_restart(3, 2, None));
 }
+
+#[test]
+fn the_lease_of_a_replaced_leader_delays_no_election() {
+    let mut outdated = follower(7);
+    (outdated.ballot.term, outdated.ballot.node) = (4, 5);
+    let answers = [(1, follower(9)), (2, follower(8)), (4, outdated)];
+    let voters = [1, 2, 3, 4, 5];
+    assert_eq!(
+        decision_with(1, &voters, &answers, &[LEADER], &[]),
+        stand(0)
+    );
+    assert_eq!(
+        decision_with(1, &voters, &answers, &[], &[]),
+        Decision::Held(LEADER)
+    );
+}

@@ -83,7 +83,7 @@ impl Failover {
         let mut questions: BTreeMap<NodeId, Vec<peer::Standing>> = BTreeMap::new();
         for (group, report) in &groups {
             let view = group.elector.view();
-            for node in view.others().filter(|node| !view.suspects(*node)) {
+            for node in view.polled() {
                 questions
                     .entry(node)
                     .or_default()
