@@ -35,7 +35,7 @@ use crate::{determinism::TICK, network::Network};
 pub const KEYS: u64 = 8;
 const WORKERS_PER_NODE: u64 = 2;
 /// A value of this size does not fit into one packet.
-const LARGE_VALUE_BYTES: usize = 2_000;
+pub const LARGE_VALUE_BYTES: usize = 2_000;
 
 /// How the clients send their requests.
 #[derive(Clone, Copy)]
@@ -219,7 +219,7 @@ impl Clients {
 }
 
 /// Returns the padding for a value. Some values need several packets.
-pub fn draw_padding() -> usize {
+fn draw_padding() -> usize {
     if rand::random_bool(0.2) {
         LARGE_VALUE_BYTES
     } else {

@@ -176,7 +176,7 @@ impl fmt::Display for Cluster {
             writeln!(
                 f,
                 "node {id}: term {}, leader {:?}, voters {:?}, log {}..={}, committed {}, syncs up to {:.0?}, \
-                 disk full {}, paused {}, waits for a CPU up to {:.0?}, degraded {}, matched {:?}, detector {:?}",
+                 disk full {}, paused {}, waits for a CPU up to {:.0?}, degraded {}, matched {:?}, detector {:?}, {:.0?}",
                 status.leadership.term,
                 status.leadership.leader,
                 status.voters,
@@ -190,6 +190,7 @@ impl fmt::Display for Cluster {
                 group.is_degraded(),
                 status.matched,
                 Vec::from_iter(troubled.map(|it| (it.node, it.state))),
+                group.raft().pace(),
             )?;
         }
         Ok(())

@@ -46,6 +46,7 @@ use crate::{
     cluster::{Cluster, deadline},
     determinism::TICK,
     faults::{self, Fault, THIN_UPLINK_BYTES_PER_SECOND, any},
+    leases,
     network::Network,
 };
 
@@ -183,11 +184,13 @@ async fn overload(clients: &Arc<Clients>, node: NodeId) -> Infallible {
 /// Checks that reads and keep-alives go on while one write needs the leader's links for longer than the bound.
 async fn check_congested(cluster: &mut Cluster, probes: &Probes<'_>, leader: NodeId) -> Result<()> {
     let time = probes.bound + Duration::from_secs(1);
+    // The first keep-alive after an election needs a commit. The later ones must not.
+    let process = cluster.network.process(leader).expect("the core runs");
+    leases::renew_lasting(&process, probes.clients.deadline()).await?;
     faults::inject(cluster, Fault::ThinUplink, leader).await?;
     let bytes = THIN_UPLINK_BYTES_PER_SECOND as f64 * time.as_secs_f64();
     write_in_background(probes.clients, leader, bytes as usize);
     let requests = [Request::Read, Request::KeepAlive];
-    // No election comes before these keep-alives, so they need no commit.
     let probes = Probes {
         checkpoint_time: Duration::ZERO,
         ..*probes

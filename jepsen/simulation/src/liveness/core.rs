@@ -67,10 +67,10 @@ impl Core {
 
     /// Returns the longest time of one step of Raft: a round trip, a sync, and a wait for the CPU at each end.
     ///
-    /// It counts each node that can lead. The cluster does not know the core, and rightly keeps a slower leader that works.
+    /// It counts each node that can be elected. The cluster does not know the core, and rightly keeps a slower leader that works.
     pub fn step(&self, cluster: &Cluster) -> Duration {
         let network = &cluster.network;
-        let nodes = [self.members.clone(), self.rivals(cluster)].concat();
+        let nodes = [self.members.clone(), self.rivals(cluster, is_heard_by)].concat();
         let links = between(nodes.clone(), nodes.clone()).into_iter();
         let round_trips = links.map(|link| {
             let faults = network.links.faults(link);
@@ -126,20 +126,24 @@ impl Core {
         };
         if !self.full_nodes().into_iter().any(reaches_all) {
             links.change(
-                between(self.rivals(cluster), self.members.clone()),
+                between(self.rivals(cluster, reaches), self.members.clone()),
                 repair_link,
             );
         }
     }
 
-    /// Returns the voters outside the core that can lead a quorum.
-    fn rivals(&self, cluster: &Cluster) -> Vec<NodeId> {
+    /// Returns the voters outside the core that are connected with a quorum.
+    fn rivals(
+        &self,
+        cluster: &Cluster,
+        connects: fn(&Cluster, NodeId, NodeId) -> bool,
+    ) -> Vec<NodeId> {
         let outside = self
             .voters
             .iter()
             .copied()
             .filter(|it| !self.members.contains(it));
-        let can_lead = |node: &NodeId| self.voters.is_quorum(|to| reaches(cluster, *node, to));
+        let can_lead = |node: &NodeId| self.voters.is_quorum(|to| connects(cluster, *node, to));
         outside.filter(can_lead).collect()
     }
 
@@ -169,10 +173,16 @@ fn works(cluster: &Cluster, node: NodeId) -> bool {
     runs && cluster.nodes[&node].longest_sync() < HUNG
 }
 
-fn reaches(cluster: &Cluster, from: NodeId, to: NodeId) -> bool {
+/// Returns whether small requests pass, such as those for votes.
+fn is_heard_by(cluster: &Cluster, from: NodeId, to: NodeId) -> bool {
     let links = &cluster.network.links;
-    let is_open = links.faults((from, to)).carries_all() && links.faults((to, from)).cut.is_none();
+    let (there, back) = (links.faults((from, to)), links.faults((to, from)));
+    let is_open = there.cut.is_none() && !there.has_firewall && back.cut.is_none();
     works(cluster, from) && works(cluster, to) && (from == to || is_open)
+}
+
+fn reaches(cluster: &Cluster, from: NodeId, to: NodeId) -> bool {
+    is_heard_by(cluster, from, to) && cluster.network.links.faults((from, to)).carries_all()
 }
 
 fn repair_link(faults: &mut LinkFaults) {

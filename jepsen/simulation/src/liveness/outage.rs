@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
 use holdfast_consensus::raft::NodeId;
+use holdfast_leadership::limits::LAPSES_OVER_AFTER;
 use rand::{random_bool, random_range};
 use tokio::time::sleep;
 
@@ -15,12 +16,16 @@ use crate::{
     determinism::TICK,
     faults::{self, Fault, any, victim},
     layout::Layout,
+    network::Process,
     node::Timers,
     placement,
     production::{
         PEER_CONNECT_MAX, PEER_KEEPALIVE_INTERVAL, PEER_KEEPALIVE_TIMEOUT, PEER_PROBE_INTERVAL,
     },
 };
+
+/// The time after a pause in which all nodes have seen its end.
+const LAPSES_SHOW_IN: Duration = Duration::from_millis(200);
 
 /// The faults that leave a quorum, or that the repair of the core ends. A repeated one is more likely.
 const LASTING_FAULTS: [Fault; 17] = [
@@ -107,6 +112,14 @@ impl Outage {
                 // The nodes find their dead connections, and open them again.
                 sleep(PEER_KEEPALIVE_INTERVAL + PEER_KEEPALIVE_TIMEOUT).await;
                 sleep(PEER_PROBE_INTERVAL + PEER_CONNECT_MAX).await;
+            }
+            Self::OverloadedUplink => {
+                // For a while after pauses on several nodes, slow commits are rightly put down to a lack of CPU.
+                let allows_for_lapses = |it: &Process| !it.group.raft().pace().lapse.is_zero();
+                sleep(LAPSES_SHOW_IN).await;
+                if network.processes().iter().any(allows_for_lapses) {
+                    sleep(LAPSES_OVER_AFTER).await;
+                }
             }
             _ => {}
         }

@@ -16,12 +16,16 @@ use tokio::{
 };
 
 use crate::{
-    clients::{Clients, KEYS, draw_padding},
+    clients::{Clients, KEYS, LARGE_VALUE_BYTES},
     leases,
 };
 
 /// Each probe starts this many requests within the bound, without waiting for the earlier ones.
 const REQUESTS_PER_BOUND: u32 = 16;
+
+/// One in this many writes of a probe needs several packets, beginning with the first. No node can know that a link drops
+/// large packets before it has sent one, so chance must not decide when that happens.
+const LARGE_EVERY: u32 = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Request {
@@ -33,7 +37,7 @@ pub enum Request {
 impl Request {
     pub const ALL: [Self; 3] = [Self::Write, Self::Read, Self::KeepAlive];
 
-    async fn send(self, clients: &Clients, node: NodeId) -> Result<(), String> {
+    async fn send(self, clients: &Clients, node: NodeId, number: u32) -> Result<(), String> {
         let op = match self {
             Self::Write => clients.new_write(),
             Self::Read => Op::Read {
@@ -46,7 +50,12 @@ impl Request {
                 return renewed.map_err(|error| error.to_string());
             }
         };
-        let outcome = clients.send(node, &op, draw_padding()).await;
+        let padding = if number.is_multiple_of(LARGE_EVERY) {
+            LARGE_VALUE_BYTES
+        } else {
+            0
+        };
+        let outcome = clients.send(node, &op, padding).await;
         if outcome.kind == Kind::Ok {
             Ok(())
         } else {
@@ -103,6 +112,7 @@ impl Probes<'_> {
         let is_after_bound = |sent: Instant| sent >= start + bound;
         // The calls that must succeed, and have not ended.
         let mut awaited = 0;
+        let mut number = 0;
         while !is_over.get() || awaited > 0 {
             tokio::select! {
                 biased;
@@ -127,7 +137,8 @@ impl Probes<'_> {
                 _ = ticks.tick() => if !is_over.get() {
                     let (clients, report, sent) = (self.clients.clone(), report.clone(), Instant::now());
                     awaited += usize::from(is_after_bound(sent));
-                    self.clients.spawn(async move { drop(report.send((sent, request.send(&clients, node).await))) });
+                    self.clients.spawn(async move { drop(report.send((sent, request.send(&clients, node, number).await))) });
+                    number += 1;
                 }
             }
         }
