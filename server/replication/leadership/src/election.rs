@@ -30,7 +30,7 @@ pub(crate) enum Decision {
     Held(NodeId),
     /// A voter has just voted for a candidate.
     ElectionUnderWay,
-    /// Too many others have longer logs, or this voter cannot lead and a fit one can win.
+    /// Too many others have longer logs, or this voter leaves the election to a fit one.
     Behind,
     /// This voter can win an election. It campaigns after the better candidates have had their turns.
     Stand {
@@ -115,6 +115,15 @@ pub(crate) fn conclude(facts: &Facts, mut poll: Poll<'_>) -> (Decision, bool) {
         fitness: &|node| view.fitness(node),
     };
     (answers.decision(), answers.is_vote_lost())
+}
+
+/// Returns whether so many voters have voted in the next term of this node that it cannot win that term.
+pub(crate) fn is_next_term_taken(facts: &Facts, poll: &Poll<'_>) -> bool {
+    let may_grant = |voter| match poll.states.get(&voter) {
+        Some(state) => state.ballot.term <= poll.asked.ballot.term,
+        None => !facts.view.suspects(voter),
+    };
+    !facts.view.voters.is_quorum(may_grant)
 }
 
 /// Returns whether `node` has failed as the leader of `term`, so that voters may ignore its leader lease.
@@ -282,8 +291,7 @@ impl Answers<'_> {
         if !self.can_win(mine) {
             return Decision::Behind;
         }
-        // A stalled leader is better than none, but worse than one that works.
-        if !(self.fitness)(self.me).can_lead() && self.has_fit_candidate() {
+        if self.stands_back(self.me) {
             return Decision::Behind;
         }
         Decision::Stand { rank: self.rank() }
@@ -294,11 +302,16 @@ impl Answers<'_> {
         self.is_quorum(|voter| voter.log_end <= candidate.log_end)
     }
 
-    fn has_fit_candidate(&self) -> bool {
-        self.of_voters().any(|(node, election)| {
+    /// Returns whether `node` takes no turn, however long another voter needs to win. A leader that stalls or has just
+    /// given way is better than none, but would have to be replaced again.
+    fn stands_back(&self, node: NodeId) -> bool {
+        let own = (self.fitness)(node);
+        self.of_voters().any(|(other, election)| {
             // A leader does not campaign.
-            let is_old_leader = election.ballot.committed && election.ballot.node == node;
-            !is_old_leader && (self.fitness)(node).can_lead() && self.can_win(election)
+            let is_old_leader = election.ballot.committed && election.ballot.node == other;
+            let theirs = (self.fitness)(other);
+            let is_fit = !is_old_leader && theirs.can_lead() && self.can_win(election);
+            is_fit && (!own.can_lead() || (!own.is_trusted && theirs.is_trusted))
         })
     }
 
@@ -306,7 +319,9 @@ impl Answers<'_> {
     fn rank(&self) -> u32 {
         // A failed node will not use its turn.
         let candidates = self.of_voters().filter(|(node, election)| {
-            self.can_win(election) && !(self.has_failed)(*node, election.ballot.term)
+            self.can_win(election)
+                && !(self.has_failed)(*node, election.ballot.term)
+                && !self.stands_back(*node)
         });
         let mut candidates: Vec<NodeId> = candidates.map(|(node, _)| node).collect();
         let preference = |node| {

@@ -55,6 +55,18 @@ struct Doubt {
     is_vote_lost: bool,
 }
 
+impl Doubt {
+    fn new(cause: Cause, first_poll: Instant) -> Self {
+        Self {
+            cause,
+            polls: Polls::starting_at(first_poll),
+            overheard: BTreeMap::new(),
+            eligible_since: None,
+            is_vote_lost: false,
+        }
+    }
+}
+
 /// Decides when one replica polls, campaigns, hands over and gives way.
 ///
 /// - The state is `Leading` exactly while Raft leads. A leader never campaigns.
@@ -68,6 +80,8 @@ pub struct Leadership {
     ballot: Option<Ballot>,
     /// This node's campaigns since it last had a leader.
     campaigns: u32,
+    /// A term that this node cannot win. It campaigns in it only because Raft cannot skip a term.
+    taken_term: Option<u64>,
     election_timer: ElectionTimer,
     progress: Progress,
     /// The wait after a failed hand-over.
@@ -185,6 +199,12 @@ impl Leadership {
             }) if view.voters.contains(&view.me()) => {}
             state => match (election::cause_to_doubt(facts), state) {
                 (Some((cause, _)), State::Doubting(doubt)) => doubt.cause = cause,
+                (Some((cause, _)), state) if self.taken_term == Some(ballot.term) => {
+                    *state = State::Doubting(Doubt {
+                        is_vote_lost: true,
+                        ..Doubt::new(cause, view.now)
+                    });
+                }
                 (Some((cause, wait)), state) => {
                     *state = doubting(cause, view.now + wait.min(limits::POLL_PAUSE_MAX));
                 }
@@ -318,6 +338,7 @@ impl Leadership {
         for (node, state) in std::mem::take(&mut doubt.overheard) {
             poll.states.entry(node).or_insert(state);
         }
+        let is_next_term_taken = election::is_next_term_taken(facts, &poll);
         let (decision, is_vote_lost) = election::conclude(facts, poll);
         doubt.is_vote_lost |= is_vote_lost;
         let Decision::Stand { rank } = decision else {
@@ -343,7 +364,11 @@ impl Leadership {
             doubt.polls.next = Some(due.min(now + doubt.polls.pause(pace)));
             return None;
         }
-        self.campaigns += 1;
+        if is_next_term_taken {
+            self.taken_term = Some(facts.raft.ballot.term + 1);
+        } else {
+            self.campaigns += 1;
+        }
         self.state = State::Queued(doubt.cause, now);
         Some(Action::Await(Permit::Campaign))
     }
@@ -411,13 +436,7 @@ impl Leadership {
 }
 
 fn doubting(cause: Cause, first_poll: Instant) -> State {
-    State::Doubting(Doubt {
-        cause,
-        polls: Polls::starting_at(first_poll),
-        overheard: BTreeMap::new(),
-        eligible_since: None,
-        is_vote_lost: false,
-    })
+    State::Doubting(Doubt::new(cause, first_poll))
 }
 
 /// Returns when a candidate whose own vote has not reached the disk lets other voters campaign.

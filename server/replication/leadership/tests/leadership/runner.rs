@@ -11,7 +11,7 @@
 //! | `stall N...`, `starve N...` | The logs or the event loops of these nodes stall |
 //! | `unheard`, `heal` | Raft hears nothing from now on; or that, all suspicions and all stalls end |
 //! | `full N`, `gave_way N`, `just_stalled N`, `restart N`, `sync MS...` | Conditions of the nodes |
-//! | `answer N... [leads=N] [longer=N]` | These voters answer the poll, with this node's vote and log |
+//! | `answer N... [leads=N] [longer=N] [lost=N]` | These voters answer the poll, with this node's vote and log. `lost` has campaigned with a shorter log |
 //! | `resign N` | N polls, and says that it does not lead |
 //! | `permit`, `pre_voted`, `chosen`, `refused`, `not_begun`, `sent`, `failed` | The other events |
 
@@ -24,7 +24,7 @@ use std::{
 use goldenscript::{Command, Context};
 use holdfast_detector::{Evidence, Stall};
 use holdfast_host::Part;
-use holdfast_leadership::{Action, Event, NodeId, Permit, Poll, Transfer, Voters};
+use holdfast_leadership::{Action, Ballot, Event, NodeId, Permit, Poll, Transfer, Voters};
 
 use crate::node::{GROUP, Node};
 
@@ -57,9 +57,10 @@ impl goldenscript::Runner for Runner {
 
     fn run(&mut self, command: &Command, _: &Context) -> Result<String, Box<dyn Error>> {
         let mut args = command.consume_args();
-        let (leads, longer) = (
+        let (leads, longer, lost) = (
             args.take_key("leads").map(str::parse).transpose()?,
             args.take_key("longer").map(str::parse).transpose()?,
+            args.take_key("lost").map(str::parse).transpose()?,
         );
         let mut numbers: Vec<u64> = Vec::new();
         while let Some(number) = args.next_pos() {
@@ -70,7 +71,7 @@ impl goldenscript::Runner for Runner {
         match (command.name.as_str(), &numbers[..]) {
             ("wait", &[ms]) => self.wait(ms),
             ("load", &[ms, append, commit]) => self.load(ms, append, commit),
-            ("answer", voters) => self.answer(voters, leads, longer),
+            ("answer", voters) => self.answer(voters, leads, longer, lost),
             ("resign", &[leader]) => self.step(Event::Polled(leader, own)),
             ("permit", []) => self.step(Event::Permitted(self.permit.ok_or("no wait")?)),
             ("pre_voted", []) => self.step(Event::PreVoted(own.ballot)),
@@ -155,12 +156,26 @@ impl Runner {
         }
     }
 
-    fn answer(&mut self, voters: &[NodeId], leads: Option<NodeId>, longer: Option<NodeId>) {
+    fn answer(
+        &mut self,
+        voters: &[NodeId],
+        leads: Option<NodeId>,
+        longer: Option<NodeId>,
+        lost: Option<NodeId>,
+    ) {
         let asked = self.node.machine.report(&self.node.facts());
         let state_of = |voter: &NodeId| {
             let mut state = asked;
             state.leads = leads == Some(*voter);
             state.log_end.index += u64::from(longer == Some(*voter));
+            if lost == Some(*voter) {
+                state.ballot = Ballot {
+                    term: asked.ballot.term + 1,
+                    node: *voter,
+                    committed: false,
+                };
+                state.log_end.index -= 1;
+            }
             (*voter, state)
         };
         let suspects_of = |voter: &NodeId| {

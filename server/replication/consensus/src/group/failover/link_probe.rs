@@ -45,9 +45,11 @@ struct Doubt {
 /// What is known about a peer at one check.
 #[derive(Clone, Copy, Debug)]
 struct Observed {
-    /// The failure detector hears the peer, and the event loops of both nodes run.
+    /// The failure detector hears the peer, and the event loops of both nodes run as well as they usually do.
     can_answer: bool,
     round_trip: Duration,
+    /// The recent lapses of both nodes, added up. A round trip can take this much longer.
+    lapses: Duration,
     /// The bytes of appends that have reached the peer.
     arrived: u64,
 }
@@ -78,7 +80,7 @@ impl LinkProbe {
         };
         // A longer step is a pause of this node.
         let step = now.duration_since(doubt.counted_until);
-        let step = step.min(limits::STANDSTILL_CHECK_EVERY);
+        let step = step.min(limits::STANDSTILL_CHECK_EVERY + observed.lapses);
         doubt.counted_until = now;
         if !observed.can_answer {
             return false;
@@ -93,7 +95,7 @@ impl LinkProbe {
         }
         // A new connection takes a round trip each for TCP, TLS and the probe.
         let usual = self.answered.map_or(Duration::ZERO, |(_, took)| took);
-        let expected = (3 * observed.round_trip).max(2 * usual);
+        let expected = (3 * (observed.round_trip + observed.lapses)).max(2 * usual);
         doubt.is_blocked |= doubt.waited >= limits::LINK_PROBE_WAIT_MIN + expected;
 
         let is_due = |at| now >= at + limits::STANDSTILL_CHECK_EVERY;
@@ -120,10 +122,11 @@ impl Failover {
     /// Probes the doubted links. Returns the time of the next check, if a verdict is open.
     pub(super) fn probe_links(self: &Arc<Self>, now: Instant) -> Option<Instant> {
         let suspicions = self.suspicions.borrow().clone();
+        let lapse = |node| self.lapses.lock().of(node);
         let runs = |node| {
             suspicions
                 .stalled(node)
-                .is_none_or(|it| it.part != Part::EventLoop)
+                .is_none_or(|it| it.part != Part::EventLoop || now < it.since + lapse(node))
         };
         let mut is_open = false;
         for (&node, peer) in self.peers.lock().iter_mut() {
@@ -141,6 +144,7 @@ impl Failover {
             let observed = Observed {
                 can_answer: !is_suspected && runs(node) && runs(self.me),
                 round_trip: peer.round_trip.mean,
+                lapses: lapse(node) + lapse(self.me),
                 arrived: self.transport.append_progress(node).bytes(),
             };
             if link.check(observed, now) {
@@ -192,6 +196,7 @@ mod tests {
     const NEAR: Observed = Observed {
         can_answer: true,
         round_trip: Duration::ZERO,
+        lapses: Duration::ZERO,
         arrived: 0,
     };
 
@@ -211,13 +216,15 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_for_a_probe_follows_the_distance() {
+    fn the_wait_for_a_probe_follows_the_distance_and_the_lapses() {
         assert_eq!(blocked_after(|_| NEAR), Some(1_000));
         let round_trip = Duration::from_millis(500);
         assert_eq!(
             blocked_after(|_| Observed { round_trip, ..NEAR }),
             Some(2_500)
         );
+        let lapses = Duration::from_secs(1);
+        assert_eq!(blocked_after(|_| Observed { lapses, ..NEAR }), Some(4_000));
     }
 
     #[test]
