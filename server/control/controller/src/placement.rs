@@ -77,7 +77,7 @@ pub fn placed_replicas(running: &[Arc<Group>]) -> peer::PlacedResponse {
         let mut placed = peer::PlacedGroup {
             group_id: group.id(),
             writes: group.writes(),
-            gave_way: group.elector().gave_way_lately(),
+            gave_way: group.elector().declines_leadership(),
             ..Default::default()
         };
         let (_, surroundings) = group.raft().election_state();

@@ -32,7 +32,7 @@ pub struct Observation {
     pub lag: BTreeMap<NodeId, u64>,
     /// The voters that reach fewer voters than the leader does. As leaders they would serve fewer clients.
     pub poorly_linked: BTreeSet<NodeId>,
-    /// The voters that have lately had to give way as leaders, because they committed too slowly.
+    /// The voters that have lately committed too slowly as leaders, or are short of CPU.
     pub gave_way: BTreeSet<NodeId>,
     /// The total number of writes from the clients of each zone. A counter that decreases was reset.
     pub writes_by_zone: BTreeMap<String, u64>,

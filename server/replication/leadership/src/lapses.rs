@@ -57,6 +57,12 @@ impl Lapses {
             .get(&node)
             .map_or(Duration::ZERO, |(length, _)| *length)
     }
+
+    /// Returns whether `node` has had a lapse so recently that more are likely.
+    pub fn is_short_of_cpu(&self, node: NodeId, now: Instant) -> bool {
+        let last = self.ended.get(&node);
+        last.is_some_and(|(_, at)| now < *at + limits::SHORT_OF_CPU_FOR)
+    }
 }
 
 /// Returns since when the event loop of `node` has stalled, or the node has been silent.
@@ -73,4 +79,20 @@ fn absent_since(suspicions: &Suspicions, node: NodeId) -> Option<Instant> {
         return None;
     }
     own.since.checked_sub(SILENCE_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_short_of_cpu_while_its_lapses_go_on() {
+        let (mut lapses, start) = (Lapses::default(), Instant::now());
+        let at = |seconds| start + Duration::from_secs(seconds);
+        lapses.record(1, limits::LAPSE_MIN, at(0));
+        lapses.record(1, limits::LAPSE_MIN, at(5));
+        assert!(lapses.is_short_of_cpu(1, at(10)));
+        assert!(!lapses.is_short_of_cpu(1, at(15)));
+        assert!(!lapses.is_short_of_cpu(2, at(10)));
+    }
 }

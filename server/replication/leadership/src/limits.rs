@@ -89,6 +89,8 @@ pub const STALL_CHECK_EVERY: Duration = Duration::from_millis(100);
 pub const LAPSE_MIN: Duration = Duration::from_millis(250);
 /// Longest absence of a process that counts as a lapse. So lapses delay a failover after a hang by at most twice this.
 pub const LAPSE_MAX: Duration = Duration::from_millis(1_500);
+/// After a lapse, placement gives a node no leadership for this long. That is less than it waits after a fault.
+pub const SHORT_OF_CPU_FOR: Duration = Duration::from_secs(8);
 /// All lapses are forgotten once no node has had one for this long.
 pub const LAPSES_OVER_AFTER: Duration = Duration::from_secs(15);
 /// Longest time for which a node's lapses are remembered, while other nodes go on having some.

@@ -23,6 +23,8 @@ pub struct Condition {
     pub round_trip: Duration,
     /// Its longest recent [lapse](crate::Lapses).
     pub lapse: Duration,
+    /// It has just had a lapse.
+    pub is_short_of_cpu: bool,
     /// The peers that answer its heartbeats, but not its large messages.
     pub blocked: Vec<NodeId>,
     /// Its disk is nearly full.

@@ -118,7 +118,11 @@ impl Subject<'_> {
             Wait::PoorlyLinked(node) => {
                 format!("{} reaches fewer voters than the leader", self.place(*node))
             }
-            Wait::GaveWay(node) => format!("{} {}", self.place(*node), Weakness::GaveWay),
+            Wait::GaveWay(node) => format!(
+                "{} {}, or is short of CPU",
+                self.place(*node),
+                Weakness::GaveWay
+            ),
             Wait::Steady {
                 node,
                 since,

@@ -192,6 +192,17 @@ impl Elector {
         self.machine.lock().gave_way_lately(Instant::now())
     }
 
+    /// Returns whether placement should give this node no leadership now, because it would soon lose it.
+    pub fn declines_leadership(&self) -> bool {
+        // The controller cannot see short lapses by itself, least of all those of its own node.
+        let is_short_of_cpu = self
+            .conditions
+            .read()
+            .get(&self.me)
+            .is_some_and(|own| own.is_short_of_cpu);
+        is_short_of_cpu || self.gave_way_lately()
+    }
+
     /// Returns whether this node is the leader but cannot reach a quorum. It then refuses requests instead of letting
     /// them wait.
     pub(super) fn is_powerless(&self) -> bool {

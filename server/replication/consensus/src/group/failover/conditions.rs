@@ -150,6 +150,7 @@ impl Failover {
         lapses.observe(&suspicions, now);
         for (node, condition) in &mut conditions {
             condition.lapse = lapses.of(*node);
+            condition.is_short_of_cpu = lapses.is_short_of_cpu(*node, now);
         }
         let conditions = Arc::new(conditions);
         for group in groups {
