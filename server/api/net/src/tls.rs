@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicU64},
     time::{Instant, SystemTime},
 };
 
@@ -28,6 +28,17 @@ pub struct PortTls {
     pub allowed: Allowed,
     /// Set only for the client port: this node's peer port, to which joining nodes are redirected.
     pub peer_port: Option<Arc<PeerPort>>,
+    /// How the port's new connections have begun.
+    pub handshakes: Arc<Handshakes>,
+}
+
+/// Counts the new connections of a port. A client that fails at TLS makes no call, so it shows only here.
+#[derive(Debug, Default)]
+pub struct Handshakes {
+    /// The connections that have reached the port's server.
+    pub succeeded: AtomicU64,
+    /// The connections that either end has refused, or on which only one end spoke TLS.
+    pub failed: AtomicU64,
 }
 
 /// The URL and TLS settings of this node's peer port. A joining node may have no certificate that the client port
@@ -89,6 +100,7 @@ impl PortTls {
             allows_plain: tls.allow_plain,
             allowed,
             peer_port: None,
+            handshakes: Arc::default(),
         })
     }
 

@@ -6,6 +6,8 @@
 //!               └─ plain, if allowed ────────┴─▶ the server of the port
 //! ```
 
+use std::sync::atomic::Ordering;
+
 use holdfast_detector::ConnectionSender;
 use holdfast_tls::{
     Certificate, Credentials, DETECTOR_PROTOCOL, Either, PEER_URL_PROTOCOL, Revocable, Revocation,
@@ -37,8 +39,13 @@ pub(super) async fn open(
         sorted = opening.sort(socket, &tls) => sorted,
     };
     match sorted {
-        Ok(stream) => Some(slot.with(stream?)),
+        Ok(None) => None,
+        Ok(Some(stream)) => {
+            tls.handshakes.succeeded.fetch_add(1, Ordering::Relaxed);
+            Some(slot.with(stream))
+        }
         Err(why) => {
+            tls.handshakes.failed.fetch_add(1, Ordering::Relaxed);
             let server = slot.admission.0.limiter.name;
             tracing::warn!(server, %from, why, "a connection was refused");
             None

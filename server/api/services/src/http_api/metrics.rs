@@ -9,6 +9,7 @@
 //! A metric has etcd's name where it has etcd's meaning. A request costs a few atomic additions.
 
 pub(crate) mod calls;
+mod changes;
 pub(crate) mod exporter;
 mod state;
 mod usage;

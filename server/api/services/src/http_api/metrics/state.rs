@@ -264,6 +264,7 @@ pub(super) fn collect(context: &ServiceContext) -> Vec<MetricFamily> {
     }
     node(&mut families, context);
     traffic(&mut families, context);
+    families.0.extend(super::changes::collect(context));
     families.0.extend(context.integrity.metrics());
     families.0.extend(context.monitor.metrics());
     backups(&mut families, context);
