@@ -9,11 +9,14 @@
 //! standard output, and progress to standard error.
 
 mod autopilot;
+mod canary;
+mod differences;
 mod drills;
 mod events;
 mod feature;
 mod incident;
 mod markdown;
+mod metrics;
 mod node;
 mod notes;
 mod readiness;
@@ -31,6 +34,7 @@ pub(super) use self::{
     {notes::Notes, start_command::quote},
 };
 use crate::{
+    args::Global,
     exit::{Code, Failure},
     output::Screen,
 };
@@ -68,7 +72,10 @@ pub enum OperateCommand {
     ///
     /// Nodes are restarted zone by zone. Before each restart, holdfastctl checks that all nodes are healthy and that
     /// the cluster tolerates the loss of one. Afterwards it waits until the node has restarted and caught up. It stops
-    /// at the first problem.
+    /// at the first problem. A node that is down or sick goes first.
+    ///
+    /// The first node is a canary. It serves and leads for a while, and is judged by what its clients get, by its crashes
+    /// and quarantines, and by a comparison of its data with the unchanged replicas.
     #[command(after_help = rolling_restart::EXAMPLES)]
     RollingRestart(rolling_restart::RollingRestartArgs),
     /// List and enable the features that are available after an upgrade
@@ -84,7 +91,12 @@ impl OperateCommand {
         )
     }
 
-    pub async fn run(self, client: &Client, screen: &mut Screen) -> Result<Code, Failure> {
+    pub async fn run(
+        self,
+        client: &Client,
+        global: &Global,
+        screen: &mut Screen,
+    ) -> Result<Code, Failure> {
         match self {
             Self::Node(command) => node::run(client, command, screen).await,
             Self::Events(args) => events::run(client, &args, screen).await,
@@ -93,7 +105,9 @@ impl OperateCommand {
             Self::Drills(args) => drills::run(client, &args, screen).await,
             Self::Autopilot(command) => autopilot::run(client, command, screen).await,
             Self::Upgrade(command) => upgrade::run(client, command, screen).await,
-            Self::RollingRestart(args) => rolling_restart::run(client, &args, screen).await,
+            Self::RollingRestart(args) => {
+                rolling_restart::run(client, &global.dialer()?, &args, screen).await
+            }
             Self::Feature(command) => feature::run(client, command, screen).await,
         }
     }

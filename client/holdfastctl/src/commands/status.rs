@@ -34,7 +34,7 @@ use super::{
     peers::{self, Seen},
 };
 use crate::{
-    args::StatusArgs,
+    args::{Global, StatusArgs},
     exit::{Code, Failure, warn},
     output::{Format, Screen},
 };
@@ -63,10 +63,11 @@ pub async fn overview(client: &Client) -> Option<Result<OverviewResponse, Error>
 
 pub async fn status(
     client: &Client,
-    given: &[String],
+    global: &Global,
     args: &StatusArgs,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
+    let (given, dialer) = (&global.endpoints, global.dialer()?);
     let (nodes, overview) = tokio::join!(nodes(client), overview(client));
     let nodes = nodes?;
     let placement = match overview {
@@ -85,7 +86,7 @@ pub async fn status(
     };
     let (rows, mut notes, backups, data_bytes) = tokio::join!(
         ask_all(client, given, &nodes, placement.as_ref()),
-        Notes::ask(client, &nodes),
+        Notes::ask(client, &dialer, &nodes),
         Backups::ask(client, placement.is_some()),
         data_bytes(client, placement.is_some())
     );

@@ -65,9 +65,15 @@ fn a_rolling_restart_stops_at_the_first_problem() {
     });
 
     cluster.stop_node(3);
-    let sick = cluster.exits(6, &format!("{restart} --grace 200ms --command 'touch ran'"));
+    let sick = cluster.exits(
+        6,
+        &format!("{restart} --grace 200ms --nodes node-1,node-2 --command 'touch ran'"),
+    );
     assert!(sick.stderr.contains("node-3 "), "{sick:?}");
     cluster.output("test ! -e ran");
+    let all = format!(r#"{restart} --grace 200ms --command 'exit "1$NODE_ID"'"#);
+    // The node that is down goes first.
+    cluster.until(&all, |ran| ran.code == 13);
     let check = cluster.exits(6, "holdfastctl upgrade check");
     assert!(
         check.stdout.contains("nodes\tproblem\tnode-3 "),

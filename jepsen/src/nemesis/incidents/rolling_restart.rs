@@ -57,7 +57,12 @@ async fn expect(
     (nodes, code): (&[NodeId], i32),
 ) -> Outcome {
     let failed = |error: io::Error| Ended::Harness(format!("holdfastctl cannot be run: {error}"));
-    let mut child = command(script).spawn().map_err(failed)?;
+    let mut command = command(script);
+    if nodes.is_empty() {
+        // The sick node itself could be restarted.
+        command.arg("--nodes=1,2");
+    }
+    let mut child = command.spawn().map_err(failed)?;
     let mut input = child.stdin.take().expect("it is piped");
     let mut lines = BufReader::new(child.stderr.take().expect("it is piped")).lines();
     let (mut restarted, mut last_line) = (Vec::new(), String::new());
@@ -93,6 +98,7 @@ fn command(script: &Script<'_>) -> Command {
     command
         .arg("rolling-restart")
         .args(["--settle=1s", "--grace=4s", "--wait-timeout=30s"])
+        .arg("--canary-time=2s")
         .arg(format!("--command=echo \"{REQUEST}$NODE_ID\"; read done"))
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

@@ -9,6 +9,7 @@ mod abuse;
 mod as_etcd;
 mod auto_compaction;
 mod backup;
+mod canary;
 mod catch_up;
 mod cli_dev;
 mod cli_init;

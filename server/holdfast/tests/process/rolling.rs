@@ -32,7 +32,7 @@ fn rounds() -> u32 {
 }
 
 /// Returns a `holdfastctl` command with these arguments and the cluster's endpoints.
-fn holdfastctl(cluster: &Cluster, arguments: &str) -> tokio::process::Command {
+pub fn holdfastctl(cluster: &Cluster, arguments: &str) -> tokio::process::Command {
     let urls: Vec<String> = cluster.nodes.iter().map(Node::client_url).collect();
     let mut command = tokio::process::Command::new(program("holdfastctl"));
     command
@@ -85,12 +85,15 @@ fn start_old(node: &mut Node, program: &Path) {
 /// Runs `holdfastctl rolling-restart`. Its restart command prints the node's id and waits while the test restarts the
 /// node.
 async fn roll(cluster: &mut Cluster, start: impl Fn(&mut Node)) {
-    let mut tool = holdfastctl(cluster, "rolling-restart --settle 1s --command")
-        .arg(r#"echo "restart $NODE_ID"; read restarted"#)
-        .stdin(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut tool = holdfastctl(
+        cluster,
+        "rolling-restart --settle 1s --canary-time 4s --command",
+    )
+    .arg(r#"echo "restart $NODE_ID"; read restarted"#)
+    .stdin(Stdio::piped())
+    .stderr(Stdio::piped())
+    .spawn()
+    .unwrap();
     let mut stdin = tool.stdin.take().unwrap();
     let mut lines = BufReader::new(tool.stderr.take().unwrap()).lines();
     let mut restarted = Vec::new();

@@ -1,5 +1,5 @@
-//! The notes that `status` prints: an autopilot pause, joining and leaving members, features that can be enabled, and
-//! warnings from nodes.
+//! The notes that `status` prints: an autopilot pause, joining and leaving members, features that can be enabled,
+//! differences between nodes, and their warnings.
 //!
 //! Failed requests are ignored. etcd and older nodes have no such data, and `status` already reports unreachable nodes.
 
@@ -10,9 +10,12 @@ use holdfast_client::{
     Client,
     proto::v1::{ListMembersResponse, Node},
 };
+use holdfast_tls::Dialer;
 use serde_json::{Value, json};
 
-use super::{autopilot::pause_note, feature::Features, node::member_list};
+use super::{
+    autopilot::pause_note, differences, feature::Features, metrics::Metrics, node::member_list,
+};
 
 /// The longest time by which a hanging node can delay `status`.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,13 +24,14 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Notes {
     list: Option<ListMembersResponse>,
     available_features: Vec<String>,
+    differences: Vec<String>,
     /// The warnings that each node reports, by node id.
     pub warnings: BTreeMap<u64, Vec<String>>,
 }
 
 impl Notes {
     /// Collects the notes from the cluster. Sends no requests if `nodes` is empty, as it is for etcd.
-    pub async fn ask(client: &Client, nodes: &BTreeMap<u64, Node>) -> Self {
+    pub async fn ask(client: &Client, dialer: &Dialer, nodes: &BTreeMap<u64, Node>) -> Self {
         if nodes.is_empty() {
             return Self::default();
         }
@@ -36,16 +40,22 @@ impl Notes {
             let warnings = quick.warnings(&node.client_url).await;
             (node.id, warnings.unwrap_or_default())
         });
-        let (list, features, mut warnings) = tokio::join!(
+        let metrics = nodes.values().map(async |node| {
+            let metrics = Metrics::fetch(dialer, &node.client_url, TIMEOUT).await;
+            Some((node.id, metrics.ok()?))
+        });
+        let (list, features, mut warnings, metrics) = tokio::join!(
             quick.node_list(),
             Features::ask(&quick, nodes.values()),
-            join_all(warnings)
+            join_all(warnings),
+            join_all(metrics)
         );
         warnings.retain(|(_, warnings)| !warnings.is_empty());
         Self {
             list: list.ok(),
             warnings: warnings.into_iter().collect(),
             available_features: features.available(),
+            differences: differences::between(&Vec::from_iter(metrics.into_iter().flatten())),
         }
     }
 
@@ -72,6 +82,7 @@ impl Notes {
                 self.available_features.join(", ")
             ));
         }
+        lines.extend(self.differences.iter().cloned());
         for (id, warnings) in &self.warnings {
             lines.extend(
                 warnings
@@ -93,6 +104,7 @@ impl Notes {
             "is_settled": list.is_settled,
             "members": members.collect::<Value>(),
             "available_features": self.available_features,
+            "differences": self.differences,
         })
     }
 }

@@ -1,15 +1,18 @@
 //! Decides whether the cluster tolerates the restart of one node now.
 //!
-//! [`ClusterState::fetch`] collects the cluster's state, with requests that older nodes also serve. The rest of the
-//! module does no I/O.
+//! [`ClusterState::fetch`] and [`uptime`] use requests that older nodes also serve. The rest of the module does no I/O.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use holdfast_client::{
     Client, Error,
     proto::v1::{
-        GroupsResponse, ListMembersResponse, Node, NodeHealth, OverviewResponse, PlacedKeyspace,
+        GroupsResponse, ListMembersResponse, MemberRole, Node, NodeHealth, OverviewResponse,
+        PeerState, PlacedKeyspace,
     },
 };
 
@@ -48,6 +51,22 @@ pub struct ClusterState {
     pub members: Option<ListMembersResponse>,
     /// The replica states that each node reported, or the error of the request, by node id.
     groups: BTreeMap<u64, Result<GroupsResponse, String>>,
+}
+
+/// Returns how long the process of a node has been running. Fails during a stall, when the node does not report it.
+pub async fn uptime(client: &Client, node: &Node) -> Result<Duration, String> {
+    let seen = client.peers(&node.client_url).await;
+    let seen = seen.map_err(|error| format!("it does not answer: {error}"))?;
+    let own = seen.peers.iter().find(|peer| peer.node_id == seen.node_id);
+    let own = own.filter(|own| own.state() == PeerState::Alive);
+    let own = own.ok_or("its disk or its process stalls")?;
+    Ok(Duration::from_millis(own.since_ms))
+}
+
+/// Returns whether a node has a replica of the keyspace.
+pub fn holds(keyspace: &PlacedKeyspace, node: u64) -> bool {
+    let holders = [&keyspace.voters, &keyspace.learners, &keyspace.readers];
+    holders.iter().any(|nodes| nodes.contains(&node))
 }
 
 impl ClusterState {
@@ -142,6 +161,55 @@ impl ClusterState {
         problems
     }
 
+    /// Returns whether a node answers neither this tool nor its peers.
+    pub fn is_down(&self, node: u64) -> bool {
+        let mut placed = self.overview.nodes.iter();
+        placed.any(|placed| placed.id == node && placed.health() == NodeHealth::Down)
+            && self.groups.get(&node).is_some_and(Result::is_err)
+    }
+
+    /// Returns whether a node has a problem, and the cluster without that node has none.
+    pub fn is_the_only_problem(&self, node: u64) -> bool {
+        let mut problems = self.problems();
+        problems.retain(|problem| problem.topic != Topic::Survival);
+        !problems.is_empty()
+            && problems.iter().all(|problem| problem.node == Some(node))
+            && self.has_quorums_without(node)
+    }
+
+    /// Returns whether each keyspace in which a node votes has a quorum of other voters that are healthy and caught up.
+    pub fn has_quorums_without(&self, node: u64) -> bool {
+        let keyspaces = self.overview.keyspaces.iter();
+        keyspaces
+            .filter(|it| it.voters.contains(&node))
+            .all(|keyspace| {
+                let others = self
+                    .caught_up_voters(keyspace)
+                    .filter(|voter| *voter != node);
+                let healthy = others.filter(|voter| self.health_problem(*voter).is_none());
+                healthy.count() > keyspace.voters.len() / 2
+            })
+    }
+
+    /// Returns the keyspaces of applications that a node holds.
+    pub fn keyspaces_on(&self, node: u64) -> Vec<&PlacedKeyspace> {
+        let keyspaces = self.overview.keyspaces.iter();
+        keyspaces
+            .filter(|it| it.name != SYSTEM && holds(it, node))
+            .collect()
+    }
+
+    /// Returns a keyspace that a node may lead. One whose home is the node's zone costs its clients no latency.
+    pub fn keyspace_to_lead(&self, node: &Node) -> Option<&PlacedKeyspace> {
+        if node.role() == MemberRole::Arbiter {
+            return None;
+        }
+        let held = self.keyspaces_on(node.id).into_iter();
+        let voted_in = held.filter(|keyspace| keyspace.voters.contains(&node.id));
+        // A keyspace that a restore has replaced takes no writes. Its successor is newer.
+        voted_in.max_by_key(|keyspace| (keyspace.home == node.zone, keyspace.group_id))
+    }
+
     /// Describes why a node is unhealthy, or returns `None` if it is healthy.
     fn health_problem(&self, node: u64) -> Option<String> {
         let placed = self.overview.nodes.iter().find(|placed| placed.id == node);
@@ -166,7 +234,7 @@ impl ClusterState {
         let why = match health {
             _ if is_degraded => "is degraded: its disk is full or stalled, or its process stalls",
             Some((NodeHealth::Healthy, _)) => return None,
-            Some((NodeHealth::Sick, _)) => "is degraded, or replication to it does not work",
+            Some((NodeHealth::Sick, _)) => "has not confirmed the latest entries of its leaders",
             _ => "does not answer its peers",
         };
         Some(why.to_owned())
@@ -179,8 +247,7 @@ impl ClusterState {
             ..Replicas::default()
         };
         for keyspace in &self.overview.keyspaces {
-            let holders = [&keyspace.voters, &keyspace.learners, &keyspace.readers];
-            if !holders.iter().any(|nodes| nodes.contains(&node)) {
+            if !holds(keyspace, node) {
                 continue;
             }
             match self.lag(keyspace, node) {
@@ -207,13 +274,16 @@ impl ClusterState {
         Some(unreceived + own.last_log_index.saturating_sub(own.applied_index))
     }
 
-    fn survives_any_loss(&self, keyspace: &PlacedKeyspace) -> bool {
-        let works = |node: &&u64| {
-            let lag = self.lag(keyspace, **node);
+    fn caught_up_voters(&self, keyspace: &PlacedKeyspace) -> impl Iterator<Item = u64> {
+        keyspace.voters.iter().copied().filter(|node| {
+            let lag = self.lag(keyspace, *node);
             lag.is_some_and(|lag| lag <= LAG_ENTRIES_MAX)
-        };
+        })
+    }
+
+    fn survives_any_loss(&self, keyspace: &PlacedKeyspace) -> bool {
         let quorum = keyspace.voters.len() / 2 + 1;
-        keyspace.voters.iter().filter(works).count() > quorum
+        self.caught_up_voters(keyspace).count() > quorum
     }
 }
 

@@ -1,37 +1,40 @@
 //! `rolling-restart`: runs the user's restart command for one node at a time.
 //!
 //! ```text
-//!   all healthy? ─▶ command ─▶ node is up again? ─▶ caught up? ─▶ all healthy for a while, no new risk? ─▶ next node
+//!   all healthy? ─▶ command ─▶ back and caught up? ─▶ all healthy for a while? ─▶ canary's verdict ─▶ next node
+//!                      └───────────────┴──────────────────────┴──────────────────────────┴─▶ undo command, stop
 //! ```
 //!
-//! A restart is detected by the node's uptime. The command gets the node's details only as environment variables.
+//! A node is a canary while it brings the change to a keyspace that no canary has held, or none has led.
+
+mod plan;
+mod restart;
 
 use std::{
     collections::BTreeSet,
     ffi::{OsStr, OsString},
-    io,
     time::{Duration, Instant},
 };
 
 use clap::Args;
-use holdfast_client::{
-    Client, ServerKind,
-    proto::v1::{Node, PeerState},
-};
-use serde_json::{Value, json};
-use tokio::{process::Command, time::timeout};
+use holdfast_client::{Client, ServerKind, proto::v1::Node};
+use holdfast_tls::Dialer;
 
+use self::{
+    plan::{Outcome, Step},
+    restart::{NOTHING_MORE, Restart, current},
+};
 use super::{
-    node::member_list,
+    canary::{self, Calls, Canary, Verdict},
     readiness::ClusterState,
     slo::require_budgets,
-    start_command::{host_and_port, quote},
-    waiting::{Pending, Waiter, whole_time},
+    start_command::quote,
+    waiting::Waiter,
 };
 use crate::{
     args::duration,
     exit::{Code, Failure, warn},
-    output::{Format, Screen, id},
+    output::Screen,
     signals::Signals,
 };
 
@@ -42,13 +45,23 @@ Examples:
   holdfastctl rolling-restart --dry-run \
     --command 'ssh "$NODE_HOST" sudo systemctl restart holdfast'"#;
 
-const NOTHING_MORE: &str = "no further node was touched";
-
 #[derive(Debug, Args)]
 pub struct RollingRestartArgs {
     /// The shell command that restarts one node
     #[arg(long, value_name = "CMD")]
     command: OsString,
+    /// The shell command that takes the change back and restarts the node, if that node fails its checks
+    #[arg(long, value_name = "CMD")]
+    undo_command: Option<OsString>,
+    /// How long the canary serves and leads before it is judged
+    #[arg(long, default_value = "30s", value_parser = duration, value_name = "TIME")]
+    canary_time: Duration,
+    /// Also stop if a check of the canary has too little evidence, as with too few requests
+    #[arg(long)]
+    require_evidence: bool,
+    /// Judge no node as a canary
+    #[arg(long, conflicts_with_all = ["canary_time", "require_evidence"])]
+    no_canary: bool,
     /// Check the cluster and print the order of the nodes, but run no command
     #[arg(long)]
     dry_run: bool,
@@ -69,45 +82,50 @@ pub struct RollingRestartArgs {
     wait_timeout: Duration,
 }
 
-/// One node in the restart plan.
-struct Step {
-    node: Node,
-    name: String,
-    label: String,
-    /// The time from the start of the command until the node had caught up.
-    took: Option<Duration>,
-}
-
-struct Restart<'a> {
+struct Roll<'a> {
     client: &'a Client,
+    dialer: &'a Dialer,
     args: &'a RollingRestartArgs,
     signals: Signals,
 }
 
+/// How far the change has come.
+#[derive(Default)]
+struct Progress {
+    /// The risks that the cluster had when it was first seen healthy.
+    known_risks: Option<BTreeSet<String>>,
+    changed: BTreeSet<u64>,
+    /// The groups that a canary has held.
+    judged: BTreeSet<u64>,
+    had_canary_that_can_lead: bool,
+}
+
 pub async fn run(
     client: &Client,
+    dialer: &Dialer,
     args: &RollingRestartArgs,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
     if client.server_kind() == ServerKind::Etcd {
         return Err(Failure::usage("rolling-restart works only with Holdfast"));
     }
-    let restart = Restart {
+    let roll = Roll {
         client,
+        dialer,
         args,
         signals: Signals::catch("the command may still run")?,
     };
-    let checked = restart.until_healthy(None, Duration::ZERO);
-    let cluster = restart.unless_signalled(checked).await?;
-    let mut plan = plan(&cluster, &args.nodes)?;
-    restart.check_budgets().await?;
+    let (mut plan, progress) = roll.unless_signalled(roll.plan()).await?;
+    if !plan.iter().any(|step| step.is_sick) {
+        roll.check_budgets().await?;
+    }
     let mut result = Ok(());
     if !args.dry_run {
-        result = restart.all(&mut plan, &cluster.risks()).await;
+        result = roll.all(&mut plan, progress).await;
     }
-    show(&plan, args.dry_run, screen)?;
+    plan::show(&plan, args.dry_run, screen)?;
     screen.flush()?;
-    let left = plan.iter().filter(|step| step.took.is_none());
+    let left = plan.iter().filter(|step| step.outcome != Outcome::Passed);
     let left: Vec<&str> = left.map(|step| step.name.as_str()).collect();
     if result.is_err() && !left.is_empty() {
         let left = quote(&left.join(","));
@@ -118,72 +136,7 @@ pub async fn run(
     result.map(|()| Code::Ok)
 }
 
-/// Returns the restart plan: the nodes in `chosen`, or all if it is empty, sorted by zone.
-fn plan(cluster: &ClusterState, chosen: &[String]) -> Result<Vec<Step>, Failure> {
-    let mut ids = BTreeSet::new();
-    for text in chosen {
-        let id = match &cluster.members {
-            Some(list) => member_list::find(list, text)?.map(|listed| listed.id()),
-            None => member_list::id_in(text),
-        };
-        let id = id.filter(|id| cluster.nodes.iter().any(|node| node.id == *id));
-        let unknown = || format!("no member has the name or id {text:?}");
-        ids.insert(id.ok_or_else(|| Failure::Stopped(Code::NotFound, unknown()))?);
-    }
-    let mut nodes = cluster.nodes.clone();
-    nodes.retain(|node| chosen.is_empty() || ids.contains(&node.id));
-    nodes.sort_by(|one, other| (&one.zone, one.id).cmp(&(&other.zone, other.id)));
-    let step = |node: Node| Step {
-        name: cluster.name(node.id),
-        label: cluster.label(node.id),
-        node,
-        took: None,
-    };
-    Ok(nodes.into_iter().map(step).collect())
-}
-
-fn show(plan: &[Step], is_dry_run: bool, screen: &mut Screen) -> Result<(), Failure> {
-    if screen.format == Format::Json {
-        let nodes = plan.iter().map(|step| {
-            json!({
-                "id": step.node.id,
-                "name": step.name,
-                "zone": step.node.zone,
-                "client_url": step.node.client_url,
-                "is_restarted": step.took.is_some(),
-                "took_ms": step.took.map(|took| took.as_millis() as u64),
-            })
-        });
-        let nodes: Value = nodes.collect();
-        return screen.json(&json!({ "is_dry_run": is_dry_run, "nodes": nodes }));
-    }
-    let rows = plan.iter().map(|step| {
-        let result = match step.took {
-            Some(took) => format!("restarted in {}", whole_time(took)),
-            None if is_dry_run => "would be restarted".to_owned(),
-            None => "not done".to_owned(),
-        };
-        let node = &step.node;
-        let (zone, name) = (node.zone.clone(), step.name.clone());
-        [zone, id(node.id), name, host(node), result]
-    });
-    screen.rows(&["zone", "id", "name", "host", "result"], rows)
-}
-
-fn host(node: &Node) -> String {
-    let (host, _) = host_and_port(&node.client_url).unwrap_or_default();
-    // ssh takes an IPv6 address without brackets.
-    host.trim_matches(['[', ']']).to_owned()
-}
-
-/// Finds a restarted node in the current node list. It may have come back with another address or another id.
-fn current<'a>(cluster: &'a ClusterState, old: &Node) -> Option<&'a Node> {
-    let nodes = cluster.nodes.iter();
-    let same = nodes.filter(|node| node.id == old.id || node.client_url == old.client_url);
-    same.max_by_key(|node| node.id)
-}
-
-impl Restart<'_> {
+impl Roll<'_> {
     async fn unless_signalled<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
@@ -201,27 +154,231 @@ impl Restart<'_> {
         self.unless_signalled(require_budgets(self.client)).await
     }
 
-    async fn all(&self, plan: &mut [Step], known_risks: &BTreeSet<String>) -> Result<(), Failure> {
-        let count = plan.len();
+    /// Makes the plan, once the cluster can spare its first node.
+    async fn plan(&self) -> Result<(Vec<Step>, Progress), Failure> {
+        // A node that is down takes nothing from a quorum, so there is nothing to wait for.
+        if let Ok(cluster) = ClusterState::fetch(self.client).await {
+            let plan = plan::make(&cluster, &self.args.nodes)?;
+            if plan.iter().any(|step| cluster.is_down(step.node.id)) {
+                return Ok((plan, Progress::default()));
+            }
+        }
+        let problem = match self
+            .until_healthy(None, Duration::ZERO, "no node was touched")
+            .await
+        {
+            Ok(cluster) => {
+                let progress = Progress {
+                    known_risks: Some(cluster.risks()),
+                    ..Progress::default()
+                };
+                return Ok((plan::make(&cluster, &self.args.nodes)?, progress));
+            }
+            Err(problem) => problem,
+        };
+        // The problem lasts. If it is that of one node, the restart may be its cure.
+        if let Ok(cluster) = ClusterState::fetch(self.client).await {
+            let plan = plan::make(&cluster, &self.args.nodes)?;
+            if plan.iter().any(|step| step.is_sick) {
+                return Ok((plan, Progress::default()));
+            }
+        }
+        Err(problem)
+    }
+
+    async fn all(&self, plan: &mut [Step], mut progress: Progress) -> Result<(), Failure> {
+        let (count, sick) = (plan.len(), plan.iter().filter(|step| step.is_sick).count());
         for (step, number) in plan.iter_mut().zip(1..) {
-            let (label, zone) = (&step.label, &step.node.zone);
-            if number > 1 {
+            if number > 1 && !step.is_sick {
                 self.check_budgets().await?;
             }
-            let before = self.unless_signalled(self.until_uptime(step)).await?;
+            let prepared = async {
+                let calls = canary::calls_of(self.dialer, &step.node);
+                Ok(tokio::join!(calls, self.prepare(step)))
+            };
+            let (calls, restart) = self.unless_signalled(prepared).await?;
+            let (label, zone) = (&step.label, &step.node.zone);
             warn(format_args!(
                 "restarting {label} in {zone} ({number} of {count})"
             ));
-            let begun = Instant::now();
+            step.outcome = Outcome::Changed;
             // A signal does not end the command, because that could leave the node stopped.
-            self.run_command(step).await?;
-            let returned = self.until_returned(step, before, begun);
-            self.unless_signalled(returned).await?;
-            step.took = Some(begun.elapsed());
-            let healthy = self.until_healthy(Some(known_risks), self.args.settle);
-            self.unless_signalled(healthy).await?;
+            let status = restart.run(&self.args.command, step).await?;
+            let checked = self.unless_signalled(async {
+                Failure::check_child(status)?;
+                restart.until_returned(step).await?;
+                step.took = Some(restart.begun.elapsed());
+                progress.changed.insert(step.node.id);
+                // The cluster cannot be healthy before the last of the nodes that were down is back.
+                if number < sick {
+                    return self.check_data(step, &progress).await;
+                }
+                self.check(step, calls.unwrap_or_default(), &mut progress)
+                    .await
+            });
+            if let Err(failure) = checked.await {
+                self.undo_after(&failure, step).await;
+                return Err(failure);
+            }
+            step.outcome = Outcome::Passed;
         }
         Ok(())
+    }
+
+    async fn prepare(&self, step: &Step) -> Restart<'_> {
+        Restart::prepare(
+            self.client,
+            &step.node,
+            self.args.grace,
+            self.args.wait_timeout,
+        )
+        .await
+    }
+
+    /// Checks the cluster after a node has returned, and judges that node if it is a canary.
+    async fn check(
+        &self,
+        step: &mut Step,
+        before: Calls,
+        progress: &mut Progress,
+    ) -> Result<(), Failure> {
+        const WORSE: &str = "the cluster is not healthy; no further node was touched";
+        let returned_at = Instant::now();
+        let risks = progress.known_risks.as_ref();
+        let cluster = self.until_healthy(risks, self.args.settle, WORSE).await?;
+        let risks = progress.known_risks.get_or_insert_with(|| cluster.risks());
+
+        let node = current(&cluster, &step.node).unwrap_or(&step.node);
+        let groups =
+            BTreeSet::from_iter(cluster.keyspaces_on(node.id).iter().map(|it| it.group_id));
+        let is_first_leader =
+            !progress.had_canary_that_can_lead && cluster.keyspace_to_lead(node).is_some();
+        if self.args.no_canary || (groups.is_subset(&progress.judged) && !is_first_leader) {
+            return Ok(());
+        }
+        let canary = self.canary(&cluster, node, &progress.changed, returned_at);
+        step.findings = canary.judge(before).await;
+        self.act_on_verdict(step)?;
+        progress.judged.extend(groups);
+        progress.had_canary_that_can_lead |= is_first_leader;
+        // Another node may have failed meanwhile.
+        self.until_healthy(Some(risks), Duration::ZERO, WORSE)
+            .await
+            .map(drop)
+    }
+
+    /// Keeps nodes that were down from outvoting the good copy together.
+    async fn check_data(&self, step: &mut Step, progress: &Progress) -> Result<(), Failure> {
+        if self.args.no_canary {
+            return Ok(());
+        }
+        let cluster = ClusterState::fetch(self.client).await?;
+        let node = current(&cluster, &step.node).unwrap_or(&step.node);
+        let canary = self.canary(&cluster, node, &progress.changed, Instant::now());
+        step.findings = canary.judge_data().await;
+        self.act_on_verdict(step)
+    }
+
+    fn canary<'a>(
+        &'a self,
+        cluster: &'a ClusterState,
+        node: &'a Node,
+        changed: &'a BTreeSet<u64>,
+        returned_at: Instant,
+    ) -> Canary<'a> {
+        Canary {
+            client: self.client,
+            dialer: self.dialer,
+            cluster,
+            node,
+            changed,
+            returned_at,
+            time: self.args.canary_time,
+            hash_timeout: self.args.wait_timeout,
+        }
+    }
+
+    fn act_on_verdict(&self, step: &Step) -> Result<(), Failure> {
+        for finding in &step.findings {
+            let (check, verdict) = (finding.check, finding.verdict);
+            warn(format_args!("  {check}: {verdict}: {}", finding.evidence));
+        }
+        let verdict = canary::worst(&step.findings);
+        let causes = step.findings.iter().filter(|it| it.verdict == verdict);
+        let causes = Vec::from_iter(causes.map(|it| it.check)).join(", ");
+        let text = format!(
+            "the verdict on the canary {} is {verdict} ({causes})",
+            step.label
+        );
+        match verdict {
+            Verdict::Good => warn(text),
+            Verdict::Unknown if !self.args.require_evidence => {
+                warn(format_args!(
+                    "{text}; going on, which --require-evidence would prevent"
+                ));
+            }
+            Verdict::Unknown | Verdict::Bad => {
+                return Err(Failure::Stopped(
+                    Code::AtRisk,
+                    format!("{text}; {NOTHING_MORE}"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the undo command if there is one, unless a person has stopped the restart.
+    async fn undo_after(&self, failure: &Failure, step: &mut Step) {
+        let (Some(command), None) = (&self.args.undo_command, self.signals.received()) else {
+            if canary::worst(&step.findings) == Verdict::Bad {
+                warn(format_args!(
+                    "{} still has the change; take it back before you continue",
+                    step.label
+                ));
+            }
+            return;
+        };
+        // The change has cured this node, and other nodes are to blame.
+        if step.is_sick && step.took.is_some() && step.findings.is_empty() {
+            return;
+        }
+        warn(format_args!(
+            "undoing the change of {}: {failure}",
+            step.label
+        ));
+        match self.undo(command, step).await {
+            Ok(()) => step.outcome = Outcome::Undone,
+            Err(why) => warn(format_args!(
+                "{} may still have the change: {why}",
+                step.label
+            )),
+        }
+    }
+
+    async fn undo(&self, command: &OsStr, step: &Step) -> Result<(), Failure> {
+        self.unless_signalled(self.until_spared(step)).await?;
+        let restart = self.prepare(step).await;
+        Failure::check_child(restart.run(command, step).await?)?;
+        self.unless_signalled(restart.until_returned(step)).await
+    }
+
+    /// Waits until no keyspace needs this node for its quorum.
+    async fn until_spared(&self, step: &Step) -> Result<(), Failure> {
+        let waiter = Waiter::new("checking the other nodes".to_owned(), self.args.grace);
+        let mut waiter = waiter.on_timeout(Code::AtRisk, "the undo command was not run");
+        loop {
+            let reason = match ClusterState::fetch(self.client).await {
+                Ok(cluster) => {
+                    let node = current(&cluster, &step.node).unwrap_or(&step.node);
+                    if cluster.is_down(node.id) || cluster.has_quorums_without(node.id) {
+                        return Ok(());
+                    }
+                    format!("a keyspace has no quorum without {}", step.label)
+                }
+                Err(error) => error.to_string(),
+            };
+            waiter.pause(reason).await?;
+        }
     }
 
     /// Waits until the cluster has had no problem for `settle`. A risk that is not among `known_risks` is a problem.
@@ -229,11 +386,8 @@ impl Restart<'_> {
         &self,
         known_risks: Option<&BTreeSet<String>>,
         settle: Duration,
+        advice: &'static str,
     ) -> Result<ClusterState, Failure> {
-        let advice = match known_risks {
-            None => "no node was touched",
-            Some(_) => "the cluster is worse than before; no further node was touched",
-        };
         let title = "checking the cluster".to_owned();
         // A problem may last for `--grace` before the healthy time of `--settle` starts, so the timeout includes both.
         let waiter = Waiter::new(title, self.args.grace + 2 * settle);
@@ -269,114 +423,4 @@ impl Restart<'_> {
             waiter.pause(reason).await?;
         }
     }
-
-    /// Returns how long the process of a node has been running. Fails for a degraded node, which does not report it.
-    async fn uptime(&self, node: &Node) -> Result<Duration, String> {
-        let seen = self.client.peers(&node.client_url).await;
-        let seen = seen.map_err(|error| format!("it does not answer: {error}"))?;
-        let own = seen.peers.iter().find(|peer| peer.node_id == seen.node_id);
-        let own = own.filter(|own| own.state() == PeerState::Alive);
-        let own = own.ok_or("it is degraded")?;
-        Ok(Duration::from_millis(own.since_ms))
-    }
-
-    async fn until_uptime(&self, step: &Step) -> Result<Duration, Failure> {
-        let waiter = Waiter::new(format!("checking {}", step.label), self.args.grace);
-        let mut waiter = waiter.on_timeout(Code::AtRisk, NOTHING_MORE);
-        loop {
-            match self.uptime(&step.node).await {
-                Ok(uptime) => return Ok(uptime),
-                Err(reason) => waiter.pause(reason).await?,
-            }
-        }
-    }
-
-    async fn run_command(&self, step: &Step) -> Result<(), Failure> {
-        let node = &step.node;
-        // These variables have no HOLDFAST_ prefix, because `holdfast start` would read them as its settings.
-        let mut child = Command::new("sh")
-            .arg("-c")
-            .arg(&self.args.command)
-            .env("NODE_ID", node.id.to_string())
-            .env("NODE_NAME", &step.name)
-            .env("NODE_ZONE", &node.zone)
-            .env("NODE_HOST", host(node))
-            .env("NODE_CLIENT_URL", &node.client_url)
-            .env("NODE_PEER_URL", &node.peer_url)
-            // Send the command's output to standard error, so that standard output holds only the result.
-            .stdout(io::stderr())
-            .spawn()
-            .map_err(|error| Failure::cannot_run(OsStr::new("sh"), &error))?;
-        let pid = child.id().unwrap_or_default();
-        let Ok(status) = timeout(self.args.wait_timeout, child.wait()).await else {
-            let time = whole_time(self.args.wait_timeout);
-            let message = format!("the command has not ended in {time}; it is process {pid}");
-            return Err(Failure::Stopped(Code::Unfinished, message));
-        };
-        Failure::check_child(status?)
-    }
-
-    /// Waits until the node runs in a new process and has caught up. `before` is its uptime at the time `begun`.
-    async fn until_returned(
-        &self,
-        step: &Step,
-        before: Duration,
-        begun: Instant,
-    ) -> Result<(), Failure> {
-        let label = &step.label;
-        let waiter = Waiter::new(format!("waiting for {label}"), self.args.wait_timeout);
-        let mut waiter = waiter.on_timeout(Code::Unfinished, NOTHING_MORE);
-        let command_ended = Instant::now();
-        loop {
-            let cluster = match ClusterState::fetch(self.client).await {
-                Ok(cluster) => cluster,
-                Err(error) => {
-                    waiter.pause(error.to_string()).await?;
-                    continue;
-                }
-            };
-            let node = current(&cluster, &step.node).unwrap_or(&step.node);
-            // The old process has an uptime of at least its uptime before the restart command, plus the time since
-            // then. A new process has less than the time since then. The threshold lies between the two.
-            let threshold = begun.elapsed() + before / 2;
-            let pending = match self.uptime(node).await {
-                Err(reason) => reason.into(),
-                Ok(uptime) if uptime < threshold => match catching_up(&cluster, node) {
-                    Some(pending) => pending,
-                    None => return Ok(()),
-                },
-                // The command may only trigger the restart, and exit before the restart begins.
-                Ok(_) if command_ended.elapsed() < self.args.grace => {
-                    "its old process still runs".to_owned().into()
-                }
-                Ok(uptime) => {
-                    let uptime = whole_time(uptime);
-                    let message = format!(
-                        "the command succeeded, but {label} did not restart: it has been up for {uptime}"
-                    );
-                    return Err(Failure::Stopped(Code::Failed, message));
-                }
-            };
-            waiter.pause(pending).await?;
-        }
-    }
-}
-
-/// Returns what a restarted node still waits for, or `None` if it has caught up.
-fn catching_up(cluster: &ClusterState, node: &Node) -> Option<Pending> {
-    // A node that has lost its data has two ids, until the new one has taken over all replicas.
-    let has_two_ids = cluster
-        .members
-        .iter()
-        .flat_map(member_list::of)
-        .find(|listed| listed.member.is_departing() && listed.member.name == cluster.name(node.id));
-    if let Some((list, old)) = cluster.members.as_ref().zip(has_two_ids) {
-        return Some(member_list::moving_off(list, old));
-    }
-    let mut problems = cluster.problems().into_iter();
-    let own = problems.find(|problem| problem.node == Some(node.id))?;
-    Some(Pending {
-        reason: own.text,
-        replicas: Some(cluster.catch_up(node.id)),
-    })
 }

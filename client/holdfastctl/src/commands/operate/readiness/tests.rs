@@ -81,3 +81,22 @@ fn a_learner_means_that_a_change_is_under_way() {
     cluster.overview.keyspaces[0].learners.push(4);
     assert_eq!(found(&cluster), [(Topic::Members, None)]);
 }
+
+#[test]
+fn a_sick_node_can_be_spared_and_then_no_other() {
+    let mut cluster = healthy(3);
+    cluster.overview.nodes[2].set_health(NodeHealth::Sick);
+    assert!(cluster.is_the_only_problem(3));
+    assert!(!cluster.has_quorums_without(1));
+    cluster.overview.nodes[1].set_health(NodeHealth::Sick);
+    assert!(!cluster.is_the_only_problem(3));
+}
+
+#[test]
+fn a_node_that_only_this_tool_cannot_reach_is_not_down() {
+    let mut cluster = healthy(3);
+    cluster.groups.insert(3, Err("refused".to_owned()));
+    assert!(!cluster.is_down(3));
+    cluster.overview.nodes[2].set_health(NodeHealth::Down);
+    assert!(cluster.is_down(3));
+}

@@ -1,0 +1,184 @@
+//! Gathers the evidence by which a changed node is judged, before the change reaches a majority.
+//!
+//! ```text
+//!   it serves, for half the time ─▶ its replicas are compared ─▶ it leads, for the other half ─▶ verdict
+//! ```
+//!
+//! It writes no key. A node whose data differs never gets to lead.
+
+mod calls;
+mod comparison;
+mod leading;
+mod verdict;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::{Duration, Instant},
+};
+
+use futures_util::future::join_all;
+use holdfast_client::{
+    Client,
+    proto::v1::{MemberRole, Node},
+};
+use holdfast_tls::Dialer;
+use tokio::time::{sleep, sleep_until};
+
+use self::verdict::{Clients, Evidence, Leading, Process};
+pub use self::{
+    calls::Calls,
+    verdict::{Finding, Verdict, worst},
+};
+use super::{
+    metrics::Metrics,
+    readiness::{ClusterState, holds, uptime},
+    waiting::whole_time,
+};
+use crate::exit::warn;
+
+/// How long a node gets to answer a question about itself.
+const ANSWER_WAIT_MAX: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// A node that has been restarted with a change, and has caught up.
+pub struct Canary<'a> {
+    pub client: &'a Client,
+    pub dialer: &'a Dialer,
+    pub cluster: &'a ClusterState,
+    pub node: &'a Node,
+    /// The nodes that have the change. This one may have got a new id since.
+    pub changed: &'a BTreeSet<u64>,
+    /// When its new process was seen.
+    pub returned_at: Instant,
+    /// How long it serves and leads.
+    pub time: Duration,
+    /// The time limit for the hash of one replica.
+    pub hash_timeout: Duration,
+}
+
+/// Returns the calls that a node has handled since its start.
+pub async fn calls_of(dialer: &Dialer, node: &Node) -> Result<Calls, String> {
+    Ok(Calls::of(&metrics_of(dialer, node).await?))
+}
+
+async fn metrics_of(dialer: &Dialer, node: &Node) -> Result<Metrics, String> {
+    let metrics = Metrics::fetch(dialer, &node.client_url, ANSWER_WAIT_MAX).await;
+    metrics.map_err(|error| format!("its metrics cannot be read: {error:#}"))
+}
+
+impl Canary<'_> {
+    /// Watches the node, and judges it. `before` has its calls before the restart.
+    pub async fn judge(&self, before: Calls) -> Vec<Finding> {
+        let (half, own_calls) = (self.time / 2, || calls_of(self.dialer, self.node));
+        self.say(&format!("watching its clients for {}", whole_time(half)));
+        let (first, first_elsewhere) = tokio::join!(own_calls(), self.calls_elsewhere());
+        sleep(half).await;
+        let (middle, elsewhere) = tokio::join!(own_calls(), self.calls_elsewhere());
+        let end = Instant::now() + half;
+
+        let replicas = self.compare().await;
+        let leading = if replicas.values().any(|is_equal| *is_equal == Ok(false)) {
+            Leading::NotTried("a node whose data differs must not lead".to_owned())
+        } else {
+            self.lead(half).await
+        };
+        sleep_until(end.into()).await;
+
+        let last = metrics_of(self.dialer, self.node).await;
+        let last = last.as_ref().map_err(String::clone);
+        let quarantines = last.clone().and_then(|metrics| {
+            let count = metrics
+                .samples("holdfast_integrity_quarantines_total")
+                .next();
+            Ok(count.ok_or("its release does not count them")?.value as u64)
+        });
+        let clients = middle.and_then(|middle| {
+            Ok(Clients {
+                before,
+                elsewhere: elsewhere.since(&first_elsewhere),
+                halves: [middle.since(&first?), Calls::of(last?).since(&middle)],
+            })
+        });
+        verdict::judge(&Evidence {
+            process: self.process().await,
+            serves_clients: self.node.role() != MemberRole::Arbiter,
+            clients,
+            quarantines,
+            replicas,
+            leading,
+        })
+    }
+
+    /// Only compares the node's data. That takes no time from a repair, and moves no leader.
+    pub async fn judge_data(&self) -> Vec<Finding> {
+        vec![verdict::judge_data(&self.compare().await)]
+    }
+
+    fn say(&self, what: &str) {
+        warn(format_args!(
+            "canary {}: {what}",
+            self.cluster.label(self.node.id)
+        ));
+    }
+
+    fn unchanged(&self) -> impl Iterator<Item = &Node> {
+        let nodes = self.cluster.nodes.iter();
+        nodes.filter(|node| node.id != self.node.id && !self.changed.contains(&node.id))
+    }
+
+    async fn calls_elsewhere(&self) -> Calls {
+        let calls = join_all(self.unchanged().map(|node| calls_of(self.dialer, node))).await;
+        Calls::sum(calls.iter().flatten())
+    }
+
+    async fn compare(&self) -> BTreeMap<String, Result<bool, String>> {
+        let keyspaces = self.cluster.keyspaces_on(self.node.id);
+        let mut replicas = BTreeMap::new();
+        let mut next_line_at = Instant::now();
+        for (keyspace, number) in keyspaces.iter().zip(1..) {
+            let (name, count) = (&keyspace.name, keyspaces.len());
+            if Instant::now() >= next_line_at {
+                self.say(&format!("comparing {name} ({number} of {count})"));
+                next_line_at = Instant::now() + Duration::from_secs(1);
+            }
+            let others = Vec::from_iter(
+                self.unchanged()
+                    .filter(|node| holds(keyspace, node.id) && !self.cluster.is_down(node.id)),
+            );
+            // All of its other replicas have the change already, or are down.
+            if others.is_empty() {
+                continue;
+            }
+            let is_equal = match self.client.with_timeout(self.hash_timeout).keyspace(name) {
+                Ok(client) => comparison::is_equal(&client, self.node, &others).await,
+                Err(error) => Err(error.to_string()),
+            };
+            replicas.insert(name.clone(), is_equal);
+        }
+        replicas
+    }
+
+    async fn lead(&self, time: Duration) -> Leading {
+        let Some(keyspace) = self.cluster.keyspace_to_lead(self.node) else {
+            return Leading::NotItsTask;
+        };
+        self.say(&format!(
+            "leading {} for {}",
+            keyspace.name,
+            whole_time(time)
+        ));
+        leading::try_out(self.client, self.node, keyspace, time).await
+    }
+
+    async fn process(&self) -> Process {
+        let give_up_at = Instant::now() + ANSWER_WAIT_MAX;
+        loop {
+            let watched = self.returned_at.elapsed();
+            match uptime(self.client, self.node).await {
+                Ok(uptime) => return Process::Answers { watched, uptime },
+                Err(why) if Instant::now() >= give_up_at => return Process::Lost(why),
+                Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        }
+    }
+}

@@ -1,0 +1,40 @@
+//! Compares the whole replica of a changed node with the unchanged ones.
+
+use holdfast_client::{Client, proto::v1::Node};
+
+/// A compaction between two hashes makes them incomparable.
+const ATTEMPTS_MAX: u32 = 5;
+
+/// Returns whether the replica on `changed` equals one on `unchanged`. `client` names the keyspace.
+pub async fn is_equal(
+    client: &Client,
+    changed: &Node,
+    unchanged: &[&Node],
+) -> Result<bool, String> {
+    let mut why = "no unchanged node holds it".to_owned();
+    for _ in 0..ATTEMPTS_MAX {
+        let own = match client.hash_kv(&changed.client_url, 0).await {
+            Ok(own) => own,
+            Err(error) => {
+                why = error.to_string();
+                continue;
+            }
+        };
+        let mut differs = false;
+        // One at a time, because each hash reads a whole replica.
+        for other in unchanged {
+            match client.hash_kv(&other.client_url, own.hash_revision).await {
+                Ok(theirs) if theirs.compact_revision != own.compact_revision => {
+                    why = "it was compacted during each attempt".to_owned();
+                }
+                Ok(theirs) if theirs.hash == own.hash => return Ok(true),
+                Ok(_) => differs = true,
+                Err(error) => why = error.to_string(),
+            }
+        }
+        if differs {
+            return Ok(false);
+        }
+    }
+    Err(why)
+}

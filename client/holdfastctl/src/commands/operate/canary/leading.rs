@@ -1,0 +1,96 @@
+//! Lets a changed node lead one keyspace for a while, and then gives the leadership back.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use holdfast_client::{
+    Client,
+    proto::v1::{Group, Node, PlacedKeyspace},
+};
+use tokio::time::sleep;
+
+use super::verdict::Leading;
+use crate::{commands::operate::waiting::whole_time, exit::warn};
+
+/// One lost leadership can be bad luck.
+const ATTEMPTS_MAX: u32 = 3;
+const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
+/// The time for the calls of one attempt.
+const CALLS_TAKE_MAX: Duration = Duration::from_secs(10);
+
+pub async fn try_out(
+    client: &Client,
+    node: &Node,
+    keyspace: &PlacedKeyspace,
+    time: Duration,
+) -> Leading {
+    // Placement would move the leader home at once. The pause ends by itself if this tool is killed.
+    let longest = ATTEMPTS_MAX * (time + CALLS_TAKE_MAX);
+    let paused_before = paused_for(client).await;
+    if paused_before.is_none_or(|left| left < longest) {
+        if let Err(error) = client.pause_autopilot(longest).await {
+            return Leading::NotTried(format!("the autopilot could not be paused: {error}"));
+        }
+        warn(format_args!(
+            "the autopilot is paused, for at most {}",
+            whole_time(longest)
+        ));
+    }
+    let mut led = lead(client, node, keyspace, time).await;
+    for _ in 1..ATTEMPTS_MAX {
+        if led.is_err() {
+            sleep(ATTEMPT_PAUSE).await;
+            led = lead(client, node, keyspace, time).await;
+        }
+    }
+    // If these calls fail, placement puts things right when the pause has ended.
+    if let Ok(of_keyspace) = client.keyspace(&keyspace.name) {
+        let _ = of_keyspace.transfer_leader(keyspace.leader).await;
+    }
+    // An operator's pause stays, also one that has begun meanwhile.
+    if paused_before == Some(Duration::ZERO)
+        && paused_for(client).await.is_some_and(|left| left <= longest)
+    {
+        let _ = client.resume_autopilot().await;
+    }
+    let keyspace = keyspace.name.clone();
+    match led {
+        Ok(()) => Leading::Led { keyspace, time },
+        Err(why) => Leading::Failed(format!("it cannot lead {keyspace}: {why}")),
+    }
+}
+
+async fn paused_for(client: &Client) -> Option<Duration> {
+    let list = client.node_list().await.ok()?;
+    Some(Duration::from_millis(list.paused_for_ms))
+}
+
+async fn lead(
+    client: &Client,
+    node: &Node,
+    keyspace: &PlacedKeyspace,
+    time: Duration,
+) -> Result<()> {
+    let replica = async || -> Result<Group> {
+        let mut groups = client.groups(&node.client_url).await?.groups.into_iter();
+        let own = groups.find(|group| group.id == keyspace.group_id);
+        own.context("its replica does not run")
+    };
+    client
+        .keyspace(&keyspace.name)?
+        .transfer_leader(node.id)
+        .await?;
+    let first = replica().await?;
+    sleep(time).await;
+    let last = replica().await?;
+    ensure!(
+        (last.leader, last.term) == (node.id, first.term),
+        "it has lost the leadership"
+    );
+    // Each term begins with an entry, so this also holds without writes.
+    ensure!(
+        last.committed_index >= first.last_log_index,
+        "its entries were not committed"
+    );
+    Ok(())
+}

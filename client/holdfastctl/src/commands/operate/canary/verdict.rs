@@ -1,0 +1,256 @@
+//! Judges a changed node against its former self and the unchanged nodes. No I/O.
+//!
+//! Good needs evidence. A check that did not run, or saw too little, is unknown.
+
+use std::{collections::BTreeMap, fmt, time::Duration};
+
+use super::calls::{Calls, HANDSHAKE, OK};
+use crate::commands::{naming::some_of, operate::waiting::whole_time};
+
+/// With fewer answered calls, too little is known of what clients get.
+const CALLS_MIN: u64 = 20;
+/// Fewer failures of one kind can be one client's mistake.
+const FAILURES_MIN: u64 = 3;
+
+/// Ordered from the best to the worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Verdict {
+    Good,
+    Unknown,
+    Bad,
+}
+
+#[derive(Debug)]
+pub struct Finding {
+    pub check: &'static str,
+    pub verdict: Verdict,
+    pub evidence: String,
+}
+
+/// What was observed of a changed node. An error says why something could not be observed.
+pub struct Evidence {
+    pub process: Process,
+    /// False for an arbiter.
+    pub serves_clients: bool,
+    pub clients: Result<Clients, String>,
+    /// The quarantines since its start, also those that have healed.
+    pub quarantines: Result<u64, String>,
+    /// For each keyspace, whether its replica equals an unchanged one.
+    pub replicas: BTreeMap<String, Result<bool, String>>,
+    pub leading: Leading,
+}
+
+pub enum Process {
+    /// How long it was watched, and its uptime at the end.
+    Answers {
+        watched: Duration,
+        uptime: Duration,
+    },
+    Lost(String),
+}
+
+pub struct Clients {
+    /// The calls to the node before its restart.
+    pub before: Calls,
+    /// The calls to the unchanged nodes in the first half.
+    pub elsewhere: Calls,
+    /// The calls to the node in each half of the time.
+    pub halves: [Calls; 2],
+}
+
+pub enum Leading {
+    Led {
+        keyspace: String,
+        time: Duration,
+    },
+    Failed(String),
+    NotTried(String),
+    /// It is an arbiter, or votes nowhere.
+    NotItsTask,
+}
+
+/// Returns the result of each check. The worst of them is the verdict.
+pub fn judge(evidence: &Evidence) -> Vec<Finding> {
+    let unknown = |why: &String| (Verdict::Unknown, why.clone());
+    let checks = [
+        ("process", process(&evidence.process)),
+        (
+            "clients",
+            evidence.clients.as_ref().map_or_else(unknown, clients),
+        ),
+        (
+            "quarantines",
+            evidence
+                .quarantines
+                .as_ref()
+                .copied()
+                .map_or_else(unknown, quarantines),
+        ),
+        ("data", data(&evidence.replicas)),
+        ("leading", leading(&evidence.leading)),
+    ];
+    let findings = checks.map(|(check, (verdict, evidence))| Finding {
+        check,
+        verdict,
+        evidence,
+    });
+    let applies = |finding: &Finding| match finding.check {
+        "clients" => evidence.serves_clients,
+        "leading" => !matches!(evidence.leading, Leading::NotItsTask),
+        _ => true,
+    };
+    findings.into_iter().filter(applies).collect()
+}
+
+/// Returns the result of the comparison alone.
+pub fn judge_data(replicas: &BTreeMap<String, Result<bool, String>>) -> Finding {
+    let (verdict, evidence) = data(replicas);
+    Finding {
+        check: "data",
+        verdict,
+        evidence,
+    }
+}
+
+pub fn worst(findings: &[Finding]) -> Verdict {
+    let verdicts = findings.iter().map(|finding| finding.verdict);
+    verdicts.max().unwrap_or(Verdict::Unknown)
+}
+
+fn process(process: &Process) -> (Verdict, String) {
+    match process {
+        Process::Lost(why) => (Verdict::Bad, why.clone()),
+        Process::Answers { watched, uptime } if uptime < watched => (
+            Verdict::Bad,
+            format!("it has started again, {} ago", whole_time(*uptime)),
+        ),
+        Process::Answers { watched, .. } => (
+            Verdict::Good,
+            format!("no crash in {}", whole_time(*watched)),
+        ),
+    }
+}
+
+fn clients(clients: &Clients) -> (Verdict, String) {
+    let calls = Calls::sum(&clients.halves);
+    let kinds = calls
+        .0
+        .iter()
+        .filter(|((_, outcome), count)| outcome != OK && **count >= FAILURES_MIN);
+    let judged = kinds.filter_map(|((method, outcome), count)| {
+        let (verdict, why) = failures(clients, method, outcome)?;
+        let all = calls.total(|of, _| of == method);
+        Some((
+            verdict,
+            format!("{method}: {count} of {all} ended with {outcome}, {why}"),
+        ))
+    });
+    if let Some(worst) = judged.max() {
+        return worst;
+    }
+    let answered = calls.total(|method, outcome| method != HANDSHAKE && outcome == OK);
+    if answered < CALLS_MIN {
+        return (
+            Verdict::Unknown,
+            format!("it has answered {answered} calls; {CALLS_MIN} are needed"),
+        );
+    }
+    (
+        Verdict::Good,
+        format!("it has answered {answered} calls, with no new kind of failure"),
+    )
+}
+
+/// Judges one kind of failure. Returns `None` if it is as frequent as usual.
+fn failures(clients: &Clients, method: &str, outcome: &str) -> Option<(Verdict, String)> {
+    let unknown = |why: &str| Some((Verdict::Unknown, why.to_owned()));
+    let share = Calls::sum(&clients.halves).share(method, outcome)?;
+    // Applications have errors of their own. Only a leap counts: ten times as many, or half of all calls more.
+    let leaps_from = |usual: f64| share > (10.0 * usual).min(usual + 0.5);
+    let elsewhere = clients.elsewhere.share(method, outcome);
+    // After a stopped restart, the former process has had the change too.
+    let has_worked = clients.before.count(method, OK) > 0;
+    let before = clients.before.share(method, outcome).filter(|_| has_worked);
+
+    let Some(usual) = before.into_iter().chain(elsewhere).reduce(f64::max) else {
+        return unknown("and there is nothing to compare that with");
+    };
+    if !leaps_from(usual) {
+        if elsewhere.is_some_and(leaps_from) {
+            return unknown(
+                "as before its restart, but far more often than on the unchanged nodes",
+            );
+        }
+        return None;
+    }
+    // One burst can have any cause. The effect of a change lasts.
+    let failed_in_a_half = |half: &Calls| half.count(method, outcome) > 0;
+    let [_, while_leading] = &clients.halves;
+    let has_stopped_working = while_leading.share(method, outcome) == Some(1.0);
+    if !clients.halves.iter().all(failed_in_a_half) && !has_stopped_working {
+        return unknown("but only for a while");
+    }
+    let percent = 100.0 * usual;
+    Some((
+        Verdict::Bad,
+        format!("against {percent:.1}% without the change"),
+    ))
+}
+
+fn quarantines(count: u64) -> (Verdict, String) {
+    match count {
+        0 => (Verdict::Good, "none".to_owned()),
+        _ => (Verdict::Bad, format!("{count} since its start")),
+    }
+}
+
+fn data(replicas: &BTreeMap<String, Result<bool, String>>) -> (Verdict, String) {
+    let differing = replicas
+        .iter()
+        .filter(|(_, is_equal)| **is_equal == Ok(false));
+    let differing: Vec<String> = differing.map(|(name, _)| name.clone()).collect();
+    if !differing.is_empty() {
+        let names = some_of(&differing);
+        return (
+            Verdict::Bad,
+            format!("it differs from the unchanged replicas in {names}"),
+        );
+    }
+    for (name, is_equal) in replicas {
+        if let Err(why) = is_equal {
+            return (Verdict::Unknown, format!("{name} was not compared: {why}"));
+        }
+    }
+    match replicas.len() {
+        0 => (Verdict::Unknown, "no keyspace was compared".to_owned()),
+        count => (
+            Verdict::Good,
+            format!("keyspaces that equal an unchanged replica: {count} of {count}"),
+        ),
+    }
+}
+
+fn leading(leading: &Leading) -> (Verdict, String) {
+    match leading {
+        Leading::Led { keyspace, time } => (
+            Verdict::Good,
+            format!("it has led {keyspace} for {}", whole_time(*time)),
+        ),
+        Leading::NotItsTask => (Verdict::Unknown, "it may lead no keyspace".to_owned()),
+        Leading::Failed(why) => (Verdict::Bad, why.clone()),
+        Leading::NotTried(why) => (Verdict::Unknown, why.clone()),
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Good => "good",
+            Self::Unknown => "unknown",
+            Self::Bad => "bad",
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests;

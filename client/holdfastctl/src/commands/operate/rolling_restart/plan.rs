@@ -1,0 +1,128 @@
+//! The order in which the nodes are restarted, and what has become of each.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use holdfast_client::proto::v1::Node;
+use serde_json::{Value, json};
+
+use crate::{
+    commands::operate::{
+        canary::{Finding, worst},
+        node::member_list,
+        readiness::ClusterState,
+        start_command::host_and_port,
+        waiting::whole_time,
+    },
+    exit::{Code, Failure},
+    output::{Format, Screen, id},
+};
+
+/// One node in the restart plan.
+pub struct Step {
+    pub node: Node,
+    pub name: String,
+    pub label: String,
+    /// The node was down or sick from the start.
+    pub is_sick: bool,
+    pub outcome: Outcome,
+    /// The time from the start of the command until the node had caught up.
+    pub took: Option<Duration>,
+    /// Empty unless the node was judged as a canary.
+    pub findings: Vec<Finding>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Outcome {
+    Untouched,
+    /// The command has run, but the node has not passed its checks.
+    Changed,
+    Passed,
+    Undone,
+}
+
+/// Returns the restart plan: the nodes in `chosen`, or all if it is empty, sorted by zone. Sick nodes come first,
+/// and then one that can lead.
+pub fn make(cluster: &ClusterState, chosen: &[String]) -> Result<Vec<Step>, Failure> {
+    let mut ids = BTreeSet::new();
+    for text in chosen {
+        let id = match &cluster.members {
+            Some(list) => member_list::find(list, text)?.map(|listed| listed.id()),
+            None => member_list::id_in(text),
+        };
+        let id = id.filter(|id| cluster.nodes.iter().any(|node| node.id == *id));
+        let unknown = || format!("no member has the name or id {text:?}");
+        ids.insert(id.ok_or_else(|| Failure::Stopped(Code::NotFound, unknown()))?);
+    }
+    let mut nodes = cluster.nodes.clone();
+    nodes.retain(|node| chosen.is_empty() || ids.contains(&node.id));
+    nodes.sort_by(|one, other| (&one.zone, one.id).cmp(&(&other.zone, other.id)));
+    let can_lead = nodes
+        .iter()
+        .find(|node| cluster.keyspace_to_lead(node).is_some());
+    let canary = can_lead.map(|node| node.id);
+    let is_sick = |node: &Node| cluster.is_down(node.id) || cluster.is_the_only_problem(node.id);
+    nodes.sort_by_key(|node| (!is_sick(node), Some(node.id) != canary));
+    let step = |node: Node| Step {
+        is_sick: is_sick(&node),
+        name: cluster.name(node.id),
+        label: cluster.label(node.id),
+        node,
+        outcome: Outcome::Untouched,
+        took: None,
+        findings: Vec::new(),
+    };
+    Ok(nodes.into_iter().map(step).collect())
+}
+
+pub fn show(plan: &[Step], is_dry_run: bool, screen: &mut Screen) -> Result<(), Failure> {
+    if screen.format == Format::Json {
+        let nodes = plan.iter().map(|step| {
+            json!({
+                "id": step.node.id,
+                "name": step.name,
+                "zone": step.node.zone,
+                "client_url": step.node.client_url,
+                "is_restarted": step.took.is_some(),
+                "took_ms": step.took.map(|took| took.as_millis() as u64),
+                "is_undone": step.outcome == Outcome::Undone,
+                "canary": canary_json(&step.findings),
+            })
+        });
+        let nodes: Value = nodes.collect();
+        return screen.json(&json!({ "is_dry_run": is_dry_run, "nodes": nodes }));
+    }
+    let rows = plan.iter().map(|step| {
+        let mut result = match (step.outcome, step.took) {
+            (Outcome::Undone, _) => "undone".to_owned(),
+            (_, Some(took)) => format!("restarted in {}", whole_time(took)),
+            (Outcome::Changed, None) => "failed".to_owned(),
+            _ if is_dry_run => "would be restarted".to_owned(),
+            _ => "not done".to_owned(),
+        };
+        if !step.findings.is_empty() {
+            result += &format!("; canary: {}", worst(&step.findings));
+        } else if step.outcome == Outcome::Changed && step.took.is_some() {
+            result += "; not passed";
+        }
+        let node = &step.node;
+        let (zone, name) = (node.zone.clone(), step.name.clone());
+        [zone, id(node.id), name, host(node), result]
+    });
+    screen.rows(&["zone", "id", "name", "host", "result"], rows)
+}
+
+fn canary_json(findings: &[Finding]) -> Value {
+    if findings.is_empty() {
+        return Value::Null;
+    }
+    let checks = findings.iter().map(|it| {
+        json!({ "check": it.check, "verdict": it.verdict.to_string(), "evidence": it.evidence })
+    });
+    json!({ "verdict": worst(findings).to_string(), "checks": checks.collect::<Value>() })
+}
+
+pub fn host(node: &Node) -> String {
+    let (host, _) = host_and_port(&node.client_url).unwrap_or_default();
+    // ssh takes an IPv6 address without brackets.
+    host.trim_matches(['[', ']']).to_owned()
+}
