@@ -1,9 +1,14 @@
 //! Compares the whole replica of a changed node with the unchanged ones.
 
+use std::time::{Duration, Instant};
+
 use holdfast_client::{Client, proto::v1::Node};
 
 /// A compaction between two hashes makes them incomparable.
-const ATTEMPTS_MAX: u32 = 5;
+const ATTEMPTS_MIN: u32 = 3;
+/// A node that brings a quorum back needs some seconds until it serves.
+const RETRIED_FOR: Duration = Duration::from_secs(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Returns whether the replica on `changed` equals one on `unchanged`. `client` names the keyspace.
 pub async fn is_equal(
@@ -12,9 +17,14 @@ pub async fn is_equal(
     unchanged: &[&Node],
 ) -> Result<bool, String> {
     let mut why = "no unchanged node holds it".to_owned();
-    for _ in 0..ATTEMPTS_MAX {
+    let begun = Instant::now();
+    for attempt in (0..).take_while(|done| *done < ATTEMPTS_MIN || begun.elapsed() < RETRIED_FOR) {
+        if attempt > 0 {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
         let own = match client.hash_kv(&changed.client_url, 0).await {
             Ok(own) => own,
+            Err(error) if !error.is_retryable() => return Err(error.to_string()),
             Err(error) => {
                 why = error.to_string();
                 continue;
