@@ -337,7 +337,7 @@ async fn a_leader_that_reaches_no_quorum_refuses_until_it_does_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_log_does_not_sync_hands_over_to_one_that_is_well() {
+async fn a_leader_whose_log_does_not_sync_hands_over_once_a_quorum_is_well() {
     let world = World::leading().await;
     world.write().await;
     let stall = stalled(Part::LogSync, limits::SICK_AFTER);
@@ -353,7 +353,13 @@ async fn a_leader_whose_log_does_not_sync_hands_over_to_one_that_is_well() {
         .with_stall(LEADER, stall)
         .with_report(THIRD, 3);
     world.report(some);
-    scripted::until("transfer", || *world.others.transfers.lock() == [THIRD]).await;
+    tokio::time::sleep(2 * A_WHILE).await;
+    assert!(
+        world.others.transfers.lock().is_empty(),
+        "no quorum could sync its votes"
+    );
+    world.report(all_well().with_stall(ME, stall));
+    scripted::until("transfer", || !world.others.transfers.lock().is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
