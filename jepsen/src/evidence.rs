@@ -4,6 +4,7 @@
 //!  History ──┬───────────────────────────────▶ history.edn    for Knossos and Elle
 //!            ├─▶ availability ─┐
 //!  Findings ─┴─────────────────┴─▶ Results ──▶ results.json   for programs
+//!                                     ├──────▶ junit.xml      for CI
 //!                                     └──────▶ report.html    for people: one page, no network
 //!  Results of many runs ──▶ Scoreboard ──────▶ terminal, Markdown, HTML, JSON
 //! ```
@@ -16,6 +17,7 @@ pub mod compare;
 pub(crate) mod coverage;
 pub mod errors;
 pub mod expected;
+mod junit;
 pub mod keyspaces;
 pub mod leadership;
 mod page;
@@ -40,7 +42,7 @@ pub use results::{Results, Run};
 
 use crate::history::{History, edn, keyspace_name};
 
-/// Writes `history.edn`, `results.json` and `report.html` into an existing directory, and overwrites older files. A run
+/// Writes `history.edn`, `results.json`, `junit.xml` and `report.html` into an existing directory, and overwrites older files. A run
 /// with several keyspaces gets one EDN history per keyspace.
 ///
 /// # Errors
@@ -49,6 +51,7 @@ use crate::history::{History, edn, keyspace_name};
 pub fn write_all(dir: &Path, history: &History, results: &Results) -> io::Result<()> {
     write_edn(history, &dir.join("history.edn"))?;
     results.write(&dir.join("results.json"))?;
+    fs::write(dir.join("junit.xml"), junit::render(results))?;
     fs::write(dir.join("report.html"), report::render(history, results))
 }
 

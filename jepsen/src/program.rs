@@ -5,12 +5,13 @@
 //!      │          │   ▲
 //!      │          │   └── switchboard ◀── nemesis: lost answers, ended leases, broken watches, …
 //!      │          └─▶ facts ──▶ hazards: unsafe behaviour, with its evidence
+//!      ├─▶ orders: a nemesis for one fault that the program asks for
 //!      └─▶ exit code: the verdict
 //! ```
 //!
 //! - Each fault is one that a correct store or a network can cause. The relay forges no data.
 //! - The harness sends no load of its own, so the program finds only its own keys.
-//! - A hazard is named only if the facts prove it. Where they are ambiguous, the report says nothing.
+//! - A hazard comes with the facts that show it. The report says what cannot be seen from outside.
 
 pub mod args;
 mod facts;
@@ -18,6 +19,7 @@ pub mod fault;
 pub(crate) mod hazards;
 mod keys;
 pub(crate) mod nemesis;
+pub(crate) mod orders;
 pub(crate) mod process;
 pub(crate) mod relay;
 pub(crate) mod switchboard;

@@ -1,5 +1,7 @@
 //! What a run knows of a tester's own program, and the verdict that follows from it.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use crate::checker::{Anomaly, Finding};
@@ -8,6 +10,15 @@ use crate::checker::{Anomaly, Finding};
 pub const OUTPUT_FILE: &str = "program.log";
 /// The exit codes with which a shell says that it cannot execute or find a command.
 const NOT_STARTED: [i32; 2] = [126, 127];
+
+/// The names of all hazards.
+pub const HAZARD_NAMES: [&str; 5] = [
+    "repeated-write",
+    "repeated-update",
+    "watch-gap",
+    "watch-abandoned",
+    "unfenced-write",
+];
 
 /// The outcome of a program.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -18,16 +29,58 @@ pub struct ProgramRun {
     pub ending: Ending,
     /// The number of its connections to the nodes.
     pub connections: u64,
-    /// The number of its gRPC calls.
+    /// The number of its calls, in gRPC and in JSON.
     pub calls: u64,
+    /// Which of them the harness has read. Results of older versions lack it.
+    #[serde(default)]
+    pub coverage: Option<Coverage>,
     /// Its standard output and standard error.
     pub output: Output,
-    /// The first hazards of each name.
+    /// All hazards, in the order of their time.
     pub hazards: Vec<Hazard>,
-    /// The number of hazards, including those that are not listed.
+    /// The number of hazards, including those with an excuse.
     pub hazards_found: u64,
     /// Whether a hazard makes the run invalid.
     pub fails_on_hazards: bool,
+}
+
+/// The calls on which faults and findings rest. Others, such as status calls and those that a node refused, are in neither map.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Coverage {
+    /// The answered calls about keys, watches, leases and locks, by keyspace.
+    pub read: BTreeMap<String, u64>,
+    /// The calls that the harness could not read, by reason.
+    pub unread: BTreeMap<String, u64>,
+}
+
+impl Coverage {
+    /// Formats the counts for the terminal and the report.
+    pub fn words(&self) -> String {
+        let list = |counts: &BTreeMap<String, u64>, link: &str| {
+            if counts.is_empty() {
+                return "none".to_owned();
+            }
+            let parts = counts
+                .iter()
+                .map(|(name, count)| format!("{count} {link} {name}"));
+            Vec::from_iter(parts).join(", ")
+        };
+        format!(
+            "read: {}; could not be read: {}",
+            list(&self.read, "in keyspace"),
+            list(&self.unread, "in")
+        )
+    }
+}
+
+/// Why a hazard fails no run.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Excuse {
+    /// It has changed no value.
+    Harmless,
+    /// `--accept-unsafe` names it.
+    Accepted,
 }
 
 /// How a program has ended.
@@ -62,10 +115,19 @@ pub struct Line {
 }
 
 /// Unsafe behaviour of a program that the harness has seen.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Hazard {
-    /// `repeated-write`, `watch-gap` or `unfenced-write`.
+    /// One of [`HAZARD_NAMES`].
     pub name: String,
+    /// The name of the keyspace of `key`.
+    #[serde(default)]
+    pub keyspace: String,
+    /// The key that was written or missed, or the start of such a range.
+    #[serde(default)]
+    pub key: String,
+    /// Set if it fails no run.
+    #[serde(default)]
+    pub excuse: Option<Excuse>,
     /// What happened, why it is unsafe, and what to do.
     pub explanation: String,
     /// The facts that prove it, in the order of their time.
@@ -73,6 +135,15 @@ pub struct Hazard {
 }
 
 impl Hazard {
+    /// Returns `unsafe`, or the excuse.
+    pub fn rating(&self) -> &'static str {
+        match self.excuse {
+            None => "unsafe",
+            Some(Excuse::Harmless) => "harmless",
+            Some(Excuse::Accepted) => "accepted",
+        }
+    }
+
     /// Returns the time of the last fact.
     pub fn at_ns(&self) -> u64 {
         self.evidence.last().map_or(0, |line| line.at_ns)
@@ -107,15 +178,51 @@ impl ProgramRun {
     pub fn findings(&self) -> Vec<Finding> {
         let mut findings = vec![self.judge_ending()];
         if self.fails_on_hazards {
-            let anomaly = |it: &Hazard| Anomaly::new(&it.name, it.explanation.clone(), Vec::new());
-            let anomalies = self.hazards.iter().map(anomaly).collect();
-            let summary = format!("unsafe behaviour was seen {} times", self.hazards_found);
-            findings.push(Finding {
-                anomalies_found: self.hazards_found,
-                ..Finding::new("unsafe", self.calls, summary, anomalies)
-            });
+            findings.push(self.judge_hazards());
         }
         findings
+    }
+
+    /// Returns the hazards that have no excuse.
+    pub fn unsafe_hazards(&self) -> impl Iterator<Item = &Hazard> {
+        self.hazards.iter().filter(|it| it.excuse.is_none())
+    }
+
+    /// Returns the first `count` hazards of each name and rating. The unsafe ones come first.
+    pub fn examples(&self, count: usize) -> Vec<&Hazard> {
+        let mut counts = BTreeMap::<_, usize>::new();
+        let mut examples = Vec::new();
+        for hazard in &self.hazards {
+            let seen = counts.entry((&hazard.name, hazard.rating())).or_default();
+            *seen += 1;
+            examples.extend((*seen <= count).then_some(hazard));
+        }
+        examples.sort_by_key(|it| it.excuse.is_some());
+        examples
+    }
+
+    fn has_read_no_call(&self) -> bool {
+        self.coverage
+            .as_ref()
+            .map_or(self.calls == 0, |it| it.read.is_empty())
+    }
+
+    fn judge_hazards(&self) -> Finding {
+        let anomaly = |it: &Hazard| Anomaly::new(&it.name, it.explanation.clone(), Vec::new());
+        let anomalies = Vec::from_iter(self.unsafe_hazards().map(anomaly));
+        let has_unread = self
+            .coverage
+            .as_ref()
+            .is_some_and(|it| !it.unread.is_empty());
+        if anomalies.is_empty() && (has_unread || self.has_read_no_call()) {
+            return Finding::unknown(
+                "unsafe",
+                self.calls,
+                "the harness has read no call, or not all of them",
+            );
+        }
+        let summary = format!("unsafe behaviour was seen {} times", anomalies.len());
+        Finding::new("unsafe", self.calls, summary, anomalies)
     }
 
     fn judge_ending(&self) -> Finding {
@@ -132,6 +239,9 @@ impl ProgramRun {
             }
             Some(0) if self.connections == 0 => {
                 unknown("but never connected to HOLDFAST_ENDPOINTS")
+            }
+            Some(0) if self.has_read_no_call() => {
+                unknown("but the harness read no call about keys, watches, leases or locks")
             }
             Some(0) => Finding::new("program", self.calls, &summary, Vec::new()),
             _ => {
@@ -157,6 +267,31 @@ mod tests {
     use crate::checker::Verdict::{Invalid, Unknown, Valid};
 
     #[test]
+    fn a_pass_needs_calls_that_were_read() {
+        let verdicts = |read: &[&str], unread: &[&str]| {
+            let counts = |names: &[&str]| names.iter().map(|it| (it.to_string(), 1)).collect();
+            let run = ProgramRun {
+                ending: Ending {
+                    code: Some(0),
+                    ..Default::default()
+                },
+                connections: 1,
+                calls: 2,
+                coverage: Some(Coverage {
+                    read: counts(read),
+                    unread: counts(unread),
+                }),
+                fails_on_hazards: true,
+                ..Default::default()
+            };
+            Vec::from_iter(run.findings().iter().map(|it| it.verdict))
+        };
+        assert_eq!(verdicts(&["default"], &[]), [Valid, Valid]);
+        assert_eq!(verdicts(&["default"], &["WebSocket"]), [Valid, Unknown]);
+        assert_eq!(verdicts(&[], &[]), [Unknown, Unknown]);
+    }
+
+    #[test]
     fn the_exit_code_decides_unless_the_run_proves_nothing() {
         for (code, was_stopped, connections, expected) in [
             (Some(0), false, 1, Valid),
@@ -177,6 +312,7 @@ mod tests {
             let run = ProgramRun {
                 ending,
                 connections,
+                calls: connections,
                 ..Default::default()
             };
             assert_eq!(run.judge_ending().verdict, expected, "{run:?}");

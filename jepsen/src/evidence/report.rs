@@ -83,6 +83,7 @@ fn of_program(history: &History, results: &Results, program: &ProgramRun) -> Mar
         h2 { "Over time" }
         (plot(&lanes::timeline(&axis, &keyspaces::led(run), faults, &program::marks(program))))
         (program::hazards(program))
+        (program::coverage(program))
         (program::output(program, faults))
         h2 { "Details" }
         @if !faults.is_empty() {
@@ -206,7 +207,7 @@ fn banner(history: &History, results: &Results) -> Markup {
             dl class="facts" {
                 @if let Some(program) = &run.program {
                     (fact("Calls", &count(program.calls)))
-                    (fact("Unsafe behaviour", &count(program.hazards_found)))
+                    (fact("Unsafe behaviour", &count(program.unsafe_hazards().count() as u64)))
                 } @else {
                     (fact("Operations", &count(total)))
                     (fact("Checked", &count(results.checked())))

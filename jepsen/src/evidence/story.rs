@@ -22,7 +22,7 @@ pub fn tell(history: &History, results: &Results) -> String {
         .as_ref()
         .filter(|_| results.verdict != Verdict::Unknown)
     {
-        let hazards = match program.hazards.first() {
+        let hazards = match program.unsafe_hazards().next() {
             Some(first) => format!(
                 "Its first unsafe behaviour was {}, at {}",
                 first.name,

@@ -1,9 +1,6 @@
 //! Formats the results of a run for the terminal.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    fmt::Write as _,
-};
+use std::{collections::BTreeMap, fmt::Write as _};
 
 use super::{
     Results,
@@ -23,10 +20,20 @@ pub fn of_results(results: &Results) -> String {
     };
     let faults = &results.faults.total;
     let program = results.run.program.as_ref();
-    if let Some(program) = program.filter(|it| !it.fails_on_hazards) {
-        let mut names = BTreeSet::new();
-        for hazard in program.hazards.iter().filter(|it| names.insert(&it.name)) {
-            line(format!("unsafe: {}: {}", hazard.name, hazard.explanation));
+    if let Some(program) = program {
+        for hazard in program.examples(1) {
+            let is_among_findings = program.fails_on_hazards && hazard.excuse.is_none();
+            if !is_among_findings {
+                line(format!(
+                    "{}: {}: {}",
+                    hazard.rating(),
+                    hazard.name,
+                    hazard.explanation
+                ));
+            }
+        }
+        if let Some(coverage) = &program.coverage {
+            line(format!("calls {}", coverage.words()));
         }
     }
     let outcome = match program {

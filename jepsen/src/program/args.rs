@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::evidence::program::{HAZARD_NAMES, Hazard};
+
 /// The flags of the harness's own load. A run with a program has none.
 pub const LOAD_FLAGS: [&str; 8] = [
     "workload",
@@ -33,9 +35,30 @@ pub struct ProgramArgs {
     /// Make the run invalid if the harness sees unsafe behaviour of the program
     #[arg(long, requires = "exec")]
     pub fail_on_unsafe: bool,
+    /// Accept a known finding, for all keys or for those with a prefix. It is reported, and fails no run. May be repeated
+    #[arg(long, value_name = "FINDING[:PREFIX]", requires = "exec", value_parser = parse_accepted)]
+    pub accept_unsafe: Vec<String>,
+}
+
+fn name_and_prefix(accepted: &str) -> (&str, &str) {
+    accepted.split_once(':').unwrap_or((accepted, ""))
+}
+
+fn parse_accepted(text: &str) -> Result<String, String> {
+    let (name, _) = name_and_prefix(text);
+    if !HAZARD_NAMES.contains(&name) {
+        return Err(format!("the findings are {}", HAZARD_NAMES.join(", ")));
+    }
+    Ok(text.to_owned())
 }
 
 impl ProgramArgs {
+    /// Returns whether `--accept-unsafe` covers the hazard.
+    pub fn accepts(&self, hazard: &Hazard) -> bool {
+        let mut accepted = self.accept_unsafe.iter().map(|it| name_and_prefix(it));
+        accepted.any(|(name, prefix)| hazard.name == name && hazard.key.starts_with(prefix))
+    }
+
     /// Returns the arguments that repeat these options.
     pub fn arguments(&self) -> Vec<String> {
         let Some(command) = &self.exec else {
@@ -48,6 +71,11 @@ impl ProgramArgs {
         let prefix = self.exec_prefix.as_ref();
         args.extend(prefix.map(|prefix| format!("--exec-prefix={prefix}")));
         args.extend(self.fail_on_unsafe.then(|| "--fail-on-unsafe".to_owned()));
+        args.extend(
+            self.accept_unsafe
+                .iter()
+                .map(|it| format!("--accept-unsafe={it}")),
+        );
         args
     }
 }

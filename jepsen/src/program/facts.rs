@@ -20,6 +20,12 @@ pub(crate) enum Fact {
         keys: Keys,
         revision: i64,
     },
+    /// A read of this one key has returned a decimal number, as of `revision`. An absent key counts as 0.
+    ReadNumber {
+        key: Keys,
+        number: i64,
+        revision: i64,
+    },
     /// The program wants the events of these keys from the revision `start` on.
     WatchCreated {
         keys: Keys,
@@ -30,11 +36,17 @@ pub(crate) enum Fact {
     /// The connection has granted or renewed this lease, or attached a key to it.
     UsesLease(i64),
     /// The program has put `key` into the queue of a lock or an election, at this revision or before.
+    /// If `lock` is just `key`, there is no queue, and the program has learned that it holds the key.
     Contends {
         lock: Keys,
         key: Keys,
         lease: i64,
         revision: i64,
+    },
+    /// The program could not create this key with this lease, because the key exists.
+    Refused {
+        key: Keys,
+        lease: i64,
     },
     /// The program has taken this key out of a queue through the services Lock or Election.
     Leaves(Keys),
@@ -69,6 +81,8 @@ pub(crate) struct Write {
 pub(crate) struct Change {
     pub keys: Keys,
     pub is_delete: bool,
+    /// The new value, if that is a decimal number.
+    pub number: Option<i64>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -78,4 +92,17 @@ pub(crate) struct Watch {
     pub position: i64,
     pub wants_puts: bool,
     pub wants_deletes: bool,
+}
+
+impl Watch {
+    /// Returns whether the change is certain to be an event of this watch.
+    pub fn wants(&self, change: &Change) -> bool {
+        let wants_kind = if change.is_delete {
+            self.wants_deletes
+        } else {
+            self.wants_puts
+        };
+        // A deleted range does not say which of its keys existed.
+        wants_kind && change.keys.is_one() && self.keys.contains(&change.keys.start)
+    }
 }

@@ -11,11 +11,16 @@ use std::{
     time::Duration,
 };
 
-use holdfast_client::{Client, ErrorKind, SortOrder, SortTarget};
+use holdfast_client::{Client, DEFAULT_KEYSPACE, ErrorKind, SortOrder, SortTarget};
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IteratorRandom};
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
-use super::{facts::Fact, fault::Fault, keys::Keys, switchboard::Switchboard};
+use super::{
+    facts::Fact,
+    fault::Fault,
+    keys::Keys,
+    switchboard::{InKeyspace, Round, Share, Switchboard},
+};
 use crate::{
     history::{FaultEvent, Phase, What},
     nemesis::schedule::{Shared, around, wait},
@@ -23,12 +28,24 @@ use crate::{
 
 /// The pause of `end-lease` between two looks for a lease.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// An order to end a lease fails after so many looks.
+const ORDER_LOOKS_MAX: usize = 40;
 /// The share of the faults of `end-lease` that hit the holder of a lock, if the program has locks.
 const LOCK_SHARE: f64 = 0.8;
 /// `compact-watch` puts and deletes this key, so that there is history to compact.
 const MARKER_KEY: &str = "jepsen/compaction";
 
+/// A lease that the nemesis has revoked.
+struct Revoked {
+    keyspace: String,
+    lease: i64,
+    revision: i64,
+    /// The lock that it held. During the round, no answer and no event about the lock reaches the program.
+    lock: Option<(Keys, Round)>,
+}
+
 pub(crate) struct Nemesis {
+    keys: Keys,
     fault: Fault,
     shared: Arc<Shared>,
     board: Arc<Switchboard>,
@@ -50,6 +67,7 @@ impl Nemesis {
     ) -> Self {
         let rng = StdRng::seed_from_u64(shared.plan.seed ^ ((fault as u64 + 1) << 48));
         Self {
+            keys: board.prefix.clone(),
             fault,
             shared,
             board,
@@ -69,20 +87,47 @@ impl Nemesis {
             .mul_f64(self.rng.random_range(0.3..1.0));
         while !wait(pause, &mut self.stop).await {
             let hold = around(self.shared.plan.hold, &mut self.rng);
-            match self.fault {
-                Fault::EndLease => self.end_lease(hold).await,
-                _ => self.switch(hold).await,
+            if self.fault == Fault::EndLease {
+                let wants_lock = self.rng.random_bool(LOCK_SHARE);
+                if let Some(revoked) = self.revoke(wants_lock, usize::MAX).await {
+                    self.follow_loss(revoked, hold).await;
+                }
+            } else {
+                let round = self.switch_on(Share::Half);
+                self.follow(round, hold).await;
             }
             pause = around(self.shared.plan.interval, &mut self.rng);
         }
+        self.tell_if_skipped();
+    }
+
+    /// Injects one fault among `keys`. Tells `ready` as soon as the program's next call will meet it. Returns whether it has hit.
+    pub(super) async fn once(
+        mut self,
+        keys: Keys,
+        hold: Duration,
+        ready: oneshot::Sender<()>,
+    ) -> bool {
+        self.keys = keys;
+        if self.fault != Fault::EndLease {
+            let round = self.switch_on(Share::First);
+            let _ = ready.send(());
+            self.follow(round, hold).await;
+        } else if let Some(revoked) = self.revoke(true, ORDER_LOOKS_MAX).await {
+            let _ = ready.send(());
+            self.follow_loss(revoked, hold).await;
+        }
+        let has_hit = self.number != 0;
+        self.tell_if_skipped();
+        has_hit
+    }
+
+    fn tell_if_skipped(&mut self) {
         if self.number == 0 {
             self.begin();
             self.tell(
                 Phase::Skipped,
-                format!(
-                    "the program gave it nothing to hit among {}",
-                    self.board.prefix
-                ),
+                format!("the program gave it nothing to hit among {}", self.keys),
             );
         }
     }
@@ -103,29 +148,39 @@ impl Nemesis {
     }
 
     /// Lets the relay inject the fault.
-    async fn switch(&mut self, hold: Duration) {
-        self.board.switch_on(self.fault);
+    fn switch_on(&self, share_of_answers: Share) -> Round {
+        let share = match self.fault {
+            Fault::LostAnswer | Fault::SlowAnswer => share_of_answers,
+            _ => Share::All,
+        };
+        self.board.switch_on(self.fault, self.keys.clone(), share)
+    }
+
+    /// Records a round, and ends it `hold` after its first hit.
+    async fn follow(&mut self, round: Round, hold: Duration) {
         let has_hit = tokio::select! {
-            () = self.board.until_hit(self.fault) => true,
+            biased;
+            () = self.board.until_hit(round) => true,
             _ = self.stop.wait_for(|stopped| *stopped) => false,
         };
         if !has_hit {
-            self.board.switch_off(self.fault);
+            self.board.switch_off(round);
             return;
         }
         self.begin();
         self.tell(Phase::Broken, "");
         wait(hold, &mut self.stop).await;
         let (phase, effect) = match self.fault {
-            Fault::CompactWatch => match self.compact().await {
-                Ok(revision) => (Phase::Seen, format!("compacted at revision {revision}")),
+            Fault::CompactWatch => match self.compact(round).await {
+                Ok(places) => (Phase::Seen, format!("compacted {places}")),
                 Err(error) => (Phase::Disproved, format!("the compaction failed: {error}")),
             },
             _ => (Phase::Seen, String::new()),
         };
         self.tell(phase, effect);
         self.tell(Phase::Heal, "");
-        let hits = self.board.switch_off(self.fault);
+        let hits: u64 = self.board.hits(round).values().sum();
+        self.board.switch_off(round);
         let what = match self.fault {
             Fault::LostAnswer => "lost answers",
             Fault::SlowAnswer => "slow answers",
@@ -134,30 +189,38 @@ impl Nemesis {
         self.tell(Phase::Healed, format!("{what}: {hits}"));
     }
 
-    /// Compacts beyond the next revision of each silent watch.
-    async fn compact(&self) -> holdfast_client::Result<i64> {
-        self.operator.put(MARKER_KEY, "").await?;
-        let deleted = self.operator.delete(MARKER_KEY).await?;
-        let revision = deleted.header.map_or(0, |header| header.revision);
-        self.operator.compact(revision).await?;
-        Ok(revision)
+    fn operator_of(&self, keyspace: &str) -> holdfast_client::Result<Client> {
+        if keyspace == DEFAULT_KEYSPACE {
+            return Ok(self.operator.clone());
+        }
+        self.operator.keyspace(keyspace)
     }
 
-    async fn end_lease(&mut self, hold: Duration) {
-        let wants_lock = self.rng.random_bool(LOCK_SHARE);
-        let (lock, lease, revision) = loop {
-            // A failure is that of another nemesis, such as a lost quorum. So try again.
-            if let Ok(Some(ended)) = self.revoke_one(wants_lock).await {
-                break ended;
-            }
-            self.hide(None);
-            if wait(POLL_INTERVAL, &mut self.stop).await {
-                return;
-            }
-        };
+    /// Compacts beyond the next revision of each silent watch. Returns the keyspaces and the revisions, in words.
+    async fn compact(&self, round: Round) -> holdfast_client::Result<String> {
+        let mut places = Vec::new();
+        for keyspace in self.board.hits(round).keys() {
+            let operator = self.operator_of(keyspace)?;
+            operator.put(MARKER_KEY, "").await?;
+            let deleted = operator.delete(MARKER_KEY).await?;
+            let revision = deleted.header.map_or(0, |header| header.revision);
+            operator.compact(revision).await?;
+            places.push(format!("{keyspace} at revision {revision}"));
+        }
+        Ok(places.join(", "))
+    }
+
+    /// Records the end of a lease. Its lock stays hidden for `hold`.
+    async fn follow_loss(&mut self, revoked: Revoked, hold: Duration) {
+        let Revoked {
+            keyspace,
+            lease,
+            revision,
+            lock,
+        } = revoked;
         let ended_ns = self.board.now_ns();
         self.begin();
-        let owner = lock.as_ref().map_or_else(String::new, |lock| {
+        let owner = lock.as_ref().map_or_else(String::new, |(lock, _)| {
             format!(", which holds the lock {lock},")
         });
         self.tell(
@@ -165,77 +228,123 @@ impl Nemesis {
             format!("lease {lease:x}{owner} ended at revision {revision}"),
         );
         self.tell(Phase::Seen, "");
-        if let Some(lock) = lock {
+        let fact = if let Some((lock, round)) = lock {
             wait(hold, &mut self.stop).await;
             let until_ns = self.board.now_ns();
-            self.board.note(
-                ended_ns,
-                0,
-                Fact::HolderLost {
-                    lock,
-                    lease,
-                    revision,
-                    until_ns,
-                },
-            );
+            self.board.switch_off(round);
+            Fact::HolderLost {
+                lock,
+                lease,
+                revision,
+                until_ns,
+            }
         } else {
-            self.board.note(ended_ns, 0, Fact::LeaseEnded(lease));
-        }
+            Fact::LeaseEnded(lease)
+        };
+        self.board.note(&keyspace, ended_ns, 0, fact);
         self.tell(Phase::Heal, "");
-        self.hide(None);
         self.tell(Phase::Healed, "");
     }
 
-    fn hide(&self, lock: Option<Keys>) {
-        self.board.switches.send_modify(|it| it.hidden_lock = lock);
+    /// Looks for a lease of the program until it has revoked one. A failure is that of another nemesis, such as a lost
+    /// quorum, and leads to the next look.
+    async fn revoke(&mut self, wants_lock: bool, looks_max: usize) -> Option<Revoked> {
+        for _ in 0..looks_max {
+            let revoked = if wants_lock && let Some(lock) = self.choose_lock() {
+                self.revoke_holder(lock).await
+            } else if let Some(lease) = self.choose_lease() {
+                self.revoke_lease(lease).await
+            } else {
+                None
+            };
+            if revoked.is_some() || wait(POLL_INTERVAL, &mut self.stop).await {
+                return revoked;
+            }
+        }
+        None
     }
 
-    /// Revokes a lease of the program. Returns the lock that it held, the lease, and the revision after that.
-    async fn revoke_one(
-        &mut self,
-        wants_lock: bool,
-    ) -> holdfast_client::Result<Option<(Option<Keys>, i64, i64)>> {
-        let (lock, any_lease) = self.board.with_targets(|targets| {
-            let lock = targets.locks.iter().choose(&mut self.rng).cloned();
-            (lock, targets.leases.iter().choose(&mut self.rng).copied())
-        });
-        let lock = lock.filter(|_| wants_lock);
-        let lease = match &lock {
-            Some(lock) => self.hide_and_find_holder(lock).await?,
-            None => any_lease,
-        };
-        let Some(lease) = lease else {
-            return Ok(None);
-        };
-        let revoked = match self.operator.lease_revoke(lease).await {
+    fn choose_lock(&mut self) -> Option<InKeyspace<Keys>> {
+        self.board.with_targets(|targets| {
+            let locks = targets
+                .locks
+                .iter()
+                .filter(|(_, lock)| lock.overlaps(&self.keys));
+            let certain = locks
+                .clone()
+                .filter(|(_, lock)| !lock.is_one() || targets.contested.contains(lock));
+            certain
+                .choose(&mut self.rng)
+                .or_else(|| locks.choose(&mut self.rng))
+                .cloned()
+        })
+    }
+
+    fn choose_lease(&mut self) -> Option<InKeyspace<i64>> {
+        self.board.with_targets(|targets| {
+            let leases = targets
+                .leases
+                .iter()
+                .filter(|(_, keys)| keys.iter().any(|key| key.overlaps(&self.keys)));
+            leases.choose(&mut self.rng).map(|(lease, _)| lease.clone())
+        })
+    }
+
+    async fn revoke_lease(&self, target: InKeyspace<i64>) -> Option<Revoked> {
+        let (keyspace, lease) = target.clone();
+        let operator = self.operator_of(&keyspace).ok()?;
+        let header = match operator.lease_revoke(lease).await {
             Err(error) if matches!(error.kind(), ErrorKind::LeaseNotFound) => None,
-            revoked => revoked?.header,
+            revoked => revoked.ok()?.header,
         };
         self.board
-            .with_targets(|targets| targets.leases.remove(&lease));
-        Ok(revoked.map(|header| (lock, lease, header.revision)))
+            .with_targets(|targets| targets.leases.remove(&target));
+        Some(Revoked {
+            keyspace,
+            lease,
+            revision: header?.revision,
+            lock: None,
+        })
     }
 
-    /// Returns the lease of the lock's holder, if that is the program. From now on, no other contender learns that it is next.
-    async fn hide_and_find_holder(&self, lock: &Keys) -> holdfast_client::Result<Option<i64>> {
-        self.hide(Some(lock.clone()));
-        let queue = self
-            .operator
-            .range(lock.start.clone(), lock.end.clone().unwrap_or_default());
+    async fn revoke_holder(&self, target: InKeyspace<Keys>) -> Option<Revoked> {
+        let (_, lock) = &target;
+        // From now on, no other contender learns that it is next.
+        let round = self
+            .board
+            .switch_on(Fault::EndLease, lock.clone(), Share::All);
+        if let Some(lease) = self.find_holder(&target).await
+            && let Some(revoked) = self.revoke_lease(lease).await
+        {
+            return Some(Revoked {
+                lock: Some((lock.clone(), round)),
+                ..revoked
+            });
+        }
+        self.board.switch_off(round);
+        None
+    }
+
+    /// Returns the lease of the lock's holder, if that is the program.
+    async fn find_holder(&self, target: &InKeyspace<Keys>) -> Option<InKeyspace<i64>> {
+        let (keyspace, lock) = target;
+        let operator = self.operator_of(keyspace).ok()?;
+        let queue = operator.range(lock.start.clone(), lock.end.clone().unwrap_or_default());
         let oldest = queue
             .sort(SortTarget::Create, SortOrder::Ascend)
             .limit(1)
             .first()
-            .await?;
-        Ok(self.board.with_targets(|targets| {
+            .await
+            .ok()?;
+        self.board.with_targets(|targets| {
             let lease = oldest
-                .map(|kv| kv.lease)
-                .filter(|lease| targets.leases.contains(lease));
+                .map(|kv| (keyspace.clone(), kv.lease))
+                .filter(|lease| targets.leases.contains_key(lease));
             if lease.is_none() {
                 // The next contender adds the lock again.
-                targets.locks.remove(lock);
+                targets.locks.remove(target);
             }
             lease
-        }))
+        })
     }
 }

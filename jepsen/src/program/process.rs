@@ -74,7 +74,7 @@ pub(crate) struct Program {
 }
 
 /// Returns the variables through which `holdfastctl`, `etcdctl` and the program find the cluster.
-fn variables(endpoints: &[String], tls: &Files) -> Vec<(OsString, OsString)> {
+fn variables(endpoints: &[String], tls: &Files, faults_url: &str) -> Vec<(OsString, OsString)> {
     let user = crate::users::operator().map(|(name, password)| format!("{name}:{password}"));
     let values: [(&str, Option<OsString>); 5] = [
         ("ENDPOINTS", Some(endpoints.join(",").into())),
@@ -83,7 +83,7 @@ fn variables(endpoints: &[String], tls: &Files) -> Vec<(OsString, OsString)> {
         ("KEY", tls.key.clone().map(Into::into)),
         ("USER", user.map(Into::into)),
     ];
-    let mut variables = Vec::new();
+    let mut variables = vec![("HOLDFAST_FAULTS_URL".into(), faults_url.into())];
     for (name, value) in values {
         let Some(value) = value else { continue };
         for tool in ["HOLDFAST", "ETCDCTL"] {
@@ -99,6 +99,7 @@ impl Program {
         command: &str,
         endpoints: &[String],
         tls: &Files,
+        faults_url: &str,
         dir: &Path,
         board: Arc<Switchboard>,
     ) -> io::Result<Self> {
@@ -110,7 +111,7 @@ impl Program {
                 format!("{PASS_EXIT_CODE_ON}\n{command}").into(),
             ],
             withheld: WITHHELD.map(str::to_owned).into(),
-            env: variables(endpoints, tls),
+            env: variables(endpoints, tls, faults_url),
             log: log.clone(),
             descriptors_max: None,
         })?;

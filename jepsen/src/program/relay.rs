@@ -1,9 +1,11 @@
 //! Stands between a program and the nodes, with one port for each node.
 //!
 //! A connection of the program has a connection of its own to the node, and shares its fate. It closes when that one closes,
-//! and answers no ping while the node is silent. HTTP/1 passes as bytes, so the JSON gateway gets no fault for applications.
+//! and answers no ping while the node is silent. What the relay cannot read passes untouched, and is counted.
 
 mod call;
+mod grpc;
+mod json;
 mod meaning;
 mod members;
 mod silence;
@@ -31,12 +33,12 @@ use tokio::{
     time::sleep,
 };
 
-use self::{call::Call, members::Addresses};
+use self::members::Addresses;
 use super::switchboard::Switchboard;
 use crate::cluster::Node;
 
 /// The pause after a connection could not be accepted.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// It is so large that the streams which a fault holds up do not block the others.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
@@ -141,15 +143,32 @@ async fn connect(
         Some(credentials) => Either::Right(credentials.accept(program).await?),
         None => Either::Left(program),
     });
+    let start = program.fill_buf().await?;
     // The preface of HTTP/2 begins so.
-    if !program.fill_buf().await?.starts_with(b"PRI ") {
+    if start.starts_with(b"PRI ") {
+        return relay_calls(program, node, number, silence, shared)
+            .await
+            .map_err(io::Error::other);
+    }
+    if String::from_utf8_lossy(start)
+        .to_lowercase()
+        .contains("\nupgrade: websocket")
+    {
+        shared.board.count_call();
+        shared.board.count_unread("WebSocket");
         return tokio::io::copy_bidirectional(&mut program, &mut node)
             .await
             .map(drop);
     }
-    relay_calls(program, node, number, silence, shared)
-        .await
-        .map_err(io::Error::other)
+    json::relay(
+        program,
+        node,
+        number,
+        shared.board.clone(),
+        shared.addresses.clone(),
+    )
+    .await
+    .map_err(io::Error::other)
 }
 
 async fn relay_calls(
@@ -189,7 +208,7 @@ async fn relay_calls(
             match sender.clone().ready().await {
                 // The task ends with the streams of either connection.
                 Ok(node) => {
-                    _ = tokio::spawn(Call::relay(
+                    _ = tokio::spawn(grpc::relay(
                         shared.board.clone(),
                         shared.addresses.clone(),
                         number,

@@ -14,50 +14,68 @@ use super::{
     fault::Fault,
     keys::Keys,
 };
-use crate::history::jsonl::Recorder;
+use crate::{evidence::program::Coverage, history::jsonl::Recorder};
 
 pub(crate) struct Switchboard {
     /// The keys that faults may hit.
     pub(super) prefix: Keys,
-    pub(super) switches: watch::Sender<Switches>,
-    /// How often each fault has hit since it was switched on.
-    hits: watch::Sender<BTreeMap<Fault, u64>>,
+    switches: watch::Sender<Switches>,
     /// The clock of the run.
     recorder: Arc<Recorder>,
     log: Mutex<Log>,
 }
 
 #[derive(Default)]
-pub(super) struct Switches {
-    /// The faults that are on, each with the value of `rounds` at its start.
-    pub on: BTreeMap<Fault, u64>,
+struct Switches {
+    on: BTreeMap<Round, Switch>,
     rounds: u64,
-    /// While the holder of this lock loses its lease, no answer and no event about the lock reaches the program.
-    pub hidden_lock: Option<Keys>,
 }
 
-/// One round of a fault that has hit a call.
+/// Names one fault from its start to its end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Round(u64);
+
+/// Which of the calls about its keys a fault hits.
 #[derive(Clone, Copy)]
-pub(super) struct Hit {
-    fault: Fault,
-    round: u64,
+pub(super) enum Share {
+    All,
+    /// The first call, and then every second one, by chance. So retries get through.
+    Half,
+    First,
 }
 
+struct Switch {
+    fault: Fault,
+    keys: Keys,
+    share: Share,
+    /// The number of hits in each keyspace.
+    hits: BTreeMap<String, u64>,
+}
+
+/// It is locked after `switches`.
 struct Log {
     rng: StdRng,
     connections: u64,
     calls: u64,
-    facts: Vec<Seen>,
-    /// The pairs of a connection and a lease for which there is a fact already.
-    users: HashSet<(u64, i64)>,
+    coverage: Coverage,
+    /// The facts of each keyspace. Keyspaces share no keys, revisions or leases.
+    facts: BTreeMap<String, Vec<Seen>>,
+    /// The uses of a lease by a connection for which there is a fact already.
+    users: HashSet<(u64, InKeyspace<i64>)>,
     targets: Targets,
 }
+
+/// A lock or a lease, after the name of its keyspace.
+pub(super) type InKeyspace<T> = (String, T);
 
 /// What `end-lease` can hit. Some of it has ended already.
 #[derive(Default)]
 pub(super) struct Targets {
-    pub locks: BTreeSet<Keys>,
-    pub leases: BTreeSet<i64>,
+    pub locks: BTreeSet<InKeyspace<Keys>>,
+    /// The locks of one key that have kept a contender out. The others may only register a service.
+    pub contested: BTreeSet<Keys>,
+    /// Each lease with its keys.
+    pub leases: BTreeMap<InKeyspace<i64>, BTreeSet<Keys>>,
 }
 
 impl Switchboard {
@@ -65,13 +83,13 @@ impl Switchboard {
         Self {
             prefix: Keys::prefix(prefix.as_bytes()),
             switches: watch::Sender::default(),
-            hits: watch::Sender::default(),
             recorder,
             log: Mutex::new(Log {
                 rng: StdRng::seed_from_u64(seed),
                 connections: 0,
                 calls: 0,
-                facts: Vec::new(),
+                coverage: Coverage::default(),
+                facts: BTreeMap::new(),
                 users: HashSet::new(),
                 targets: Targets::default(),
             }),
@@ -94,81 +112,152 @@ impl Switchboard {
         self.log.lock().calls += 1;
     }
 
-    /// Returns the numbers of the program's connections and of its gRPC calls.
+    /// Returns the numbers of the program's connections and of its calls.
     pub fn counts(&self) -> (u64, u64) {
         let log = self.log.lock();
         (log.connections, log.calls)
     }
 
-    pub(super) fn note(&self, at_ns: u64, connection: u64, fact: Fact) {
+    pub(super) fn count_read(&self, keyspace: &str) {
+        *self
+            .log
+            .lock()
+            .coverage
+            .read
+            .entry(keyspace.to_owned())
+            .or_default() += 1;
+    }
+
+    pub(super) fn count_unread(&self, reason: &str) {
+        *self
+            .log
+            .lock()
+            .coverage
+            .unread
+            .entry(reason.to_owned())
+            .or_default() += 1;
+    }
+
+    pub fn coverage(&self) -> Coverage {
+        self.log.lock().coverage.clone()
+    }
+
+    pub(super) fn note(&self, keyspace: &str, at_ns: u64, connection: u64, fact: Fact) {
+        let name = || keyspace.to_owned();
         let mut log = self.log.lock();
         match &fact {
-            Fact::UsesLease(lease) if !log.users.insert((connection, *lease)) => return,
-            Fact::Contends { lock, .. } if lock.overlaps(&self.prefix) => {
-                log.targets.locks.insert(lock.clone());
-            }
+            Fact::UsesLease(lease) if !log.users.insert((connection, (name(), *lease))) => return,
+            Fact::Contends { lock, .. } => _ = log.targets.locks.insert((name(), lock.clone())),
+            Fact::Refused { key, .. } => _ = log.targets.contested.insert(key.clone()),
+            Fact::Revokes(lease) => _ = log.targets.leases.remove(&(name(), *lease)),
             _ => {}
         }
-        log.facts.push(Seen {
+        log.facts.entry(name()).or_default().push(Seen {
             at_ns,
             connection,
             fact,
         });
     }
 
-    /// Returns all facts, in the order of their time.
-    pub fn take_facts(&self) -> Vec<Seen> {
-        let mut facts = std::mem::take(&mut self.log.lock().facts);
-        facts.sort_by_key(|seen| seen.at_ns);
-        facts
+    /// Returns the facts of each keyspace, in the order of their time.
+    pub fn take_facts(&self) -> BTreeMap<String, Vec<Seen>> {
+        let mut all = std::mem::take(&mut self.log.lock().facts);
+        for facts in all.values_mut() {
+            facts.sort_by_key(|seen| seen.at_ns);
+        }
+        all
     }
 
     pub(super) fn with_targets<T>(&self, change: impl FnOnce(&mut Targets) -> T) -> T {
         change(&mut self.log.lock().targets)
     }
 
-    pub(super) fn switch_on(&self, fault: Fault) {
-        self.hits.send_modify(|hits| _ = hits.remove(&fault));
+    pub(super) fn switch_on(&self, fault: Fault, keys: Keys, share: Share) -> Round {
+        let mut round = Round(0);
         self.switches.send_modify(|switches| {
             switches.rounds += 1;
-            switches.on.insert(fault, switches.rounds);
+            round = Round(switches.rounds);
+            switches.on.insert(
+                round,
+                Switch {
+                    fault,
+                    keys,
+                    share,
+                    hits: BTreeMap::new(),
+                },
+            );
         });
+        round
     }
 
-    /// Returns how often the fault has hit.
-    pub(super) fn switch_off(&self, fault: Fault) -> u64 {
-        self.switches.send_modify(|it| _ = it.on.remove(&fault));
-        self.hits.borrow().get(&fault).copied().unwrap_or(0)
+    pub(super) fn switch_off(&self, round: Round) {
+        self.switches.send_modify(|it| _ = it.on.remove(&round));
     }
 
-    /// Counts a hit, if the fault is on.
-    pub(super) fn hit(&self, fault: Fault) -> Option<Hit> {
-        let round = *self.switches.borrow().on.get(&fault)?;
-        self.hits
-            .send_modify(|hits| *hits.entry(fault).or_default() += 1);
-        Some(Hit { fault, round })
+    /// Returns how often a round that is on has hit each keyspace.
+    pub(super) fn hits(&self, round: Round) -> BTreeMap<String, u64> {
+        let switches = self.switches.borrow();
+        switches
+            .on
+            .get(&round)
+            .map(|it| it.hits.clone())
+            .unwrap_or_default()
     }
 
-    /// Like [`Self::hit`], but after the first call it hits only every second one, by chance. So retries get through.
-    pub(super) fn hit_by_chance(&self, fault: Fault) -> Option<Hit> {
-        let is_spared =
-            self.hits.borrow().contains_key(&fault) && self.log.lock().rng.random_bool(0.5);
-        if is_spared { None } else { self.hit(fault) }
+    /// Returns the rounds of `faults` that hit a call, and counts the hits. `touches` says which keys the call is about.
+    pub(super) fn hit(
+        &self,
+        faults: &[Fault],
+        keyspace: &str,
+        touches: impl Fn(&Keys) -> bool,
+    ) -> Vec<Round> {
+        let mut rounds = Vec::new();
+        self.switches.send_if_modified(|switches| {
+            for (round, switch) in &mut switches.on {
+                if !faults.contains(&switch.fault) || !touches(&switch.keys) {
+                    continue;
+                }
+                let is_hit = match switch.share {
+                    Share::All => true,
+                    Share::Half => switch.hits.is_empty() || self.log.lock().rng.random_bool(0.5),
+                    // Two such faults hit two calls.
+                    Share::First => switch.hits.is_empty() && rounds.is_empty(),
+                };
+                if is_hit {
+                    *switch.hits.entry(keyspace.to_owned()).or_default() += 1;
+                    rounds.push(*round);
+                }
+            }
+            !rounds.is_empty()
+        });
+        rounds
     }
 
-    /// Waits until the fault that has hit is over. A later round does not hold the call, because it waits for a hit itself.
-    pub(super) async fn until_over(&self, hit: Hit) {
-        self.until(|switches| switches.on.get(&hit.fault) != Some(&hit.round))
+    /// Waits until one of `faults` is on for keys that `touches` accepts.
+    pub(super) async fn until_on(&self, faults: &[Fault], touches: impl Fn(&Keys) -> bool) {
+        let applies = |switch: &Switch| faults.contains(&switch.fault) && touches(&switch.keys);
+        self.until(|switches| switches.on.values().any(applies))
             .await;
     }
 
-    pub(super) async fn until_hit(&self, fault: Fault) {
-        let mut hits = self.hits.subscribe();
-        // The sender is a field of `self`, so the wait cannot fail.
-        let _ = hits.wait_for(|hits| hits.contains_key(&fault)).await;
+    /// Waits until these rounds are over. A later round does not hold the call, because it waits for a hit itself.
+    pub(super) async fn until_over(&self, rounds: &[Round]) {
+        self.until(|switches| rounds.iter().all(|it| !switches.on.contains_key(it)))
+            .await;
     }
 
-    pub(super) async fn until(&self, holds: impl FnMut(&Switches) -> bool) {
+    pub(super) async fn until_hit(&self, round: Round) {
+        self.until(|switches| {
+            switches
+                .on
+                .get(&round)
+                .is_some_and(|it| !it.hits.is_empty())
+        })
+        .await;
+    }
+
+    async fn until(&self, holds: impl FnMut(&Switches) -> bool) {
+        // The sender is a field of `self`, so the wait cannot fail.
         let _ = self.switches.subscribe().wait_for(holds).await;
     }
 }
@@ -187,12 +276,15 @@ mod tests {
             Switchboard::new("", 1, Arc::new(recorder)),
             Fault::BreakWatch,
         );
-        assert!(board.hit(fault).is_none());
-        board.switch_on(fault);
-        let hit = board.hit(fault).unwrap();
-        assert!(board.until_over(hit).now_or_never().is_none());
-        assert_eq!(board.switch_off(fault), 1);
-        board.switch_on(fault);
-        assert!(board.until_over(hit).now_or_never().is_some());
+        let hit = || board.hit(&[fault], "default", |_| true);
+        let switch_on = || board.switch_on(fault, Keys::prefix(b""), Share::All);
+        assert_eq!(hit(), []);
+        let round = switch_on();
+        assert_eq!(hit(), [round]);
+        assert!(board.until_over(&[round]).now_or_never().is_none());
+        assert_eq!(board.hits(round)["default"], 1);
+        board.switch_off(round);
+        switch_on();
+        assert!(board.until_over(&[round]).now_or_never().is_some());
     }
 }

@@ -22,6 +22,7 @@ use crate::{
     evidence::{Results, Run, coverage, expected::Expected, keyspaces::Keyspace},
     history::{History, KeyspaceId, NodeId, Op, What, backup::Backup},
     nemesis::Nemesis,
+    program::fault::Fault,
 };
 
 /// File with the states of the nodes after a run.
@@ -128,8 +129,11 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
         // Skip a nemesis name from another version of the harness, because its faults are unknown.
         let faults = Nemesis::parse_list(&name).unwrap_or_default();
         let faults = faults.iter().flat_map(|nemesis| &nemesis.faults);
-        let applied: Vec<u64> = faults
-            .map(|fault| results.faults.by_nemesis.get(fault.name()))
+        let mut names = Vec::from_iter(faults.map(|fault| fault.name()));
+        names.extend(Fault::named(&name).into_iter().map(Fault::name));
+        let applied: Vec<u64> = names
+            .into_iter()
+            .map(|fault| results.faults.by_nemesis.get(fault))
             .map(|counts| counts.map_or(0, |counts| counts.applied))
             .collect();
         if !applied.is_empty() && applied.iter().all(|applied| *applied == 0) {

@@ -20,6 +20,7 @@ use super::{
     scenario::{ClusterKind, Scenario},
 };
 use crate::{
+    checker::Verdict,
     cluster::{
         Cluster, Node,
         existing::{ExistingCluster, File},
@@ -104,7 +105,27 @@ pub async fn run_scenario(
     let concluded = AssertUnwindSafe(observed).catch_unwind().await;
     // Shut the cluster down even if the harness has panicked, so that no fault remains.
     cluster.shut_down().await;
-    concluded.unwrap_or_else(|panic| resume_unwind(panic))
+    let results = concluded.unwrap_or_else(|panic| resume_unwind(panic))?;
+    let has_own_nodes = scenario.cluster != ClusterKind::Existing;
+    if scenario.program.exec.is_some() && has_own_nodes && results.verdict == Verdict::Valid {
+        remove_data(&dir, cluster.nodes());
+    }
+    Ok(results)
+}
+
+/// Removes only the directories of these nodes, because a tester's program may keep its own files beside them.
+fn remove_data(dir: &Path, nodes: &[Node]) {
+    for node in nodes {
+        let data = dir.join(format!("node-{}", node.id));
+        if let Err(error) = fs::remove_dir_all(&data)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            terminal::note(format_args!(
+                "{} cannot be removed: {error}",
+                data.display()
+            ));
+        }
+    }
 }
 
 async fn sign_in(scenario: &Scenario, cluster: &dyn Cluster) -> Result<SignedIn, DriverError> {

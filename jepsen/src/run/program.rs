@@ -5,27 +5,29 @@
 //!               └─▶ nemeses, until it exits or the time is up ─▶ heal all
 //! ```
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use tokio::sync::watch;
 
 use super::{
-    Observed, Options, RunError, calm, conclusion::Aftermath, leaders, nemeses, scenario::Scenario,
+    Observed, Options, RunError, calm,
+    conclusion::Aftermath,
+    leaders, nemeses,
+    scenario::{ClusterKind, Scenario},
     start_nemeses,
 };
 use crate::{
     cluster::{Cluster, target::Target},
-    evidence::program::{Hazard, ProgramRun},
+    evidence::program::{Excuse, Hazard, ProgramRun},
     history::jsonl::Recorder,
     program::{
-        hazards, nemesis::Nemesis, process::Program, relay::Relay, switchboard::Switchboard,
+        args::ProgramArgs, hazards, nemesis::Nemesis, orders::Orders, process::Program,
+        relay::Relay, switchboard::Switchboard,
     },
 };
 
 /// The timeout of a request with which a nemesis revokes or compacts.
 const OPERATOR_TIMEOUT: Duration = Duration::from_secs(3);
-/// The most hazards of one name that a report lists.
-const HAZARDS_LISTED_MAX: usize = 3;
 
 /// Runs `command` under the faults of the scenario. `interrupted` ends it early. Faults are healed in either case.
 pub(super) async fn run(
@@ -58,10 +60,14 @@ pub(super) async fn run(
     ));
     let relay = Relay::start(nodes, board.clone(), &options.dir).await;
     let relay = relay.map_err(|error| RunError::Setup(format!("{error:#}")))?;
+    let may_compact = scenario.cluster != ClusterKind::Existing;
+    let orders = Orders::start(shared.clone(), board.clone(), operator.clone(), may_compact).await;
+    let orders = orders.map_err(|error| RunError::Setup(error.to_string()))?;
     let program = Program::start(
         command,
         &relay.endpoints,
         &relay.tls,
+        &orders.url,
         &options.dir,
         board.clone(),
     );
@@ -119,9 +125,10 @@ pub(super) async fn run(
             .borrow()
             .then(|| "it was interrupted".to_owned()),
     );
+    shortcomings.extend(orders.finish().await?);
     let crashed = shared.active.ended_by_themselves().await.into_iter();
     shortcomings.extend(crashed.map(|(node, why)| format!("node {node}: {why}")));
-    let hazards = hazards::find(&board.take_facts());
+    let hazards = find_hazards(&board, args);
     let (connections, calls) = board.counts();
     let leaders = leaders.await?;
     let path = options.dir.join("history.jsonl");
@@ -143,7 +150,8 @@ pub(super) async fn run(
             calls,
             output,
             hazards_found: hazards.len() as u64,
-            hazards: first_of_each_name(hazards),
+            hazards,
+            coverage: Some(board.coverage()),
             fails_on_hazards: args.fail_on_unsafe,
         }),
     })
@@ -156,12 +164,18 @@ async fn follow(program: &mut Program, time: Duration, interrupted: &mut watch::
     }
 }
 
-fn first_of_each_name(mut hazards: Vec<Hazard>) -> Vec<Hazard> {
-    let mut counts = BTreeMap::<String, usize>::new();
-    hazards.retain(|hazard| {
-        let count = counts.entry(hazard.name.clone()).or_default();
-        *count += 1;
-        *count <= HAZARDS_LISTED_MAX
-    });
-    hazards
+/// Returns the hazards of all keyspaces, in the order of their time.
+fn find_hazards(board: &Switchboard, args: &ProgramArgs) -> Vec<Hazard> {
+    let mut all = Vec::new();
+    for (keyspace, facts) in board.take_facts() {
+        for mut hazard in hazards::find(&facts) {
+            hazard.keyspace.clone_from(&keyspace);
+            if args.accepts(&hazard) {
+                hazard.excuse.get_or_insert(Excuse::Accepted);
+            }
+            all.push(hazard);
+        }
+    }
+    all.sort_by_key(Hazard::at_ns);
+    all
 }

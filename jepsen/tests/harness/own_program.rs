@@ -60,6 +60,108 @@ fn the_exit_code_decides_and_the_output_stays_text() {
     assert_eq!(again.unwrap().status.code(), Some(1));
 }
 
+/// Functions for a program on the JSON gateway. `eA==` is the key `x`.
+const JSON_CLIENT: &str = r#"
+set -euo pipefail
+post() (
+  address=${1%%/*}
+  exec 3<>"/dev/tcp/${address/://}"
+  printf 'POST /%s HTTP/1.1\r\nHost: %s\r\nConnection: close\r\nContent-Length: %s\r\n\r\n%s' \
+    "${1#*/}" "${host:-$address}" ${#2} "$2" >&3
+  cat <&3
+)
+has() { grep -F "$1"; }
+order() { post "${HOLDFAST_FAULTS_URL#http://}/$1" "${2:-}"; }
+call() { post "$HOLDFAST_ENDPOINTS/v3/$1" "$2"; }
+get() { call kv/range '{"key":"eA=="}'; }
+put() { call kv/put "{\"key\":\"eA==\",\"value\":\"$(printf "$1" | base64)\"${2:-}}"; }
+"#;
+
+/// Runs a script on one node. The script itself must succeed.
+fn run_script(dir: &Path, script: &str, options: &str) -> (i32, Value) {
+    let ctl = holdfast_testing::program("holdfastctl");
+    let ctl = format!("ctl() {{ {} --timeout 30s \"$@\"; }}", ctl.display());
+    fs::write(dir.join("script"), [JSON_CLIENT, &ctl, script].join("\n")).unwrap();
+    let options = format!("--nodes 1 --seed 1 --fail-on-unsafe {options}");
+    let (code, results, _) = run(dir, "run", "bash script", &options);
+    let program = &results["program"];
+    assert_eq!(program["ending"]["code"], 0, "{:#}", program["output"]);
+    (code, results)
+}
+
+fn junit(dir: &Path) -> String {
+    fs::read_to_string(dir.join("run/junit.xml")).unwrap()
+}
+
+const COUNTS_TWICE: &str = r#"
+for n in 1 3 5 7; do
+  order lost-answer '{"prefix":"x"}' | has ready
+  ctl put other $n
+  get; put $n | has 'request timed out'
+  get; put $((n + 1)) | has '200 OK'
+done"#;
+
+#[test]
+fn a_counter_in_json_and_in_another_keyspace_is_found_each_time() {
+    let dir = tempdir().unwrap();
+    let script = format!("ctl keyspace create shop; host=shop.localhost; {COUNTS_TWICE}");
+    let (code, results) = run_script(dir.path(), &script, "--accept-unsafe repeated-update:y");
+    assert_eq!((code, hazards(&results)), (1, ["repeated-update"].into()));
+    assert_eq!(results["program"]["hazards"][3]["keyspace"], "shop");
+    assert_eq!(results["program"]["coverage"]["read"]["shop"], 16);
+    assert!(junit(dir.path()).contains(r#"name="unsafe"><failure"#));
+    assert!(dir.path().join("run/node-1").exists());
+}
+
+#[test]
+fn accepted_and_harmless_findings_pass_and_leave_no_data() {
+    let dir = tempdir().unwrap();
+    let script = format!("{COUNTS_TWICE}; order lost-answer; put same; put same");
+    let (code, results) = run_script(dir.path(), &script, "--accept-unsafe repeated-update:x");
+    assert_eq!(
+        (code, hazards(&results)),
+        (0, ["repeated-update", "repeated-write"].into())
+    );
+    assert!(junit(dir.path()).contains(r#"failures="0" errors="0""#));
+    assert!(!dir.path().join("run/node-1").exists());
+}
+
+#[test]
+fn orders_end_a_lease_and_compact_a_watch_in_another_keyspace() {
+    let dir = tempdir().unwrap();
+    let script = r#"
+ctl keyspace create shop; host=shop.localhost
+call cluster/member/list '{}' | has "$HOLDFAST_ENDPOINTS"
+call lease/grant '{"ID":7,"TTL":600}'; put v ',"lease":7'
+call watch '{"create_request":{"key":"eA=="}}' >events &
+until has created <events; do sleep 0.05; done
+order end-lease | has ready
+until has DELETE <events; do sleep 0.05; done
+order compact-watch '{"hold":"0s"}' | has ready
+wait
+call kv/range '{"key":"eA==","revision":2}' | has compacted"#;
+    let (code, results) = run_script(dir.path(), script, "");
+    assert_eq!((code, &results["faults"]["total"]["seen"]), (0, &2.into()));
+}
+
+#[test]
+fn calls_and_faults_that_never_happened_give_no_pass() {
+    let dir = tempdir().unwrap();
+    let script = "call maintenance/status '{}'; order lost-answer; order typo | has 400";
+    let (code, _) = run_script(dir.path(), script, "--nemesis application");
+    assert_eq!(code, 2);
+    let junit = junit(dir.path());
+    for expected in [
+        r#"failures="0" errors="3""#,
+        "the harness read no call",
+        "application was requested but none of its faults was applied",
+        "lost-answer among all keys, which hit nothing",
+        "typo, which was refused",
+    ] {
+        assert!(junit.contains(expected), "{expected}: {junit}");
+    }
+}
+
 mod slow {
     use super::*;
 

@@ -10,9 +10,13 @@ use crate::evidence::{
     span::node_words,
 };
 
-/// Returns one marker on the timeline for each hazard.
+/// The most hazards of one name and rating that the page shows.
+const EXAMPLES_MAX: usize = 3;
+
+/// Returns one marker on the timeline for each unsafe hazard that the page shows.
 pub(super) fn marks(program: &ProgramRun) -> Vec<Mark> {
-    let marks = program.hazards.iter().map(|hazard| Mark {
+    let shown = program.examples(EXAMPLES_MAX).into_iter();
+    let marks = shown.filter(|it| it.excuse.is_none()).map(|hazard| Mark {
         at_ns: hazard.at_ns(),
         words: hazard.name.clone(),
     });
@@ -20,24 +24,39 @@ pub(super) fn marks(program: &ProgramRun) -> Vec<Mark> {
 }
 
 pub(super) fn hazards(program: &ProgramRun) -> Markup {
-    let not_shown = program
-        .hazards_found
-        .saturating_sub(program.hazards.len() as u64);
+    let shown = program.examples(EXAMPLES_MAX);
+    let not_shown = program.hazards_found.saturating_sub(shown.len() as u64);
     html! {
         h2 { "Unsafe behaviour" }
-        @if program.hazards.is_empty() {
-            p { "The harness saw no repeated write, no watch with a gap and no write without a fence." }
+        @if program.unsafe_hazards().next().is_none() {
+            p { "The harness saw nothing that counts against the program." }
         } @else if !program.fails_on_hazards {
             p class="faint" { "These findings change the verdict only with " code { "--fail-on-unsafe" } "." }
         }
-        @for (number, hazard) in program.hazards.iter().enumerate() {
-            h3 { (number + 1) ". " (hazard.name) }
+        @for (number, hazard) in shown.iter().enumerate() {
+            h3 { (number + 1) ". " (hazard.name) @if hazard.excuse.is_some() { " (" (hazard.rating()) ")" } }
+            @if !hazard.keyspace.is_empty() { p class="faint" { "Keyspace " code { (hazard.keyspace) } } }
             p { (hazard.explanation) }
             table class="pairs" {
                 @for line in &hazard.evidence { tr { th class="n" { (at(line.at_ns)) } td { (line.text) } } }
             }
         }
-        @if not_shown > 0 { p class="faint" { "Findings that are not shown: " (count(not_shown)) } }
+        @if not_shown > 0 { p class="faint" { "Findings that are only in results.json: " (count(not_shown)) } }
+    }
+}
+
+/// Renders what the findings rest on, and what they cannot cover.
+pub(super) fn coverage(program: &ProgramRun) -> Markup {
+    html! {
+        h2 { "What the harness saw" }
+        @if let Some(coverage) = &program.coverage { p { "Calls " (coverage.words()) "." } }
+        p { "These mistakes cannot be seen from outside. Let the program check for them:" }
+        ul {
+            li { "A retry under a new key, or a repeated change of a value that is no plain number." }
+            li { "A write that the program takes for failed, although it was applied." }
+            li { "Work outside the store after the loss of a lock, and writes on a connection that never used the lock's lease." }
+            li { "An event that the program gets and drops, or a decision on a stale value." }
+        }
     }
 }
 

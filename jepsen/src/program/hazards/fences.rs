@@ -2,10 +2,13 @@
 //!
 //! No request says that a lock guards its key. So a key counts as guarded only if a holder has written it before, and
 //! no other client ever does. A client that fences some write is left alone: its other writes may have no lock.
+//!
+//! A lock is a queue of keys, or one key that is created with a lease. Such a key may as well register a service. So it
+//! counts as a lock only if it has kept another lease out.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::{applied, line, routine_requests};
+use super::{applied, hazard, line, routine_requests};
 use crate::{
     evidence::program::Hazard,
     program::{
@@ -73,9 +76,11 @@ impl<'a> Queues<'a> {
                 lease,
                 revision,
             } => {
+                // The key was absent, so its earlier holder has lost it.
+                self.end(|it| it.key == key && it.lease != *lease);
                 self.0
                     .retain(|it| !(it.is_former_holder && it.client == client && it.lock == lock));
-                if self.0.iter().all(|it| it.key != key) {
+                if self.0.iter().all(|it| it.key != key || it.lease != *lease) {
                     // Answers can pass the relay in another order than that of their revisions.
                     let place = self.0.partition_point(|it| it.revision <= *revision);
                     self.0.insert(
@@ -104,7 +109,9 @@ impl<'a> Queues<'a> {
                         .iter()
                         .any(|it| it.is_delete && it.keys == *key)
                 };
-                self.0.retain(|it| !is_deleted(it.key));
+                // Contenders share a lock of one key. The others do not learn of this release.
+                let is_of_other = |it: &Contender<'_>| it.lock == it.key && it.client != client;
+                self.0.retain(|it| !is_deleted(it.key) || is_of_other(it));
             }
             _ => {}
         }
@@ -137,12 +144,42 @@ fn is_fenced(write: &Write, contender: &Contender<'_>) -> bool {
     writes_data && write.compared.contains(contender.key)
 }
 
+/// Returns the keys that were refused to one lease while the program knew that another held them.
+fn contested_keys(facts: &[Seen]) -> BTreeSet<&Keys> {
+    let mut holders = BTreeMap::new();
+    let mut contested = BTreeSet::new();
+    for seen in facts {
+        match &seen.fact {
+            Fact::Contends {
+                lock, key, lease, ..
+            } if lock == key => {
+                holders.insert(key, lease);
+            }
+            Fact::Revokes(lease) | Fact::LeaseEnded(lease) | Fact::HolderLost { lease, .. } => {
+                holders.retain(|_, holder| *holder != lease);
+            }
+            Fact::Refused { key, lease } if holders.get(key).is_some_and(|it| *it != lease) => {
+                contested.insert(key);
+            }
+            _ => {}
+        }
+    }
+    contested
+}
+
 pub(super) fn unfenced_writes(facts: &[Seen]) -> Vec<Hazard> {
     let (clients, routine) = (Clients::of(facts), routine_requests(facts));
     let (mut queues, mut last_loss, mut suspects) = (Queues::default(), None, Vec::new());
     let (mut of_holders, mut of_others, mut fencing) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let contested = contested_keys(facts);
     for seen in facts {
+        if let Fact::Contends { lock, key, .. } = &seen.fact
+            && lock == key
+            && !contested.contains(key)
+        {
+            continue;
+        }
         let client = clients.of_connection(seen.connection);
         queues.note(client, &seen.fact);
         if matches!(seen.fact, Fact::HolderLost { .. }) {
@@ -212,14 +249,15 @@ fn describe(loss: &Seen, seen: &Seen, write: &Write, change: &Change) -> Option<
     else {
         return None;
     };
-    Some(Hazard {
-        name: "unfenced-write".to_owned(),
-        explanation: format!(
+    Some(hazard(
+        "unfenced-write",
+        &change.keys,
+        format!(
             "The holder of the lock {lock} wrote {} after its lease had ended, without a fence. Only holders write this \
              key. If the lock guards it, write in a transaction that compares the create revision of the holder's key.",
             change.keys
         ),
-        evidence: vec![
+        vec![
             line(
                 loss,
                 format!("the lease {lease:x} of the holder ends at revision {revision}"),
@@ -232,5 +270,5 @@ fn describe(loss: &Seen, seen: &Seen, write: &Write, change: &Change) -> Option<
                 ),
             ),
         ],
-    })
+    ))
 }

@@ -1,6 +1,7 @@
 //! Each hazard with the smallest facts that prove it, and with each fact that excuses it.
 
 use super::*;
+use crate::program::facts::Watch;
 
 fn key(name: &str) -> Keys {
     Keys::one(name.as_bytes())
@@ -13,6 +14,7 @@ fn put(name: &str, revision: i64) -> Write {
         changes: vec![Change {
             keys: key(name),
             is_delete: false,
+            number: None,
         }],
         compared: Vec::new(),
         request: Some(name.bytes().map(u64::from).sum()),
@@ -20,7 +22,7 @@ fn put(name: &str, revision: i64) -> Write {
     }
 }
 
-/// Returns the names of the hazards in facts of one connection, which are a second apart.
+/// Returns the names of the unsafe hazards in facts of one connection, which are a second apart.
 fn names(facts: &[Fact]) -> Vec<String> {
     let seen = (1..).zip(facts).map(|(second, fact)| Seen {
         at_ns: second * 1_000_000_000,
@@ -29,6 +31,7 @@ fn names(facts: &[Fact]) -> Vec<String> {
     });
     find(&Vec::from_iter(seen))
         .into_iter()
+        .filter(|it| it.excuse.is_none())
         .map(|it| it.name)
         .collect()
 }
@@ -54,6 +57,11 @@ fn a_repeat_is_unsafe_only_after_a_lost_answer_and_without_protection() {
         [
             lost(write.clone()),
             Fact::Write(Write {
+                revision: 5,
+                request: None,
+                ..write.clone()
+            }),
+            Fact::Write(Write {
                 revision: 9,
                 ..write
             }),
@@ -65,6 +73,11 @@ fn a_repeat_is_unsafe_only_after_a_lost_answer_and_without_protection() {
     for safe in [
         &[Fact::Write(put("a", 2)), Fact::Write(put("a", 3))][..],
         &[lost(put("a", 2)), Fact::Write(put("b", 3))],
+        &[
+            lost(put("a", 2)),
+            Fact::Write(put("b", 3)),
+            Fact::Write(put("a", 4)),
+        ],
         &twice(Write {
             compared: vec![key("a")],
             ..put("a", 2)
@@ -80,9 +93,9 @@ fn a_repeat_is_unsafe_only_after_a_lost_answer_and_without_protection() {
         .concat(),
         &[&[contends("lock/", 7)][..], &twice(put("lock/7", 2))].concat(),
         &[
-            &[lost(put("a", 2))][..],
+            &twice(put("a", 2))[..2],
             &pause,
-            &[Fact::Write(put("a", 3))],
+            &[Fact::Write(put("a", 9))],
         ]
         .concat(),
     ] {
@@ -218,4 +231,105 @@ fn a_key_that_a_waiting_client_writes_is_not_guarded() {
         find(&Vec::from_iter(seen)).len()
     };
     assert_eq!([2, 3].map(count), [1, 0]);
+}
+
+#[test]
+fn a_counter_counts_twice_if_the_program_starts_over_without_a_check() {
+    let read = |number| Fact::ReadNumber {
+        key: key("n"),
+        number,
+        revision: number,
+    };
+    let write = |number| {
+        let mut write = put("n", number);
+        write.changes[0].number = Some(number);
+        write.request = Some(number as u64);
+        write
+    };
+    let lost = Write {
+        is_answer_lost: true,
+        ..write(2)
+    };
+    let comparing = |name| Write {
+        compared: vec![key(name)],
+        ..lost.clone()
+    };
+    let run = |first: &Write, reads: &[Fact], number| {
+        let start = [read(1), Fact::Write(first.clone())];
+        names(&[&start, reads, &[Fact::Write(write(number))]].concat())
+    };
+    assert_eq!(run(&lost, &[read(2)], 3), ["repeated-update"]);
+    assert_eq!(run(&comparing("n"), &[read(2)], 3), ["repeated-update"]);
+
+    let with_retry_id = Write {
+        request: None,
+        ..lost.clone()
+    };
+    for safe in [write(2), comparing("operations/1"), with_retry_id] {
+        assert_eq!(run(&safe, &[read(2)], 3), [""; 0], "{safe:?}");
+    }
+    assert_eq!(run(&lost, &[read(2), read(2)], 3), [""; 0]);
+    assert_eq!(run(&lost, &[read(2)], 7), [""; 0]);
+    assert_eq!(run(&lost, &[], 3), [""; 0]);
+}
+
+#[test]
+fn a_watch_is_abandoned_if_the_program_goes_on_without_a_change() {
+    let keys = key("job");
+    let broken = Fact::WatchBroken(Watch {
+        keys: keys.clone(),
+        position: 4,
+        wants_puts: true,
+        wants_deletes: true,
+    });
+    let run = |soon: &[Fact], seconds, late: &[Fact]| {
+        let start = [broken.clone(), Fact::Write(put("job", 6))];
+        names(&[&start, soon, &vec![Fact::UsesLease(1); seconds], late].concat())
+    };
+    let read = [Fact::Read {
+        keys: keys.clone(),
+        revision: 6,
+    }];
+    assert_eq!(run(&[], 11, &[]), ["watch-abandoned"]);
+    assert_eq!(run(&[], 11, &read), ["watch-abandoned"]);
+    assert_eq!(run(&[], 9, &[]), [""; 0]);
+    assert_eq!(run(&read, 11, &[]), [""; 0]);
+    assert_eq!(
+        run(&[], 11, &[Fact::WatchCreated { keys, start: 5 }]),
+        [""; 0]
+    );
+}
+
+#[test]
+fn one_key_is_a_lock_only_if_it_has_kept_another_lease_out() {
+    let blind = |revision| {
+        Fact::Write(Write {
+            request: None,
+            ..put("ledger", revision)
+        })
+    };
+    let run = |refused| {
+        names(&[
+            Fact::Contends {
+                lock: key("lock"),
+                key: key("lock"),
+                lease: 7,
+                revision: 2,
+            },
+            blind(3),
+            Fact::Refused {
+                key: key("lock"),
+                lease: refused,
+            },
+            Fact::HolderLost {
+                lock: key("lock"),
+                lease: 7,
+                revision: 5,
+                until_ns: u64::MAX,
+            },
+            blind(6),
+        ])
+    };
+    assert_eq!(run(8), ["unfenced-write"]);
+    assert_eq!(run(7), [""; 0]);
 }

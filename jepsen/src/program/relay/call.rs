@@ -1,135 +1,125 @@
-//! Relays one call, notes what it proves, and applies the faults that are switched on.
+//! Follows one call in gRPC or JSON: notes what it proves, and applies the faults that are switched on.
 //!
-//! A request always reaches the node as it is. Faults only delay or drop what comes back.
+//! A request always reaches the node as it is. Faults only delay or drop what comes back. Messages come here as protobuf.
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
-    sync::Arc,
+    sync::{Arc, Once},
+    time::Duration,
 };
 
 use bytes::Bytes;
-use h2::{
-    RecvStream, SendStream,
-    client::{ResponseFuture, SendRequest},
-    server::SendResponse,
-};
 use holdfast_client::{CLIENT_ID, DEFAULT_KEYSPACE, EventType, KEYSPACE, WatchResponse};
+use hyper::{header::HOST, http::request::Parts};
 use parking_lot::Mutex;
 use prost::Message;
-use tonic::{
-    Status,
-    codegen::http::{Request, Response, header::CONTENT_TYPE},
-};
+use tokio::time::sleep;
+use tonic::Status;
 
 use super::{
     super::{
-        facts::Fact,
+        facts::{Fact, Write},
         fault::Fault,
         keys::Keys,
-        switchboard::{Switchboard, Switches},
+        switchboard::Switchboard,
     },
     meaning::Asked,
-    members::Addresses,
-    streams::{Caller, Cut, Messages, payload, send},
     watches::Watches,
 };
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 const WATCH_FAULTS: [Fault; 2] = [Fault::BreakWatch, Fault::CompactWatch];
+/// A real timeout takes time too. Other writers can then come between a write and its repeat, which shows the harm.
+const LOST_ANSWER_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) struct Call {
     board: Arc<Switchboard>,
-    addresses: Addresses,
     connection: u64,
-    method: String,
-    is_grpc: bool,
-    /// Faults and facts cover only the default keyspace, in which the nemeses revoke and compact.
-    is_followed: bool,
+    /// The path of the gRPC method.
+    pub method: String,
+    keyspace: String,
     has_retry_id: bool,
     /// The last request, with a hash of it.
     asked: Mutex<Option<(Asked, u64)>>,
     watches: Mutex<Watches>,
+    counted_as_read: Once,
+    counted_as_unread: Once,
 }
 
-fn silences_watches(switches: &Switches) -> bool {
-    WATCH_FAULTS
-        .iter()
-        .any(|fault| switches.on.contains_key(fault))
+/// Notes a write when it is dropped. So a write is also noted if the program gives up its wait for the answer.
+struct AppliedWrite<'a> {
+    call: &'a Call,
+    at_ns: u64,
+    write: Write,
+}
+
+impl Drop for AppliedWrite<'_> {
+    fn drop(&mut self) {
+        self.call
+            .note_at(self.at_ns, Fact::Write(self.write.clone()));
+    }
+}
+
+fn metadata<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
+    let of_gateway = || head.headers.get(format!("grpc-metadata-{name}"));
+    head.headers.get(name).or_else(of_gateway)?.to_str().ok()
+}
+
+/// Returns the keyspace that a request names in its metadata, or as a host below `localhost`.
+fn keyspace_of(head: &Parts) -> &str {
+    let host = head
+        .uri
+        .host()
+        .or_else(|| metadata(head, HOST.as_str())?.split(':').next());
+    let by_host = host.and_then(|host| host.strip_suffix(".localhost"));
+    metadata(head, KEYSPACE)
+        .or(by_host)
+        .unwrap_or(DEFAULT_KEYSPACE)
 }
 
 impl Call {
-    pub async fn relay(
-        board: Arc<Switchboard>,
-        addresses: Addresses,
-        connection: u64,
-        mut node: SendRequest<Bytes>,
-        request: Request<RecvStream>,
-        respond: SendResponse<Bytes>,
-    ) {
+    pub fn new(board: Arc<Switchboard>, connection: u64, method: &str, head: &Parts) -> Self {
         board.count_call();
-        let (head, body) = request.into_parts();
-        let content = head.headers.get(CONTENT_TYPE);
-        let is_grpc = content.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
-        let call = Self {
+        Self {
             board,
-            addresses,
             connection,
-            method: head.uri.path().to_owned(),
-            is_grpc,
-            is_followed: is_grpc
-                && head
-                    .headers
-                    .get(KEYSPACE)
-                    .is_none_or(|it| it == DEFAULT_KEYSPACE),
-            has_retry_id: head.headers.contains_key(CLIENT_ID),
+            method: method.to_owned(),
+            keyspace: keyspace_of(head).to_owned(),
+            has_retry_id: metadata(head, CLIENT_ID).is_some(),
             asked: Mutex::default(),
             watches: Mutex::default(),
-        };
-        let mut caller = Caller::new(respond);
-        let ended = match node.send_request(Request::from_parts(head, ()), false) {
-            Ok((response, mut upload)) => {
-                let requests = async {
-                    // The other direction notices each failure too, and knows whom to tell.
-                    let _ = call
-                        .pass_requests(Messages::new(body, is_grpc), &mut upload)
-                        .await;
-                    std::future::pending().await
-                };
-                tokio::select! {
-                    ended = call.pass_answers(response, &mut caller) => ended,
-                    never = requests => never,
-                }
-            }
-            Err(error) => Err(Cut::by_node(error)),
-        };
-        if !matches!(ended, Err(Cut::ByProgram)) {
-            let broken = call.watches.lock().broken();
-            broken.into_iter().for_each(|fact| call.note(fact));
-        }
-        if let Err(Cut::With(status)) = ended {
-            caller.fail(status);
+            counted_as_read: Once::new(),
+            counted_as_unread: Once::new(),
         }
     }
 
     fn note(&self, fact: Fact) {
-        self.board.note(self.board.now_ns(), self.connection, fact);
+        self.note_at(self.board.now_ns(), fact);
     }
 
-    async fn pass_requests(
-        &self,
-        mut requests: Messages,
-        node: &mut SendStream<Bytes>,
-    ) -> Result<(), h2::Error> {
-        while let Some(message) = requests.next().await? {
-            if let Some(request) = payload(&message).filter(|_| self.is_followed) {
-                self.read_request(request);
-            }
-            send(node, message).await?;
-        }
-        node.send_data(Bytes::new(), true)
+    fn note_at(&self, at_ns: u64, fact: Fact) {
+        self.board
+            .note(&self.keyspace, at_ns, self.connection, fact);
     }
 
-    fn read_request(&self, request: Bytes) {
+    fn count_as_read(&self) {
+        self.counted_as_read
+            .call_once(|| self.board.count_read(&self.keyspace));
+    }
+
+    /// Takes note of a message that passes unread.
+    pub fn cannot_read(&self, reason: &str) {
+        self.counted_as_unread
+            .call_once(|| self.board.count_unread(reason));
+    }
+
+    /// Takes note that the call has ended, and that the program did not ask for that.
+    pub fn ended(&self) {
+        let broken = self.watches.lock().broken();
+        broken.into_iter().for_each(|fact| self.note(fact));
+    }
+
+    pub fn read_request(&self, request: Bytes) {
         if self.method == WATCH {
             self.watches
                 .lock()
@@ -141,70 +131,26 @@ impl Call {
         *self.asked.lock() = Asked::of(&self.method, &request).map(|asked| (asked, hash));
     }
 
-    async fn pass_answers(&self, response: ResponseFuture, caller: &mut Caller) -> Result<(), Cut> {
-        let (head, body) = caller
-            .unless_gone(response)
-            .await?
-            .map_err(Cut::by_node)?
-            .into_parts();
-        let is_all = body.is_end_stream();
-        caller.begin(Response::from_parts(head, ()), is_all)?;
-        if is_all {
-            return Ok(());
-        }
-        let mut answers = Messages::new(body, self.is_grpc);
-        while let Some(mut message) = caller.unless_gone(self.next_answer(&mut answers)).await?? {
-            if let Some(answer) = payload(&message).filter(|_| self.is_grpc) {
-                if self.method == WATCH {
-                    self.before_events(answer, caller).await?;
-                } else if let Some(rewritten) = self.addresses.rewrite(&self.method, answer.clone())
-                {
-                    message = rewritten;
-                } else {
-                    self.before_answer(&answer, caller).await?;
-                }
-            }
-            caller.send(message).await?;
-        }
-        let trailers = caller.unless_gone(answers.body.trailers()).await?;
-        caller.finish(trailers.map_err(Cut::by_node)?);
-        Ok(())
-    }
-
-    /// Waits for the node's next message. A stream of watches that a fault hits gets none, and fails when the fault ends.
-    async fn next_answer(&self, answers: &mut Messages) -> Result<Option<Bytes>, Cut> {
-        let can_be_hit = self.watches.lock().overlap(&self.board.prefix);
+    /// Waits for the node's `next` message. A stream of watches that a fault hits gets none, and fails when the fault ends.
+    pub async fn unless_broken<T>(&self, next: impl Future<Output = T>) -> Result<T, Status> {
+        let is_watched = |keys: &Keys| self.watches.lock().overlap(keys);
         tokio::select! {
             biased;
-            () = self.board.until(silences_watches), if can_be_hit => {}
-            message = answers.next() => return message.map_err(Cut::by_node),
+            () = self.board.until_on(&WATCH_FAULTS, is_watched), if self.method == WATCH => {}
+            message = next => return Ok(message),
         }
-        for hit in WATCH_FAULTS
-            .map(|fault| self.board.hit(fault))
-            .into_iter()
-            .flatten()
-        {
-            self.board.until_over(hit).await;
-        }
-        Err(Cut::With(Status::unavailable(
-            "the harness has broken this stream",
-        )))
+        self.hold(&WATCH_FAULTS, is_watched).await;
+        Err(Status::unavailable("the harness has broken this stream"))
     }
 
-    /// Waits while the lock whose holder has lost its lease is one that `concerns` accepts.
-    async fn until_lock_is_shown(&self, concerns: impl Fn(&Keys) -> bool) {
-        self.board
-            .until(|it| !it.hidden_lock.as_ref().is_some_and(&concerns))
-            .await;
+    /// Waits for the end of those `faults` that hit this call now.
+    async fn hold(&self, faults: &[Fault], touches: impl Fn(&Keys) -> bool) {
+        let rounds = self.board.hit(faults, &self.keyspace, touches);
+        self.board.until_over(&rounds).await;
     }
 
-    async fn before_events(&self, answer: Bytes, caller: &mut Caller) -> Result<(), Cut> {
-        let Some(response) = WatchResponse::decode(answer)
-            .ok()
-            .filter(|_| self.is_followed)
-        else {
-            return Ok(());
-        };
+    async fn before_events(&self, response: WatchResponse) {
+        self.count_as_read();
         let concerns = |lock: &Keys| {
             response
                 .events
@@ -212,9 +158,7 @@ impl Call {
                 .flat_map(|it| &it.kv)
                 .any(|kv| lock.contains(&kv.key))
         };
-        caller
-            .unless_gone(self.until_lock_is_shown(concerns))
-            .await?;
+        self.hold(&[Fault::EndLease], concerns).await;
         for event in &response.events {
             let Some(kv) = &event.kv else { continue };
             let (keys, revision) = (Keys::one(&kv.key), kv.mod_revision);
@@ -225,51 +169,62 @@ impl Call {
         }
         let fact = self.watches.lock().answered(&response);
         fact.into_iter().for_each(|fact| self.note(fact));
-        Ok(())
     }
 
-    async fn before_answer(&self, answer: &Bytes, caller: &mut Caller) -> Result<(), Cut> {
+    /// Returns when the program may get this answer, or with the error that it gets instead.
+    pub async fn before_answer(&self, answer: Bytes) -> Result<(), Status> {
+        if self.method == WATCH {
+            self.before_events(Message::decode(answer).unwrap_or_default())
+                .await;
+            return Ok(());
+        }
         let Some((asked, hash)) = self.asked.lock().clone() else {
             return Ok(());
         };
+        self.count_as_read();
         let at_ns = self.board.now_ns();
-        let proved = asked.proved_by(&self.method, answer).unwrap_or_default();
-        let leased = proved
-            .leased
-            .iter()
-            .filter(|(key, _)| key.overlaps(&self.board.prefix));
-        self.board
-            .with_targets(|targets| targets.leases.extend(leased.map(|(_, lease)| *lease)));
+        let proved = asked.proved_by(&self.method, &answer).unwrap_or_default();
+        self.board.with_targets(|targets| {
+            for (key, lease) in proved.leased {
+                targets
+                    .leases
+                    .entry((self.keyspace.clone(), lease))
+                    .or_default()
+                    .insert(key);
+            }
+        });
         proved.facts.into_iter().for_each(|fact| self.note(fact));
+        let mut applied = proved.write.map(|write| AppliedWrite {
+            call: self,
+            at_ns,
+            write: Write {
+                request: Some(hash).filter(|_| !self.has_retry_id),
+                is_answer_lost: true,
+                ..write
+            },
+        });
 
-        let passed = self.disturb(&asked, proved.write.is_some(), caller).await;
-        if let Some(mut write) = proved.write {
-            write.request = Some(hash).filter(|_| !self.has_retry_id);
-            write.is_answer_lost = passed.is_err();
-            self.board.note(at_ns, self.connection, Fact::Write(write));
-        }
-        passed
-    }
-
-    /// Applies the faults to an answer. Fails if the program does not get it.
-    async fn disturb(
-        &self,
-        asked: &Asked,
-        has_written: bool,
-        caller: &mut Caller,
-    ) -> Result<(), Cut> {
-        let can_be_hit = asked.touches(&self.board.prefix);
-        if can_be_hit && has_written && self.board.hit_by_chance(Fault::LostAnswer).is_some() {
+        let touches = |keys: &Keys| asked.touches(keys);
+        if applied.is_some()
+            && !self
+                .board
+                .hit(&[Fault::LostAnswer], &self.keyspace, touches)
+                .is_empty()
+        {
+            sleep(LOST_ANSWER_DELAY).await;
             // This is how etcd says that a write may have been applied.
-            return Err(Cut::With(Status::unavailable(
-                "etcdserver: request timed out",
-            )));
+            return Err(Status::unavailable("etcdserver: request timed out"));
         }
-        if can_be_hit && let Some(hit) = self.board.hit_by_chance(Fault::SlowAnswer) {
-            caller.unless_gone(self.board.until_over(hit)).await?;
+        self.hold(&[Fault::SlowAnswer], touches).await;
+        self.hold(&[Fault::EndLease], touches).await;
+
+        if let Some(applied) = &mut applied {
+            applied.write.is_answer_lost = false;
         }
-        caller
-            .unless_gone(self.until_lock_is_shown(|lock| asked.touches(lock)))
-            .await
+        proved
+            .once_answered
+            .into_iter()
+            .for_each(|fact| self.note(fact));
+        Ok(())
     }
 }

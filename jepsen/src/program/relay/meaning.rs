@@ -6,8 +6,8 @@ use bytes::Bytes;
 use holdfast_client::proto::{
     etcdserverpb::{
         Compare, DeleteRangeResponse, LeaseGrantResponse, LeaseKeepAliveResponse,
-        LeaseRevokeRequest, PutResponse, RangeResponse, RangeStreamResponse, RequestOp, ResponseOp,
-        TxnRequest, TxnResponse,
+        LeaseRevokeRequest, PutResponse, RangeRequest, RangeResponse, RangeStreamResponse,
+        RequestOp, ResponseOp, TxnRequest, TxnResponse,
         compare::{CompareResult, CompareTarget, TargetUnion},
         request_op::Request,
         response_op::Response,
@@ -42,6 +42,8 @@ pub(super) struct Proved {
     /// The caller must still fill in what it alone knows: `request` and `is_answer_lost`.
     pub write: Option<Write>,
     pub facts: Vec<Fact>,
+    /// What holds only if the program gets the answer.
+    pub once_answered: Vec<Fact>,
     /// The keys that were attached to a lease.
     pub leased: Vec<(Keys, i64)>,
 }
@@ -169,8 +171,12 @@ fn as_txn(method: &str, answer: &Bytes) -> Option<TxnResponse> {
     })
 }
 
-/// Returns the lock for which a put with a lease contends. The libraries create such a key only if it is absent. It is
-/// named `NAME/LEASE`. A key with another name may as well register a service.
+fn number(value: &[u8]) -> Option<i64> {
+    str::from_utf8(value).ok()?.trim().parse().ok()
+}
+
+/// Returns the lock for which a put with a lease contends. The libraries create such a key only if it is absent. A key
+/// in a queue is named `NAME/LEASE`. Any other key stands for itself.
 fn lock_of(key: &[u8], lease: i64, comparisons: &[Compare]) -> Option<Keys> {
     let is_absent = |it: &Compare| {
         let is_zero = matches!(
@@ -180,8 +186,11 @@ fn lock_of(key: &[u8], lease: i64, comparisons: &[Compare]) -> Option<Keys> {
         let is_of_existence = matches!(it.target(), CompareTarget::Create | CompareTarget::Version);
         it.key == key && it.result() == CompareResult::Equal && is_of_existence && is_zero
     };
-    let name = key.strip_suffix(format!("/{lease:x}").as_bytes())?;
-    comparisons.iter().any(is_absent).then(|| queue(name))
+    let name = key.strip_suffix(format!("/{lease:x}").as_bytes());
+    comparisons
+        .iter()
+        .any(is_absent)
+        .then(|| name.map_or_else(|| Keys::one(key), queue))
 }
 
 impl Proved {
@@ -192,12 +201,51 @@ impl Proved {
         let key = Keys::one(key);
         self.leased.push((key.clone(), lease));
         self.facts.push(Fact::UsesLease(lease));
-        self.facts.extend(lock.map(|lock| Fact::Contends {
+        let facts = if lock.as_ref() == Some(&key) {
+            &mut self.once_answered
+        } else {
+            &mut self.facts
+        };
+        facts.extend(lock.map(|lock| Fact::Contends {
             lock,
             key,
             lease,
             revision,
         }));
+    }
+
+    fn add_read(&mut self, read: &RangeRequest, result: &RangeResponse, current_revision: i64) {
+        let keys = Keys::of(&read.key, &read.range_end);
+        let revision = if read.revision > 0 {
+            read.revision
+        } else {
+            current_revision
+        };
+        if keys.is_one()
+            && let Some(number) = result.kvs.first().map_or(Some(0), |kv| number(&kv.value))
+        {
+            self.once_answered.push(Fact::ReadNumber {
+                key: keys.clone(),
+                number,
+                revision,
+            });
+        }
+        self.facts.push(Fact::Read { keys, revision });
+    }
+
+    /// Notes the locks that a transaction has not got, because its comparison failed.
+    fn add_refusals(&mut self, txn: &TxnRequest) {
+        for operation in &txn.success {
+            if let Some(Request::RequestPut(put)) = &operation.request
+                && put.lease != 0
+                && let Some(key) = lock_of(&put.key, put.lease, &txn.compare).filter(Keys::is_one)
+            {
+                self.facts.push(Fact::Refused {
+                    key,
+                    lease: put.lease,
+                });
+            }
+        }
     }
 
     fn add_txn(&mut self, write: &mut Write, txn: &TxnRequest, response: &TxnResponse) {
@@ -209,24 +257,21 @@ impl Proved {
         let branch = if response.succeeded {
             &txn.success
         } else {
+            self.add_refusals(txn);
             &txn.failure
         };
         for (operation, result) in branch.iter().zip(&response.responses) {
             match (&operation.request, &result.response) {
-                (Some(Request::RequestRange(read)), _) if !read.count_only => {
-                    self.facts.push(Fact::Read {
-                        keys: Keys::of(&read.key, &read.range_end),
-                        revision: if read.revision > 0 {
-                            read.revision
-                        } else {
-                            write.revision
-                        },
-                    })
+                (Some(Request::RequestRange(read)), Some(Response::ResponseRange(result)))
+                    if !read.count_only =>
+                {
+                    self.add_read(read, result, write.revision)
                 }
                 (Some(Request::RequestPut(put)), _) => {
                     write.changes.push(Change {
                         keys: Keys::one(&put.key),
                         is_delete: false,
+                        number: number(&put.value),
                     });
                     self.attach(
                         &put.key,
@@ -242,6 +287,7 @@ impl Proved {
                     write.changes.push(Change {
                         keys: Keys::of(&delete.key, &delete.range_end),
                         is_delete: true,
+                        number: None,
                     });
                 }
                 (Some(Request::RequestTxn(nested)), Some(Response::ResponseTxn(result))) => {

@@ -7,6 +7,7 @@ use holdfast_client::proto::{
     etcdserverpb::MemberListResponse, framing::framed, v1::NodesResponse,
 };
 use prost::Message;
+use serde_json::Value;
 
 use crate::cluster::Node;
 
@@ -31,6 +32,19 @@ impl Addresses {
             .iter()
             .find(|(node, _)| node.endpoint == address || node.direct == address);
         url.clone_from(&known.unwrap_or(&self.0[0]).1);
+    }
+
+    /// Returns the JSON to send in place of a list of members.
+    pub fn rewrite_json(&self, answer: &[u8]) -> Option<Bytes> {
+        let mut list: Value = serde_json::from_slice(answer).ok()?;
+        let members = list.get_mut("members")?.as_array_mut()?.iter_mut();
+        let urls = members.filter_map(|member| member.get_mut("clientURLs")?.as_array_mut());
+        for url in urls.flatten() {
+            if let Value::String(url) = url {
+                self.replace(url);
+            }
+        }
+        Some(list.to_string().into())
     }
 
     /// Returns the message to send in place of an answer, or `None` if that lists no members.

@@ -65,8 +65,18 @@ fn the_go_program_has_the_settings_that_are_measured() {
     assert_eq!(settings(&program("go")), settings(&measured));
 }
 
-/// Runs a sample through a proxy to a cluster with TLS, before and after the zone that the proxy uses is killed.
+/// Runs a sample under the harness.
+/// Then runs it through a proxy to a cluster with TLS, before and after the zone that the proxy uses is killed.
 fn greets_through_the_loss_of_a_zone(terminal: &mut Terminal, command: &str, language: &str) {
+    // The harness lists all nodes in HOLDFAST_ENDPOINTS.
+    let harness = holdfast_testing::program("holdfast-jepsen");
+    run_tool(
+        terminal,
+        &format!(
+            "{} run --exec '{command}' --fail-on-unsafe --out run",
+            harness.display()
+        ),
+    );
     terminal.start_cluster("holdfast dev --tls");
     let proxy = holdfast_testing::ports::free_address();
     terminal.spawn(&format!(

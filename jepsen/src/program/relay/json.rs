@@ -1,0 +1,247 @@
+//! Relays a connection of HTTP/1, and shows the messages of etcd's JSON gateway to a [`Call`].
+//!
+//! The program and the node get each other's own JSON. Only the `Call` gets a translation to protobuf.
+
+use std::{
+    pin::pin,
+    sync::{Arc, LazyLock},
+};
+
+use bytes::{Buf, Bytes, BytesMut};
+use futures_util::stream;
+use holdfast_client::proto::FILE_DESCRIPTOR_SET;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::{
+    Request, Response, StatusCode,
+    body::{Frame, Incoming},
+    client::conn::http1::{self as client, SendRequest},
+    header::{CONTENT_LENGTH, TRANSFER_ENCODING},
+    server::conn::http1 as server,
+    service::service_fn,
+};
+use hyper_util::rt::TokioIo;
+use prost::Message;
+use prost_reflect::{
+    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, MethodDescriptor,
+};
+use serde_json::{Deserializer, Value, json};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::Mutex,
+};
+use tonic::{Status, body::Body};
+
+use super::{super::switchboard::Switchboard, call::Call, members::Addresses};
+
+/// The paths below `/v3/` that the relay reads, each with its service and its method.
+const ROUTES: [(&str, &str, &str); 16] = [
+    ("kv/range", "etcdserverpb.KV", "Range"),
+    ("kv/put", "etcdserverpb.KV", "Put"),
+    ("kv/deleterange", "etcdserverpb.KV", "DeleteRange"),
+    ("kv/txn", "etcdserverpb.KV", "Txn"),
+    ("watch", "etcdserverpb.Watch", "Watch"),
+    ("lease/grant", "etcdserverpb.Lease", "LeaseGrant"),
+    ("lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
+    ("kv/lease/revoke", "etcdserverpb.Lease", "LeaseRevoke"),
+    ("lease/keepalive", "etcdserverpb.Lease", "LeaseKeepAlive"),
+    ("lock/lock", "v3lockpb.Lock", "Lock"),
+    ("lock/unlock", "v3lockpb.Lock", "Unlock"),
+    ("election/campaign", "v3electionpb.Election", "Campaign"),
+    ("election/leader", "v3electionpb.Election", "Leader"),
+    ("election/observe", "v3electionpb.Election", "Observe"),
+    ("election/resign", "v3electionpb.Election", "Resign"),
+    ("cluster/member/list", "etcdserverpb.Cluster", "MemberList"),
+];
+const MALFORMED: &str = "malformed JSON";
+
+static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    DescriptorPool::decode(FILE_DESCRIPTOR_SET).expect("the build has checked the descriptors")
+});
+
+/// Returns the method behind a path of the gateway, if the relay reads it.
+pub(super) fn method_of(path: &str) -> Option<MethodDescriptor> {
+    // The version may also be `v3beta`.
+    let (_, route) = path.strip_prefix("/v3")?.split_once('/')?;
+    let (_, service, name) = ROUTES.iter().find(|(known, ..)| *known == route)?;
+    let service = DESCRIPTORS.get_service_by_name(service)?;
+    service.methods().find(|method| method.name() == *name)
+}
+
+struct Connection {
+    board: Arc<Switchboard>,
+    addresses: Addresses,
+    number: u64,
+    node: Mutex<SendRequest<Body>>,
+}
+
+pub(super) async fn relay(
+    program: impl AsyncRead + AsyncWrite + Unpin,
+    node: impl AsyncRead + AsyncWrite + Unpin,
+    number: u64,
+    board: Arc<Switchboard>,
+    addresses: Addresses,
+) -> hyper::Result<()> {
+    let (sender, node) = client::handshake(TokioIo::new(node)).await?;
+    let connection = Arc::new(Connection {
+        board,
+        addresses,
+        number,
+        node: Mutex::new(sender),
+    });
+    let service = service_fn(move |request| connection.clone().answer(request));
+    let mut program = pin!(server::Builder::new().serve_connection(TokioIo::new(program), service));
+    tokio::select! {
+        ended = &mut program => return ended,
+        _ = node => {}
+    }
+    // The node's last answer may still be on its way to the program.
+    program.as_mut().graceful_shutdown();
+    program.await
+}
+
+impl Connection {
+    async fn send(&self, request: Request<Body>) -> hyper::Result<Response<Incoming>> {
+        let mut node = self.node.lock().await;
+        node.ready().await?;
+        node.send_request(request).await
+    }
+
+    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> hyper::Result<Response<Body>> {
+        let Some(method) = method_of(request.uri().path()) else {
+            self.board.count_call();
+            return Ok(self.send(request.map(Body::new)).await?.map(Body::new));
+        };
+        let (head, body) = request.into_parts();
+        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
+        let call = Arc::new(Call::new(self.board.clone(), self.number, &path, &head));
+        let body = read_requests(body, call.clone(), method.input());
+        let response = self.send(Request::from_parts(head, body)).await?;
+        if !response.status().is_success() {
+            return Ok(response.map(Body::new));
+        }
+        let (mut head, body) = response.into_parts();
+        // A fault changes the length.
+        head.headers.remove(CONTENT_LENGTH);
+        head.headers.remove(TRANSFER_ENCODING);
+        if method.is_server_streaming() {
+            let lines = Lines {
+                call,
+                output: method.output(),
+                body,
+                buffer: BytesMut::new(),
+            };
+            return Ok(Response::from_parts(head, lines.into_body()));
+        }
+        let mut answer = body.collect().await?.to_bytes();
+        if method.name() == "MemberList" {
+            answer = self.addresses.rewrite_json(&answer).unwrap_or(answer);
+        } else if let Err(status) = before_answer(&call, &method.output(), &answer).await {
+            head.status = StatusCode::SERVICE_UNAVAILABLE;
+            let text = status.message();
+            answer = json!({"error": text, "code": status.code() as i32, "message": text})
+                .to_string()
+                .into();
+        }
+        Ok(Response::from_parts(head, Body::new(Full::new(answer))))
+    }
+}
+
+fn to_protobuf(call: &Call, descriptor: &MessageDescriptor, object: &Value) -> Option<Bytes> {
+    let options = DeserializeOptions::new().deny_unknown_fields(false);
+    let message = DynamicMessage::deserialize_with_options(descriptor.clone(), object, &options);
+    let message = message.inspect_err(|_| call.cannot_read(MALFORMED)).ok()?;
+    Some(message.encode_to_vec().into())
+}
+
+/// Returns the same body. The call sees each request in it before the node does.
+fn read_requests(body: Incoming, call: Arc<Call>, input: MessageDescriptor) -> Body {
+    let mut buffer = BytesMut::new();
+    Body::new(body.map_frame(move |frame: Frame<Bytes>| {
+        buffer.extend_from_slice(frame.data_ref().map_or(&[], |chunk| chunk));
+        let mut objects = Deserializer::from_slice(&buffer).into_iter::<Value>();
+        let used_bytes = loop {
+            match objects.next() {
+                Some(Ok(object)) => {
+                    if let Some(request) = to_protobuf(&call, &input, &object) {
+                        call.read_request(request);
+                    }
+                }
+                Some(Err(error)) if !error.is_eof() => {
+                    call.cannot_read(MALFORMED);
+                    break buffer.len();
+                }
+                _ => break objects.byte_offset(),
+            }
+        };
+        buffer.advance(used_bytes);
+        frame
+    }))
+}
+
+/// Shows a whole response, or one line of a stream, to the call.
+async fn before_answer(call: &Call, output: &MessageDescriptor, json: &[u8]) -> Result<(), Status> {
+    let Ok(object) = serde_json::from_slice::<Value>(json) else {
+        call.cannot_read(MALFORMED);
+        return Ok(());
+    };
+    if object.get("error").is_some() {
+        call.ended();
+    } else if let Some(answer) = to_protobuf(call, output, object.get("result").unwrap_or(&object))
+    {
+        call.before_answer(answer).await?;
+    }
+    Ok(())
+}
+
+/// The answers of a stream. Each line becomes one chunk, because some clients rely on that.
+struct Lines {
+    call: Arc<Call>,
+    output: MessageDescriptor,
+    body: Incoming,
+    buffer: BytesMut,
+}
+
+impl Lines {
+    /// An error closes the program's connection, as the loss of a node does.
+    fn into_body(self) -> Body {
+        let frames = stream::try_unfold(self, |mut lines| async move {
+            let line = lines.next().await;
+            if !matches!(line, Ok(Some(_))) {
+                lines.call.ended();
+            }
+            Ok::<_, Status>(line?.map(|line| (Frame::data(line), lines)))
+        });
+        Body::new(StreamBody::new(frames))
+    }
+
+    async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        let length = loop {
+            if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                break end + 1;
+            }
+            match self.call.unless_broken(self.body.frame()).await? {
+                Some(Ok(frame)) => self
+                    .buffer
+                    .extend_from_slice(&frame.into_data().unwrap_or_default()),
+                Some(Err(error)) => return Err(Status::unavailable(error.to_string())),
+                None if self.buffer.is_empty() => return Ok(None),
+                None => break self.buffer.len(),
+            }
+        };
+        let line = self.buffer.split_to(length).freeze();
+        before_answer(&self.call, &self.output, &line).await?;
+        Ok(Some(line))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_route_passes_unread_by_a_misspelling() {
+        for (route, ..) in ROUTES {
+            assert!(method_of(&format!("/v3beta/{route}")).is_some(), "{route}");
+        }
+    }
+}
