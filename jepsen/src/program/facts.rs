@@ -35,6 +35,8 @@ pub(crate) enum Fact {
     WatchBroken(Watch),
     /// The connection has granted or renewed this lease, or attached a key to it.
     UsesLease(i64),
+    /// The connection has sent a retry id with this client id.
+    UsesClientId(String),
     /// The program has put `key` into the queue of a lock or an election, at this revision or before.
     /// If `lock` is just `key`, there is no queue, and the program has learned that it holds the key.
     Contends {

@@ -17,22 +17,24 @@ use crate::{
     },
 };
 
-/// Groups connections into clients. Two connections that use the same lease belong to one.
+/// Groups connections into clients. Two connections that use the same lease or client id belong to one.
 #[derive(Default)]
 struct Clients {
     /// For a connection, another one of its client with a lower number.
     earlier: HashMap<u64, u64>,
-    first_user: HashMap<i64, u64>,
 }
 
 impl Clients {
     fn of(facts: &[Seen]) -> Self {
         let mut clients = Self::default();
+        let mut first_of_lease = HashMap::new();
+        let mut first_of_id = HashMap::new();
         for seen in facts {
-            let Fact::UsesLease(lease) = seen.fact else {
-                continue;
+            let first = match &seen.fact {
+                Fact::UsesLease(lease) => *first_of_lease.entry(lease).or_insert(seen.connection),
+                Fact::UsesClientId(id) => *first_of_id.entry(id).or_insert(seen.connection),
+                _ => continue,
             };
-            let first = *clients.first_user.entry(lease).or_insert(seen.connection);
             let (one, other) = (
                 clients.of_connection(first),
                 clients.of_connection(seen.connection),

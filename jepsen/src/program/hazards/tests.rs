@@ -216,6 +216,8 @@ fn a_key_that_a_waiting_client_writes_is_not_guarded() {
         let facts = [
             (1, Fact::UsesLease(7)),
             (2, Fact::UsesLease(7)),
+            (2, Fact::UsesClientId("proxy".to_owned())),
+            (4, Fact::UsesClientId("proxy".to_owned())),
             (3, contends("lock/", 8)),
             (1, contends("lock/", 7)),
             (first_writer, blind(3)),
@@ -230,7 +232,7 @@ fn a_key_that_a_waiting_client_writes_is_not_guarded() {
         });
         find(&Vec::from_iter(seen)).len()
     };
-    assert_eq!([2, 3].map(count), [1, 0]);
+    assert_eq!([2, 3, 4].map(count), [1, 0, 1]);
 }
 
 #[test]

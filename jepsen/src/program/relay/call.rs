@@ -38,7 +38,7 @@ pub(super) struct Call {
     /// The path of the gRPC method.
     pub method: String,
     keyspace: String,
-    has_retry_id: bool,
+    client_id: Option<String>,
     /// The last request, with a hash of it.
     asked: Mutex<Option<(Asked, u64)>>,
     watches: Mutex<Watches>,
@@ -85,7 +85,7 @@ impl Call {
             connection,
             method: method.to_owned(),
             keyspace: keyspace_of(head).to_owned(),
-            has_retry_id: metadata(head, CLIENT_ID).is_some(),
+            client_id: metadata(head, CLIENT_ID).map(str::to_owned),
             asked: Mutex::default(),
             watches: Mutex::default(),
             counted_as_read: Once::new(),
@@ -194,11 +194,14 @@ impl Call {
             }
         });
         proved.facts.into_iter().for_each(|fact| self.note(fact));
+        if let Some(id) = &self.client_id {
+            self.note(Fact::UsesClientId(id.clone()));
+        }
         let mut applied = proved.write.map(|write| AppliedWrite {
             call: self,
             at_ns,
             write: Write {
-                request: Some(hash).filter(|_| !self.has_retry_id),
+                request: Some(hash).filter(|_| self.client_id.is_none()),
                 is_answer_lost: true,
                 ..write
             },
