@@ -222,6 +222,7 @@ exec holdfastctl "$@"
 pub const CLUSTER_FILE_HEAD: &str = r#"# The nodes of this cluster, for drills and fault tests. The commands need ssh, and sudo without a password.
 # The sample docs/jepsen/existing-cluster.toml explains them, and also has commands that isolate a node.
 #
+#   holdfast-jepsen --cacert ca/ca.pem --cert ca/root.pem --key ca/root-key.pem drill PLAN
 #   holdfast-jepsen --cacert ca/ca.pem --cert ca/root.pem --key ca/root-key.pem \
 #       run --cluster existing --cluster-file cluster.toml --nemesis pause
 target = "holdfast"
@@ -239,15 +240,22 @@ pub fn cluster_entry(folder: &str, config: &Config) -> String {
         "\n[[nodes]]\nid = {id}\nzone = \"{}\"\nendpoint = \"{endpoint}\"\n",
         node.zone
     );
-    for (name, words) in [
-        ("kill", "kill --signal=SIGKILL"),
-        ("stop", "stop"),
-        ("start", "start --no-block"),
-        ("pause", "kill --signal=SIGSTOP"),
-        ("resume", "kill --signal=SIGCONT"),
+    let machine = host(&node.advertise_peer_url);
+    let systemctl = |words: &str| format!("sudo systemctl {words} holdfast");
+    // systemd restarts a killed node after 5 s, unless its unit is stopped.
+    let kill = format!(
+        "'{} && {}'",
+        systemctl("kill --signal=SIGKILL"),
+        systemctl("stop")
+    );
+    for (name, command) in [
+        ("kill", kill),
+        ("stop", systemctl("stop")),
+        ("start", systemctl("start --no-block")),
+        ("pause", systemctl("kill --signal=SIGSTOP")),
+        ("resume", systemctl("kill --signal=SIGCONT")),
     ] {
-        let machine = host(&node.advertise_peer_url);
-        entry += &format!("{name} = \"ssh {machine} sudo systemctl {words} holdfast\"\n");
+        entry += &format!("{name} = \"ssh {machine} {command}\"\n");
     }
     entry
 }

@@ -240,3 +240,24 @@ fn a_renewal_replaces_only_certificates_and_ctl_and_follows_a_new_address() {
     let (_, certificate) = desk.node("node-2");
     assert!(certificate.is_for_host("10.0.0.9") && !certificate.is_for_host("10.0.0.2"));
 }
+
+#[test]
+fn the_kill_for_drills_also_stops_the_unit_on_the_same_machine() {
+    let _shared = MACHINE.read();
+    let desk = Desk::new();
+    desk.init(THREE);
+    let file: toml::Table = desk.files()[&desk.path("cluster.toml")].parse().unwrap();
+    let kill = file["nodes"][1]["kill"].as_str().unwrap();
+    let system = r#"ssh() (host=$1; shift; eval "$*"); sudo() { echo "$host: $*"; }"#;
+    let mut shell = std::process::Command::new("/bin/sh");
+    shell.env("PATH", desk.0.path());
+    let output = shell
+        .arg("-c")
+        .arg(format!("{system}; {kill}"))
+        .output()
+        .unwrap();
+    assert_eq!(
+        String::from_utf8(output.stdout).unwrap(),
+        "10.0.0.2: systemctl kill --signal=SIGKILL holdfast\n10.0.0.2: systemctl stop holdfast\n"
+    );
+}
