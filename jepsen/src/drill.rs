@@ -7,14 +7,17 @@
 //!
 //! - The plan is validated against the cluster before the first fault.
 //! - Each fault is written to the journal before it is injected, and is undone on every exit path.
-//! - Unlike a run, a drill shares the cluster with its applications. It writes one key per keyspace, and deletes it.
+//! - Unlike a run, a drill shares the cluster with its applications. It writes no key, and makes no revision.
+//! - A drill passes only if each fault was confirmed for its whole length.
 
 mod conductor;
 mod fleet;
 mod guard;
+mod ledger;
 mod plan;
 mod probe;
 mod verdict;
+mod witness;
 
 use std::{fs, path::PathBuf};
 
@@ -48,6 +51,7 @@ pub(crate) async fn drill(
     let plan = Plan::load(&args.plan)?;
     let fleet = Fleet::connect(&plan).await?;
     let keyspaces = guard::keyspaces(&plan, &fleet).await?;
+    guard::require_request_quotas(&keyspaces)?;
     if let Some(why) = guard::unsteady(&fleet).await {
         bail!("the cluster is not steady: {why}");
     }

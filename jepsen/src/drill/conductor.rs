@@ -1,7 +1,7 @@
 //! Injects the faults of a drill on schedule, monitors the abort conditions, and heals the cluster.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -14,10 +14,11 @@ use holdfast_client::{
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 
 use super::{
-    fleet::{self, Fleet, names},
+    fleet::{Fleet, names},
     guard,
     plan::{Fault, Plan},
     probe::Probes,
+    witness::{Evidence, Witness},
 };
 use crate::{
     history::NodeId,
@@ -42,10 +43,16 @@ pub(super) struct Conductor<'a> {
     /// Set to true to end all faults early.
     heal_now: watch::Sender<bool>,
     /// One task for each broken node. It waits for the end of the fault, and repairs the node.
-    repairs: JoinSet<(NodeId, Result<String, String>)>,
-    /// For each broken node, whether another node has seen it fail.
-    was_noticed: BTreeMap<NodeId, bool>,
+    repairs: JoinSet<Repair>,
     left_broken: Vec<String>,
+}
+
+/// How the fault of one node has ended.
+struct Repair {
+    node: NodeId,
+    /// An error says why the fault does not count.
+    confirmed: Result<Evidence, String>,
+    mended: Result<(), String>,
 }
 
 /// Waits until the node reports a leader for every keyspace, and gets an answer from the leader of `system`.
@@ -74,7 +81,6 @@ impl<'a> Conductor<'a> {
             began: Instant::now(),
             heal_now: watch::Sender::default(),
             repairs: JoinSet::new(),
-            was_noticed: BTreeMap::new(),
             left_broken: Vec::new(),
         }
     }
@@ -189,7 +195,8 @@ impl<'a> Conductor<'a> {
             let what = format!("node {node} after `{}`", fault.action);
             let id = self.journal.breaking(&what, remedy.clone());
             let id = id.map_err(|error| format!("the journal cannot be written: {error}"))?;
-            let (journal, lasts) = (self.journal.clone(), fault.lasts.0);
+            let journal = self.journal.clone();
+            let witness = Witness::new(self.fleet, node, fault, self.probes.broken.subscribe());
             let (mut made, mut heal_now) = (made.subscribe(), self.heal_now.subscribe());
             let client = self.fleet.nodes[&node].client.clone();
             let deadline = self.plan.healed_within.0;
@@ -197,10 +204,17 @@ impl<'a> Conductor<'a> {
                 // The repair must wait until the fault is injected. A closed channel means that it never was.
                 if made.wait_for(|made| *made).await.is_err() {
                     journal.mended(id);
-                    return (node, Ok("it was not touched".to_owned()));
+                    return Repair {
+                        node,
+                        confirmed: Err(format!("node {node} was not touched")),
+                        mended: Ok(()),
+                    };
                 }
-                let _ = tokio::time::timeout(lasts, heal_now.wait_for(|now| *now)).await;
-                let mended = mend(&Open { id, what, remedy }).await;
+                let confirmed = tokio::select! {
+                    confirmed = witness.confirm() => confirmed,
+                    _ = heal_now.wait_for(|now| *now) => Err("the drill has ended".to_owned()),
+                };
+                let mended = mend(&Open { id, what, remedy }).await.map(drop);
                 if mended.is_ok() {
                     journal.mended(id);
                     // A node answers before it has caught up. If it never catches up, the steady-state check fails.
@@ -208,9 +222,12 @@ impl<'a> Conductor<'a> {
                     // If this fails, the mark ends by itself.
                     let _ = client.announce_drill(announced_end).await;
                 }
-                (node, mended)
+                Repair {
+                    node,
+                    confirmed,
+                    mended,
+                }
             });
-            self.was_noticed.insert(node, false);
             commands.push(command);
         }
         self.probes
@@ -243,70 +260,69 @@ impl<'a> Conductor<'a> {
                 ));
             }
         }
-        self.watch_nodes().await?;
+        if abort.other_node_fails {
+            self.watch_other_nodes().await?;
+        }
         while let Some(repaired) = self.repairs.try_join_next() {
-            let node = self.note_repair(repaired)?;
-            if self.was_noticed.remove(&node) == Some(false) {
-                return Err(format!(
-                    "no node saw node {node} fail, so its command has no effect"
-                ));
-            }
+            self.note_repair(repaired)?;
         }
         Ok(())
     }
 
-    async fn watch_nodes(&mut self) -> Result<(), String> {
+    async fn watch_other_nodes(&self) -> Result<(), String> {
         let broken = self.broken();
         let observer = self.fleet.working(&broken);
-        let (id, is_watched) = (observer.entry.id, self.plan.abort.other_node_fails);
+        let id = observer.entry.id;
+        if broken.contains(&id) {
+            // The drill has broken all nodes.
+            return Ok(());
+        }
         let other_fails = |who: String| {
             Err(format!(
                 "{who} fails, and the drill has not touched it (abort.other_node_fails)"
             ))
         };
-        let peers = match observer.client.peers(fleet::address(&observer.entry)).await {
-            Ok(answer) => answer.peers,
-            Err(_) if broken.contains(&id) => {
-                // The drill has broken all nodes, including the one that it polls. That node's silence confirms the
-                // faults.
-                self.was_noticed.values_mut().for_each(|it| *it = true);
-                return Ok(());
-            }
-            Err(_) if is_watched => return other_fails(format!("node {id}")),
-            Err(_) => return Ok(()),
+        let Ok(peers) = observer.peers().await else {
+            return other_fails(format!("node {id}"));
         };
         for peer in peers.iter().filter(|it| it.state() != PeerState::Alive) {
-            let node = self
-                .fleet
-                .nodes
+            let is_touched = broken
                 .iter()
-                .find(|(_, it)| it.member == peer.node_id);
+                .any(|id| self.fleet.nodes[id].member == peer.node_id);
             let is_down = peer.state() != PeerState::Sick
                 && Duration::from_millis(peer.since_ms) >= OTHER_FAILURE_MIN;
-            match node.and_then(|(id, _)| self.was_noticed.get_mut(id)) {
-                Some(was_noticed) => *was_noticed = true,
-                None if is_watched && is_down => {
-                    return other_fails(format!("member {}", peer.node_id));
-                }
-                None => {}
+            if is_down && !is_touched {
+                return other_fails(format!("member {}", peer.node_id));
             }
         }
         Ok(())
     }
 
+    /// Fails if the node is still broken, or if its fault was not confirmed.
     fn note_repair(
         &mut self,
-        repaired: Result<(NodeId, Result<String, String>), tokio::task::JoinError>,
-    ) -> Result<NodeId, String> {
+        repaired: Result<Repair, tokio::task::JoinError>,
+    ) -> Result<(), String> {
         let why = match repaired {
-            Ok((node, Ok(_))) => {
-                self.log_step(format_args!("node {node} is back"));
+            Ok(Repair {
+                node,
+                confirmed,
+                mended: Ok(()),
+            }) => {
+                match &confirmed {
+                    Ok(evidence) => self.log_step(format_args!("node {node} is back; {evidence}")),
+                    Err(_) => self.log_step(format_args!("node {node} is up")),
+                }
                 self.probes
                     .broken
                     .send_modify(|broken| broken.retain(|it| *it != node));
-                return Ok(node);
+                return confirmed.map(drop);
             }
-            Ok((node, Err(why))) => format!("node {node} was not repaired: {why}"),
+            Ok(Repair {
+                node,
+                mended: Err(why),
+                ..
+            }) => format!("node {node} was not repaired: {why}"),
             Err(error) => format!("a repair has failed: {error}"),
         };
         self.left_broken.push(why.clone());
@@ -317,13 +333,13 @@ impl<'a> Conductor<'a> {
     pub async fn heal(mut self) -> Result<(), String> {
         self.heal_now.send_replace(true);
         while let Some(repaired) = self.repairs.join_next().await {
-            // Ignore the error here. It is also stored with the faults that are left unhealed.
+            // Only an aborted drill still has faults here. A failed repair is also in `left_broken`.
             let _ = self.note_repair(repaired);
         }
         if !self.left_broken.is_empty() {
             let (left, dir) = (self.left_broken.join("; "), self.journal.dir().display());
             return Err(format!(
-                "{left}; to try again, run `holdfast-jepsen heal {dir}`"
+                "{left}; to try again, run `holdfast-jepsen heal {dir}`, with the drill's flags for TLS and the user"
             ));
         }
         let deadline = Instant::now() + self.plan.healed_within.0;

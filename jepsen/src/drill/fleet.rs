@@ -8,7 +8,10 @@ use std::{
 };
 
 use anyhow::{Context, anyhow, bail, ensure};
-use holdfast_client::{Client, proto::metadata::DRILL_AGENT};
+use holdfast_client::{
+    Client,
+    proto::{metadata::DRILL_AGENT, v1::Peer},
+};
 use serde::Deserialize;
 
 use super::plan::{Action, Plan};
@@ -30,6 +33,7 @@ pub(super) struct Fleet {
     dev: Option<PathBuf>,
 }
 
+#[derive(Clone)]
 pub(super) struct Node {
     pub entry: NodeEntry,
     /// The node's Raft member id. It differs from the id in the plan after the node has rejoined.
@@ -38,6 +42,13 @@ pub(super) struct Node {
     pub name: String,
     /// A client that connects only to this node.
     pub client: Client,
+}
+
+impl Node {
+    /// Returns the state of each member, as this node sees it.
+    pub async fn peers(&self) -> holdfast_client::Result<Vec<Peer>> {
+        Ok(self.client.peers(address(&self.entry)).await?.peers)
+    }
 }
 
 /// The contents of `cluster.json`, in which `holdfast dev` lists its running nodes.
@@ -60,11 +71,17 @@ fn dev_nodes(dir: &Path) -> anyhow::Result<Vec<NodeEntry>> {
     let bytes = bytes
         .map_err(|error| anyhow!("no `holdfast dev` is running in {}: {error}", dir.display()))?;
     let file: DevFile = serde_json::from_slice(&bytes).context("cluster.json is damaged")?;
+    // `heal` may run the commands in another directory.
+    let dir = std::path::absolute(dir)?;
+    let quoted_dir = format!("'{}'", dir.to_string_lossy().replace('\'', r"'\''"));
     let entries = file.nodes.into_iter().map(|node| {
         // If the supervisor was killed, the file is stale, and other processes may have reused its process ids.
         let command_line = fs::read(format!("/proc/{}/cmdline", node.pid)).unwrap_or_default();
         let is_node = String::from_utf8_lossy(&command_line).contains(&format!("node-{}", node.id));
         let signal = |name: &str| is_node.then(|| format!("kill -{name} {}", node.pid));
+        // `holdfast dev` does not replace a process while this file exists.
+        let hold = format!("{quoted_dir}/hold-{}", node.pid);
+        let end = |name: &str| signal(name).map(|kill| format!("touch {hold} && {kill}"));
         NodeEntry {
             id: node.id,
             zone: node.zone.clone(),
@@ -75,10 +92,9 @@ fn dev_nodes(dir: &Path) -> anyhow::Result<Vec<NodeEntry>> {
                 .unwrap_or_default()
                 .to_owned(),
             direct: None,
-            // The start command does nothing, because `holdfast dev` restarts the node itself.
-            start: Some("true".to_owned()),
-            kill: signal("KILL"),
-            stop: signal("TERM"),
+            start: Some(format!("rm -f {hold}")),
+            kill: end("KILL"),
+            stop: end("TERM"),
             pause: signal("STOP"),
             resume: signal("CONT"),
             isolate: None,
@@ -98,13 +114,26 @@ fn client<'a>(entries: impl IntoIterator<Item = &'a NodeEntry>) -> holdfast_clie
         .connect_lazy()
 }
 
-pub(super) fn address(entry: &NodeEntry) -> &str {
+fn address(entry: &NodeEntry) -> &str {
     entry.direct.as_ref().unwrap_or(&entry.endpoint)
 }
 
 pub(super) fn names(nodes: &BTreeSet<NodeId>) -> String {
     let names: Vec<_> = nodes.iter().map(|id| format!("node {id}")).collect();
     names.join(", ")
+}
+
+/// Explains why the first request to a node has failed.
+fn no_answer(node: NodeId, error: &holdfast_client::Error) -> anyhow::Error {
+    // After its retries, an error has the last failure only as text.
+    let is_hang_up = error.to_string().contains("connection lost");
+    if is_hang_up && crate::tls::client_flags().is_empty() {
+        return anyhow!(
+            "node {node} hangs up, as a node with TLS does: {error}; give --cacert, --cert and --key, \
+             which `holdfast init` writes as ca/ca.pem, ca/root.pem and ca/root-key.pem"
+        );
+    }
+    anyhow!("the cluster is not steady: node {node} does not answer: {error}")
 }
 
 impl Fleet {
@@ -127,13 +156,10 @@ impl Fleet {
         for entry in &entries {
             let client = client([entry])?;
             let header = client.status(address(entry)).await;
-            let silent = || {
-                format!(
-                    "the cluster is not steady: node {} does not answer",
-                    entry.id
-                )
-            };
-            let header = header.with_context(silent)?.header.unwrap_or_default();
+            let header = header
+                .map_err(|error| no_answer(entry.id, &error))?
+                .header
+                .unwrap_or_default();
             clusters.insert(header.cluster_id);
             let (entry, member) = (entry.clone(), header.member_id);
             // The list of members needs a quorum. Without one, the check of steadiness refuses the drill.
@@ -184,9 +210,15 @@ impl Fleet {
             .iter()
             .find(|it| it.id == node)
             .unwrap_or(&self.nodes[&node].entry);
+        // A remedy named `start` is skipped if the node answers. The hold on a node that is still stopping must end too.
+        let start = if self.dev.is_some() {
+            "release"
+        } else {
+            "start"
+        };
         let (script, name, remedy) = match action {
-            Action::Kill => (&entry.kill, "start", &entry.start),
-            Action::Stop => (&entry.stop, "start", &entry.start),
+            Action::Kill => (&entry.kill, start, &entry.start),
+            Action::Stop => (&entry.stop, start, &entry.start),
             Action::Pause => (&entry.pause, "resume", &entry.resume),
             Action::Isolate => (&entry.isolate, "rejoin", &entry.rejoin),
         };

@@ -1,4 +1,4 @@
-//! Decides whether a fault may be injected: steady state, error budgets and the blast radius.
+//! Decides whether a fault may be injected: steady state, error budgets, quotas and the blast radius.
 
 use std::collections::BTreeSet;
 
@@ -8,6 +8,7 @@ use holdfast_client::proto::v1::{Keyspace, NodeHealth};
 use super::{
     fleet::{Fleet, names},
     plan::{Fault, Plan},
+    probe::REQUEST_QUOTA_MIN,
 };
 use crate::history::NodeId;
 
@@ -55,6 +56,23 @@ pub(super) async fn require_budgets(fleet: &Fleet) -> anyhow::Result<()> {
             "the {} budget of keyspace {} is spent (see `holdfastctl slo`); to drill anyway, add --ignore-budget",
             spent.objective,
             spent.keyspace
+        );
+    }
+    Ok(())
+}
+
+/// Fails if the probes would take too much of a keyspace's request quota from its applications.
+pub(super) fn require_request_quotas(keyspaces: &[Keyspace]) -> anyhow::Result<()> {
+    for keyspace in keyspaces {
+        let quota = keyspace
+            .settings
+            .as_ref()
+            .map_or(0, |it| it.requests_per_second_max);
+        ensure!(
+            quota == 0 || quota >= REQUEST_QUOTA_MIN,
+            "keyspace {} has a quota of {quota} requests a second, which leaves no room for the probes; \
+             raise it to {REQUEST_QUOTA_MIN}, or list only other `keyspaces` in the plan",
+            keyspace.name
         );
     }
     Ok(())

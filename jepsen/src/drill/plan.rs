@@ -53,8 +53,9 @@ pub(super) struct Plan {
     /// The keyspaces to judge. Empty means all.
     #[serde(default)]
     pub keyspaces: Vec<Spanned<String>>,
-    #[serde(default = "probe_prefix")]
-    pub probe_prefix: String,
+    /// Accepted so that existing plans stay valid. The probes write no key.
+    #[serde(default, rename = "probe_prefix")]
+    _probe_prefix: String,
     #[serde(default = "seconds::<5>")]
     pub steady_for: Time,
     #[serde(default = "seconds::<120>")]
@@ -72,10 +73,6 @@ pub(super) struct Plan {
     path: PathBuf,
     #[serde(skip)]
     text: String,
-}
-
-fn probe_prefix() -> String {
-    "holdfast-drill/".to_owned()
 }
 
 /// Limits on how much of the cluster may be down at the same time.

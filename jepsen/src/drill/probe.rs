@@ -1,6 +1,4 @@
-//! Writes one key in each keyspace throughout a drill, as an application would, through nodes that are not broken.
-//!
-//! The version of the key counts the writes that took effect. If it is below the acknowledged writes, some were lost.
+//! Writes to each keyspace throughout a drill, through nodes that are not broken. The [`Ledger`] chooses the writes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,16 +7,34 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use holdfast_client::{Client, proto::v1::Keyspace};
+use holdfast_client::{Client, Effect, ErrorKind, proto::v1::Keyspace};
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinSet};
 
-use super::{fleet::Fleet, plan::Plan};
+use super::{
+    fleet::Fleet,
+    ledger::{Answer, Ledger, Write},
+    plan::Plan,
+};
 use crate::{history::NodeId, terminal};
 
 /// The shortest pause between two writes to a keyspace. With many keyspaces the pause is longer, so that the total
 /// stays below 1,000 writes per second.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// A probe uses at most one in so many requests of its keyspace's quota.
+const QUOTA_SHARES: u64 = 10;
+/// With a lower request quota, the pause would be over 100 ms, and could hide an outage.
+pub(super) const REQUEST_QUOTA_MIN: u64 = 10 * QUOTA_SHARES;
+/// How much longer a lease lives than the drill's own waits. A lease that expires would count as a lost write.
+const LEASE_MARGIN: Duration = Duration::from_secs(3_600);
+
+/// Returns the pause between two writes to one of so many keyspaces. A quota of 0 means no limit.
+fn pause(keyspaces: usize, request_quota: u64) -> Duration {
+    let for_total = Duration::from_millis(keyspaces as u64);
+    let for_quota_us = (1_000_000 * QUOTA_SHARES).checked_div(request_quota);
+    let for_quota = Duration::from_micros(for_quota_us.unwrap_or(0));
+    PAUSE_MIN.max(for_total).max(for_quota)
+}
 
 /// Statistics of the probe writes to one keyspace.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +43,7 @@ pub(super) struct Measured {
     pub failed: u64,
     /// Number of acknowledged writes that were slower than the latency objective.
     pub slow: u64,
-    /// A lower bound on the number of lost acknowledged writes. `None` if the final read got no answer.
+    /// A lower bound on the number of lost acknowledged writes. `None` if the final check got no answer.
     pub lost: Option<u64>,
     pub last_error: Option<String>,
     longest_outage: Duration,
@@ -51,19 +67,16 @@ impl Measured {
         self.longest_outage = self.longest_outage.max(self.outage());
         self.waiting_since = None;
     }
-
-    fn check_version(&mut self, version: i64) {
-        let missing = self.acknowledged.saturating_sub(version.unsigned_abs());
-        self.lost = self.lost.max(Some(missing));
-    }
 }
 
 struct Probe {
     keyspace: String,
-    key: String,
+    pause: Duration,
+    lease_ttl: Duration,
     slow_after: Duration,
     clients: BTreeMap<NodeId, Client>,
     measured: Mutex<Measured>,
+    ledger: Mutex<Ledger>,
 }
 
 pub(super) struct Probes {
@@ -76,18 +89,23 @@ pub(super) struct Probes {
 
 impl Probes {
     pub fn start(plan: &Plan, fleet: &Fleet, keyspaces: &[Keyspace]) -> Self {
-        let key = format!("{}{:016x}", plan.probe_prefix, rand::random::<u64>());
+        let lease_ttl = plan.abort.no_writes_for.0 + 2 * plan.healed_within.0 + LEASE_MARGIN;
+        let first_id = rand::random_range(1..i64::MAX / 2);
         let all = keyspaces.iter().map(|keyspace| {
-            let latency = keyspace.settings.as_ref().and_then(|it| it.latency);
+            let settings = keyspace.settings.clone().unwrap_or_default();
             let clients = fleet.nodes.iter();
             let clients = clients
                 .filter_map(|(id, it)| Some((*id, it.client.keyspace(&keyspace.name).ok()?)));
             Arc::new(Probe {
                 keyspace: keyspace.name.clone(),
-                key: key.clone(),
-                slow_after: latency.map_or(Duration::MAX, |it| Duration::from_millis(it.within_ms)),
+                pause: pause(keyspaces.len(), settings.requests_per_second_max),
+                lease_ttl,
+                slow_after: settings
+                    .latency
+                    .map_or(Duration::MAX, |it| Duration::from_millis(it.within_ms)),
                 clients: clients.collect(),
                 measured: Mutex::default(),
+                ledger: Mutex::new(Ledger::new(first_id)),
             })
         });
         let mut probes = Self {
@@ -96,10 +114,9 @@ impl Probes {
             stop: watch::Sender::default(),
             tasks: JoinSet::new(),
         };
-        let pause = PAUSE_MIN.max(Duration::from_millis(keyspaces.len() as u64));
         for probe in &probes.all {
             let (broken, stop) = (probes.broken.subscribe(), probes.stop.subscribe());
-            probes.tasks.spawn(probe.clone().write(broken, stop, pause));
+            probes.tasks.spawn(probe.clone().write(broken, stop));
         }
         probes
     }
@@ -109,7 +126,7 @@ impl Probes {
         (self.all.iter()).map(|it| (it.keyspace.as_str(), it.measured.lock().clone()))
     }
 
-    /// Stops writing, looks for lost writes, and deletes the keys.
+    /// Stops writing, looks for lost writes, and revokes the leases.
     pub async fn finish(self) -> Vec<Measured> {
         self.stop.send_replace(true);
         self.tasks.join_all().await;
@@ -123,7 +140,6 @@ impl Probe {
         self: Arc<Self>,
         mut broken: watch::Receiver<BTreeSet<NodeId>>,
         stop: watch::Receiver<bool>,
-        pause: Duration,
     ) {
         for (node, client) in self.clients.iter().cycle() {
             if *stop.borrow() {
@@ -131,28 +147,50 @@ impl Probe {
             }
             let began = Instant::now();
             self.measured.lock().waiting_since.get_or_insert(began);
-            let answer = tokio::select! {
-                biased;
-                _ = broken.wait_for(|broken| broken.contains(node)) => None,
-                answer = client.put(self.key.clone(), "").prev_kv() => Some(answer),
-            };
-            let Some(answer) = answer else {
+            if broken.borrow().contains(node) {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 continue;
+            }
+            let result = tokio::select! {
+                biased;
+                result = self.write_once(client) => result,
+                _ = broken.wait_for(|broken| broken.contains(node)) => {
+                    self.ledger.lock().record(Answer::Unknown);
+                    continue;
+                }
             };
-            self.count(
-                answer.map(|it| it.prev_kv.map_or(0, |kv| kv.version)),
-                began.elapsed(),
-            );
-            tokio::time::sleep(pause).await;
+            self.count(result, began.elapsed());
+            tokio::time::sleep(self.pause).await;
         }
     }
 
-    fn count(&self, version_before: holdfast_client::Result<i64>, took: Duration) {
+    /// Sends the ledger's next write, and records its answer there.
+    async fn write_once(&self, client: &Client) -> holdfast_client::Result<()> {
+        let write = self.ledger.lock().next_write();
+        let ttl = self.lease_ttl.as_secs() as i64;
+        let result = match write {
+            Write::Grant(id) => client.lease_grant(ttl).id(id).await.map(drop),
+            Write::Revoke(id) => client.lease_revoke(id).await.map(drop),
+        };
+        let mut ledger = self.ledger.lock();
+        match result {
+            Ok(()) => ledger.record(Answer::Done),
+            Err(error) if error.effect() == Effect::Unknown => {
+                ledger.record(Answer::Unknown);
+                return Err(error);
+            }
+            Err(error) if matches!(error.kind(), ErrorKind::LeaseNotFound) => {
+                ledger.record(Answer::NoSuchLease);
+            }
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn count(&self, result: holdfast_client::Result<()>, took: Duration) {
         let mut measured = self.measured.lock();
-        match version_before {
-            Ok(version) => {
-                measured.check_version(version);
+        match result {
+            Ok(()) => {
                 measured.acknowledged += 1;
                 measured.slow += u64::from(took > self.slow_after);
                 measured.end_outage();
@@ -171,17 +209,23 @@ impl Probe {
             .clients
             .iter()
             .filter(|(node, _)| !broken.contains(node));
+        self.ledger.lock().make_all_due();
         for (_, client) in working {
-            if let Ok(deleted) = client.delete(self.key.clone()).prev_kv().await {
-                measured.check_version(deleted.prev_kvs.first().map_or(0, |kv| kv.version));
-                return measured;
+            while self.ledger.lock().has_due() {
+                if self.write_once(client).await.is_err() {
+                    break;
+                }
             }
         }
-        terminal::note(format_args!(
-            "warning: the key {} may be left in keyspace {}",
-            self.key, self.keyspace
-        ));
-        measured.lost = measured.lost.filter(|lost| *lost > 0);
+        let ledger = self.ledger.lock();
+        measured.lost = Some(ledger.lost);
+        if ledger.has_due() {
+            terminal::note(format_args!(
+                "warning: leases without keys may be left in keyspace {} until they expire",
+                self.keyspace
+            ));
+            measured.lost = measured.lost.filter(|lost| *lost > 0);
+        }
         measured
     }
 }
@@ -191,14 +235,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_below_the_acknowledged_writes_is_a_loss_that_later_writes_do_not_hide() {
-        let mut measured = Measured {
-            acknowledged: 10,
-            ..Default::default()
-        };
-        for (version, lost) in [(11, 0), (7, 3), (10, 3)] {
-            measured.check_version(version);
-            assert_eq!(measured.lost, Some(lost));
+    fn a_probe_takes_at_most_a_tenth_of_the_request_quota() {
+        for (keyspaces, quota, millis) in [(1, 0, 10), (1, 100, 100), (1, 9_000, 10), (80, 200, 80)]
+        {
+            assert_eq!(pause(keyspaces, quota), Duration::from_millis(millis));
         }
     }
 }

@@ -383,12 +383,7 @@ impl Supervisor {
             self.stop_next(now);
             return Ok(());
         }
-        let due: Vec<u64> = self
-            .nodes
-            .iter()
-            .filter(|(_, node)| node.restart_at.is_some_and(|at| at <= now))
-            .map(|(id, _)| *id)
-            .collect();
+        let due = self.due_restarts(now);
         for id in &due {
             self.start(*id)?;
         }

@@ -1,9 +1,33 @@
-//! The delay before a node is restarted.
+//! Decides when a node is restarted.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+use super::Supervisor;
 
 /// The maximum backoff for a node that repeatedly fails to start.
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(60);
+/// How often the supervisor checks whether a hold has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Supervisor {
+    /// Returns the nodes to restart now. A node waits while the data directory has the file `hold-PID` for its last
+    /// process. A drill writes that file, so that its kill lasts.
+    pub(super) fn due_restarts(&mut self, now: Instant) -> Vec<u64> {
+        let mut due = Vec::new();
+        for (id, node) in &mut self.nodes {
+            if node.restart_at.is_none_or(|at| at > now) {
+                continue;
+            }
+            let hold = self.plan.data_dir.join(format!("hold-{}", node.pid));
+            if hold.exists() {
+                node.restart_at = Some(now + POLL_INTERVAL);
+            } else {
+                due.push(*id);
+            }
+        }
+        due
+    }
+}
 
 /// Returns the restart delay. It doubles with each failed start, so that a failing node does not fill its log.
 pub(super) fn delay(delay: Duration, failures: u32) -> Duration {

@@ -44,8 +44,9 @@ async fn assert_healed(dev: &Dev) {
         nodes.iter().all(|it| it.health() == NodeHealth::Healthy),
         "{nodes:?}"
     );
-    let left = client.get("holdfast-drill/").prefix().await.unwrap();
-    assert_eq!(left.count, 0);
+    assert_eq!(client.leases().await.unwrap().leases, []);
+    let header = client.get("key").await.unwrap().header.unwrap();
+    assert_eq!(header.revision, 1, "the probes have made revisions");
 }
 
 #[test]
@@ -83,11 +84,82 @@ fn a_bad_plan_is_refused_with_its_line_before_any_fault() {
         let read = dev.client().await.get("key").await.unwrap();
         assert_eq!(read.header.unwrap().revision, 1);
         assert!(!dev.printed().contains("SIGKILL"), "{}", dev.printed());
+
+        dev.ctl("keyspace alter default --requests-per-second-max 50")
+            .await;
+        drill(&dev, "plan.toml", 2, "no room for the probes").await;
+    });
+}
+
+#[test]
+fn a_drill_without_certificates_names_the_flags_that_make_it_work() {
+    run(async |_| {
+        let dev = Dev::start("--tls").await;
+        write_plan(&dev, "[[faults]]\naction = 'kill'\nnode = 1\nfor = '1s'");
+        drill(&dev, "plan.toml", 2, "give --cacert, --cert and --key").await;
+        let dir = "holdfast-data/certs";
+        let tls =
+            format!("--cacert {dir}/ca.pem --cert {dir}/client.pem --key {dir}/client-key.pem");
+        drill(
+            &dev,
+            &format!("plan.toml --dry-run {tls}"),
+            0,
+            "the plan can run",
+        )
+        .await;
     });
 }
 
 mod slow {
     use super::*;
+
+    /// Writes a plan that kills node 1 with this command.
+    fn write_plan_with_kill(dev: &Dev, kill: &str, lasts: &str) {
+        let nodes = [1, 2, 3].map(|id| {
+            let place = format!(
+                "id = {id}\nzone = 'z{id}'\nendpoint = '{}'",
+                dev.address(id)
+            );
+            format!("[[nodes]]\n{place}\nkill = '{kill}'\nstart = 'true'\n")
+        });
+        fs::write(dev.dir.path().join("cluster.toml"), nodes.concat()).unwrap();
+        let head = HEAD.replace("dev = 'holdfast-data'", "cluster = 'cluster.toml'");
+        let plan = format!("{head}[[faults]]\naction = 'kill'\nnode = 1\nfor = '{lasts}'");
+        fs::write(dev.dir.path().join("plan.toml"), plan).unwrap();
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_drill_passes_only_if_its_fault_lasts_and_it_fills_no_quota() {
+        run_alone(async |_| {
+            let dev = start().await;
+            dev.ctl("keyspace alter default --bytes-max 2KiB").await;
+
+            write_plan_with_kill(&dev, "true", "1s");
+            drill(
+                &dev,
+                "plan.toml",
+                2,
+                "drill aborted: node 1 was never seen to fail",
+            )
+            .await;
+
+            write_plan_with_kill(&dev, &format!("kill -KILL {}", dev.process_of(1)), "30s");
+            drill(
+                &dev,
+                "plan.toml",
+                2,
+                "drill aborted: node 1 came back early",
+            )
+            .await;
+
+            // The fault is longer than the supervisor's restart delay.
+            write_plan(&dev, "[[faults]]\naction = 'stop'\nnode = 2\nfor = '4s'");
+            drill(&dev, "plan.toml", 0, "found it down").await;
+            assert_healed(&dev).await;
+            dev.ctl("put key value").await;
+        });
+    }
 
     #[test]
     #[ignore = "slow"]
