@@ -10,6 +10,9 @@ pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 pub const LOAD_WINDOW: Duration = Duration::from_secs(5);
 /// The shortest wait that counts as noticeable for clients. A request that its client cancels sooner is not a failure.
 pub const NOTICED_WAIT_MIN: Duration = Duration::from_millis(100);
+/// Failed calls whose ids a node remembers, in about 2 MiB. At the bound: the oldest is forgotten, so its next failed
+/// attempt counts again.
+pub const FAILED_CALLS_MAX: usize = 50_000;
 /// Longest wait for the load report of another node, plus the distance. At the bound: that node is shown as not
 /// answering.
 pub const ACTIVITY_WAIT_MAX: Duration = Duration::from_millis(700);
@@ -74,6 +77,9 @@ pub const START_GRACE: Duration = Duration::from_secs(3);
 /// How long a peer that has never sent a heartbeat may be silent before that counts as a fault. Nodes do not all start
 /// at once.
 pub const UNMET_SILENCE_MIN: Duration = Duration::from_secs(30);
+/// How long a peer must suspect a working majority before that counts as its own fault. It covers the time in which a
+/// far peer learns that nodes have returned.
+pub const CUT_OFF_MIN: Duration = Duration::from_millis(NOTICE_LAG_MS_MAX);
 /// How long an observation stays open after its last fault, to count the requests that end late.
 pub const OBSERVATION_LINGER: Duration = Duration::from_secs(1);
 /// Faults that are at most this far apart belong to one incident.

@@ -2,6 +2,8 @@
 //!
 //! Only keyspaces in the registry have a meter, so requests for unknown names cannot create meters.
 
+mod failed_calls;
+
 use std::{
     collections::HashMap,
     sync::{
@@ -19,6 +21,7 @@ use holdfast_proto::{
 };
 use parking_lot::{Mutex, RwLock};
 
+use self::failed_calls::FailedCalls;
 use crate::{latency::Counters, limits};
 
 /// The result of a KV request, as error budgets count it.
@@ -105,6 +108,7 @@ pub struct Meter {
     write_us: AtomicU64,
     longest_us: AtomicU64,
     latencies: Arc<Latencies>,
+    failed_calls: Arc<Mutex<FailedCalls>>,
     /// The request counts of all samples so far.
     pub(crate) total: Mutex<Counts>,
 }
@@ -117,9 +121,10 @@ pub(crate) struct Latencies {
 }
 
 impl Meter {
-    fn new(keyspace: &Keyspace, latencies: &Arc<Latencies>) -> Self {
+    fn new(keyspace: &Keyspace, traffic: &Traffic) -> Self {
         let meter = Self {
-            latencies: latencies.clone(),
+            latencies: traffic.latencies.clone(),
+            failed_calls: traffic.failed_calls.clone(),
             keyspace: keyspace.name.clone(),
             group: keyspace.group_id,
             ..Self::default()
@@ -133,18 +138,25 @@ impl Meter {
         (self.within_ms).store(latency.map_or(0, |it| it.within_ms), Relaxed);
     }
 
-    /// Counts a request that has ended.
-    pub fn count(&self, is_write: bool, outcome: Outcome, took: Duration) {
+    /// Counts a request that has ended. Of the failed attempts with the same `call_id`, only the first counts.
+    pub fn count(&self, is_write: bool, outcome: Outcome, took: Duration, call_id: Option<u64>) {
+        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
+        self.longest_us.fetch_max(took_us, Relaxed);
         let within = Duration::from_millis(self.within_ms.load(Relaxed));
         let counter = match outcome {
             Outcome::Answered if !within.is_zero() && took > within => &self.slow,
             Outcome::Answered => &self.good,
             Outcome::Abandoned if took < limits::NOTICED_WAIT_MIN => &self.refused,
-            Outcome::Failed | Outcome::Abandoned => &self.failed,
+            Outcome::Failed | Outcome::Abandoned => {
+                let is_first = call_id.is_none_or(|id| self.failed_calls.lock().insert(id));
+                if !is_first {
+                    return;
+                }
+                &self.failed
+            }
             Outcome::Refused => &self.refused,
         };
         counter.fetch_add(1, Relaxed);
-        let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         if is_write {
             self.writes.fetch_add(1, Relaxed);
             self.write_us.fetch_add(took_us, Relaxed);
@@ -153,7 +165,6 @@ impl Meter {
             self.read_us.fetch_add(took_us, Relaxed);
             self.latencies.reads.count(took_us);
         }
-        self.longest_us.fetch_max(took_us, Relaxed);
     }
 
     fn take(&self) -> Counts {
@@ -180,6 +191,8 @@ pub struct Traffic {
     registry: Arc<Registry>,
     meters: RwLock<HashMap<String, Arc<Meter>>>,
     pub(crate) latencies: Arc<Latencies>,
+    /// All meters share it, so that one bound holds for the node.
+    failed_calls: Arc<Mutex<FailedCalls>>,
     /// The registry revision to which `meters` was last updated.
     followed: AtomicI64,
 }
@@ -190,6 +203,7 @@ impl Traffic {
             registry,
             meters: RwLock::default(),
             latencies: Arc::default(),
+            failed_calls: Arc::default(),
             followed: AtomicI64::new(-1),
         }
     }
@@ -216,10 +230,7 @@ impl Traffic {
         for (name, keyspace) in &contents.keyspaces {
             match meters.get(name) {
                 Some(meter) => meter.follow(keyspace),
-                None => drop(meters.insert(
-                    name.clone(),
-                    Arc::new(Meter::new(keyspace, &self.latencies)),
-                )),
+                None => drop(meters.insert(name.clone(), Arc::new(Meter::new(keyspace, self)))),
             }
         }
     }
@@ -250,6 +261,22 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_call_fails_once_however_often_it_is_repeated() {
+        let meter = Meter::default();
+        let failures = |outcome, call_id| {
+            meter.count(false, outcome, Duration::from_secs(1), call_id);
+            meter.take().tally.failed
+        };
+        assert_eq!(failures(Outcome::Refused, Some(1)), 0);
+        assert_eq!(failures(Outcome::Failed, Some(1)), 1);
+        assert_eq!(failures(Outcome::Failed, Some(2)), 1);
+        assert_eq!(failures(Outcome::Failed, Some(1)), 0);
+        assert_eq!(failures(Outcome::Abandoned, Some(1)), 0);
+        assert_eq!(failures(Outcome::Failed, None), 1);
+        assert_eq!(failures(Outcome::Failed, None), 1);
+    }
+
+    #[test]
     fn an_impatient_client_and_a_refusal_cost_no_budget() {
         let meter = Meter::default();
         meter.within_ms.store(50, Relaxed);
@@ -261,7 +288,7 @@ mod tests {
             (Outcome::Abandoned, 99),
             (Outcome::Refused, 500),
         ] {
-            meter.count(false, outcome, Duration::from_millis(ms));
+            meter.count(false, outcome, Duration::from_millis(ms), None);
         }
         let Counts { tally, refused, .. } = meter.take();
         assert_eq!((tally.good, tally.slow, tally.failed), (1, 1, 2));

@@ -7,6 +7,7 @@
 //!
 //! A leader also confirms each keyspace that a fault has not stopped, because a replica elsewhere may see it otherwise.
 
+mod cut_off;
 mod probes;
 #[cfg(test)]
 mod tests;
@@ -32,6 +33,7 @@ use holdfast_proto::{
     v1::Roster,
 };
 
+use self::cut_off::CutOffPeers;
 use super::{episode::Episode, last_run::Restart};
 use crate::{Monitor, limits};
 
@@ -131,6 +133,7 @@ impl Monitor {
         probes.extend(after_restart.into_iter().flatten().map(|it| self.probe(it)));
         let mut last_pass = Instant::now();
         let mut leaders = Leaders::new();
+        let mut cut_off = CutOffPeers::default();
         let started = Instant::now();
         let mut tick = tokio::time::interval(limits::SAMPLE_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -156,7 +159,9 @@ impl Monitor {
                 let after_pause = self.add_downtime(cause, pause);
                 probes.extend(after_pause.into_iter().map(|it| self.probe(it)));
             }
-            if let Some(stopped) = self.update_observation(&leaders, started, unmet_min) {
+            if let Some(stopped) =
+                self.update_observation(&leaders, &mut cut_off, started, unmet_min)
+            {
                 probes.extend(stopped.into_iter().map(|it| self.probe(it)));
                 confirmations.extend(self.led_here().map(|it| self.confirm(it)));
             }
@@ -254,7 +259,12 @@ impl Monitor {
         }
     }
 
-    fn active_faults(&self, roster: &Roster, unmet_min: Duration) -> ActiveFaults {
+    fn active_faults(
+        &self,
+        roster: &Roster,
+        cut_off: &mut CutOffPeers,
+        unmet_min: Duration,
+    ) -> ActiveFaults {
         let mut active_faults = ActiveFaults::new();
         let corrupt = self.sources.integrity.corrupt_nodes().into_iter();
         active_faults.extend(corrupt.map(|node| (node, (Cause::ReplicaDiffers, Duration::ZERO))));
@@ -265,6 +275,14 @@ impl Monitor {
         let reports = self.sources.reporter.report();
         active_faults
             .extend((reports.iter()).filter_map(|it| Some((it.node, fault_of(it, unmet_min)?))));
+        let suspicions = self.sources.suspicions.borrow().clone();
+        let mut working: Vec<_> = suspicions.heard().collect();
+        working.retain(|node| suspicions.suspicion(self.sources.node, *node).is_none());
+        let suspects = |peer, other| suspicions.suspicion(peer, other).is_some();
+        let node_count = roster.nodes().count();
+        for (peer, age) in cut_off.update(node_count, &working, suspects, Instant::now()) {
+            active_faults.insert(peer, (Cause::Silent, age));
+        }
         active_faults.retain(|node, _| roster.node(*node).is_some());
         active_faults
     }
@@ -276,11 +294,12 @@ impl Monitor {
     fn update_observation(
         &self,
         leaders: &Leaders,
+        cut_off: &mut CutOffPeers,
         started: Instant,
         unmet_min: Duration,
     ) -> Option<Vec<Stopped>> {
         let roster = self.sources.registry.members.now();
-        let mut active_faults = self.active_faults(&roster, unmet_min);
+        let mut active_faults = self.active_faults(&roster, cut_off, unmet_min);
         // Nodes that start are busy, so their stalls do not count.
         if started.elapsed() < limits::START_GRACE {
             active_faults.retain(|_, (cause, _)| !is_stall(*cause));

@@ -8,7 +8,7 @@ use holdfast_monitor::{
     traffic::{Meter, Outcome},
 };
 use holdfast_proto::metadata::{DRILL_AGENT, TRACEPARENT};
-use holdfast_rpcs::Rpc;
+use holdfast_rpcs::{CALL_ID, Rpc};
 use http::{Request, header::USER_AGENT};
 use tonic::Code;
 
@@ -45,6 +45,8 @@ pub(super) struct Usage {
     meter: Option<(Arc<Meter>, Role)>,
     /// The call is the probe of a drill, so it counts for no objective.
     is_probe: bool,
+    /// The id that this attempt shares with its repeats.
+    call_id: Option<u64>,
     /// The span and the stream record are rare. They are boxed, so that they do not enlarge every call.
     pub(super) span: Option<Box<Span>>,
     _stream: Option<Box<OpenStream>>,
@@ -94,6 +96,9 @@ impl Usage {
             is_probe: headers
                 .get(USER_AGENT)
                 .is_some_and(|it| it.as_bytes().starts_with(DRILL_AGENT.as_bytes())),
+            call_id: headers
+                .get(CALL_ID)
+                .and_then(|id| id.to_str().ok()?.parse().ok()),
             span,
             ..Self::default()
         }
@@ -114,7 +119,8 @@ impl Usage {
             Code::Unavailable | Code::Internal | Code::Unknown | Code::DataLoss => Outcome::Failed,
             _ => Outcome::Refused,
         };
-        meter.count(*role == Role::Write, outcome, counted.unwrap_or(took));
+        let took = counted.unwrap_or(took);
+        meter.count(*role == Role::Write, outcome, took, self.call_id);
         if let Some(span) = self.span.as_ref().filter(|_| code != Code::Ok) {
             span.fail(status::code_name(code));
         }
