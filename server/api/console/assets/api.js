@@ -7,11 +7,13 @@
  */
 
 const OWN = new URL("..", location.href).href.slice(0, -1);
-/** A node that hangs must not hide its own failure from the map. */
+/** After this time, the next node is asked too. A node that hangs must not hide its own failure from the map. */
 const PEERS_WAIT_MS = 500;
 /** A node sends the peers every 400 ms. */
 const PEERS_SILENCE_MS = 700;
 const WAIT_MS = 10_000;
+/** The gRPC code of a node that cannot serve now. */
+const UNAVAILABLE = 14;
 /** The permission that a route needs in its keyspace. The other routes that can be denied need `root`. */
 const PERMISSIONS = new Map([
   ["kv/range", "read each requested key"],
@@ -27,8 +29,8 @@ let nodes = [OWN];
 /** The members by id, as of the latest report that listed them. @type {Map<string, Message>} */
 export const members = new Map();
 let reporter = OWN;
-/** Whether `reporter` has answered since it took over. */
-let hasReported = false;
+/** The running check whether this page's node is ready again. @type {Promise<void> | undefined} */
+let ownCheck;
 /** Ends the requests to `reporter` when another node takes over. */
 let takeover = new AbortController();
 
@@ -65,6 +67,11 @@ export async function signIn(name, password) {
 
 export function signOut() {
   sessionStorage.removeItem("user");
+}
+
+/** The names of the cluster, and of the user in the browser's certificate. @returns {Promise<Message>} */
+export async function fetchNames() {
+  return (await fetch("names.json", { signal: AbortSignal.timeout(WAIT_MS) })).json();
 }
 
 /** @param {string} url @param {string} [keyspace] */
@@ -106,26 +113,72 @@ export async function call(route, request, keyspace) {
 }
 
 /**
- * Asks for a report, at one node after the other.
+ * Asks one node after the other, and returns the first answer. A slow node keeps its request, because the browser's link
+ * may be the cause. So "no node answers" means that the request to each node has failed.
+ * @param {string[]} order
+ * @param {number} patienceMs How long a node is asked before the next one is asked too.
+ * @param {(node: string) => Promise<Message>} ask
+ * @returns {Promise<{node: string, answer: Message}>}
+ */
+async function firstAnswer(order, patienceMs, ask) {
+  const unasked = [...order];
+  /** @type {Map<string, Promise<{node: string, answer?: Message, error?: unknown}>>} */
+  const waiting = new Map();
+  let failure = new Error("no node answers");
+  while (unasked.length || waiting.size) {
+    const node = unasked.shift();
+    if (node) {
+      const asked = ask(node).then(
+        (answer) => ({ node, answer }),
+        (error) => ({ node, error }),
+      );
+      waiting.set(node, asked);
+    }
+    const outcome = await Promise.race([...waiting.values(), sleep(patienceMs)]);
+    if (!outcome) continue;
+    if (outcome.answer) return { node: outcome.node, answer: outcome.answer };
+    waiting.delete(outcome.node);
+    if (!(outcome.error instanceof Refusal)) continue;
+    // Every node would give any other refusal too.
+    if (outcome.error.code !== UNAVAILABLE) throw outcome.error;
+    failure = outcome.error;
+  }
+  throw failure;
+}
+
+/** @param {number} ms @returns {Promise<undefined>} */
+function sleep(ms) {
+  return new Promise((resolve) => setTimeout(resolve, ms));
+}
+
+/**
+ * Asks for a report. If another node than `reporter` answers first, it takes over.
  * @param {string} name
  * @param {Message} [request]
  * @returns {Promise<Message>}
  */
 export async function report(name, request = {}) {
-  for (let tried = 1; ; tried++) {
-    const node = reporter;
-    const wait = name === "peers" && tried < nodes.length ? PEERS_WAIT_MS : WAIT_MS;
-    const signal = AbortSignal.any([AbortSignal.timeout(wait), takeover.signal]);
-    try {
-      const answer = await (await send(`${node}/v3/holdfast/report/${name}`, request, signal)).json();
-      if (node === reporter) hasReported = true;
-      if (name === "activity" || name === "history") learnNodes(answer.nodes);
-      return answer;
-    } catch (error) {
-      if (error instanceof Refusal && error.code !== 14) throw error;
-      passOver(node);
-      if (tried >= nodes.length) throw error instanceof Refusal ? error : new Error("no node answers");
-    }
+  const order = [...new Set([reporter, ...nodes])];
+  const takenOver = takeover.signal;
+  const end = new AbortController();
+  /** @param {string} node */
+  const ask = async (node) => {
+    const signal = AbortSignal.any([AbortSignal.timeout(WAIT_MS), takenOver, end.signal]);
+    return (await send(`${node}/v3/holdfast/report/${name}`, request, signal)).json();
+  };
+  try {
+    const { node, answer } = await firstAnswer(order, name === "peers" ? PEERS_WAIT_MS : WAIT_MS, ask);
+    if (node !== order[0]) takeReportsFrom(node);
+    if (name === "activity" || name === "history") learnNodes(answer.nodes);
+    return answer;
+  } catch (error) {
+    // A request that this page has ended says nothing about its node.
+    if (takenOver.aborted) return report(name, request);
+    // No node stands in if none answers.
+    if (!(error instanceof Refusal)) reporter = OWN;
+    throw error;
+  } finally {
+    end.abort();
   }
 }
 
@@ -134,11 +187,13 @@ export async function report(name, request = {}) {
  * @param {(peers: Message[]) => boolean} take Returns whether it wants more.
  */
 export async function watchPeers(take) {
+  const askedAt = performance.now();
   // This also finds a node that answers. If a proxy or an older node gives no stream, the caller's loop polls.
   if (!take((await report("peers")).peers)) return;
   const [node, end] = [reporter, new AbortController()];
-  const endIfSilent = () => setTimeout(() => end.abort(), PEERS_SILENCE_MS);
-  let timer = endIfSilent();
+  const endIfSilent = (extraMs = 0) => setTimeout(() => end.abort(), PEERS_SILENCE_MS + extraMs);
+  // The first message also needs a round trip, and another one if the browser asks for permission first.
+  let timer = endIfSilent(2 * (performance.now() - askedAt));
   try {
     const signal = AbortSignal.any([end.signal, takeover.signal]);
     for await (const { result } of messages(await send(`${node}/v3/holdfast/report/watch-peers`, {}, signal))) {
@@ -148,7 +203,6 @@ export async function watchPeers(take) {
     }
   } catch (error) {
     if (error instanceof Refusal) return;
-    passOver(node);
     take((await report("peers")).peers);
   } finally {
     end.abort();
@@ -175,23 +229,24 @@ function learnNodes(all = []) {
   if (urls.includes(OWN)) nodes = urls;
 }
 
-/** Takes reports from the next node. @param {string} failed */
-function passOver(failed) {
-  if (failed !== reporter || nodes.length < 2) return;
+/** @param {string} node */
+function takeReportsFrom(node) {
+  reporter = node;
   takeover.abort();
   takeover = new AbortController();
-  hasReported = false;
-  reporter = nodes[(nodes.indexOf(failed) + 1) % nodes.length];
+}
+
+async function returnIfReady() {
+  const response = await fetch(`${OWN}/readyz`, { signal: AbortSignal.timeout(WAIT_MS) }).catch(() => null);
+  if (response?.ok) reporter = OWN;
+  ownCheck = undefined;
 }
 
 /** Returns to this page's node if it answers again. The result is the node that answers in its place, if any. */
 export async function standIn() {
   if (reporter === OWN) return null;
-  const signal = AbortSignal.timeout(PEERS_WAIT_MS);
-  const isReady = await fetch(`${OWN}/readyz`, { signal }).then(
-    (response) => response.ok,
-    () => false,
-  );
-  if (isReady) reporter = OWN;
-  return reporter !== OWN && hasReported ? reporter : null;
+  // On a slow link, the check continues after this call.
+  ownCheck ??= returnIfReady();
+  await Promise.race([ownCheck, sleep(PEERS_WAIT_MS)]);
+  return reporter === OWN ? null : reporter;
 }

@@ -1,7 +1,7 @@
 // The live state of the cluster, and the words for it. All pages take their words from here.
 
 import { members, report, watchPeers } from "./api.js";
-import { badge, element, link } from "./dom.js";
+import { badge, element, link, notice } from "./dom.js";
 import { count } from "./format.js";
 
 /** @import { Message } from "./api.js" */
@@ -207,4 +207,20 @@ export function memberLink(member) {
 /** Requests per second. @param {Message} [load] */
 export function rate(load) {
   return (load?.reads_per_second ?? 0) + (load?.writes_per_second ?? 0);
+}
+
+/** Whether the figures of a node are known. @param {Message} node */
+export function hasAnswered(node) {
+  return Boolean(node.has_answered);
+}
+
+/** Whether a leader has reported the size, the revision and the leases of a keyspace. @param {Message} keyspace */
+export function hasState(keyspace) {
+  return Boolean(keyspace.state);
+}
+
+/** Names the nodes that a sum leaves out. @param {Message[]} nodes @param {string} what */
+export function missingNodes(nodes, what) {
+  const names = nodes.filter((node) => !hasAnswered(node)).map((node) => node.member.name);
+  return names.length > 0 && notice("warn", `The ${what} of ${names.join(", ")} are unknown, and are not counted.`);
 }

@@ -229,19 +229,28 @@ export class Table {
   }
 }
 
+/** Stands for a figure that no node has reported. It must not look like 0. */
+export function unknown() {
+  return element("span", { className: "muted unknown" }, "unknown");
+}
+
 /**
+ * A column of figures. As in a message, a missing figure is 0.
  * @template Row
  * @param {string} title
- * @param {(row: Row) => unknown} read
+ * @param {(row: Row) => unknown} read Returns null if there is no such figure, such as the mean time of no requests.
  * @param {(value: number) => string} format
+ * @param {(row: Row) => unknown} [isKnown] Whether the source of the figure has answered.
  * @returns {Column<Row>}
  */
-export function numbers(title, read, format) {
+export function numbers(title, read, format, isKnown = () => true) {
   /** @param {Row} row */
   const value = (row) => Number(read(row) ?? 0);
-  return {
-    title,
-    value,
-    cell: (row) => (value(row) ? format(value(row)) : element("span", { className: "muted zero" }, "–")),
+  /** @param {Row} row */
+  const cell = (row) => {
+    if (!isKnown(row)) return unknown();
+    if (read(row) === null) return element("span", { className: "muted none" }, "–");
+    return format(value(row));
   };
+  return { title, value, cell };
 }

@@ -1,6 +1,6 @@
 // Shows the page that the address names, and the controls around it.
 
-import { report, signIn, signOut, standIn, user } from "./api.js";
+import { fetchNames, report, signIn, signOut, standIn, user } from "./api.js";
 import { button, element, field, fill, form, hint, link } from "./dom.js";
 import { Page } from "./page.js";
 import { backups } from "./pages/backups.js";
@@ -18,6 +18,8 @@ import { node } from "./pages/node.js";
 import { nodes } from "./pages/nodes.js";
 import { objectives } from "./pages/objectives.js";
 import { users } from "./pages/users.js";
+
+const NAMES_RETRY_MS = 5000;
 
 /** For each path, its entry in the menu and its page. @type {Map<string, [string, (page: Page) => void]>} */
 const PAGES = new Map([
@@ -46,6 +48,8 @@ function part(selector) {
 
 /** @type {Page | undefined} */
 let current;
+/** Missing until this page's node has told them. @type {import("./api.js").Message | undefined} */
+let names;
 
 /** @param {URLSearchParams} parameters */
 function openPage(parameters) {
@@ -89,11 +93,29 @@ function drawControls() {
     current?.endPauses();
   });
   toggle.ariaLabel = "Switch between light and dark";
+  fill(part("#controls"), currentUser(), toggle);
+}
+
+/** As on the node, a password takes precedence over a certificate. */
+function currentUser() {
   const leave = () => {
     signOut();
     route();
   };
-  fill(part("#controls"), user() && button(`Sign out ${user()?.name}`, leave), toggle);
+  if (user()) return button(`Sign out ${user()?.name}`, leave);
+  if (!names) return null;
+  const text = names.certificate_user ? `${names.certificate_user} (certificate)` : "Not signed in";
+  return element("span", { className: "muted" }, text);
+}
+
+async function showNames() {
+  try {
+    names = await fetchNames();
+    fill(part("#cluster"), names.cluster);
+    drawControls();
+  } catch {
+    setTimeout(showNames, NAMES_RETRY_MS);
+  }
 }
 
 async function showConnection() {
@@ -111,6 +133,7 @@ addEventListener("hashchange", () => {
 });
 document.addEventListener("visibilitychange", () => current?.endPauses());
 route();
+showNames();
 // The answer names the other nodes, which stand in if this one fails. The page shows its own errors.
 if (location.hash.length > 2) report("activity").catch(() => {});
 setInterval(showConnection, 1000);

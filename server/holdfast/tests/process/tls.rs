@@ -316,6 +316,10 @@ fn the_common_name_of_a_certificate_is_a_user() {
         for (client, key) in [(&ann, "b"), (&outsider, "a/1")] {
             until_error("permission denied", async || client.get(key).await).await;
         }
+        let request = b"GET /console/names.json HTTP/1.0\r\n\r\n";
+        let files = Some(authority::files(&dir, "ann"));
+        let names = ports::exchange(&cluster.node(1).client_url(), files, request).await;
+        assert!(names.contains(r#""certificate_user":"ann""#), "{names}");
         until_warnings(cluster.node(1), &[]).await;
     });
 }

@@ -1,6 +1,7 @@
 // Whether each keyspace is backed up.
 
 import { report } from "../api.js";
+import { hasState } from "../cluster.js";
 import { badge, element, fill, hint, keyspaceLink, notice, numbers, Table } from "../dom.js";
 import { count, duration, plural, time } from "../format.js";
 
@@ -24,11 +25,11 @@ export function backups(page) {
     [
       { title: "Keyspace", cell: (it) => keyspaceLink(it.name) },
       { title: "Backup", cell: (it) => [badge(...state(it)), " ", it.state?.backup?.error] },
-      numbers("Last written", (it) => it.state?.backup?.written_at_ms, time),
-      numbers("Last verified", (it) => it.state?.backup?.verified_at_ms, time),
-      numbers("Oldest missing write", (it) => it.state?.backup?.lag_ms, duration),
-      numbers("Backed-up revision", (it) => it.state?.backup?.revision, count),
-      numbers("Current revision", (it) => it.state?.revision, count),
+      numbers("Last written", (it) => it.state?.backup?.written_at_ms ?? null, time, hasState),
+      numbers("Last verified", (it) => it.state?.backup?.verified_at_ms ?? null, time, hasState),
+      numbers("Oldest missing write", (it) => it.state?.backup?.lag_ms ?? null, duration, hasState),
+      numbers("Backed-up revision", (it) => it.state?.backup?.revision ?? null, count, hasState),
+      numbers("Current revision", (it) => it.state?.revision, count, hasState),
     ],
     "",
   );

@@ -1,6 +1,7 @@
 // Who is connected.
 
 import { report } from "../api.js";
+import { missingNodes } from "../cluster.js";
 import { element, facts, field, fill, hint, keyspaceLink, numbers, Table } from "../dom.js";
 import { count, duration } from "../format.js";
 
@@ -58,6 +59,7 @@ export function clients(page) {
     ]);
     fill(
       summary,
+      missingNodes(nodes, "clients"),
       entries,
       sum("connection_count") > all.length && hint("Each node lists its 500 busiest connections."),
     );

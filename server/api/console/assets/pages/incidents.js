@@ -2,7 +2,7 @@
 
 import { call, report } from "../api.js";
 import { Charts, MEASURES, outages } from "../charts.js";
-import { memberLink, rate } from "../cluster.js";
+import { memberLink, rate, hasAnswered } from "../cluster.js";
 import {
   badge,
   element,
@@ -177,8 +177,8 @@ export function incident(page) {
     [
       { title: "Node", cell: (it) => memberLink(it.member) },
       { title: "Zone", cell: (it) => it.member.zone },
-      numbers("Requests/s before", (it) => rate(it.load), count),
-      numbers("Connections", (it) => it.connection_count, count),
+      numbers("Requests/s before", (it) => rate(it.load), count, hasAnswered),
+      numbers("Connections", (it) => it.connection_count, count, hasAnswered),
       { title: "Clients", cell: clientsOf },
     ],
     "No node stopped answering.",

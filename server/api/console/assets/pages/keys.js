@@ -119,8 +119,8 @@ export function keys(page) {
   const table = new Table(
     [
       { title: "Name", cell: entryLink },
-      numbers("Version", (it) => it.version, count),
-      numbers("Written at revision", (it) => it.mod_revision, count),
+      numbers("Version", (it) => it.version ?? null, count),
+      numbers("Written at revision", (it) => it.mod_revision ?? null, count),
       { title: "Lease", cell: (it) => it.lease && "yes" },
     ],
     "No key matches.",

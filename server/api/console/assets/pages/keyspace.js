@@ -4,7 +4,21 @@ import { call, report } from "../api.js";
 import { escaped, label } from "../bytes.js";
 import { LiveCharts, MEASURES } from "../charts.js";
 import { Cluster, nodeLink, rate, replicaRole } from "../cluster.js";
-import { badge, button, element, facts, fill, heading, hint, link, notice, numbers, Table, update } from "../dom.js";
+import {
+  badge,
+  button,
+  element,
+  facts,
+  fill,
+  heading,
+  hint,
+  link,
+  notice,
+  numbers,
+  Table,
+  unknown,
+  update,
+} from "../dom.js";
 import { count, duration, size } from "../format.js";
 import { objectivesInWords } from "./keyspaces.js";
 import { sizesByPrefix } from "./sizes.js";
@@ -24,7 +38,7 @@ function leases(page, name) {
         title: "Lease",
         cell: (it) => element("span", { className: "text" }, BigInt.asUintN(64, BigInt(it.ID)).toString(16)),
       },
-      numbers("Granted", (it) => it.grantedTTL * 1000, duration),
+      numbers("Granted", (it) => (it.grantedTTL ? it.grantedTTL * 1000 : null), duration),
       numbers("Left", (it) => Math.max(0, it.TTL ?? 0) * 1000, duration),
       numbers("Keys", (it) => it.keys?.length, count),
       {
@@ -98,8 +112,8 @@ export function keyspace(page) {
       ["Owner", placed.owner ?? "–"],
       ["Objectives", objectivesInWords(own.settings) || "–"],
       ["Requests/s", count(rate(own.load))],
-      ["On disk", size(own.state?.bytes)],
-      ["Revision", count(own.state?.revision)],
+      ["On disk", own.state ? size(own.state.bytes) : unknown()],
+      ["Revision", own.state ? count(own.state.revision) : unknown()],
     ]);
     update(
       summary,

@@ -1,8 +1,8 @@
 // All keyspaces: which is in trouble, which is hot, and which takes the space.
 
 import { report } from "../api.js";
-import { Cluster, rate } from "../cluster.js";
-import { badge, element, facts, field, hint, keyspaceLink, numbers, Table, update } from "../dom.js";
+import { Cluster, hasState, missingNodes, rate } from "../cluster.js";
+import { badge, element, facts, field, hint, keyspaceLink, numbers, Table, unknown, update } from "../dom.js";
 import { count, duration, micros, percent, size } from "../format.js";
 
 /** @import { Message } from "../api.js" */
@@ -24,11 +24,22 @@ function leading(all, value, format) {
   return first && value(first) ? [keyspaceLink(first.name), ` ${format(value(first))}`] : "–";
 }
 
+/** @param {Message} keyspace */
+function bytes(keyspace) {
+  return Number(keyspace.state?.bytes ?? 0);
+}
+
+/** @param {Message[]} all */
+function totalSize(all) {
+  const known = all.filter(hasState);
+  if (!known.length) return unknown();
+  const total = size(known.reduce((sum, it) => sum + bytes(it), 0));
+  return known.length < all.length ? `at least ${total}` : total;
+}
+
 /** @param {import("../page.js").Page} page */
 export function keyspaces(page) {
   const cluster = new Cluster(page);
-  /** @param {Message} it */
-  const bytes = (it) => Number(it.state?.bytes ?? 0);
   /** @param {Message} it */
   const health = (it) => [
     badge(...cluster.health(it)),
@@ -45,10 +56,10 @@ export function keyspaces(page) {
       { title: "Owner", cell: (it) => it.owner },
       numbers("Requests/s", (it) => rate(it.load), count),
       numbers("Failed/s", (it) => it.load?.failures_per_second, count),
-      numbers("Mean", (it) => it.load?.mean_us, micros),
-      numbers("Size", bytes, size),
+      numbers("Mean", (it) => it.load?.mean_us ?? null, micros),
+      numbers("Size", bytes, size, hasState),
       numbers("Watches", (it) => it.watch_streams, count),
-      numbers("Leases", (it) => it.state?.leases, count),
+      numbers("Leases", (it) => it.state?.leases, count, hasState),
     ],
     "No keyspace matches.",
     "Size",
@@ -56,7 +67,7 @@ export function keyspaces(page) {
   const filter = element("input", { type: "search", oninput: () => draw() });
   const summary = element("div", {});
   const note = hint(
-    "A size is an estimate of one replica on disk. Watches are counted by stream. The keyspace system holds the cluster's own records.",
+    "A size is an estimate of one replica on disk. Watches are counted by stream. The keyspace system holds the cluster's own records, and is not measured.",
   );
   page.show(
     "Keyspaces",
@@ -67,15 +78,18 @@ export function keyspaces(page) {
   );
   /** By name. @type {Map<string, Message> | undefined} */
   let activities;
+  /** @type {Message[]} */
+  let nodes = [];
   const draw = cluster.followPlacement(() => {
     if (!activities) return;
     const all = cluster.keyspaces.map((it) => ({ ...activities?.get(it.name), ...it }));
     update(
       summary,
+      missingNodes(nodes, "requests and watches"),
       facts([
         ["Keyspaces", count(all.length)],
         ["Healthy", count(all.filter((it) => cluster.health(it)[0] === "good").length)],
-        ["Total size", size(all.reduce((sum, it) => sum + bytes(it), 0))],
+        ["Total size", totalSize([...activities.values()])],
         ["Largest", leading(all, bytes, size)],
         [
           "Hottest",
@@ -92,7 +106,9 @@ export function keyspaces(page) {
     );
   });
   page.repeat(4000, async () => {
-    activities = new Map((await report("activity")).keyspaces?.map((/** @type {Message} */ it) => [it.name, it]));
+    const answer = await report("activity");
+    nodes = answer.nodes;
+    activities = new Map(answer.keyspaces?.map((/** @type {Message} */ it) => [it.name, it]));
     draw();
   });
 }

@@ -3,7 +3,7 @@
 import { members, report } from "../api.js";
 import { LiveCharts, NODE_MEASURES } from "../charts.js";
 import { Cluster, nodeName, nodeRole, replicaRole } from "../cluster.js";
-import { badge, element, facts, heading, keyspaceLink, notice, Table, update } from "../dom.js";
+import { badge, element, facts, heading, keyspaceLink, notice, Table, unknown, update } from "../dom.js";
 import { count, duration, size } from "../format.js";
 
 /** @import { Message } from "../api.js" */
@@ -44,7 +44,7 @@ export function node(page) {
     const { led = [], others = [] } = Object.groupBy(held, (it) => (it.leader === id ? "led" : "others"));
     const phase = member.state?.replace("MEMBER_STATE_", ", ").toLowerCase() ?? "";
     /** @param {string} text */
-    const ifKnown = (text) => (own.has_answered ? text : "–");
+    const ifKnown = (text) => (own.has_answered ? text : unknown());
     update(
       summary,
       own.warnings?.map((/** @type {string} */ text) => notice("warn", text)),
@@ -61,7 +61,7 @@ export function node(page) {
         ["Up for", ifKnown(duration(own.uptime_ms))],
         ["Data on disk", ifKnown(size(own.data_bytes))],
         ["Free disk space", ifKnown(size(own.free_bytes))],
-        ["Memory limit", own.memory_limit_bytes ? size(own.memory_limit_bytes) : "–"],
+        ["Memory limit", own.memory_limit_bytes ? size(own.memory_limit_bytes) : unknown()],
         ["Connections", ifKnown(count(own.connection_count))],
         ["Replicas", `${count(held.length)}, leads ${count(led.length)}`],
       ]),

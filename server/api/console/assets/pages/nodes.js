@@ -1,7 +1,7 @@
 // The nodes: which is slow, which is behind, and which version each runs.
 
 import { report } from "../api.js";
-import { Cluster, nodeLink, nodeRole, rate } from "../cluster.js";
+import { Cluster, hasAnswered, nodeLink, nodeRole, rate } from "../cluster.js";
 import { badge, element, hint, keyspaceLink, notice, numbers, Table, update } from "../dom.js";
 import { count, duration, micros, size } from "../format.js";
 
@@ -26,13 +26,13 @@ export function nodes(page) {
       { title: "Zone", cell: (it) => element("span", { className: "whole" }, it.member.zone) },
       { title: "State", cell: state },
       { title: "Version", cell: (it) => it.version },
-      numbers("Up for", (it) => it.uptime_ms, duration),
-      numbers("Requests/s", (it) => rate(it.load), count),
-      numbers("Mean", (it) => it.load?.mean_us, micros),
-      numbers("Slowest", (it) => it.load?.longest_us, micros),
-      numbers("Disk sync", (it) => it.sync_us, micros),
-      numbers("Data", (it) => it.data_bytes, size),
-      numbers("Free", (it) => it.free_bytes, size),
+      numbers("Up for", (it) => it.uptime_ms, duration, hasAnswered),
+      numbers("Requests/s", (it) => rate(it.load), count, hasAnswered),
+      numbers("Mean", (it) => it.load?.mean_us ?? null, micros, hasAnswered),
+      numbers("Slowest", (it) => it.load?.longest_us ?? null, micros, hasAnswered),
+      numbers("Disk sync", (it) => it.sync_us ?? null, micros, hasAnswered),
+      numbers("Data", (it) => it.data_bytes, size, hasAnswered),
+      numbers("Free", (it) => it.free_bytes, size, hasAnswered),
       {
         title: "Replicas",
         cell: (it) =>

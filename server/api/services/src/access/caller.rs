@@ -55,6 +55,11 @@ impl Origin {
         Ok(Arc::new(origin))
     }
 
+    /// Returns the user that the client certificate names.
+    pub(crate) fn certificate_user(&self) -> Option<&str> {
+        self.identity.user().map(|name| &**name)
+    }
+
     pub(super) fn count_for(&self, client: Client, quotas: &Quotas) -> Result<(), Exceeded> {
         let mut held = self.held.lock();
         if !held.iter().any(|held| *held.client() == client) {

@@ -1,12 +1,18 @@
 //! Serves the web console, and blocks cross-origin requests to the JSON gateway. `holdfast-console` has the rules.
 
+use std::sync::Arc;
+
 use holdfast_console::{Sender, Site};
 use holdfast_gateway as gateway;
-use http::{Method, Request, Response, request::Parts};
+use http::{
+    HeaderValue, Method, Request, Response, StatusCode, header::CACHE_CONTROL, request::Parts,
+};
 use http_body_util::Full;
+use serde_json::json;
 use tonic::{Status, body::Body};
 
 use super::HttpApi;
+use crate::access::Origin;
 
 impl HttpApi {
     fn site(&self) -> Site<'_> {
@@ -21,8 +27,26 @@ impl HttpApi {
     pub(super) fn console_file(&self, head: &Parts) -> Option<Response<Body>> {
         let path = head.uri.path().strip_prefix(holdfast_console::PATH)?;
         let is_read = head.method == Method::GET || head.method == Method::HEAD;
+        if is_read && path == "/names.json" {
+            return Some(self.names(head));
+        }
         let file = is_read.then(|| self.site().file(path))??;
         Some(file.map(|bytes| Body::new(Full::new(bytes::Bytes::from_static(bytes)))))
+    }
+
+    /// Returns the names for the console's header. A page cannot see which certificate its browser has sent.
+    ///
+    /// This needs no permission, because a user must see which cluster asks for the password.
+    fn names(&self, head: &Parts) -> Response<Body> {
+        let origin = head.extensions.get::<Arc<Origin>>();
+        let names = json!({
+            "cluster": self.context.config.cluster.name,
+            "certificate_user": origin.and_then(|it| it.certificate_user()),
+        });
+        let mut response = gateway::whole(StatusCode::OK, gateway::JSON, names.to_string());
+        let never = HeaderValue::from_static("no-store");
+        response.headers_mut().insert(CACHE_CONTROL, never);
+        response
     }
 
     pub(super) async fn call_gateway(&self, route: &str, request: Request<Body>) -> Response<Body> {

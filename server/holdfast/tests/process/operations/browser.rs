@@ -90,6 +90,14 @@ impl Browser {
             .await;
     }
 
+    /// Makes each request take at least this long.
+    pub async fn delay_requests(&self, latency_ms: u32) {
+        let link = json!({"offline": false, "latency": latency_ms, "downloadThroughput": -1, "uploadThroughput": -1});
+        self.devtools("Network.enable", json!({})).await;
+        self.devtools("Network.emulateNetworkConditions", link)
+            .await;
+    }
+
     pub async fn open(&self, url: &str) {
         self.send("/url", json!({"url": url})).await.unwrap();
     }

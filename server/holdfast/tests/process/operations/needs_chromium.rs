@@ -140,6 +140,37 @@ fn a_killed_zone_shows_on_the_map_and_as_an_incident_and_every_page_fits_a_phone
     });
 }
 
+#[test]
+#[ignore = "needs chromium and chromedriver in PATH"]
+fn a_slow_link_shows_the_working_nodes_and_zero_differs_from_unknown() {
+    run(async |_| {
+        let dev = Dev::start("--restart=false").await;
+        let browser = open_console(&dev).await;
+        browser.sees("main", "3 of 3 nodes up").await;
+        dev.kill(3);
+        browser.delay_requests(900).await;
+        let record = "new MutationObserver(() => window.blame ??= \
+            document.body.innerText.match(/No node answers|This node does not answer/)?.[0]) \
+            .observe(document.body, { subtree: true, childList: true })";
+        browser.evaluate(record).await;
+        browser.click("Clients").await;
+        browser
+            .sees("main", "The clients of node-3 are unknown")
+            .await;
+        browser.click("Nodes").await;
+        let requests = |row| format!("tbody tr:nth-child({row}) [data-title='Requests/s']");
+        browser.sees(&requests(2), "0").await;
+        browser.sees(&requests(3), "unknown").await;
+        browser.screenshot("unknown").await;
+        browser.click("Map").await;
+        browser.sees("main", "2 of 3 nodes up").await;
+        assert_eq!(browser.evaluate("window.blame").await, json!(null));
+        browser.sees("#cluster", "holdfast-dev").await;
+        browser.sees("#controls", "Not signed in").await;
+        assert_eq!(browser.errors().await, [] as [serde_json::Value; 0]);
+    });
+}
+
 /// Waits until nothing in these elements is off the screen.
 async fn fits(browser: &Browser, selector: &str) {
     let all = format!("[...document.querySelectorAll('{selector}')]");
