@@ -20,27 +20,23 @@ use crate::{
 
 /// Leads the connections between two stopped nodes through `link`, in both directions.
 pub async fn route_through(cluster: &mut Cluster, one: u64, other: u64, link: &Arc<LinkState>) {
-    route_dials_through(cluster, one, other, link).await;
-    route_dials_through(cluster, other, one, link).await;
-}
-
-/// Like [`route_through`], but only for the connections that `from` opens.
-pub async fn route_dials_through(cluster: &mut Cluster, from: u64, to: u64, link: &Arc<LinkState>) {
-    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", socket.local_addr().unwrap());
-    let route = PeerRoute { id: to, url };
-    cluster
-        .node_mut(from)
-        .configure(|it| it.node.peer_routes.push(route.clone()));
-    let (target, link) = (cluster.node(to).config.node.peer_addr, link.clone());
-    tokio::spawn(async move {
-        while let Ok((opener, _)) = socket.accept().await {
-            let link = link.clone();
-            tokio::spawn(async move {
-                carry(opener, target, &link, &link, StdRng::seed_from_u64(0)).await
-            });
-        }
-    });
+    for (from, to) in [(one, other), (other, one)] {
+        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", socket.local_addr().unwrap());
+        let route = PeerRoute { id: to, url };
+        cluster
+            .node_mut(from)
+            .configure(|it| it.node.peer_routes.push(route.clone()));
+        let (target, link) = (cluster.node(to).config.node.peer_addr, link.clone());
+        tokio::spawn(async move {
+            while let Ok((opener, _)) = socket.accept().await {
+                let link = link.clone();
+                tokio::spawn(async move {
+                    carry(opener, target, &link, &link, StdRng::seed_from_u64(0)).await
+                });
+            }
+        });
+    }
 }
 
 /// Starts three nodes with these round trips between 1 and 2, 1 and 3, and 2 and 3. Returns those links.

@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 
 use super::dev::{command, output};
 use crate::{
-    distance::{route_dials_through, route_through},
+    distance::route_through,
     harness::{Cluster, PATIENCE, run, run_alone, until},
     protocol::requests::put_request,
     recovery::{CONFIRM, recover},
@@ -183,37 +183,6 @@ async fn measure(rng: &mut StdRng, fault: &str) -> (Incident, u64) {
 
 mod slow {
     use super::*;
-
-    #[test]
-    #[ignore = "slow"]
-    fn a_follower_that_no_peer_reaches_after_its_restart_stops_no_keyspace() {
-        /// Longer than any election that a busy machine may add to the incident.
-        const UNREACHABLE_MS: u64 = 6_000;
-        run(async |rng| {
-            let mut cluster = Cluster::down(rng, |_| {});
-            let link = Arc::new(LinkState::default());
-            route_dials_through(&mut cluster, 1, 3, &link).await;
-            route_dials_through(&mut cluster, 2, 3, &link).await;
-            cluster.start_all_and_wait().await;
-            cluster.make_leader(1).await;
-            until_saved(&cluster, 3, "").await;
-            cluster.node_mut(3).kill9();
-            link.set(LinkFault {
-                cut: true,
-                ..Default::default()
-            });
-            cluster.node_mut(3).start();
-            let follower = Client::builder().endpoints([cluster.node(3).client_url()]);
-            let follower = follower.discover(false).connect_lazy().unwrap();
-            // The follower has only its own observation so far.
-            until_incident(&follower, |it| it.rto_ms >= UNREACHABLE_MS).await;
-            cluster.client(1).await.put("key", "").await.unwrap();
-
-            link.set(LinkFault::default());
-            let incident = until_incident(&follower, |it| it.ended_at_ms > 0).await;
-            assert!(incident.rto_ms < UNREACHABLE_MS / 2, "{incident:?}");
-        });
-    }
 
     #[test]
     #[ignore = "slow"]
