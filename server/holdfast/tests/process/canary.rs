@@ -3,6 +3,7 @@
 use std::{process::Stdio, time::Duration};
 
 use holdfast_proto::etcdserverpb::PutRequest;
+use holdfast_tls::{Credentials, Dialer, authority::Holder};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
@@ -13,6 +14,7 @@ use crate::{
     harness::{Cluster, Node, run},
     integrity::alter_key,
     rolling::holdfastctl,
+    tls::{issue, secure_cluster},
 };
 
 /// The beginning of the line with which the tool starts to watch node 1.
@@ -107,6 +109,34 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn clients_that_reject_the_certificate_stop_the_restart() {
+        run(async |rng| {
+            let mut cluster = secure_cluster(rng).await;
+            let own = cluster.node(1).client_tls.clone().unwrap();
+            let [ca, cert, key] =
+                [own.ca, own.cert, own.key].map(|it| it.unwrap().display().to_string());
+            let flags = format!("--canary-time 4s --cacert {ca} --cert {cert} --key {key}");
+            let of_other_ca = issue(&cluster.dir().join("other"), "app", Holder::Client);
+            let dialer = Dialer::ToHost(Credentials::load(of_other_ca).unwrap());
+            let mut clients = JoinSet::new();
+            let reject = |node: &mut Node| {
+                let (address, dialer) = (node.config.node.client_addr, dialer.clone());
+                repeat(&mut clients, move || {
+                    let dialer = dialer.clone();
+                    async move {
+                        dialer
+                            .secure("127.0.0.1", TcpStream::connect(address).await?)
+                            .await
+                    }
+                });
+            };
+            let text = stopped_roll(&mut cluster, &flags, Node::start, reject).await;
+            assert!(text.contains("clients: bad: TLS handshake"), "{text}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn other_bad_changes_stop_at_the_first_node() {
         run(async |rng| {
             let mut cluster = Cluster::start(rng).await;
@@ -122,18 +152,6 @@ mod slow {
             };
             let text = stopped_roll(&mut cluster, short, Node::start, crash).await;
             assert!(text.contains("process: bad"), "{text}");
-
-            let mut clients = JoinSet::new();
-            let fail_at_tls = |node: &mut Node| {
-                let address = node.config.node.client_addr;
-                repeat(&mut clients, move || async move {
-                    let mut socket = TcpStream::connect(address).await?;
-                    socket.write_all(&[holdfast_tls::FIRST_BYTE]).await
-                });
-            };
-            let text = stopped_roll(&mut cluster, short, Node::start, fail_at_tls).await;
-            assert!(text.contains("clients: bad: TLS handshake"), "{text}");
-            clients.shutdown().await;
 
             let strict = "--canary-time 2s --require-evidence";
             let text = stopped_roll(&mut cluster, strict, Node::start, |_| {}).await;
