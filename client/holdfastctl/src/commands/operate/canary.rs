@@ -141,15 +141,15 @@ impl Canary<'_> {
                 self.say(&format!("comparing {name} ({number} of {count})"));
                 next_line_at = Instant::now() + Duration::from_secs(1);
             }
-            let others = Vec::from_iter(
-                self.unchanged()
-                    .filter(|node| holds(keyspace, node.id) && !self.cluster.is_down(node.id)),
-            );
-            // All of its other replicas have the change already, or are down.
+            let mut others =
+                Vec::from_iter(self.unchanged().filter(|node| holds(keyspace, node.id)));
+            // All of its other replicas have the change already.
             if others.is_empty() {
                 continue;
             }
+            others.retain(|node| !self.cluster.is_down(node.id));
             let is_equal = match self.client.with_timeout(self.hash_timeout).keyspace(name) {
+                Ok(_) if others.is_empty() => Err("its unchanged replicas are down".to_owned()),
                 Ok(client) => comparison::is_equal(&client, self.node, &others).await,
                 Err(error) => Err(error.to_string()),
             };

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use crate::commands::operate::metrics::Metrics;
 
 pub const OK: &str = "OK";
+/// The client has ended a stream. That is no failure, but the stream may never have had an answer.
+pub const LEFT: &str = "Left";
 /// A client that rejects a certificate makes no call, so handshakes count like a method.
 pub const HANDSHAKE: &str = "TLS handshake";
 
@@ -29,12 +31,11 @@ impl Calls {
             let (method, code) = (sample.label("grpc_method"), sample.label("grpc_code"));
             let counts =
                 SERVICES.contains(&sample.label("grpc_service")) || method == "Authenticate";
-            // That is how every stream ends.
             let has_left = code == "Canceled" && sample.label("grpc_type") != "unary";
             if counts {
                 calls.add(
                     method,
-                    if has_left { OK } else { code },
+                    if has_left { LEFT } else { code },
                     sample.value as u64,
                 );
             }

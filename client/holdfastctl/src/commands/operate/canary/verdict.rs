@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
-use super::calls::{Calls, HANDSHAKE, OK};
+use super::calls::{Calls, HANDSHAKE, LEFT, OK};
 use crate::commands::{naming::some_of, operate::waiting::whole_time};
 
 /// With fewer answered calls, too little is known of what clients get.
@@ -133,10 +133,9 @@ fn process(process: &Process) -> (Verdict, String) {
 
 fn clients(clients: &Clients) -> (Verdict, String) {
     let calls = Calls::sum(&clients.halves);
-    let kinds = calls
-        .0
-        .iter()
-        .filter(|((_, outcome), count)| outcome != OK && **count >= FAILURES_MIN);
+    let kinds = calls.0.iter().filter(|((_, outcome), count)| {
+        outcome != OK && outcome != LEFT && **count >= FAILURES_MIN
+    });
     let judged = kinds.filter_map(|((method, outcome), count)| {
         let (verdict, why) = failures(clients, method, outcome)?;
         let all = calls.total(|of, _| of == method);
@@ -169,7 +168,7 @@ fn failures(clients: &Clients, method: &str, outcome: &str) -> Option<(Verdict, 
     let leaps_from = |usual: f64| share > (10.0 * usual).min(usual + 0.5);
     let elsewhere = clients.elsewhere.share(method, outcome);
     // After a stopped restart, the former process has had the change too.
-    let has_worked = clients.before.count(method, OK) > 0;
+    let has_worked = clients.before.count(method, OK) + clients.before.count(method, LEFT) > 0;
     let before = clients.before.share(method, outcome).filter(|_| has_worked);
 
     let Some(usual) = before.into_iter().chain(elsewhere).reduce(f64::max) else {

@@ -1,6 +1,7 @@
 //! Tests of the verdict, with fixed evidence.
 
 use super::{Verdict::*, *};
+use crate::commands::operate::metrics::Metrics;
 
 const TIME: Duration = Duration::from_secs(20);
 
@@ -140,5 +141,18 @@ fn only_failures_that_began_with_the_change_and_last_are_bad() {
             expected,
             "{case}"
         );
+    }
+}
+
+#[test]
+fn streams_that_their_clients_have_left_are_neither_answers_nor_failures() {
+    let labels = r#"grpc_code="Canceled",grpc_method="Watch",grpc_service="etcdserverpb.Watch",grpc_type="bidi_stream""#;
+    let left = Calls::of(&Metrics(format!(
+        "grpc_server_handled_total{{{labels}}} 50"
+    )));
+    for (answered, expected) in [(0, Unknown), (50, Good)] {
+        let mut clients = with_puts([(answered, 0); 4]);
+        clients.halves = clients.halves.map(|half| Calls::sum([&half, &left]));
+        assert_eq!(verdict(|it| it.clients = Ok(clients)), expected);
     }
 }
