@@ -24,6 +24,7 @@
 //! - Every retry that adds load to the cluster uses the retry budget ([`crate::budget`]).
 //! - If every endpoint has refused a request, the retry waits for the delay that the last refusal asked for, if any.
 
+mod counting;
 mod round;
 
 use std::{
@@ -37,7 +38,7 @@ use std::{
 };
 
 use holdfast_proto::{
-    metadata::{CLIENT_ID, KEYSPACE, REQUEST_SEQ, RETRY},
+    metadata::{CLIENT_ID, COUNTED, KEYSPACE, REQUEST_SEQ, RETRY},
     v1::RegisterRequest,
 };
 use parking_lot::Mutex;
@@ -49,7 +50,7 @@ use tonic::{
     metadata::{Ascii, MetadataValue},
 };
 
-use self::round::Round;
+use self::{counting::Counting, round::Round};
 use crate::{
     budget::Budget,
     cluster::{Cluster, Sent},
@@ -143,6 +144,7 @@ struct Call<'a, R> {
     is_outcome_unknown: bool,
     /// Whether several attempts run in parallel, so that one may take effect although another has failed.
     hedged: bool,
+    counting: Counting,
     /// The budget that each retry was taken from. The retries are refunded if the request succeeds.
     paid: Vec<&'a Mutex<Budget>>,
     last: Option<Error>,
@@ -282,6 +284,7 @@ impl<'a, R: Rpc> Call<'a, R> {
             tried: Vec::new(),
             is_outcome_unknown: false,
             hedged: false,
+            counting: Counting::default(),
             paid: Vec::new(),
             last: None,
         }
@@ -308,6 +311,7 @@ impl<'a, R: Rpc> Call<'a, R> {
                     self.tried.push(sent.to.clone());
                     let (verdict, pushback) = (self.judge(&status), pushback(&status));
                     self.blame(&sent, verdict.fault);
+                    self.counting.failed(&sent.to.url, &status);
                     let again = self.may_repeat(class, &verdict);
                     self.update_outcome(class, &verdict);
                     let adds_no_load = adds_no_load(&verdict, &sent);
@@ -440,6 +444,9 @@ impl<'a, R: Rpc> Call<'a, R> {
         }
         if self.protected() && (self.is_outcome_unknown || self.hedged) {
             metadata.insert(RETRY, MetadataValue::from_static("1"));
+        }
+        if self.counting.is_repeat(&endpoint.url) {
+            metadata.insert(COUNTED, MetadataValue::from_static("1"));
         }
         let channel = endpoint.channel().with_token(self.scope.token.clone());
         R::send(channel, request)

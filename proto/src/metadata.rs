@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!   client ──▶ node   KEYSPACE  CLIENT_ID  REQUEST_SEQ  RETRY  HAS_LEADER  TIMEOUT  MAX_STALENESS  TOKEN  TRACEPARENT
-//!                     SNAPSHOT_FORMAT
+//!                     SNAPSHOT_FORMAT  COUNTED
 //!   client ◀── node   OUTCOME  REASON  STALENESS_MS  KEYSPACE_DOMAINS
 //!   node   ──▶ node   CLUSTER_ID  NODE_ID  INCARNATION  PROCESS_ID  TO_NODE  CALLER  CALLER_ADDRESS
 //! ```
@@ -17,6 +17,8 @@ pub const CLIENT_ID: &str = "holdfast-client-id";
 pub const REQUEST_SEQ: &str = "holdfast-request-seq";
 /// With the value `1`: an earlier attempt of this write may have taken effect.
 pub const RETRY: &str = "holdfast-retry";
+/// With the value `1`: a node has received another attempt of this call. So a failure of this one spends no error budget.
+pub const COUNTED: &str = "holdfast-counted";
 /// With the value `true`: refuse at once when the node sees no leader. etcd uses the same metadata key.
 pub const HAS_LEADER: &str = "hasleader";
 /// The token that `Authenticate` has returned. etcd uses the same metadata key.

@@ -117,7 +117,7 @@ impl<R: Rpc> Call<'_, R> {
         class: Class,
         mut attempts: Vec<Attempt<'_, R>>,
     ) -> Round<R::Response> {
-        attempts.push(self.another());
+        attempts.push(self.another(&attempts));
         while let Some(last) = attempts.last().map(|last| last.sent.clone()) {
             let (at, outcome) = tokio::select! {
                 biased;
@@ -129,7 +129,7 @@ impl<R: Rpc> Call<'_, R> {
                     if let Some(last) = attempts.last_mut() {
                         last.outrun = Some(reason);
                     }
-                    attempts.push(self.another());
+                    attempts.push(self.another(&attempts));
                     continue;
                 }
             };
@@ -152,6 +152,7 @@ impl<R: Rpc> Call<'_, R> {
                 return Round::Failed(status, sent);
             }
             self.blame(&sent, verdict.fault);
+            self.counting.failed(&sent.to.url, &status);
             self.update_outcome(class, &verdict);
             self.last = Some(verdict.into_error(self.effect(), sent.to.url.clone(), self.attempts));
             if !self.core.cluster.has_fresh(&self.tried) {
@@ -164,7 +165,10 @@ impl<R: Rpc> Call<'_, R> {
         Round::OutOfTime
     }
 
-    fn another(&mut self) -> Attempt<'static, R> {
+    fn another(&mut self, waiting: &[Attempt<'_, R>]) -> Attempt<'static, R> {
+        for hung in waiting.iter().filter(|it| it.outrun == Some(Reason::Hangs)) {
+            self.counting.lost(&hung.sent.to.url);
+        }
         self.hedged = true;
         let sent = self.choose();
         self.tried.push(sent.to.clone());

@@ -13,7 +13,7 @@ use holdfast_proto::{
     metadata::{HAS_LEADER, KEYSPACE, TIMEOUT, keyspace_of_host},
     repeat::Content,
 };
-use holdfast_rpcs::{CALL_ID, Rpc};
+use holdfast_rpcs::Rpc;
 use http::{
     HeaderMap, HeaderValue, Request, Response, Uri, header, request::Parts, uri::Authority,
 };
@@ -201,11 +201,7 @@ impl Call {
     pub(crate) fn send(&self, path: Uri, body: Bytes) -> impl Future<Output = Reply> {
         let class = class(path.path(), &body);
         let relay = &self.context.relay;
-        let mut metadata = self.metadata();
-        // Without an id, each repeat would spend the keyspace's error budget.
-        let new_id = || HeaderValue::from(rand::random::<u64>());
-        metadata.entry(CALL_ID).or_insert_with(new_id);
-        relay.call(path, metadata, body, class, self.patience())
+        relay.call(path, self.metadata(), body, class, self.patience())
     }
 
     /// Like [`Self::send`], for a request that the proxy has made and a response that it reads.

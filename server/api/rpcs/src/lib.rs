@@ -19,10 +19,6 @@ pub use holdfast_proto::Rpc;
 
 pub use self::table::declared;
 
-/// The metadata key of a random decimal number that all attempts of one call share. A node counts only one failure
-/// for it.
-pub const CALL_ID: &str = "holdfast-call-id";
-
 /// The row of one method.
 #[derive(Clone, Copy, Debug)]
 pub struct Declaration {

@@ -10,9 +10,6 @@ pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 pub const LOAD_WINDOW: Duration = Duration::from_secs(5);
 /// The shortest wait that counts as noticeable for clients. A request that its client cancels sooner is not a failure.
 pub const NOTICED_WAIT_MIN: Duration = Duration::from_millis(100);
-/// Failed calls whose ids a node remembers, in about 2 MiB. At the bound: the oldest is forgotten, so its next failed
-/// attempt counts again.
-pub const FAILED_CALLS_MAX: usize = 50_000;
 /// Longest wait for the load report of another node, plus the distance. At the bound: that node is shown as not
 /// answering.
 pub const ACTIVITY_WAIT_MAX: Duration = Duration::from_millis(700);

@@ -2,8 +2,6 @@
 //!
 //! Only keyspaces in the registry have a meter, so requests for unknown names cannot create meters.
 
-mod failed_calls;
-
 use std::{
     collections::HashMap,
     sync::{
@@ -21,7 +19,6 @@ use holdfast_proto::{
 };
 use parking_lot::{Mutex, RwLock};
 
-use self::failed_calls::FailedCalls;
 use crate::{latency::Counters, limits};
 
 /// The result of a KV request, as error budgets count it.
@@ -108,7 +105,6 @@ pub struct Meter {
     write_us: AtomicU64,
     longest_us: AtomicU64,
     latencies: Arc<Latencies>,
-    failed_calls: Arc<Mutex<FailedCalls>>,
     /// The request counts of all samples so far.
     pub(crate) total: Mutex<Counts>,
 }
@@ -124,7 +120,6 @@ impl Meter {
     fn new(keyspace: &Keyspace, traffic: &Traffic) -> Self {
         let meter = Self {
             latencies: traffic.latencies.clone(),
-            failed_calls: traffic.failed_calls.clone(),
             keyspace: keyspace.name.clone(),
             group: keyspace.group_id,
             ..Self::default()
@@ -138,8 +133,8 @@ impl Meter {
         (self.within_ms).store(latency.map_or(0, |it| it.within_ms), Relaxed);
     }
 
-    /// Counts a request that has ended. Of the failed attempts with the same `call_id`, only the first counts.
-    pub fn count(&self, is_write: bool, outcome: Outcome, took: Duration, call_id: Option<u64>) {
+    /// Counts a request that has ended. Its failure is left out if another attempt of the same call `is_counted`.
+    pub fn count(&self, is_write: bool, outcome: Outcome, took: Duration, is_counted: bool) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         self.longest_us.fetch_max(took_us, Relaxed);
         let within = Duration::from_millis(self.within_ms.load(Relaxed));
@@ -147,13 +142,8 @@ impl Meter {
             Outcome::Answered if !within.is_zero() && took > within => &self.slow,
             Outcome::Answered => &self.good,
             Outcome::Abandoned if took < limits::NOTICED_WAIT_MIN => &self.refused,
-            Outcome::Failed | Outcome::Abandoned => {
-                let is_first = call_id.is_none_or(|id| self.failed_calls.lock().insert(id));
-                if !is_first {
-                    return;
-                }
-                &self.failed
-            }
+            Outcome::Failed | Outcome::Abandoned if is_counted => return,
+            Outcome::Failed | Outcome::Abandoned => &self.failed,
             Outcome::Refused => &self.refused,
         };
         counter.fetch_add(1, Relaxed);
@@ -191,8 +181,6 @@ pub struct Traffic {
     registry: Arc<Registry>,
     meters: RwLock<HashMap<String, Arc<Meter>>>,
     pub(crate) latencies: Arc<Latencies>,
-    /// All meters share it, so that one bound holds for the node.
-    failed_calls: Arc<Mutex<FailedCalls>>,
     /// The registry revision to which `meters` was last updated.
     followed: AtomicI64,
 }
@@ -203,7 +191,6 @@ impl Traffic {
             registry,
             meters: RwLock::default(),
             latencies: Arc::default(),
-            failed_calls: Arc::default(),
             followed: AtomicI64::new(-1),
         }
     }
@@ -263,17 +250,14 @@ mod tests {
     #[test]
     fn a_call_fails_once_however_often_it_is_repeated() {
         let meter = Meter::default();
-        let failures = |outcome, call_id| {
-            meter.count(false, outcome, Duration::from_secs(1), call_id);
+        let failures = |outcome, is_counted| {
+            meter.count(false, outcome, Duration::from_secs(1), is_counted);
             meter.take().tally.failed
         };
-        assert_eq!(failures(Outcome::Refused, Some(1)), 0);
-        assert_eq!(failures(Outcome::Failed, Some(1)), 1);
-        assert_eq!(failures(Outcome::Failed, Some(2)), 1);
-        assert_eq!(failures(Outcome::Failed, Some(1)), 0);
-        assert_eq!(failures(Outcome::Abandoned, Some(1)), 0);
-        assert_eq!(failures(Outcome::Failed, None), 1);
-        assert_eq!(failures(Outcome::Failed, None), 1);
+        assert_eq!(failures(Outcome::Failed, false), 1);
+        assert_eq!(failures(Outcome::Failed, true), 0);
+        assert_eq!(failures(Outcome::Abandoned, true), 0);
+        assert_eq!(failures(Outcome::Abandoned, false), 1);
     }
 
     #[test]
@@ -288,7 +272,7 @@ mod tests {
             (Outcome::Abandoned, 99),
             (Outcome::Refused, 500),
         ] {
-            meter.count(false, outcome, Duration::from_millis(ms), None);
+            meter.count(false, outcome, Duration::from_millis(ms), false);
         }
         let Counts { tally, refused, .. } = meter.take();
         assert_eq!((tally.good, tally.slow, tally.failed), (1, 1, 2));

@@ -7,8 +7,8 @@ use holdfast_monitor::{
     traces::Span,
     traffic::{Meter, Outcome},
 };
-use holdfast_proto::metadata::{DRILL_AGENT, TRACEPARENT};
-use holdfast_rpcs::{CALL_ID, Rpc};
+use holdfast_proto::metadata::{COUNTED, DRILL_AGENT, TRACEPARENT};
+use holdfast_rpcs::Rpc;
 use http::{Request, header::USER_AGENT};
 use tonic::Code;
 
@@ -45,8 +45,8 @@ pub(super) struct Usage {
     meter: Option<(Arc<Meter>, Role)>,
     /// The call is the probe of a drill, so it counts for no objective.
     is_probe: bool,
-    /// The id that this attempt shares with its repeats.
-    call_id: Option<u64>,
+    /// Another attempt stands for this call if it fails.
+    is_counted: bool,
     /// The span and the stream record are rare. They are boxed, so that they do not enlarge every call.
     pub(super) span: Option<Box<Span>>,
     _stream: Option<Box<OpenStream>>,
@@ -96,9 +96,7 @@ impl Usage {
             is_probe: headers
                 .get(USER_AGENT)
                 .is_some_and(|it| it.as_bytes().starts_with(DRILL_AGENT.as_bytes())),
-            call_id: headers
-                .get(CALL_ID)
-                .and_then(|id| id.to_str().ok()?.parse().ok()),
+            is_counted: headers.contains_key(COUNTED),
             span,
             ..Self::default()
         }
@@ -120,7 +118,7 @@ impl Usage {
             _ => Outcome::Refused,
         };
         let took = counted.unwrap_or(took);
-        meter.count(*role == Role::Write, outcome, took, self.call_id);
+        meter.count(*role == Role::Write, outcome, took, self.is_counted);
         if let Some(span) = self.span.as_ref().filter(|_| code != Code::Ok) {
             span.fail(status::code_name(code));
         }
