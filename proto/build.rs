@@ -31,6 +31,7 @@ const HOLDFAST_FILES: &[&str] = &[
     "holdfast/policy.proto",
     "holdfast/registry.proto",
     "holdfast/reports.proto",
+    "holdfast/rollouts.proto",
     "holdfast/roster.proto",
     "holdfast/sessions.proto",
     "holdfast/snapshot.proto",

@@ -105,6 +105,7 @@ mod namespace;
 mod peak;
 mod placement;
 pub mod relay;
+mod rollouts;
 mod rpc;
 mod sessions;
 mod stale;

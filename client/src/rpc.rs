@@ -31,7 +31,8 @@ use holdfast_proto::{
         admin_client::AdminClient, backups_client::BackupsClient, drills_client::DrillsClient,
         keyspaces_client::KeyspacesClient, membership_client::MembershipClient,
         monitor_client::MonitorClient, placement_client::PlacementClient,
-        sessions_client::SessionsClient, tokens_client::TokensClient, users_client::UsersClient,
+        rollouts_client::RolloutsClient, sessions_client::SessionsClient,
+        tokens_client::TokensClient, users_client::UsersClient,
     },
 };
 use tonic::{Request, Response, Status, metadata::MetadataValue};
@@ -180,6 +181,9 @@ rpc!(v1::GetIncidentRequest => v1::GetIncidentResponse, MonitorClient.get_incide
 rpc!(v1::AddNoteRequest => v1::AddNoteResponse, MonitorClient.add_note, MonitorAddNote);
 rpc!(v1::RecordDrillRequest => v1::RecordDrillResponse, MonitorClient.record_drill, MonitorRecordDrill);
 rpc!(v1::AnnounceDrillRequest => v1::AnnounceDrillResponse, DrillsClient.announce, DrillsAnnounce);
+rpc!(v1::SetSwitchRequest => v1::SetSwitchResponse, RolloutsClient.set_switch, RolloutsSetSwitch);
+rpc!(v1::ListSwitchesRequest => v1::ListSwitchesResponse, RolloutsClient.list_switches, RolloutsListSwitches);
+rpc!(v1::RecordStepRequest => v1::RecordStepResponse, RolloutsClient.record_step, RolloutsRecordStep);
 rpc!(v1::ListDrillsRequest => v1::ListDrillsResponse, MonitorClient.list_drills, MonitorListDrills);
 rpc!(StatusRequest => StatusResponse, MaintenanceClient.status, MaintenanceStatus);
 rpc!(HashKvRequest => HashKvResponse, MaintenanceClient.hash_kv, MaintenanceHashKV);

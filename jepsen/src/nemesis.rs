@@ -41,6 +41,7 @@ mod requirements;
 mod scarcity;
 pub mod schedule;
 mod state_loss;
+mod switches;
 pub mod target;
 mod zones;
 

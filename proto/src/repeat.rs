@@ -106,7 +106,9 @@ impl Rpc {
             | KeyspacesAlter
             | KeyspacesDrop
             | MembershipJoin
-            | MonitorAddNote => Class::Once,
+            | MonitorAddNote
+            | RolloutsSetSwitch
+            | RolloutsRecordStep => Class::Once,
 
             BackupsRaiseRevision
             | BackupsLoad
@@ -164,6 +166,7 @@ impl Rpc {
             | PlacementWhatIf
             | ReportsHistory
             | ReportsListKeys
+            | RolloutsListSwitches
             | UsersGetDefaultKeyspace
             | HealthCheck
             | HealthWatch

@@ -163,6 +163,7 @@ impl Kind {
             Fault::BusyMachine => Kind::Hidden("nodes do not report the load of their machine"),
             Fault::Compact
             | Fault::Defrag
+            | Fault::FlipSwitches
             | Fault::MoveLeader
             | Fault::MoveHome
             | Fault::ChangeVoters

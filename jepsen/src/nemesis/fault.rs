@@ -70,6 +70,7 @@ pub enum Fault {
     Upgrade,
     Compact,
     Defrag,
+    FlipSwitches,
     MoveLeader,
     MoveHome,
     ChangeVoters,
@@ -134,6 +135,7 @@ impl Fault {
                 | Fault::DirectionToLeader
                 | Fault::Compact
                 | Fault::Defrag
+                | Fault::FlipSwitches
                 | Fault::MoveLeader
                 | Fault::MoveHome
                 | Fault::ChangeVoters
@@ -197,6 +199,7 @@ impl Fault {
             | Fault::IdleConnections
             | Fault::Compact
             | Fault::Defrag
+            | Fault::FlipSwitches
             | Fault::MoveLeader
             | Fault::BusyMachine => SetsBack::NoNode,
         }

@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 
 use super::{
     ActiveFaults, Fault, busy, disk, injected::Injected, join_and_remove, network, placement,
-    process, scarcity, state_loss, zones,
+    process, scarcity, state_loss, switches, zones,
 };
 use crate::cluster::FaultError;
 
@@ -62,6 +62,7 @@ pub(super) async fn inject(
         Fault::OldCopyLeader => state_loss::old_copy_leader(active, rng).await,
         Fault::Upgrade => process::upgrade(active, rng).await,
         Fault::Defrag => process::defrag(active, rng).await,
+        Fault::FlipSwitches => switches::flip(active, rng).await,
         Fault::Compact => process::compact(active).await,
         Fault::MoveLeader => process::move_leader(active, rng).await,
         Fault::MoveHome => placement::move_home(active, rng).await,

@@ -314,6 +314,11 @@ pub const FAULTS: &[(&str, Fault, &str)] = &[
     ("compact", Fault::Compact, "old versions are compacted away"),
     ("defrag", Fault::Defrag, "one node frees its unused space"),
     (
+        "flip-switches",
+        Fault::FlipSwitches,
+        "the kill switches are turned off and on, in the cluster and in single zones",
+    ),
+    (
         "upgrade",
         Fault::Upgrade,
         "a node of the earlier release restarts with the program under test (see --old-bin)",

@@ -50,7 +50,7 @@ fn fields(fault: Fault) -> Option<&'static [Field]> {
         PartitionOne | PartitionLeader | PartitionHalves | PartitionRing | ZoneCut => &[ISOLATE],
         TearLog | TruncateLog | FlipBit | Wipe | LoseLog | OldCopyFollower => &[KILL, DATA_DIR],
         OldCopyLeader => &[KILL, PAUSE, DATA_DIR],
-        Compact | Defrag | MoveLeader | MoveHome | ChangeVoters | BusyMachine => &[],
+        Compact | Defrag | FlipSwitches | MoveLeader | MoveHome | ChangeVoters | BusyMachine => &[],
         // These faults need control of single links, and a cluster file can only isolate a whole node.
         KillSilently | LaggingCandidate | IsolateOne | PartitionOneWay | PartitionDirection
         | PartitionClients | DirectionFollowers | DirectionFromLeader | DirectionToLeader

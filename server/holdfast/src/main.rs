@@ -161,9 +161,11 @@ fn start(source: &Source, check: bool) -> ExitCode {
         tracing::warn!("{warning}");
     }
     #[cfg(target_os = "linux")]
-    let teardown = teardown::Teardown::start().inspect_err(|error| {
+    let teardown = config.node.memory_process.then(teardown::Teardown::start);
+    #[cfg(target_os = "linux")]
+    if let Some(Err(error)) = &teardown {
         tracing::info!(%error, "no second process can free this node's memory; peers will notice a kill later");
-    });
+    }
     let outcome = run(Some(config.node.worker_threads), serve(config));
     #[cfg(target_os = "linux")]
     drop(teardown);

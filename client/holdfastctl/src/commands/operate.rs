@@ -23,6 +23,7 @@ mod readiness;
 mod rolling_restart;
 mod slo;
 mod start_command;
+mod switch;
 mod upgrade;
 mod waiting;
 
@@ -78,6 +79,11 @@ pub enum OperateCommand {
     /// and quarantines, and by a comparison of its data with the unchanged replicas.
     #[command(after_help = rolling_restart::EXAMPLES)]
     RollingRestart(rolling_restart::RollingRestartArgs),
+    /// Turn an optional mechanism off or on, without a restart
+    ///
+    /// Use this if you suspect a fault in a mechanism. The cluster gives the same answers without it, but more slowly.
+    #[command(subcommand, after_help = switch::EXAMPLES)]
+    Switch(switch::SwitchCommand),
     /// List and enable the features that are available after an upgrade
     #[command(subcommand, after_help = feature::EXAMPLES)]
     Feature(feature::FeatureCommand),
@@ -108,6 +114,7 @@ impl OperateCommand {
             Self::RollingRestart(args) => {
                 rolling_restart::run(client, &global.dialer()?, &args, screen).await
             }
+            Self::Switch(command) => switch::run(client, command, screen).await,
             Self::Feature(command) => feature::run(client, command, screen).await,
         }
     }

@@ -99,6 +99,11 @@ pub(super) const CHOICES: &[Choice] = &[
             --user-watches-max=40 --auth-staleness-max-ms=3s"),
         ("audit-log", "-- --audit-to=stdout --audit-keys=true --log-format=json"),
     ] },
+    Choice { name: "switches", values: &[
+        ("all-on", ""),
+        ("flip-switches", "--nemesis=flip-switches"),
+        ("one-process", "-- --memory-process=false"),
+    ] },
     Choice { name: "entrance", values: &[
         ("nodes", ""),
         ("forwarders", "--through=forwarders"),
@@ -196,6 +201,9 @@ pub(super) const EXCLUDED: &[&[&str]] = &[
     &["append", "mixed-values"],
     // The checker of watches must know when a compaction ran.
     &["watch", "auto-compaction"],
+    // The last release has no switches.
+    &[UPGRADED, "flip-switches"],
+    &[UPGRADED, "one-process"],
     // With the last release, a real power cut can destroy the state of sled.
     &[UPGRADED, "sled", "power"],
 ];

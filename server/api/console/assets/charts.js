@@ -1,4 +1,4 @@
-// Charts of a series. Each node has a line. Elections, incidents, outages and nodes that were down are marked.
+// Charts of a series. Each node has a line. Elections, changes, incidents, outages and downtimes are marked.
 
 import { report } from "./api.js";
 import { memberLink, memberName, rate } from "./cluster.js";
@@ -79,6 +79,16 @@ function elections(series, times, tracks) {
   });
 }
 
+/** The steps of rolls, and the turns of switches. @param {Message[]} events @param {number} stepMs @returns {Mark[]} */
+function changes(events, stepMs) {
+  return events.flatMap(({ kind, subject, text, at_ms }) => {
+    if (kind !== "roll" && kind !== "switch") return [];
+    // The reason after a colon is too long for a chart. The page of events has it.
+    const summary = `${subject}: ${text?.split(": ")[0]}`;
+    return [{ kind: "change", fromMs: Number(at_ms) - stepMs, toMs: Number(at_ms), text: summary }];
+  });
+}
+
 /** @param {Series} series @param {number[]} times @param {Message} member @param {number} [downSinceMs] */
 function downtimes(series, times, member, downSinceMs = Number.POSITIVE_INFINITY) {
   const text = `${memberName(member)} ${Number.isFinite(downSinceMs) ? "is" : "was"} down`;
@@ -127,6 +137,8 @@ export class Charts {
   incidents = [];
   /** @type {Mark[]} */
   outages = [];
+  /** The cluster's events. Those of rolls and switches are marked. @type {Message[]} */
+  events = [];
 
   /**
    * @param {import("./page.js").Page} page
@@ -164,7 +176,8 @@ export class Charts {
     });
     const incidents = this.incidents.filter((it) => it.began_at_ms <= toMs && !(it.ended_at_ms < fromMs));
     const stops = this.outages.filter((it) => it.fromMs <= toMs && it.toMs >= fromMs);
-    const marks = [...stops, ...down, ...elections(series, times, tracks), ...incidents.map(incidentMark)];
+    const changed = changes(this.events, stepMs).filter((it) => it.toMs <= toMs && it.toMs >= fromMs);
+    const marks = [...stops, ...down, ...elections(series, times, tracks), ...changed, ...incidents.map(incidentMark)];
     // The newest step may still lack the points of some nodes.
     const settled = times.findLastIndex((at) => at <= toMs - stepMs && series.at(at).length);
     for (const [measure, plot] of this.plots) {
@@ -213,6 +226,7 @@ function markKeys(marks, incidents) {
     ...(down.size ? [key("down", [...down].join(", "))] : []),
     ...(marks.some((mark) => mark.kind === "outage") ? [key("outage", "time without writes")] : []),
     ...(marks.some((mark) => mark.kind === "election") ? [key("election", "election")] : []),
+    ...(marks.some((mark) => mark.kind === "change") ? [key("change", link("roll or switch", "events"))] : []),
     ...incidents.slice(0, 3).map(({ id, drill, began_at_ms }) => {
       const text = `${drill ? "drill" : "incident"} at ${time(began_at_ms).slice(11)}`;
       return key("incident", link(text, "incident", { id }));
@@ -268,8 +282,15 @@ export class LiveCharts extends Charts {
       const before = JSON.stringify(this.incidents);
       if (answer) this.incidents = answer.incidents ?? [];
       if (JSON.stringify(this.incidents) !== before) cluster.draw();
-      if (answer) await this.#loadOutages(keyspace);
+      if (answer) await Promise.all([this.#loadOutages(keyspace), this.#loadEvents()]);
     });
+  }
+
+  async #loadEvents() {
+    const since_ms = Math.max(Math.round(this.series.nowMs - spanMs), 0);
+    const answer = await report("events", { since_ms }).catch(() => null);
+    if (answer) this.events = answer.events ?? [];
+    this.#draw();
   }
 
   /** The list of incidents does not say when writes stopped. @param {string} keyspace Empty for all. */

@@ -4,7 +4,7 @@ import { element, fill } from "./dom.js";
 import { time } from "./format.js";
 
 /** @typedef {{name: string, colour: string, values: (number | null)[]}} Line */
-/** @typedef {{kind: "down" | "outage" | "incident" | "election", fromMs: number, toMs: number, text: string}} Mark */
+/** @typedef {{kind: keyof typeof MARK_COLOURS, fromMs: number, toMs: number, text: string}} Mark */
 
 /** Defined by the script in `vendor/`. @type {any} */
 const uPlot = Reflect.get(globalThis, "uPlot");
@@ -12,7 +12,13 @@ const uPlot = Reflect.get(globalThis, "uPlot");
 const [HEIGHT, AXIS_WIDTH] = [140, 62];
 /** These colours suit the light and the dark theme. */
 const GRID = "#8892a033";
-export const MARK_COLOURS = { down: "#e5484d30", outage: "#e5a00040", incident: "#e5a000", election: "#8892a0" };
+export const MARK_COLOURS = {
+  down: "#e5484d30",
+  outage: "#e5a00040",
+  incident: "#e5a000",
+  election: "#8892a0",
+  change: "#c061cb",
+};
 const BINARY_STEPS = Array.from({ length: 50 }, (_, power) => 2 ** power);
 
 /** @param {string} colour @param {string} [className] */
@@ -121,6 +127,10 @@ export class Plot {
       ctx.fillStyle = MARK_COLOURS[kind];
       if (kind === "down" || kind === "outage") ctx.fillRect(x(toMs) - width, bbox.top, width, bbox.height);
       if (kind === "incident") ctx.fillRect(x(toMs) - width, bbox.top - 4 * pixel, width, 3 * pixel);
+      if (kind === "change") {
+        ctx.fillRect(Math.round(x(toMs)), bbox.top, pixel, bbox.height);
+        ctx.fillRect(Math.round(x(toMs)) - 2 * pixel, bbox.top, 5 * pixel, 5 * pixel);
+      }
       if (kind !== "election") continue;
       for (let y = 0; y < bbox.height; y += 6 * pixel)
         ctx.fillRect(Math.round(x(toMs)), bbox.top + y, pixel, 3 * pixel);

@@ -192,6 +192,10 @@ pub const fn declared(rpc: Rpc) -> Declaration {
 
         Rpc::DrillsAnnounce => row(Root, Admin, LOCAL, Unary, Brief, &[]),
 
+        Rpc::RolloutsListSwitches => row(Observer, Status, LOCAL, Unary, Brief, &[]),
+        Rpc::RolloutsSetSwitch    => row(Root,     Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::RolloutsRecordStep   => row(Root,     Admin,  LOCAL, Unary, Brief, &[]),
+
         Rpc::TokensRotateSecret => row(Root, Auth, LOCAL, Unary, Brief, &[]),
 
         Rpc::UsersSetDefaultKeyspace => row(Root,     Auth, LOCAL, Unary, Brief, &[]),

@@ -8,4 +8,5 @@ pub(crate) mod monitor;
 pub(crate) mod overview;
 pub(crate) mod placement;
 pub(crate) mod reports;
+pub(crate) mod rollouts;
 pub(crate) mod sessions;

@@ -19,8 +19,8 @@ use holdfast_proto::{
     metadata::{KEYSPACE_DOMAINS, TRACEPARENT},
     v1::{
         admin_server, backups_server, drills_server, keyspaces_server, membership_server,
-        monitor_server, placement_server, reports_server, sessions_server, tokens_server,
-        users_server,
+        monitor_server, placement_server, reports_server, rollouts_server, sessions_server,
+        tokens_server, users_server,
     },
     v3electionpb::election_server,
     v3lockpb::lock_server,
@@ -54,6 +54,7 @@ use crate::{
         overview::AdminService,
         placement::PlacementService,
         reports::ReportsService,
+        rollouts::RolloutsService,
         sessions::SessionsService,
     },
     etcd::{
@@ -96,6 +97,7 @@ const CLIENT_SERVICES: Served = &[
     placement_server::SERVICE_NAME,
     reports_server::SERVICE_NAME,
     drills_server::SERVICE_NAME,
+    rollouts_server::SERVICE_NAME,
     sessions_server::SERVICE_NAME,
     tokens_server::SERVICE_NAME,
     users_server::SERVICE_NAME,
@@ -187,6 +189,10 @@ fn client_routes(kv: Arc<KvService>, context: &Arc<ServiceContext>) -> Routes {
         ))
         .add_service(routes::drills(
             Arc::new(MonitorService(shared())),
+            default_max,
+        ))
+        .add_service(routes::rollouts(
+            Arc::new(RolloutsService(shared())),
             default_max,
         ))
         .add_service(routes::reports(

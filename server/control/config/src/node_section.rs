@@ -55,6 +55,8 @@ pub struct NodeConfig {
     pub peer_routes: Vec<PeerRoute>,
     /// Threads that serve requests and replicate. 0 before `resolve` means one for each core.
     pub worker_threads: usize,
+    /// Whether a second process frees the memory of a killed node.
+    pub memory_process: bool,
     /// Domains whose direct subdomains name keyspaces.
     pub keyspace_domains: Vec<String>,
 }
@@ -177,6 +179,9 @@ section! {
         peer_routes: Vec<PeerRoute> = Vec::new(), Routes, "peer-route", "the peers' own URLs";
         /// Number of threads for requests and replication. If nodes share a machine, divide its cores among them.
         worker_threads: usize = 0, Integer, "worker-threads", "one for each core";
+        /// Start the second process, holdfast-memory, which lets the peers notice a crash sooner. Turn it off with
+        /// --memory-process=false.
+        memory_process: bool = true, Switch, "memory-process";
         /// Domains whose subdomains select a keyspace. With example.com, a request to orders.example.com uses the
         /// keyspace `orders`.
         keyspace_domains: Vec<String> = vec!["localhost".to_owned()], Domains, "keyspace-domains", "localhost";
@@ -208,6 +213,7 @@ impl From<NodeConfig> for NodeSection {
             advertise_peer_url: node.advertise_peer_url,
             peer_routes: node.peer_routes,
             worker_threads: node.worker_threads,
+            memory_process: node.memory_process,
             keyspace_domains: node.keyspace_domains,
         }
     }
@@ -233,6 +239,7 @@ impl From<NodeSection> for NodeConfig {
             advertise_peer_url: node.advertise_peer_url,
             peer_routes: node.peer_routes,
             worker_threads: node.worker_threads,
+            memory_process: node.memory_process,
             keyspace_domains: node.keyspace_domains,
         }
     }

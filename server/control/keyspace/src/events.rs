@@ -43,6 +43,10 @@ pub enum Kind {
     Autopilot,
     /// A feature was enabled.
     Feature,
+    /// An optional mechanism was turned off or on.
+    Switch,
+    /// A rolling restart has made a step.
+    Roll,
 }
 
 impl Kind {
@@ -58,6 +62,8 @@ impl Kind {
             Self::Backup => "backup",
             Self::Autopilot => "autopilot",
             Self::Feature => "feature",
+            Self::Switch => "switch",
+            Self::Roll => "roll",
         }
     }
 }

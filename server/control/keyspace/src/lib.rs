@@ -13,6 +13,7 @@
 //! | --- | --- |
 //! | keyspaces | [`name`] and [`placement_spec`] check them; `deletion` frees a dropped name |
 //! | members | [`roster`] |
+//! | kill switches | [`switches`] |
 //! | logs for operators | [`events`], [`EventRecorder`], [`placement_decisions`] |
 //!
 //! # The groups of a node
@@ -43,6 +44,7 @@ mod registry;
 pub mod replacement;
 pub mod revisions;
 pub mod roster;
+pub mod switches;
 
 use std::{
     collections::{HashMap, HashSet},

@@ -41,15 +41,18 @@ use holdfast_planted::planted;
 use holdfast_wal::DroppedGroups;
 
 use super::{Deletion, Keyspaces, SYSTEM, SYSTEM_GROUP, events::Events, placement_spec};
-use crate::{placement_decisions, roster::Members};
+use crate::{placement_decisions, roster::Members, switches::Switches};
 
 /// Reads and changes the cluster's records through this node's replica of `system`.
 pub struct Registry {
+    node: NodeId,
     keyspaces: Arc<Keyspaces>,
     /// The members of the cluster.
     pub members: Arc<Members>,
     /// This node's queue of cluster events.
     pub events: Events,
+    /// The kill switches that hold on this node.
+    pub switches: Switches,
     /// Caches the last read. It is valid while the revision of `system` is unchanged.
     last: Mutex<Option<Arc<Contents>>>,
 }
@@ -58,9 +61,11 @@ impl Registry {
     /// Creates the registry of `node`. It finds the system group in `keyspaces`.
     pub fn new(node: NodeId, keyspaces: Arc<Keyspaces>, members: Arc<Members>) -> Self {
         Self {
+            node,
             keyspaces,
             members,
             events: Events::new(node),
+            switches: Switches::default(),
             last: Mutex::default(),
         }
     }
@@ -138,6 +143,7 @@ impl Registry {
                 ..self.system_keyspace()
             };
             self.rank_leaders(group, &system);
+            self.follow_switches(group);
             return;
         }
         let contents = self.known();
@@ -157,6 +163,7 @@ impl Registry {
 
     fn configure(&self, group: &Group, keyspace: &Keyspace) {
         self.rank_leaders(group, keyspace);
+        self.follow_switches(group);
         group.set_limits(placement_spec::limits(keyspace));
         group.set_alarms(self.raised_alarms(keyspace.group_id));
     }

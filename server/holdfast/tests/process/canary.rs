@@ -66,6 +66,9 @@ async fn stopped_roll(
         !output.status.success() && text.contains("\tundone"),
         "{text}"
     );
+    let events = holdfastctl(cluster, "events --kind roll").output().await;
+    let events = String::from_utf8(events.unwrap().stdout).unwrap();
+    assert!(events.contains("restarts, as node 1 of 3"), "{events}");
     text
 }
 

@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_client::proto::v1::{KeyspaceSettings, NodeHealth, PlacedKeyspace};
+use holdfast_client::proto::v1::{KeyspaceSettings, NodeHealth, PlacedKeyspace, SetSwitchRequest};
 use holdfast_links::{LinkFault, LinkState, carry};
 use holdfast_server::config::PeerRoute;
 use holdfast_testing::wait::holds_in;
@@ -65,7 +65,7 @@ async fn sent_bytes(cluster: &Cluster, from: u64, to: u64) -> usize {
 /// A put and a get through a follower must be faster than an answer from the distant leader could be. So a slow machine
 /// cannot make this test pass by mistake.
 #[test]
-fn a_follower_answers_before_the_leader_could() {
+fn a_follower_answers_before_the_leader_could_unless_its_switch_is_off() {
     run(async |rng| {
         let (cluster, _) = start(rng, [200, 200, 20]).await;
         let home = KeyspaceSettings {
@@ -76,7 +76,7 @@ fn a_follower_answers_before_the_leader_could() {
         client.create_keyspace("far", home).await.unwrap();
         until_led_by(&cluster, "far", 1, 2, PATIENCE).await;
         let client = client.keyspace("far").unwrap();
-        until("one round trip", PATIENCE, async || {
+        let put_and_get_ms = async || {
             let start = Instant::now();
             let put = client.put("key", "value").await.unwrap();
             let put_ms = start.elapsed().as_millis();
@@ -84,13 +84,33 @@ fn a_follower_answers_before_the_leader_could() {
                 client.get("key").await.unwrap().kvs[0].mod_revision,
                 put.header.unwrap().revision
             );
-            let get_ms = start.elapsed().as_millis() - put_ms;
-            let is_early = (200..400).contains(&put_ms) && get_ms < 200;
-            is_early
-                .then_some(())
-                .ok_or(format!("put {put_ms} ms, get {get_ms} ms"))
+            (put_ms, start.elapsed().as_millis() - put_ms)
+        };
+        until("one round trip", PATIENCE, async || {
+            let (put_ms, get_ms) = put_and_get_ms().await;
+            holds_in(
+                (200..400).contains(&put_ms) && get_ms < 200,
+                (put_ms, get_ms),
+            )
         })
         .await;
+
+        let off = SetSwitchRequest {
+            mechanism: "follower-commit".into(),
+            zone: "zone-b".into(),
+            is_off: true,
+        };
+        client.set_switch(off).await.unwrap();
+        until("the switch is off", PATIENCE, async || {
+            let switches = client
+                .switches(&cluster.node(2).client_url())
+                .await
+                .unwrap();
+            holds_in(switches[0].is_off, &switches)
+        })
+        .await;
+        let (put_ms, get_ms) = put_and_get_ms().await;
+        assert!(put_ms >= 400 && get_ms >= 200, "{put_ms}, {get_ms}");
     });
 }
 

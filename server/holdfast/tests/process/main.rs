@@ -65,6 +65,7 @@ mod roles;
 mod rolling;
 mod stale_reads;
 mod stopping;
+mod switches;
 mod teardown;
 mod tls;
 mod users;

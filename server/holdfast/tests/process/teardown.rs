@@ -15,12 +15,16 @@ fn has_memory(pid: u32) -> bool {
     status(pid, "VmRSS:").is_some()
 }
 
-/// Returns the only child process of a node.
-fn teardown_of(node: &Node) -> u32 {
+fn children_of(node: &Node) -> Vec<u32> {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
     let parent = Some(node.pid().to_string());
-    let children = Vec::from_iter(pids.filter(|pid| status(*pid, "PPid:") == parent));
+    Vec::from_iter(pids.filter(|pid| status(*pid, "PPid:") == parent))
+}
+
+/// Returns the only child process of a node.
+fn teardown_of(node: &Node) -> u32 {
+    let children = children_of(node);
     assert_eq!(children.len(), 1, "{children:?}");
     assert_eq!(status(children[0], "Name:").unwrap(), "holdfast-memory");
     children[0]
@@ -39,6 +43,15 @@ fn hold_pipes_open(pid: u32) -> Vec<fs::File> {
 async fn until_holds(what: &str, holds: impl Fn() -> bool) {
     let check = async || holds().then_some(()).ok_or("not yet".to_owned());
     until(what, PATIENCE, check).await;
+}
+
+#[test]
+fn a_setting_turns_the_second_process_off() {
+    run(async |rng| {
+        let mut cluster = Cluster::down(rng, |config| config.node.memory_process = false);
+        cluster.start_all_and_wait().await;
+        assert_eq!(children_of(cluster.node(1)), [0; 0]);
+    });
 }
 
 #[test]

@@ -19,7 +19,7 @@ pub const EXAMPLES: &str = "Examples:
   holdfastctl events --since 1h --kind election,suspicion
   holdfastctl events --subject default --last 10 -o json";
 
-const KINDS: [&str; 9] = [
+const KINDS: [&str; 11] = [
     "election",
     "suspicion",
     "member",
@@ -29,6 +29,8 @@ const KINDS: [&str; 9] = [
     "backup",
     "autopilot",
     "feature",
+    "switch",
+    "roll",
 ];
 
 #[derive(Debug, Args)]

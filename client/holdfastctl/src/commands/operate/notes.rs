@@ -1,5 +1,5 @@
 //! The notes that `status` prints: an autopilot pause, joining and leaving members, features that can be enabled,
-//! differences between nodes, and their warnings.
+//! mechanisms that are off, differences between nodes, and their warnings.
 //!
 //! Failed requests are ignored. etcd and older nodes have no such data, and `status` already reports unreachable nodes.
 
@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 
 use super::{
     autopilot::pause_note, differences, feature::Features, metrics::Metrics, node::member_list,
+    switch::Switches,
 };
 
 /// The longest time by which a hanging node can delay `status`.
@@ -24,6 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Notes {
     list: Option<ListMembersResponse>,
     available_features: Vec<String>,
+    switches: Switches,
     differences: Vec<String>,
     /// The warnings that each node reports, by node id.
     pub warnings: BTreeMap<u64, Vec<String>>,
@@ -44,9 +46,10 @@ impl Notes {
             let metrics = Metrics::fetch(dialer, &node.client_url, TIMEOUT).await;
             Some((node.id, metrics.ok()?))
         });
-        let (list, features, mut warnings, metrics) = tokio::join!(
+        let (list, features, switches, mut warnings, metrics) = tokio::join!(
             quick.node_list(),
             Features::ask(&quick, nodes.values()),
+            Switches::ask(client, nodes.values()),
             join_all(warnings),
             join_all(metrics)
         );
@@ -55,6 +58,7 @@ impl Notes {
             list: list.ok(),
             warnings: warnings.into_iter().collect(),
             available_features: features.available(),
+            switches,
             differences: differences::between(&Vec::from_iter(metrics.into_iter().flatten())),
         }
     }
@@ -82,6 +86,7 @@ impl Notes {
                 self.available_features.join(", ")
             ));
         }
+        lines.extend(self.switches.notes());
         lines.extend(self.differences.iter().cloned());
         for (id, warnings) in &self.warnings {
             lines.extend(
@@ -104,6 +109,7 @@ impl Notes {
             "is_settled": list.is_settled,
             "members": members.collect::<Value>(),
             "available_features": self.available_features,
+            "switches": self.switches.json(),
             "differences": self.differences,
         })
     }

@@ -45,6 +45,9 @@ Examples:
   holdfastctl rolling-restart --dry-run \
     --command 'ssh "$NODE_HOST" sudo systemctl restart holdfast'"#;
 
+/// The longest time by which an event delays the roll.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
+
 #[derive(Debug, Args)]
 pub struct RollingRestartArgs {
     /// The shell command that restarts one node
@@ -201,6 +204,8 @@ impl Roll<'_> {
             warn(format_args!(
                 "restarting {label} in {zone} ({number} of {count})"
             ));
+            self.record(step, format!("restarts, as node {number} of {count}"))
+                .await;
             step.outcome = Outcome::Changed;
             // A signal does not end the command, because that could leave the node stopped.
             let status = restart.run(&self.args.command, step).await?;
@@ -218,11 +223,34 @@ impl Roll<'_> {
             });
             if let Err(failure) = checked.await {
                 self.undo_after(&failure, step).await;
+                let change = match step.outcome {
+                    Outcome::Undone => "was undone",
+                    _ => "was not undone",
+                };
+                self.record(
+                    step,
+                    format!("stopped the roll, and its change {change}: {failure}"),
+                )
+                .await;
                 return Err(failure);
             }
             step.outcome = Outcome::Passed;
+            let text = match &step.findings[..] {
+                [] => "is back".to_owned(),
+                findings => format!(
+                    "is back; its verdict as a canary is {}",
+                    canary::worst(findings)
+                ),
+            };
+            self.record(step, text).await;
         }
         Ok(())
+    }
+
+    /// Adds an event to the cluster. A roll must work without that: on an older version, or to regain a quorum.
+    async fn record(&self, step: &Step, text: String) {
+        let quick = self.client.with_timeout(RECORD_TIMEOUT);
+        let _ = quick.record_roll(&step.name, &text).await;
     }
 
     async fn prepare(&self, step: &Step) -> Restart<'_> {

@@ -120,6 +120,7 @@ function incidentCharts(page) {
   const show = async (incident) => {
     const fromMs = incident.began_at_ms - MARGIN_MS;
     const endMs = Number(incident.ended_at_ms ?? Number.POSITIVE_INFINITY) + MARGIN_MS;
+    charts.events = incident.timeline ?? [];
     for (const node of incident.chart ?? []) fine.add(node);
     /** @param {Series} series */
     const complete = async (series) => {

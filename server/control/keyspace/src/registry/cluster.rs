@@ -1,8 +1,12 @@
-//! The records about the cluster itself: its roster, the pause of automatic actions, and its events.
+//! The records about the cluster itself: its roster, the pause of automatic actions, its kill switches and its events.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
+use holdfast_consensus::group::Group;
 use holdfast_proto::{
     etcdserverpb::RequestOp,
     v1::{ClusterEvent, Keyspace, Roster},
@@ -11,12 +15,13 @@ use prost::Message;
 
 use super::{
     ChangeError, ReadError, Registry,
-    records::{PAUSE, ROSTER, decode, delete_range, put, stored, unconditional},
+    records::{PAUSE, ROSTER, SWITCHES, decode, delete_range, put, stored, unconditional},
 };
 use crate::{
     SYSTEM, SYSTEM_GROUP,
-    events::{self, wall_clock_ms},
+    events::{self, Kind, wall_clock_ms},
     limits,
+    switches::{Mechanism, state_name},
 };
 
 impl Registry {
@@ -76,8 +81,54 @@ impl Registry {
         self.read(deadline).await.map(drop)
     }
 
+    /// Turns a mechanism off or on in `zone`. The empty zone stands for the cluster, and overrides all single zones.
+    ///
+    /// It makes no linearizable read, because the way of reading may be what has to be turned off.
+    pub async fn set_switch(
+        &self,
+        mechanism: Mechanism,
+        zone: &str,
+        is_off: bool,
+        deadline: Instant,
+    ) -> Result<(), ChangeError> {
+        let zones = BTreeSet::from_iter(self.members.zones().into_values());
+        let (key, state) = (
+            SWITCHES.to_owned() + &mechanism.record(zone),
+            state_name(is_off),
+        );
+        let mut change = vec![put(key.clone(), state)];
+        let scope = if zone.is_empty() {
+            let end = format!("{SWITCHES}{}0", mechanism.name());
+            change.push(delete_range(key + "\0", end.into()));
+            "all zones"
+        } else if zones.contains(zone) {
+            zone
+        } else {
+            let zones = Vec::from_iter(zones).join(", ");
+            return Err(ChangeError::Refused(format!(
+                "zone: must be one of {zones}"
+            )));
+        };
+        self.changed(unconditional(change), deadline).await?;
+        let text = format!("an operator turned it {state} in {scope}");
+        self.events.record(Kind::Switch, mechanism.name(), text);
+        Ok(())
+    }
+
+    /// Makes this node's switches follow the local registry, and passes them to `group`.
+    pub(super) fn follow_switches(&self, group: &Group) {
+        if group.id() == SYSTEM_GROUP
+            && let Ok(contents) = self.local(group)
+        {
+            let zone = self.members.zones().remove(&self.node).unwrap_or_default();
+            self.switches.follow(&contents.switches, &zone);
+        }
+        let is_off = self.switches.is_off(Mechanism::FollowerCommit);
+        group.raft().turn_off_follower_commit(is_off);
+    }
+
     /// Writes this node's queued events, and removes the oldest beyond the bound. Safe to repeat.
-    pub(crate) async fn write_events(&self, deadline: Instant) -> Result<(), ChangeError> {
+    pub async fn write_events(&self, deadline: Instant) -> Result<(), ChangeError> {
         let queued = self.events.queued();
         if queued.is_empty() {
             return Ok(());

@@ -11,6 +11,7 @@
 //!   registry/ending/NAME     KeyspaceRecord             a dropped or replaced keyspace that a quorum may still serve
 //!   registry/members         Roster                     the members of the cluster
 //!   registry/pause           decimal number             end of the pause of automatic actions, in ms since 1970
+//!   registry/switches/M/ZONE "off" or "on"              the kill switch of mechanism M; without ZONE, of the cluster
 //! ```
 //!
 //! Ids in keys have 20 digits. Dropped groups with consecutive ids share one record. Its key has the last id, and its
@@ -43,7 +44,7 @@ use holdfast_wal::DroppedGroups;
 use prost::Message;
 
 use super::error::ReadError;
-use crate::{DEFAULT, DEFAULT_GROUP, Deletion};
+use crate::{DEFAULT, DEFAULT_GROUP, Deletion, switches};
 
 const KEYSPACES: &str = "registry/keyspace/";
 const DROPPED: &str = "registry/dropped/";
@@ -57,6 +58,7 @@ const ALARMS: &str = "registry/alarms/";
 const NEXT_GROUP: &str = "registry/next-group";
 pub(super) const ROSTER: &str = "registry/members";
 pub(super) const PAUSE: &str = "registry/pause";
+pub(super) const SWITCHES: &str = "registry/switches/";
 const ALL: (&[u8], &[u8]) = (b"registry/", b"registry0");
 
 /// The first group id after those of `system` and `default`.
@@ -82,6 +84,7 @@ pub struct Contents {
     pub settled_homes: BTreeSet<GroupId>,
     /// When automatic actions resume, in milliseconds since 1970.
     pub(crate) paused_until_ms: u64,
+    pub(crate) switches: switches::Recorded,
     /// Automatic home zones by group. They are held here during decoding, until the keyspace's record is read.
     pub(crate) homes: BTreeMap<GroupId, String>,
     /// Auto-compaction settings by group. They are held here during decoding, until the keyspace's record is read.
@@ -222,6 +225,9 @@ impl Contents {
             let id = id.parse().map_err(|_| damaged("no number".to_owned()))?;
             let record: AlarmsRecord = decode(kv)?;
             self.alarms.insert(id, (record.alarms, kv.mod_revision));
+        } else if let Some(name) = key.strip_prefix(SWITCHES) {
+            let is_off = kv.value == switches::state_name(true);
+            self.switches.insert(name.to_owned(), is_off);
         } else if key == NEXT_GROUP {
             let number = std::str::from_utf8(&kv.value).ok();
             let number = number.and_then(|number| number.parse().ok());

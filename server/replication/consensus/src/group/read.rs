@@ -275,7 +275,8 @@ impl Group {
     /// until it succeeds, finds a queue full, or has taken longer than any caller waits.
     async fn read_round(&self) -> Result<(), GroupError> {
         let deadline = Instant::now() + self.raft.read_round_max();
-        if self.raft.is_distant() && Box::pin(self.read_nearby()).await {
+        let reads_nearby = self.raft.is_distant() && !self.raft.is_follower_commit_off();
+        if reads_nearby && Box::pin(self.read_nearby()).await {
             return Ok(());
         }
         let mut retry = self.leader_retry(deadline);

@@ -113,6 +113,16 @@ impl RaftGroup {
         self.synced.is_distant.load(Ordering::Relaxed)
     }
 
+    /// Sets the kill switch. While it is off, this node sends no notice, commits by none, and reads through the leader.
+    /// Its read indexes still cover the notices that it has sent before.
+    pub fn turn_off_follower_commit(&self, is_off: bool) {
+        self.synced.is_off.store(is_off, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_follower_commit_off(&self) -> bool {
+        self.synced.is_off.load(Ordering::Relaxed)
+    }
+
     /// Records the notice of another voter.
     pub(crate) fn handle_synced(&self, notice: &peer::Synced) {
         let Some(entry) = notice.entry.filter(|_| notice.voter != self.node_id) else {
@@ -145,6 +155,9 @@ impl RaftGroup {
             planted_proof::proven,
         };
 
+        if self.is_follower_commit_off() {
+            return;
+        }
         let me = self.node_id;
         // Copy the synced log positions first. The membership is then at least as new as every entry that this node has
         // synced.

@@ -35,6 +35,8 @@ pub(super) struct Synced {
     pub changed: watch::Sender<()>,
     /// Some voter is far enough away that notices of syncs save more time than they cost.
     pub is_distant: AtomicBool,
+    /// An operator has turned follower commit and quorum reads off on this node.
+    pub is_off: AtomicBool,
     /// The last synced log position for which this node has sent its notices, or has withheld them.
     pub sent: Mutex<Option<Position>>,
     /// What this node, as the leader, has reported as synced. Followers may have committed it.

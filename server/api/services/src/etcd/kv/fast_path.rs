@@ -14,6 +14,7 @@
 //! - A client sees the same result on both paths. The library reports every malformed request: it also receives the
 //!   bytes that the fast path has already read.
 //! - A request whose answer may be large goes through the library, because its response is bounded there.
+//! - So does every request while the kill switch `fast-path` is off.
 
 use std::{
     convert::Infallible,
@@ -24,6 +25,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
+use holdfast_keyspace::switches::Mechanism;
 use holdfast_proto::{
     etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, kv_server},
     framing::{PREFIX_BYTES, framed},
@@ -133,7 +135,8 @@ where
         let deadline = deadline::of(&request);
         let plain = !request.headers().contains_key(protocol::ENCODING)
             && protocol::check_metadata(request.headers()).is_ok();
-        let call = Call::of(request.uri().path()).filter(|_| plain);
+        let is_on = !self.context.registry.switches.is_off(Mechanism::FastPath);
+        let call = Call::of(request.uri().path()).filter(|_| plain && is_on);
         // Pin the inner future in place, because it is most of a request's memory. The checks above run outside the
         // async block, so that they add nothing to its size.
         async move {
