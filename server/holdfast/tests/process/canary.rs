@@ -1,9 +1,11 @@
 //! `holdfastctl rolling-restart` brings a bad change. It must stop at the first node, and undo it there.
 
-use std::{process::Stdio, time::Duration};
+use std::{fs, process::Stdio, sync::Arc, time::Duration};
 
+use holdfast_links::{LinkFault, LinkState};
 use holdfast_proto::etcdserverpb::PutRequest;
 use holdfast_tls::{Credentials, Dialer, authority::Holder};
+use rand::Rng;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
     net::TcpStream,
@@ -11,6 +13,7 @@ use tokio::{
 };
 
 use crate::{
+    distance::route_to,
     harness::{Cluster, Node, run},
     integrity::alter_key,
     rolling::holdfastctl,
@@ -20,9 +23,21 @@ use crate::{
 /// The beginning of the line with which the tool starts to watch node 1.
 const WATCHING: &str = "holdfastctl: canary node-1: watching";
 
-/// Restarts node 1 with `change`. Calls `later` when the watch begins. Checks that the change goes no further and is
-/// undone, and returns what the tool has printed.
+/// Like [`roll_until_stop`], and checks that the change is undone.
 async fn stopped_roll(
+    cluster: &mut Cluster,
+    flags: &str,
+    change: impl Fn(&mut Node),
+    later: impl FnMut(&mut Node),
+) -> String {
+    let text = roll_until_stop(cluster, flags, change, later).await;
+    assert!(text.contains("\tundone"), "{text}");
+    text
+}
+
+/// Restarts node 1 with `change`. Calls `later` when the watch begins. Checks that the change goes no further, and
+/// returns what the tool has printed.
+async fn roll_until_stop(
     cluster: &mut Cluster,
     flags: &str,
     change: impl Fn(&mut Node),
@@ -62,13 +77,7 @@ async fn stopped_roll(
     }
     let output = tool.wait_with_output().await.unwrap();
     text += &String::from_utf8(output.stdout).unwrap();
-    assert!(
-        !output.status.success() && text.contains("\tundone"),
-        "{text}"
-    );
-    let events = holdfastctl(cluster, "events --kind roll").output().await;
-    let events = String::from_utf8(events.unwrap().stdout).unwrap();
-    assert!(events.contains("restarts, as node 1 of 3"), "{events}");
+    assert!(!output.status.success(), "{text}");
     text
 }
 
@@ -107,6 +116,11 @@ mod slow {
             };
             let text = stopped_roll(&mut cluster, "--canary-time 4s", change, |_| {}).await;
             assert!(text.contains("clients: bad: Put"), "{text}");
+            let events = holdfastctl(&cluster, "events --kind roll").output().await;
+            let events = String::from_utf8(events.unwrap().stdout).unwrap();
+            for event in ["restarts, as node 1 of 3", "its change was undone"] {
+                assert!(events.contains(event), "{events}");
+            }
         });
     }
 
@@ -116,25 +130,95 @@ mod slow {
         run(async |rng| {
             let mut cluster = secure_cluster(rng).await;
             let own = cluster.node(1).client_tls.clone().unwrap();
-            let [ca, cert, key] =
-                [own.ca, own.cert, own.key].map(|it| it.unwrap().display().to_string());
+            let renewed = issue(&cluster.dir().join("new-ca"), "node-1", Holder::Node(&[]));
+            // The operator already trusts the new CA, but the application does not.
+            let both_cas = cluster.dir().join("both-cas.pem");
+            let pems = [&own.ca, &renewed.ca].map(|it| fs::read(it.as_ref().unwrap()).unwrap());
+            fs::write(&both_cas, pems.concat()).unwrap();
+            let [ca, cert, key] = [&Some(both_cas), &own.cert, &own.key]
+                .map(|it| it.as_ref().unwrap().display().to_string());
             let flags = format!("--canary-time 4s --cacert {ca} --cert {cert} --key {key}");
-            let of_other_ca = issue(&cluster.dir().join("other"), "app", Holder::Client);
-            let dialer = Dialer::ToHost(Credentials::load(of_other_ca).unwrap());
+            let dialer = Dialer::ToHost(Credentials::load(own).unwrap());
+            let address = cluster.node(1).config.node.client_addr;
             let mut clients = JoinSet::new();
-            let reject = |node: &mut Node| {
-                let (address, dialer) = (node.config.node.client_addr, dialer.clone());
-                repeat(&mut clients, move || {
-                    let dialer = dialer.clone();
-                    async move {
-                        dialer
-                            .secure("127.0.0.1", TcpStream::connect(address).await?)
-                            .await
-                    }
+            repeat(&mut clients, move || {
+                let dialer = dialer.clone();
+                async move {
+                    dialer
+                        .secure("127.0.0.1", TcpStream::connect(address).await?)
+                        .await
+                }
+            });
+            let change = |node: &mut Node| {
+                node.configure(|config| {
+                    config.tls.cert_file = renewed.cert.clone().unwrap();
+                    config.tls.key_file = renewed.key.clone().unwrap();
                 });
+                node.start();
             };
-            let text = stopped_roll(&mut cluster, &flags, Node::start, reject).await;
+            let text = stopped_roll(&mut cluster, &flags, change, |_| {}).await;
             assert!(text.contains("clients: bad: TLS handshake"), "{text}");
+        });
+    }
+
+    /// The change routes the node through a thin link. That is enough for a follower, but not for a leader's entries.
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_that_cannot_lead_stops_the_restart() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            cluster.make_leader(2).await;
+            // Otherwise placement can make it lead before it is asked to.
+            cluster
+                .client(2)
+                .await
+                .pause_autopilot(Duration::from_secs(600))
+                .await
+                .unwrap();
+            let thin = Arc::<LinkState>::default();
+            thin.set(LinkFault {
+                bytes_per_second: 50_000,
+                ..LinkFault::default()
+            });
+            let routes = [
+                route_to(cluster.node(2), &thin).await,
+                route_to(cluster.node(3), &thin).await,
+            ];
+            let mut value = vec![0; 100_000];
+            rng.fill_bytes(&mut value);
+            let (client, mut clients) = (cluster.stock_client(2).await, JoinSet::new());
+            let client = client.with_timeout(Duration::from_secs(1));
+            repeat(&mut clients, move || {
+                let (client, value) = (client.clone(), value.clone());
+                async move { client.put("key", value).await }
+            });
+            let change = |node: &mut Node| {
+                node.configure(|config| config.node.peer_routes = routes.to_vec());
+                node.start();
+            };
+            let text = stopped_roll(&mut cluster, "--canary-time 12s", change, |_| {}).await;
+            assert!(text.contains("leading: bad"), "{text}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn nodes_that_were_down_do_not_outvote_the_good_copy() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            cluster.client(1).await.put("key", "good").await.unwrap();
+            cluster.stock_client(1).await.get("key").await.unwrap();
+            for id in [1, 2] {
+                cluster.node_mut(id).stop().await;
+            }
+            let damage = |node: &mut Node| {
+                alter_key(node.data_dir(), "default", "key");
+                node.start();
+            };
+            let text = roll_until_stop(&mut cluster, "--grace 2s", damage, |_| {}).await;
+            assert!(text.contains("data: bad"), "{text}");
+            // The quorum needs the damaged node, so the undo must wait for a person.
+            assert!(text.contains("the undo command was not run"), "{text}");
         });
     }
 

@@ -13,29 +13,34 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::net::TcpListener;
 
 use crate::{
-    harness::{Cluster, PATIENCE, run, until},
+    harness::{Cluster, Node, PATIENCE, run, until},
     http::client::Http,
     placement::until_led_by,
 };
 
+/// Returns a route to `node` that leads through `link`.
+pub async fn route_to(node: &Node, link: &Arc<LinkState>) -> PeerRoute {
+    let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", socket.local_addr().unwrap());
+    let (target, link) = (node.config.node.peer_addr, link.clone());
+    tokio::spawn(async move {
+        while let Ok((opener, _)) = socket.accept().await {
+            let link = link.clone();
+            tokio::spawn(async move {
+                carry(opener, target, &link, &link, StdRng::seed_from_u64(0)).await
+            });
+        }
+    });
+    PeerRoute { id: node.id, url }
+}
+
 /// Leads the connections between two stopped nodes through `link`, in both directions.
 pub async fn route_through(cluster: &mut Cluster, one: u64, other: u64, link: &Arc<LinkState>) {
     for (from, to) in [(one, other), (other, one)] {
-        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", socket.local_addr().unwrap());
-        let route = PeerRoute { id: to, url };
+        let route = route_to(cluster.node(to), link).await;
         cluster
             .node_mut(from)
             .configure(|it| it.node.peer_routes.push(route.clone()));
-        let (target, link) = (cluster.node(to).config.node.peer_addr, link.clone());
-        tokio::spawn(async move {
-            while let Ok((opener, _)) = socket.accept().await {
-                let link = link.clone();
-                tokio::spawn(async move {
-                    carry(opener, target, &link, &link, StdRng::seed_from_u64(0)).await
-                });
-            }
-        });
     }
 }
 

@@ -173,6 +173,17 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn an_idle_cluster_passes_its_rolls() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            for _ in 0..rounds() {
+                roll(&mut cluster, Node::start).await;
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn a_rolling_restart_fails_no_request() {
         run_alone(async |rng| {
             let mut cluster = Cluster::start(rng).await;

@@ -46,8 +46,8 @@ fn a_switch_holds_where_it_was_set_and_reaches_a_node_that_was_down() {
         }
 
         cluster.node_mut(3).stop().await;
-        let confirmed = nodes_without_fast_path(&cluster, "off fast-path").await;
-        assert_eq!(confirmed, json!([1, 2]));
+        let error = output(&cluster, "switch off fast-path").await.unwrap_err();
+        assert!(error.contains("not confirmed by node 3"), "{error}");
         cluster.node_mut(3).start();
         until("status shows the switch", PATIENCE, async || {
             let status = holdfastctl(&cluster, "status").output().await.unwrap();

@@ -71,16 +71,15 @@ impl Canary<'_> {
     pub async fn judge(&self, before: Calls) -> Vec<Finding> {
         let (half, own_calls) = (self.time / 2, || calls_of(self.dialer, self.node));
         self.say(&format!("watching its clients for {}", whole_time(half)));
-        let (first, first_elsewhere) = tokio::join!(own_calls(), self.calls_elsewhere());
-        sleep(half).await;
-        let (middle, elsewhere) = tokio::join!(own_calls(), self.calls_elsewhere());
+        let (first, elsewhere) = tokio::join!(own_calls(), self.calls_elsewhere_in(half));
+        let middle = own_calls().await;
         let end = Instant::now() + half;
 
         let replicas = self.compare().await;
         let leading = if replicas.values().any(|is_equal| *is_equal == Ok(false)) {
             Leading::NotTried("a node whose data differs must not lead".to_owned())
         } else {
-            self.lead(half).await
+            self.lead(half, &elsewhere).await
         };
         sleep_until(end.into()).await;
 
@@ -95,7 +94,7 @@ impl Canary<'_> {
         let clients = middle.and_then(|middle| {
             Ok(Clients {
                 before,
-                elsewhere: elsewhere.since(&first_elsewhere),
+                elsewhere,
                 halves: [middle.since(&first?), Calls::of(last?).since(&middle)],
             })
         });
@@ -126,9 +125,14 @@ impl Canary<'_> {
         nodes.filter(|node| node.id != self.node.id && !self.changed.contains(&node.id))
     }
 
-    async fn calls_elsewhere(&self) -> Calls {
-        let calls = join_all(self.unchanged().map(|node| calls_of(self.dialer, node))).await;
-        Calls::sum(calls.iter().flatten())
+    /// Waits for `time`, and returns the calls of the unchanged nodes meanwhile. Leaves out those that do not answer.
+    async fn calls_elsewhere_in(&self, time: Duration) -> Calls {
+        let so_far = || join_all(self.unchanged().map(|node| calls_of(self.dialer, node)));
+        let first = so_far().await;
+        sleep(time).await;
+        let pairs = first.into_iter().zip(so_far().await);
+        let known = pairs.filter_map(|(first, last)| Some(last.ok()?.since(&first.ok()?)));
+        Calls::sum(&Vec::from_iter(known))
     }
 
     async fn compare(&self) -> BTreeMap<String, Result<bool, String>> {
@@ -158,7 +162,8 @@ impl Canary<'_> {
         replicas
     }
 
-    async fn lead(&self, time: Duration) -> Leading {
+    /// `elsewhere` has the calls of the unchanged nodes under their former leader.
+    async fn lead(&self, time: Duration, elsewhere: &Calls) -> Leading {
         let Some(keyspace) = self.cluster.keyspace_to_lead(self.node) else {
             return Leading::NotItsTask;
         };
@@ -167,7 +172,15 @@ impl Canary<'_> {
             keyspace.name,
             whole_time(time)
         ));
-        leading::try_out(self.client, self.node, keyspace, time).await
+        let watch_followers = async || Clients {
+            before: Calls::default(),
+            elsewhere: elsewhere.clone(),
+            halves: [
+                self.calls_elsewhere_in(time / 2).await,
+                self.calls_elsewhere_in(time / 2).await,
+            ],
+        };
+        leading::try_out(self.client, self.node, keyspace, time, watch_followers).await
     }
 
     async fn process(&self) -> Process {

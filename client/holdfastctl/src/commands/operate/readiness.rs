@@ -21,7 +21,7 @@ use super::{
     node::member_list::{self, SYSTEM},
     waiting::Replicas,
 };
-use crate::{commands::naming::some_of, output};
+use crate::{commands::naming::some_of, exit::Failure, output};
 
 /// A replica that lags by more log entries than this has not caught up. The placement controller uses the same limit.
 const LAG_ENTRIES_MAX: u64 = 1_000;
@@ -61,6 +61,18 @@ pub async fn uptime(client: &Client, node: &Node) -> Result<Duration, String> {
     let own = own.filter(|own| own.state() == PeerState::Alive);
     let own = own.ok_or("its disk or its process stalls")?;
     Ok(Duration::from_millis(own.since_ms))
+}
+
+/// Refuses a list of nodes that comes from a proxy. It gives its own URL for each node, so one would answer for all.
+pub fn require_own_urls(nodes: &[Node]) -> Result<(), Failure> {
+    let mut seen = BTreeSet::new();
+    let mut urls = nodes.iter().map(|node| &node.client_url);
+    match urls.find(|url| !url.is_empty() && !seen.insert(*url)) {
+        None => Ok(()),
+        Some(url) => Err(Failure::usage(format!(
+            "this command asks each node, but several have the client URL {url}; give a node in --endpoints, not a proxy"
+        ))),
+    }
 }
 
 /// Returns whether a node has a replica of the keyspace.

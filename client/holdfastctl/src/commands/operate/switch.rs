@@ -10,7 +10,7 @@ use holdfast_client::{
 };
 use serde_json::{Value, json};
 
-use super::{feature::is_unsupported, waiting::Waiter};
+use super::{feature::is_unsupported, readiness::require_own_urls, waiting::Waiter};
 use crate::{
     exit::{Code, Failure, warn},
     output::{Format, Screen, id},
@@ -45,6 +45,12 @@ pub struct Target {
     zone: Option<String>,
 }
 
+impl Target {
+    fn covers(&self, node: &Node) -> bool {
+        self.zone.as_ref().is_none_or(|zone| *zone == node.zone)
+    }
+}
+
 /// What each node says about its switches.
 #[derive(Default)]
 pub struct Switches(Vec<(Node, Result<Vec<Switch>, Error>)>);
@@ -52,8 +58,13 @@ pub struct Switches(Vec<(Node, Result<Vec<Switch>, Error>)>);
 impl Switches {
     pub async fn ask<'a>(client: &Client, nodes: impl IntoIterator<Item = &'a Node>) -> Self {
         let quick = client.with_timeout(ANSWER_TIMEOUT);
-        let nodes = nodes.into_iter();
-        let asked = nodes.map(async |node| (node.clone(), quick.switches(&node.client_url).await));
+        let nodes = Vec::from_iter(nodes.into_iter().cloned());
+        if require_own_urls(&nodes).is_err() {
+            return Self::default();
+        }
+        let asked = nodes
+            .iter()
+            .map(async |node| (node.clone(), quick.switches(&node.client_url).await));
         Self(join_all(asked).await)
     }
 
@@ -108,8 +119,14 @@ impl Switches {
         if screen.format == Format::Json {
             screen.json(&self.json())?;
         } else {
+            let have_all_answered = self.0.iter().all(|(_, answer)| answer.is_ok());
+            let on = if have_all_answered {
+                "on"
+            } else {
+                "on, where known"
+            };
             let rows = self.mechanisms().into_iter().map(|(name, description)| {
-                let state = self.where_off(name).unwrap_or_else(|| "on".to_owned());
+                let state = self.where_off(name).unwrap_or_else(|| on.to_owned());
                 [name.to_owned(), state, description.to_owned()]
             });
             screen.rows(&["mechanism", "state", "description"], rows)?;
@@ -142,12 +159,24 @@ pub async fn run(
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
     let nodes = client.nodes().await?;
-    let switches = match command {
+    require_own_urls(&nodes)?;
+    let switches = match &command {
         SwitchCommand::List => Switches::ask(client, &nodes).await,
-        SwitchCommand::Off(target) => set(client, &nodes, &target, true).await?,
-        SwitchCommand::On(target) => set(client, &nodes, &target, false).await?,
+        SwitchCommand::Off(target) => set(client, &nodes, target, true).await?,
+        SwitchCommand::On(target) => set(client, &nodes, target, false).await?,
     };
     switches.show(screen)?;
+    if let SwitchCommand::Off(target) | SwitchCommand::On(target) = &command {
+        let silent = switches.0.iter().filter(|(_, answer)| answer.is_err());
+        let silent = Vec::from_iter(silent.map(|(node, _)| node).filter(|it| target.covers(it)));
+        if !silent.is_empty() {
+            let text = format!(
+                "the change is recorded, but not confirmed by {}",
+                names(&silent)
+            );
+            return Err(Failure::Stopped(Code::AtRisk, text));
+        }
+    }
     Ok(Code::Ok)
 }
 
@@ -170,7 +199,7 @@ async fn set(
     loop {
         let switches = Switches::ask(client, nodes).await;
         let mut behind = switches.nodes_with(&target.mechanism, !is_off);
-        behind.retain(|node| target.zone.as_ref().is_none_or(|zone| *zone == node.zone));
+        behind.retain(|node| target.covers(node));
         if behind.is_empty() {
             return Ok(switches);
         }

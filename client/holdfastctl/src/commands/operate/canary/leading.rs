@@ -9,7 +9,7 @@ use holdfast_client::{
 };
 use tokio::time::sleep;
 
-use super::verdict::Leading;
+use super::verdict::{Clients, Leading};
 use crate::{commands::operate::waiting::whole_time, exit::warn};
 
 /// One lost leadership can be bad luck.
@@ -18,11 +18,13 @@ const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 /// The time for the calls of one attempt.
 const CALLS_TAKE_MAX: Duration = Duration::from_secs(10);
 
+/// `watch_followers` runs while the node leads, and takes `time`.
 pub async fn try_out(
     client: &Client,
     node: &Node,
     keyspace: &PlacedKeyspace,
     time: Duration,
+    watch_followers: impl AsyncFn() -> Clients,
 ) -> Leading {
     // Placement would move the leader home at once. The pause ends by itself if this tool is killed.
     let longest = ATTEMPTS_MAX * (time + CALLS_TAKE_MAX);
@@ -36,11 +38,11 @@ pub async fn try_out(
             whole_time(longest)
         ));
     }
-    let mut led = lead(client, node, keyspace, time).await;
+    let mut led = lead(client, node, keyspace, &watch_followers).await;
     for _ in 1..ATTEMPTS_MAX {
         if led.is_err() {
             sleep(ATTEMPT_PAUSE).await;
-            led = lead(client, node, keyspace, time).await;
+            led = lead(client, node, keyspace, &watch_followers).await;
         }
     }
     // If these calls fail, placement puts things right when the pause has ended.
@@ -55,7 +57,11 @@ pub async fn try_out(
     }
     let keyspace = keyspace.name.clone();
     match led {
-        Ok(()) => Leading::Led { keyspace, time },
+        Ok(followers) => Leading::Led {
+            keyspace,
+            time,
+            followers,
+        },
         Err(why) => Leading::Failed(format!("it cannot lead {keyspace}: {why}")),
     }
 }
@@ -69,8 +75,8 @@ async fn lead(
     client: &Client,
     node: &Node,
     keyspace: &PlacedKeyspace,
-    time: Duration,
-) -> Result<()> {
+    watch_followers: impl AsyncFn() -> Clients,
+) -> Result<Clients> {
     let replica = async || -> Result<Group> {
         let mut groups = client.groups(&node.client_url).await?.groups.into_iter();
         let own = groups.find(|group| group.id == keyspace.group_id);
@@ -81,7 +87,7 @@ async fn lead(
         .transfer_leader(node.id)
         .await?;
     let first = replica().await?;
-    sleep(time).await;
+    let followers = watch_followers().await;
     let last = replica().await?;
     ensure!(
         (last.leader, last.term) == (node.id, first.term),
@@ -92,5 +98,5 @@ async fn lead(
         last.committed_index >= first.last_log_index,
         "its entries were not committed"
     );
-    Ok(())
+    Ok(followers)
 }

@@ -49,6 +49,7 @@ pub enum Process {
     Lost(String),
 }
 
+#[derive(Default)]
 pub struct Clients {
     /// The calls to the node before its restart.
     pub before: Calls,
@@ -62,6 +63,8 @@ pub enum Leading {
     Led {
         keyspace: String,
         time: Duration,
+        /// The calls to the unchanged nodes meanwhile.
+        followers: Clients,
     },
     Failed(String),
     NotTried(String),
@@ -131,7 +134,8 @@ fn process(process: &Process) -> (Verdict, String) {
     }
 }
 
-fn clients(clients: &Clients) -> (Verdict, String) {
+/// Returns the worst kind of failure that is more frequent than usual.
+fn new_failures(clients: &Clients) -> Option<(Verdict, String)> {
     let calls = Calls::sum(&clients.halves);
     let kinds = calls.0.iter().filter(|((_, outcome), count)| {
         outcome != OK && outcome != LEFT && **count >= FAILURES_MIN
@@ -144,9 +148,14 @@ fn clients(clients: &Clients) -> (Verdict, String) {
             format!("{method}: {count} of {all} ended with {outcome}, {why}"),
         ))
     });
-    if let Some(worst) = judged.max() {
+    judged.max()
+}
+
+fn clients(clients: &Clients) -> (Verdict, String) {
+    if let Some(worst) = new_failures(clients) {
         return worst;
     }
+    let calls = Calls::sum(&clients.halves);
     let answered = calls.total(|method, outcome| method != HANDSHAKE && outcome == OK);
     if answered < CALLS_MIN {
         return (
@@ -231,10 +240,17 @@ fn data(replicas: &BTreeMap<String, Result<bool, String>>) -> (Verdict, String) 
 
 fn leading(leading: &Leading) -> (Verdict, String) {
     match leading {
-        Leading::Led { keyspace, time } => (
-            Verdict::Good,
-            format!("it has led {keyspace} for {}", whole_time(*time)),
-        ),
+        Leading::Led {
+            keyspace,
+            time,
+            followers,
+        } => {
+            let led = format!("it has led {keyspace} for {}", whole_time(*time));
+            match new_failures(followers) {
+                None => (Verdict::Good, led),
+                Some((verdict, why)) => (verdict, format!("{led}; on the other nodes, {why}")),
+            }
+        }
         Leading::NotItsTask => (Verdict::Unknown, "it may lead no keyspace".to_owned()),
         Leading::Failed(why) => (Verdict::Bad, why.clone()),
         Leading::NotTried(why) => (Verdict::Unknown, why.clone()),

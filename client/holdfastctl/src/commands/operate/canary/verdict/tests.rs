@@ -20,6 +20,14 @@ fn with_puts([before, elsewhere, first, second]: [(u64, u64); 4]) -> Clients {
     }
 }
 
+fn led(followers: Clients) -> Leading {
+    Leading::Led {
+        keyspace: "default".to_owned(),
+        time: TIME,
+        followers,
+    }
+}
+
 /// Judges a good canary after one change of its evidence.
 fn verdict(change: impl FnOnce(&mut Evidence)) -> Verdict {
     let mut evidence = Evidence {
@@ -31,10 +39,7 @@ fn verdict(change: impl FnOnce(&mut Evidence)) -> Verdict {
         clients: Ok(with_puts([(100, 0); 4])),
         quarantines: Ok(0),
         replicas: [("default".to_owned(), Ok(true))].into(),
-        leading: Leading::Led {
-            keyspace: "default".to_owned(),
-            time: TIME,
-        },
+        leading: led(Clients::default()),
     };
     change(&mut evidence);
     worst(&judge(&evidence))
@@ -58,6 +63,13 @@ fn each_fault_alone_is_bad() {
         verdict(|it| it.leading = Leading::Failed(String::new())),
         Bad
     );
+}
+
+#[test]
+fn a_leader_answers_for_the_clients_of_the_other_nodes() {
+    let with = |puts| verdict(|it| it.leading = led(with_puts(puts)));
+    assert_eq!(with([(0, 0), (100, 0), (30, 20), (30, 20)]), Bad);
+    assert_eq!(with([(0, 0), (60, 40), (30, 20), (30, 20)]), Good);
 }
 
 #[test]
