@@ -78,6 +78,13 @@ hooks:
   rollout: true
   # How long the rollout waits for one step before it gives up.
   waitSeconds: 600
+  # The rollout judges the first pod before it touches another. A bad verdict fails the upgrade.
+  canary:
+    enabled: true
+    # How long that pod serves and leads. Helm's --timeout must cover it.
+    seconds: 30
+    # Also fails the upgrade if a check could not run, or saw too few calls.
+    requireEvidence: false
   resources: {}
   podAnnotations: {}
 

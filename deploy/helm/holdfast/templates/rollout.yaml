@@ -2,6 +2,7 @@
 {{- $hooks := .Values.hooks | default dict }}
 {{- if and (dig "rollout" true $hooks) (not .Values.maintenance) }}
 {{- $name := printf "%s-rollout" (include "holdfast.name" .) }}
+{{- $canary := $hooks.canary | default dict }}
 {{- $sets := list }}
 {{- $pods := list }}
 {{- $claims := list }}
@@ -16,6 +17,15 @@
     {{- if $isResized }}{{ $claims = append $claims (printf "data-%s-%d" $set $ordinal) }}{{ end }}
   {{- end }}
 {{- end }}
+# The Job writes its progress here. The chart sets no data, so an upgrade or a rollback keeps it.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ quote $name }}
+  namespace: {{ quote .Release.Namespace }}
+  labels:
+    {{- include "holdfast.labels" . | nindent 4 }}
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -35,6 +45,7 @@ rules:
   - {apiGroups: [apps], resources: [statefulsets], verbs: [get], resourceNames: {{ toJson $sets }}}
   - {apiGroups: [""], resources: [pods], verbs: [get], resourceNames: {{ toJson $pods }}}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create], resourceNames: {{ toJson $pods }}}
+  - {apiGroups: [""], resources: [configmaps], verbs: [get, patch], resourceNames: [{{ quote $name }}]}
   {{- with $claims }}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [get, patch], resourceNames: {{ toJson . }}}
   {{- end }}
@@ -77,11 +88,16 @@ spec:
             - |
               {{- .Files.Get "files/rollout.sh" | nindent 14 }}
           env:
+            - {name: PROGRESS, value: {{ quote $name }}}
+            - {name: SETS, value: {{ join " " $sets | quote }}}
             - {name: PODS, value: {{ join " " $pods | quote }}}
             - {name: VOTERS, value: {{ quote $voters }}}
             - {name: CLAIMS, value: {{ join " " $claims | quote }}}
             - {name: SIZE, value: {{ quote .Values.storage.size }}}
             - {name: WAIT_SECONDS, value: {{ $hooks.waitSeconds | default 600 | int | quote }}}
+            - {name: CANARY, value: {{ dig "enabled" true $canary | quote }}}
+            - {name: CANARY_SECONDS, value: {{ $canary.seconds | default 30 | int | quote }}}
+            - {name: REQUIRE_EVIDENCE, value: {{ dig "requireEvidence" false $canary | quote }}}
             - {name: HOLDFAST_ENDPOINTS, value: {{ include "holdfast.endpoints" . | quote }}}
             {{- with (.Values.auth).rootPasswordSecret }}
             - {name: HOLDFAST_USER, value: root}
