@@ -26,7 +26,7 @@ use self::{
 };
 use super::{
     canary::{self, Calls, Canary, Verdict},
-    readiness::ClusterState,
+    readiness::{ClusterState, require_own_urls},
     slo::require_budgets,
     start_command::quote,
     waiting::Waiter,
@@ -161,6 +161,7 @@ impl Roll<'_> {
     async fn plan(&self) -> Result<(Vec<Step>, Progress), Failure> {
         // A node that is down takes nothing from a quorum, so there is nothing to wait for.
         if let Ok(cluster) = ClusterState::fetch(self.client).await {
+            require_own_urls(&cluster.nodes)?;
             let plan = plan::make(&cluster, &self.args.nodes)?;
             if plan.iter().any(|step| cluster.is_down(step.node.id)) {
                 return Ok((plan, Progress::default()));
