@@ -1,6 +1,6 @@
 //! What a run knows of a tester's own program, and the verdict that follows from it.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
 
@@ -51,9 +51,25 @@ pub struct Coverage {
     pub read: BTreeMap<String, u64>,
     /// The calls that the harness could not read, by reason.
     pub unread: BTreeMap<String, u64>,
+    /// The time from the start of the first call to the end of the last one. Results of older versions lack it.
+    #[serde(default)]
+    pub active_ns: Option<RangeInclusive<u64>>,
 }
 
 impl Coverage {
+    pub(crate) fn note_activity(&mut self, at_ns: u64) {
+        let active = self.active_ns.get_or_insert(at_ns..=at_ns);
+        *active = at_ns.min(*active.start())..=at_ns.max(*active.end());
+    }
+
+    /// Returns whether a fault was over before the first call, or began after the last one.
+    pub(crate) fn misses(&self, begin_ns: u64, healed_ns: Option<u64>) -> bool {
+        let Some(active) = &self.active_ns else {
+            return false;
+        };
+        begin_ns > *active.end() || healed_ns.is_some_and(|healed_ns| healed_ns < *active.start())
+    }
+
     /// Formats the counts for the terminal and the report.
     pub fn words(&self) -> String {
         let list = |counts: &BTreeMap<String, u64>, link: &str| {
@@ -221,7 +237,10 @@ impl ProgramRun {
                 "the harness has read no call, or not all of them",
             );
         }
-        let summary = format!("unsafe behaviour was seen {} times", anomalies.len());
+        let summary = match anomalies.len() {
+            1 => "unsafe behaviour was seen once".to_owned(),
+            count => format!("unsafe behaviour was seen {count} times"),
+        };
         Finding::new("unsafe", self.calls, summary, anomalies)
     }
 
@@ -267,6 +286,26 @@ mod tests {
     use crate::checker::Verdict::{Invalid, Unknown, Valid};
 
     #[test]
+    fn a_fault_misses_the_program_before_its_first_call_and_after_its_last() {
+        let mut coverage = Coverage::default();
+        coverage.note_activity(20);
+        coverage.note_activity(10);
+        for (begin_ns, healed_ns, misses) in [
+            (1, Some(9), true),
+            (1, Some(10), false),
+            (1, None, false),
+            (20, Some(30), false),
+            (21, Some(30), true),
+        ] {
+            assert_eq!(
+                coverage.misses(begin_ns, healed_ns),
+                misses,
+                "{begin_ns} {healed_ns:?}"
+            );
+        }
+    }
+
+    #[test]
     fn a_pass_needs_calls_that_were_read() {
         let verdicts = |read: &[&str], unread: &[&str]| {
             let counts = |names: &[&str]| names.iter().map(|it| (it.to_string(), 1)).collect();
@@ -280,6 +319,7 @@ mod tests {
                 coverage: Some(Coverage {
                     read: counts(read),
                     unread: counts(unread),
+                    active_ns: None,
                 }),
                 fails_on_hazards: true,
                 ..Default::default()

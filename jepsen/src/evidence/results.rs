@@ -163,6 +163,23 @@ impl Results {
         self.verdict
     }
 
+    /// Returns whether the run has a tester's program that met no applied fault with one of these names.
+    pub(crate) fn program_missed(&self, names: &[&str]) -> bool {
+        let Some(coverage) = self
+            .run
+            .program
+            .as_ref()
+            .and_then(|it| it.coverage.as_ref())
+        else {
+            return false;
+        };
+        self.availability
+            .faults
+            .iter()
+            .filter(|fault| fault.applied() && names.contains(&fault.nemesis.as_str()))
+            .all(|fault| coverage.misses(fault.begin_ns, fault.healed_ns))
+    }
+
     fn judge(&mut self, reasons: Vec<String>) {
         let worst = self.findings.iter().map(|finding| finding.verdict).max();
         self.reasons.extend(reasons);

@@ -45,10 +45,11 @@ pub(crate) enum Fact {
         lease: i64,
         revision: i64,
     },
-    /// The program could not create this key with this lease, because the key exists.
+    /// The program could not create this key with this lease, because the key exists at `revision`.
     Refused {
         key: Keys,
         lease: i64,
+        revision: i64,
     },
     /// The program has taken this key out of a queue through the services Lock or Election.
     Leaves(Keys),

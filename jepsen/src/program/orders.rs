@@ -110,7 +110,7 @@ impl Orders {
         let secret: u64 = rand::random();
         let url = format!("http://{}/{secret:x}", port.local_addr()?);
         let handler = Arc::new(Handler {
-            path: format!("/{secret:x}/"),
+            path: format!("/{secret:x}"),
             shared,
             board,
             operator,
@@ -165,7 +165,7 @@ impl Handler {
             .uri()
             .path()
             .strip_prefix(&self.path)
-            .map(str::to_owned);
+            .map(|rest| rest.trim_matches('/').to_owned());
         let Some(name) = name else {
             return Ok(reply(
                 StatusCode::NOT_FOUND,
@@ -175,6 +175,11 @@ impl Handler {
         Ok(match self.read(&name, request).await {
             Ok(order) => self.inject(order).await,
             Err(why) => {
+                let name = if name.is_empty() {
+                    "a fault without a name"
+                } else {
+                    &name
+                };
                 let reason = format!("the program asked for {name}, which was refused: {why}");
                 self.tasks.lock().spawn(async { Some(reason) });
                 reply(StatusCode::BAD_REQUEST, &why)
@@ -185,6 +190,9 @@ impl Handler {
     async fn read(&self, name: &str, request: Request<Incoming>) -> Result<Order, String> {
         if request.method() != Method::POST {
             return Err("the method must be POST".to_owned());
+        }
+        if request.uri().query().is_some() {
+            return Err("give prefix and hold as JSON in the body".to_owned());
         }
         let body = Limited::new(request.into_body(), BODY_BYTES_MAX)
             .collect()

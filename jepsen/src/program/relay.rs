@@ -6,6 +6,7 @@
 mod call;
 mod grpc;
 mod json;
+mod keyspaces;
 mod meaning;
 mod members;
 mod silence;
@@ -33,7 +34,7 @@ use tokio::{
     time::sleep,
 };
 
-use self::members::Addresses;
+use self::{keyspaces::Keyspaces, members::Addresses};
 use super::switchboard::Switchboard;
 use crate::cluster::Node;
 
@@ -59,6 +60,16 @@ struct Shared {
     board: Arc<Switchboard>,
     addresses: Addresses,
     credentials: Option<Arc<Credentials>>,
+}
+
+/// What the calls of one connection of the program share.
+#[derive(Clone)]
+struct Link {
+    board: Arc<Switchboard>,
+    addresses: Addresses,
+    keyspaces: Arc<Keyspaces>,
+    /// The number of the connection, from 1.
+    number: u64,
 }
 
 impl Relay {
@@ -93,7 +104,7 @@ impl Relay {
         });
         let mut listeners = JoinSet::new();
         for (port, node) in ports.into_iter().zip(nodes) {
-            listeners.spawn(listen(port, node.endpoint.clone(), shared.clone()));
+            listeners.spawn(listen(port, node.clone(), shared.clone()));
         }
         Ok(Self {
             endpoints,
@@ -103,7 +114,9 @@ impl Relay {
     }
 }
 
-async fn listen(port: TcpListener, node: String, shared: Arc<Shared>) {
+async fn listen(port: TcpListener, node: Node, shared: Arc<Shared>) {
+    let keyspaces = Arc::new(Keyspaces::new(node.direct));
+    let node = node.endpoint;
     let mut connections = JoinSet::new();
     let (is_silent, silence) = watch::channel(false);
     connections.spawn({
@@ -120,6 +133,7 @@ async fn listen(port: TcpListener, node: String, shared: Arc<Shared>) {
                 _ = connections.spawn(connect(
                     socket,
                     node.clone(),
+                    keyspaces.clone(),
                     silence.clone(),
                     shared.clone(),
                 ))
@@ -133,10 +147,16 @@ async fn listen(port: TcpListener, node: String, shared: Arc<Shared>) {
 async fn connect(
     program: TcpStream,
     node: String,
+    keyspaces: Arc<Keyspaces>,
     silence: watch::Receiver<bool>,
     shared: Arc<Shared>,
 ) -> io::Result<()> {
-    let number = shared.board.count_connection();
+    let link = Link {
+        board: shared.board.clone(),
+        addresses: shared.addresses.clone(),
+        keyspaces,
+        number: shared.board.count_connection(),
+    };
     let mut node = silence::dial(&node).await?;
     program.set_nodelay(true)?;
     let mut program = BufReader::new(match &shared.credentials {
@@ -146,7 +166,7 @@ async fn connect(
     let start = program.fill_buf().await?;
     // The preface of HTTP/2 begins so.
     if start.starts_with(b"PRI ") {
-        return relay_calls(program, node, number, silence, shared)
+        return relay_calls(program, node, link, silence)
             .await
             .map_err(io::Error::other);
     }
@@ -160,23 +180,16 @@ async fn connect(
             .await
             .map(drop);
     }
-    json::relay(
-        program,
-        node,
-        number,
-        shared.board.clone(),
-        shared.addresses.clone(),
-    )
-    .await
-    .map_err(io::Error::other)
+    json::relay(program, node, link)
+        .await
+        .map_err(io::Error::other)
 }
 
 async fn relay_calls(
     program: impl AsyncRead + AsyncWrite + Unpin,
     node: impl AsyncRead + AsyncWrite + Unpin,
-    number: u64,
+    link: Link,
     mut silence: watch::Receiver<bool>,
-    shared: Arc<Shared>,
 ) -> Result<(), h2::Error> {
     let (sender, mut node) = h2::client::Builder::new()
         .initial_window_size(STREAM_WINDOW_BYTES)
@@ -207,16 +220,7 @@ async fn relay_calls(
             };
             match sender.clone().ready().await {
                 // The task ends with the streams of either connection.
-                Ok(node) => {
-                    _ = tokio::spawn(grpc::relay(
-                        shared.board.clone(),
-                        shared.addresses.clone(),
-                        number,
-                        node,
-                        request,
-                        respond,
-                    ))
-                }
+                Ok(node) => _ = tokio::spawn(grpc::relay(link.clone(), node, request, respond)),
                 // The node has sent GOAWAY. gRPC repeats a refused stream on another connection.
                 Err(_) => {
                     respond.send_reset(h2::Reason::REFUSED_STREAM);

@@ -57,6 +57,7 @@ struct Log {
     rng: StdRng,
     connections: u64,
     calls: u64,
+    open_calls: u64,
     coverage: Coverage,
     /// The facts of each keyspace. Keyspaces share no keys, revisions or leases.
     facts: BTreeMap<String, Vec<Seen>>,
@@ -88,6 +89,7 @@ impl Switchboard {
                 rng: StdRng::seed_from_u64(seed),
                 connections: 0,
                 calls: 0,
+                open_calls: 0,
                 coverage: Coverage::default(),
                 facts: BTreeMap::new(),
                 users: HashSet::new(),
@@ -108,8 +110,25 @@ impl Switchboard {
         log.connections
     }
 
+    /// Counts a call whose end the relay does not follow.
     pub(super) fn count_call(&self) {
-        self.log.lock().calls += 1;
+        self.begin_call();
+        self.end_call();
+    }
+
+    pub(super) fn begin_call(&self) {
+        let now_ns = self.now_ns();
+        let mut log = self.log.lock();
+        log.calls += 1;
+        log.open_calls += 1;
+        log.coverage.note_activity(now_ns);
+    }
+
+    pub(super) fn end_call(&self) {
+        let now_ns = self.now_ns();
+        let mut log = self.log.lock();
+        log.open_calls -= 1;
+        log.coverage.note_activity(now_ns);
     }
 
     /// Returns the numbers of the program's connections and of its calls.
@@ -139,7 +158,12 @@ impl Switchboard {
     }
 
     pub fn coverage(&self) -> Coverage {
-        self.log.lock().coverage.clone()
+        let now_ns = self.now_ns();
+        let mut log = self.log.lock();
+        if log.open_calls > 0 {
+            log.coverage.note_activity(now_ns);
+        }
+        log.coverage.clone()
     }
 
     pub(super) fn note(&self, keyspace: &str, at_ns: u64, connection: u64, fact: Fact) {

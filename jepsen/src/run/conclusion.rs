@@ -132,13 +132,17 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
         let mut names = Vec::from_iter(faults.map(|fault| fault.name()));
         names.extend(Fault::named(&name).into_iter().map(Fault::name));
         let applied: Vec<u64> = names
-            .into_iter()
-            .map(|fault| results.faults.by_nemesis.get(fault))
+            .iter()
+            .map(|fault| results.faults.by_nemesis.get(*fault))
             .map(|counts| counts.map_or(0, |counts| counts.applied))
             .collect();
         if !applied.is_empty() && applied.iter().all(|applied| *applied == 0) {
             results.add_reason(format!(
                 "{name} was requested but none of its faults was applied"
+            ));
+        } else if !names.is_empty() && results.program_missed(&names) {
+            results.add_reason(format!(
+                "{name} struck only before the program's first call or after its last"
             ));
         }
     }

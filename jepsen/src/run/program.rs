@@ -7,6 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use holdfast_client::DEFAULT_KEYSPACE;
 use tokio::sync::watch;
 
 use super::{
@@ -47,11 +48,15 @@ pub(super) async fn run(
             .await
             .map_err(RunError::Setup)?;
     }
-    let operator = crate::tls::client()
+    let mut operator = crate::tls::client()
         .endpoints(nodes.iter().map(|node| &node.direct))
         .discover(false)
         .timeout(OPERATOR_TIMEOUT)
         .connect_lazy()?;
+    if is_holdfast {
+        // The operator may have a default keyspace too.
+        operator = operator.keyspace(DEFAULT_KEYSPACE)?;
+    }
     let prefix = args.exec_prefix.as_deref().unwrap_or_default();
     let board = Arc::new(Switchboard::new(
         prefix,

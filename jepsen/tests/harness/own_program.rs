@@ -147,7 +147,10 @@ call kv/range '{"key":"eA==","revision":2}' | has compacted"#;
 #[test]
 fn calls_and_faults_that_never_happened_give_no_pass() {
     let dir = tempdir().unwrap();
-    let script = "call maintenance/status '{}'; order lost-answer; order typo | has 400";
+    let script = r#"
+call maintenance/status '{}'; order lost-answer; order typo | has 400
+order 'slow-answer?prefix=x' | has 400
+post "${HOLDFAST_FAULTS_URL#http://}" '{}' | has 400"#;
     let (code, _) = run_script(dir.path(), script, "--nemesis application");
     assert_eq!(code, 2);
     let junit = junit(dir.path());
@@ -157,8 +160,72 @@ fn calls_and_faults_that_never_happened_give_no_pass() {
         "application was requested but none of its faults was applied",
         "lost-answer among all keys, which hit nothing",
         "typo, which was refused",
+        "slow-answer, which was refused",
+        "a fault without a name, which was refused",
     ] {
         assert!(junit.contains(expected), "{expected}: {junit}");
+    }
+}
+
+#[test]
+fn a_fault_that_was_over_before_the_first_call_gives_no_pass() {
+    let dir = tempdir().unwrap();
+    // No fault begins after --time.
+    let script = "sleep 4; until has healed <run/history.jsonl; do sleep 0.05; done; put 1";
+    let options = "--nemesis pause --blast-radius all --time 4s --interval 2s --hold 10ms";
+    let (code, results) = run_script(dir.path(), script, options);
+    let reason = "pause struck only before the program's first call or after its last";
+    assert_eq!((code, &results["reasons"]), (2, &vec![reason].into()));
+}
+
+#[test]
+fn faults_reach_the_default_keyspace_of_a_user() {
+    let dir = tempdir().unwrap();
+    let script = r#"
+ctl keyspace create shop
+ctl user set-default-keyspace root shop
+for keyspace in '' --keyspace=default; do
+  ctl $keyspace put x leased --lease "$(ctl $keyspace lease grant 600 | cut -d' ' -f2)"
+  order end-lease | has ready
+  [ -z "$(ctl $keyspace get x)" ]
+done"#;
+    let (code, results) = run_script(dir.path(), script, "--users");
+    let read = serde_json::json!({"default": 3, "shop": 3});
+    assert_eq!((code, &results["program"]["coverage"]["read"]), (0, &read));
+}
+
+mod needs_node {
+    use super::*;
+
+    /// Makes `call` use HTTP/2, as curl does with TLS. It fails if its stream is reset.
+    const OVER_HTTP2: &str = r#"
+call() { node - "$@" <<'END'
+const [fs, http2] = [require("fs"), require("http2")];
+const [ca, cert, key] = ["CACERT", "CERT", "KEY"].map((it) => fs.readFileSync(process.env[`HOLDFAST_${it}`]));
+const session = http2.connect(`https://${process.env.HOLDFAST_ENDPOINTS}`, { ca, cert, key });
+const stream = session.request({ ":method": "POST", ":path": `/v3/${process.argv[2]}` });
+stream.on("response", (head) => console.log("status", head[":status"]));
+stream.on("close", () => process.exit(stream.rstCode));
+stream.end(process.argv[3]).pipe(process.stdout);
+END
+}"#;
+
+    #[test]
+    #[ignore = "needs node in PATH"]
+    fn faults_and_findings_cover_json_with_tls_and_http2() {
+        let (_shared, dir) = (MACHINE.blocking_read(), tempdir().unwrap());
+        let script = r#"
+call watch '{"create_request":{"key":"eA=="}}' >events &
+until has created <events; do sleep 0.05; done
+order lost-answer
+get; put 1 | has 'status 503'
+get; put 2 | has 'status 200'
+until has Mg== <events; do sleep 0.05; done
+order break-watch '{"hold":"0s"}'
+! wait $!"#;
+        let (code, results) = run_script(dir.path(), &[OVER_HTTP2, script].concat(), "--tls");
+        assert_eq!((code, hazards(&results)), (1, ["repeated-update"].into()));
+        assert_eq!(results["program"]["coverage"]["read"]["default"], 5);
     }
 }
 

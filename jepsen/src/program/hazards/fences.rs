@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use super::{applied, hazard, line, routine_requests};
+use super::{REACTION_NS_MAX, applied, hazard, line, routine_requests};
 use crate::{
     evidence::program::Hazard,
     program::{
@@ -138,6 +138,45 @@ impl<'a> Queues<'a> {
     }
 }
 
+/// Follows the clients that have several contenders. gRPC for Python and Node gives a whole process one connection.
+///
+/// One contender of such a client can take and release the lock while a former holder still writes. Those writes then
+/// look as if they needed no lock.
+#[derive(Default)]
+struct Rivals {
+    /// The clients that were refused a lock which they held with another lease.
+    clients: BTreeSet<u64>,
+    client_of_lease: HashMap<i64, u64>,
+    last_loss_ns: HashMap<u64, u64>,
+}
+
+impl Rivals {
+    fn among(contests: &[Contest<'_>]) -> Self {
+        let internal = contests.iter().filter(|it| it.winner == it.loser);
+        Self {
+            clients: internal.map(|it| it.winner).collect(),
+            ..Self::default()
+        }
+    }
+
+    fn note(&mut self, client: u64, seen: &Seen) {
+        match &seen.fact {
+            Fact::UsesLease(lease) => _ = self.client_of_lease.insert(*lease, client),
+            Fact::HolderLost { lease, .. } | Fact::LeaseEnded(lease) => {
+                if let Some(loser) = self.client_of_lease.get(lease) {
+                    self.last_loss_ns.insert(*loser, seen.at_ns);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn may_hide_former_holder(&self, client: u64, at_ns: u64) -> bool {
+        let is_recent = |loss_ns: &u64| at_ns - loss_ns <= REACTION_NS_MAX;
+        self.clients.contains(&client) && self.last_loss_ns.get(&client).is_some_and(is_recent)
+    }
+}
+
 fn is_fenced(write: &Write, contender: &Contender<'_>) -> bool {
     let writes_data = write
         .changes
@@ -146,27 +185,55 @@ fn is_fenced(write: &Write, contender: &Contender<'_>) -> bool {
     writes_data && write.compared.contains(contender.key)
 }
 
-/// Returns the keys that were refused to one lease while the program knew that another held them.
-fn contested_keys(facts: &[Seen]) -> BTreeSet<&Keys> {
+/// A key was refused to one lease while the program held it with another.
+struct Contest<'a> {
+    key: &'a Keys,
+    winner: u64,
+    loser: u64,
+}
+
+/// Goes by revisions, because the loser can get its answer before the winner does.
+fn contests<'a>(facts: &'a [Seen], clients: &Clients) -> Vec<Contest<'a>> {
+    // The client and the lease that hold a key from a revision on. A write whose answer is lost makes no holder.
     let mut holders = BTreeMap::new();
-    let mut contested = BTreeSet::new();
     for seen in facts {
         match &seen.fact {
             Fact::Contends {
-                lock, key, lease, ..
+                lock,
+                key,
+                lease,
+                revision,
             } if lock == key => {
-                holders.insert(key, lease);
+                let client = clients.of_connection(seen.connection);
+                holders.insert((key, *revision), Some((client, lease)));
             }
-            Fact::Revokes(lease) | Fact::LeaseEnded(lease) | Fact::HolderLost { lease, .. } => {
-                holders.retain(|_, holder| *holder != lease);
-            }
-            Fact::Refused { key, lease } if holders.get(key).is_some_and(|it| *it != lease) => {
-                contested.insert(key);
+            Fact::Write(write) if write.is_answer_lost => {
+                holders.extend(
+                    write
+                        .changes
+                        .iter()
+                        .map(|it| ((&it.keys, write.revision), None)),
+                );
             }
             _ => {}
         }
     }
-    contested
+    let mut contests = Vec::new();
+    for seen in facts {
+        if let Fact::Refused {
+            key,
+            lease,
+            revision,
+        } = &seen.fact
+            && let Some((_, &Some((winner, held_with)))) =
+                holders.range((key, 0)..=(key, *revision)).next_back()
+            && held_with != lease
+        {
+            let loser = clients.of_connection(seen.connection);
+            contests.push(Contest { key, winner, loser });
+        }
+    }
+    contests
 }
 
 pub(super) fn unfenced_writes(facts: &[Seen]) -> Vec<Hazard> {
@@ -174,7 +241,9 @@ pub(super) fn unfenced_writes(facts: &[Seen]) -> Vec<Hazard> {
     let (mut queues, mut last_loss, mut suspects) = (Queues::default(), None, Vec::new());
     let (mut of_holders, mut of_others, mut fencing) =
         (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    let contested = contested_keys(facts);
+    let contests = contests(facts, &clients);
+    let contested = BTreeSet::from_iter(contests.iter().map(|it| it.key));
+    let mut rivals = Rivals::among(&contests);
     for seen in facts {
         if let Fact::Contends { lock, key, .. } = &seen.fact
             && lock == key
@@ -184,6 +253,7 @@ pub(super) fn unfenced_writes(facts: &[Seen]) -> Vec<Hazard> {
         }
         let client = clients.of_connection(seen.connection);
         queues.note(client, &seen.fact);
+        rivals.note(client, seen);
         if matches!(seen.fact, Fact::HolderLost { .. }) {
             last_loss = Some(seen);
         }
@@ -200,6 +270,9 @@ pub(super) fn unfenced_writes(facts: &[Seen]) -> Vec<Hazard> {
             continue;
         }
         let held = Vec::from_iter(queues.holders().filter(|it| it.client == client));
+        if held.is_empty() && rivals.may_hide_former_holder(client, seen.at_ns) {
+            continue;
+        }
         for change in &write.changes {
             if held.is_empty() {
                 of_others.insert(&change.keys);

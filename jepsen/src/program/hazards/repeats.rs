@@ -191,7 +191,8 @@ pub(super) fn repeated_updates(facts: &[Seen]) -> Vec<Hazard> {
             }
             let explanation = format!(
                 "The program changed the counter {key} by {}, lost the answer, and changed it as much again. If that was a \
-                 retry, it has counted twice. Create a key for the operation in the same transaction, and compare it.",
+                 retry, it has counted twice. Create a key for the operation in the same transaction, and compare it. \
+                 If it was the next operation, which looks the same, use --accept-unsafe repeated-update:PREFIX.",
                 lost.step()
             );
             let evidence = vec![

@@ -322,6 +322,7 @@ fn one_key_is_a_lock_only_if_it_has_kept_another_lease_out() {
             Fact::Refused {
                 key: key("lock"),
                 lease: refused,
+                revision: 3,
             },
             Fact::HolderLost {
                 lock: key("lock"),
@@ -334,4 +335,63 @@ fn one_key_is_a_lock_only_if_it_has_kept_another_lease_out() {
     };
     assert_eq!(run(8), ["unfenced-write"]);
     assert_eq!(run(7), [""; 0]);
+}
+
+#[test]
+fn a_former_holder_that_outlasts_its_rival_on_one_connection_excuses_nothing() {
+    let blind = |revision| {
+        Fact::Write(Write {
+            request: None,
+            ..put("ledger", revision)
+        })
+    };
+    let takes = |lease, revision| Fact::Contends {
+        lock: key("lock"),
+        key: key("lock"),
+        lease,
+        revision,
+    };
+    let start = [
+        Fact::UsesLease(7),
+        // The loser gets its answer first.
+        Fact::Refused {
+            key: key("lock"),
+            lease: 8,
+            revision: 2,
+        },
+        takes(7, 2),
+        blind(3),
+        Fact::HolderLost {
+            lock: key("lock"),
+            lease: 7,
+            revision: 4,
+            until_ns: u64::MAX,
+        },
+        blind(5),
+        takes(8, 6),
+        Fact::Revokes(8),
+    ];
+    let run =
+        |seconds| names(&[&start[..], &vec![Fact::UsesLease(1); seconds], &[blind(8)]].concat());
+    assert_eq!(run(0), ["unfenced-write"]);
+    assert_eq!(run(10), [""; 0]);
+}
+
+#[test]
+fn a_contender_may_skip_the_events_of_a_lock() {
+    let keys = key("lock/7");
+    let watch = Watch {
+        keys: keys.clone(),
+        position: 4,
+        wants_puts: true,
+        wants_deletes: true,
+    };
+    let facts = [
+        contends("lock/", 7),
+        Fact::Write(put("lock/7", 7)),
+        Fact::WatchBroken(watch),
+        Fact::WatchCreated { keys, start: 8 },
+    ];
+    assert_eq!(names(&facts), [""; 0]);
+    assert_eq!(names(&facts[1..]), ["watch-gap"]);
 }

@@ -1,7 +1,5 @@
 //! Finds changes that a program has missed because a watch broke.
 
-use std::collections::BTreeSet;
-
 use super::{REACTION_NS_MAX, Writes, applied, between, by_revision, hazard, line, lock_keys};
 use crate::{
     evidence::program::{Hazard, Line},
@@ -18,8 +16,10 @@ pub(super) fn missed_changes(facts: &[Seen]) -> Vec<Hazard> {
     let writes = by_revision(facts);
     let lock_keys = lock_keys(facts);
     let missed = |broken: &Seen| match &broken.fact {
+        // A contender needs no event: it tries the lock again, or gives up.
+        Fact::WatchBroken(watch) if lock_keys.contains(&watch.keys) => None,
         Fact::WatchBroken(watch) => gap_after(facts, &writes, broken, watch)
-            .or_else(|| abandoned(facts, &writes, &lock_keys, broken, watch)),
+            .or_else(|| abandoned(facts, &writes, broken, watch)),
         _ => None,
     };
     facts.iter().filter_map(missed).collect()
@@ -45,20 +45,13 @@ fn ended(broken: &Seen, watch: &Watch) -> Line {
     )
 }
 
-fn abandoned(
-    facts: &[Seen],
-    writes: &Writes<'_>,
-    lock_keys: &BTreeSet<&Keys>,
-    broken: &Seen,
-    watch: &Watch,
-) -> Option<Hazard> {
+fn abandoned(facts: &[Seen], writes: &Writes<'_>, broken: &Seen, watch: &Watch) -> Option<Hazard> {
     let later = between(facts, broken.at_ns, u64::MAX);
     let is_resumed = later.iter().any(|seen| match &seen.fact {
         Fact::WatchCreated { keys, .. } => keys.overlaps(&watch.keys),
         _ => false,
     });
-    // A contender may give up its wait for a lock.
-    if is_resumed || lock_keys.contains(&watch.keys) {
+    if is_resumed {
         return None;
     }
     let last_call = later.iter().rfind(|seen| seen.connection != 0)?;

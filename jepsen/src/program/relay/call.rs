@@ -4,13 +4,13 @@
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher},
-    sync::{Arc, Once},
+    sync::{Once, OnceLock},
     time::Duration,
 };
 
 use bytes::Bytes;
-use holdfast_client::{CLIENT_ID, DEFAULT_KEYSPACE, EventType, KEYSPACE, WatchResponse};
-use hyper::{header::HOST, http::request::Parts};
+use holdfast_client::{CLIENT_ID, EventType, WatchResponse};
+use hyper::http::request::Parts;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::time::sleep;
@@ -21,8 +21,9 @@ use super::{
         facts::{Fact, Write},
         fault::Fault,
         keys::Keys,
-        switchboard::Switchboard,
     },
+    Link,
+    keyspaces::{Selector, metadata},
     meaning::Asked,
     watches::Watches,
 };
@@ -33,16 +34,16 @@ const WATCH_FAULTS: [Fault; 2] = [Fault::BreakWatch, Fault::CompactWatch];
 const LOST_ANSWER_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) struct Call {
-    board: Arc<Switchboard>,
-    connection: u64,
+    pub link: Link,
     /// The path of the gRPC method.
     pub method: String,
-    keyspace: String,
+    selector: Selector,
+    /// Set at the first answer.
+    keyspace: OnceLock<String>,
     client_id: Option<String>,
     /// The last request, with a hash of it.
     asked: Mutex<Option<(Asked, u64)>>,
     watches: Mutex<Watches>,
-    counted_as_read: Once,
     counted_as_unread: Once,
 }
 
@@ -60,57 +61,64 @@ impl Drop for AppliedWrite<'_> {
     }
 }
 
-fn metadata<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
-    let of_gateway = || head.headers.get(format!("grpc-metadata-{name}"));
-    head.headers.get(name).or_else(of_gateway)?.to_str().ok()
-}
-
-/// Returns the keyspace that a request names in its metadata, or as a host below `localhost`.
-fn keyspace_of(head: &Parts) -> &str {
-    let host = head
-        .uri
-        .host()
-        .or_else(|| metadata(head, HOST.as_str())?.split(':').next());
-    let by_host = host.and_then(|host| host.strip_suffix(".localhost"));
-    metadata(head, KEYSPACE)
-        .or(by_host)
-        .unwrap_or(DEFAULT_KEYSPACE)
+impl Drop for Call {
+    fn drop(&mut self) {
+        self.link.board.end_call();
+    }
 }
 
 impl Call {
-    pub fn new(board: Arc<Switchboard>, connection: u64, method: &str, head: &Parts) -> Self {
-        board.count_call();
+    pub fn new(link: Link, method: &str, head: &Parts) -> Self {
+        link.board.begin_call();
         Self {
-            board,
-            connection,
+            link,
             method: method.to_owned(),
-            keyspace: keyspace_of(head).to_owned(),
+            selector: Selector::of(head),
+            keyspace: OnceLock::new(),
             client_id: metadata(head, CLIENT_ID).map(str::to_owned),
             asked: Mutex::default(),
             watches: Mutex::default(),
-            counted_as_read: Once::new(),
             counted_as_unread: Once::new(),
         }
     }
 
     fn note(&self, fact: Fact) {
-        self.note_at(self.board.now_ns(), fact);
+        self.note_at(self.link.board.now_ns(), fact);
     }
 
     fn note_at(&self, at_ns: u64, fact: Fact) {
-        self.board
-            .note(&self.keyspace, at_ns, self.connection, fact);
+        self.link
+            .board
+            .note(self.keyspace(), at_ns, self.link.number, fact);
     }
 
-    fn count_as_read(&self) {
-        self.counted_as_read
-            .call_once(|| self.board.count_read(&self.keyspace));
+    fn keyspace(&self) -> &str {
+        self.keyspace
+            .get()
+            .expect("facts and faults follow an answer that was counted")
+    }
+
+    /// Counts the call at its first answer. Returns false if its keyspace is unknown, so that it must pass unread.
+    ///
+    /// The node has just served the caller. So it is up, and knows the caller's current default keyspace.
+    async fn count_as_read(&self) -> bool {
+        if self.keyspace.get().is_some() {
+            return true;
+        }
+        let Some(name) = self.link.keyspaces.resolve(&self.selector).await else {
+            self.cannot_read("an unknown keyspace");
+            return false;
+        };
+        self.link
+            .board
+            .count_read(self.keyspace.get_or_init(|| name));
+        true
     }
 
     /// Takes note of a message that passes unread.
     pub fn cannot_read(&self, reason: &str) {
         self.counted_as_unread
-            .call_once(|| self.board.count_unread(reason));
+            .call_once(|| self.link.board.count_unread(reason));
     }
 
     /// Takes note that the call has ended, and that the program did not ask for that.
@@ -136,7 +144,7 @@ impl Call {
         let is_watched = |keys: &Keys| self.watches.lock().overlap(keys);
         tokio::select! {
             biased;
-            () = self.board.until_on(&WATCH_FAULTS, is_watched), if self.method == WATCH => {}
+            () = self.link.board.until_on(&WATCH_FAULTS, is_watched), if self.method == WATCH => {}
             message = next => return Ok(message),
         }
         self.hold(&WATCH_FAULTS, is_watched).await;
@@ -145,12 +153,19 @@ impl Call {
 
     /// Waits for the end of those `faults` that hit this call now.
     async fn hold(&self, faults: &[Fault], touches: impl Fn(&Keys) -> bool) {
-        let rounds = self.board.hit(faults, &self.keyspace, touches);
-        self.board.until_over(&rounds).await;
+        let rounds = self.link.board.hit(faults, self.keyspace(), touches);
+        self.link.board.until_over(&rounds).await;
     }
 
     async fn before_events(&self, response: WatchResponse) {
-        self.count_as_read();
+        // A watch that the node refuses has tested nothing.
+        if response.created && response.canceled {
+            self.watches.lock().answered(&response);
+            return;
+        }
+        if !self.count_as_read().await {
+            return;
+        }
         let concerns = |lock: &Keys| {
             response
                 .events
@@ -181,14 +196,16 @@ impl Call {
         let Some((asked, hash)) = self.asked.lock().clone() else {
             return Ok(());
         };
-        self.count_as_read();
-        let at_ns = self.board.now_ns();
+        if !self.count_as_read().await {
+            return Ok(());
+        }
+        let at_ns = self.link.board.now_ns();
         let proved = asked.proved_by(&self.method, &answer).unwrap_or_default();
-        self.board.with_targets(|targets| {
+        self.link.board.with_targets(|targets| {
             for (key, lease) in proved.leased {
                 targets
                     .leases
-                    .entry((self.keyspace.clone(), lease))
+                    .entry((self.keyspace().to_owned(), lease))
                     .or_default()
                     .insert(key);
             }
@@ -210,8 +227,9 @@ impl Call {
         let touches = |keys: &Keys| asked.touches(keys);
         if applied.is_some()
             && !self
+                .link
                 .board
-                .hit(&[Fault::LostAnswer], &self.keyspace, touches)
+                .hit(&[Fault::LostAnswer], self.keyspace(), touches)
                 .is_empty()
         {
             sleep(LOST_ANSWER_DELAY).await;

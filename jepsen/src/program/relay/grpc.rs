@@ -1,33 +1,35 @@
-//! Relays one stream of HTTP/2, and shows its gRPC messages to a [`Call`].
+//! Relays one stream of HTTP/2, and shows its messages in gRPC or JSON to a [`Call`].
 
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::stream;
 use h2::{
     RecvStream, SendStream,
     client::{ResponseFuture, SendRequest},
     server::SendResponse,
 };
-use hyper::{Request, Response, header::CONTENT_TYPE};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::{Request, Response, body::Frame, header::CONTENT_TYPE};
+use prost_reflect::MethodDescriptor;
+use tonic::body::Body;
 
 use super::{
-    super::switchboard::Switchboard,
+    Link,
     call::Call,
     json,
-    members::Addresses,
     streams::{Caller, Cut, Messages, payload, send},
 };
 
 struct Stream {
-    call: Call,
-    addresses: Addresses,
+    call: Arc<Call>,
     is_grpc: bool,
+    /// Set for a call to the JSON gateway that the relay reads.
+    json_method: Option<MethodDescriptor>,
 }
 
 pub(super) async fn relay(
-    board: Arc<Switchboard>,
-    addresses: Addresses,
-    connection: u64,
+    link: Link,
     mut node: SendRequest<Bytes>,
     request: Request<RecvStream>,
     respond: SendResponse<Bytes>,
@@ -35,14 +37,14 @@ pub(super) async fn relay(
     let (head, body) = request.into_parts();
     let content = head.headers.get(CONTENT_TYPE);
     let is_grpc = content.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"));
-    let call = Call::new(board, connection, head.uri.path(), &head);
-    if json::method_of(head.uri.path()).is_some() {
-        call.cannot_read("JSON over HTTP/2");
-    }
+    let json_method = json::method_of(head.uri.path());
+    let path = json_method
+        .as_ref()
+        .map_or_else(|| head.uri.path().to_owned(), json::grpc_path);
     let stream = Stream {
-        call,
-        addresses,
+        call: Arc::new(Call::new(link, &path, &head)),
         is_grpc,
+        json_method,
     };
     let mut caller = Caller::new(respond);
     let ended = match node.send_request(Request::from_parts(head, ()), false) {
@@ -62,9 +64,18 @@ pub(super) async fn relay(
     if !matches!(ended, Err(Cut::ByProgram)) {
         stream.call.ended();
     }
-    if let Err(Cut::With(status)) = ended {
+    // Other clients would take gRPC's error for a success. They get a reset when `caller` is dropped.
+    if is_grpc && let Err(Cut::With(status)) = ended {
         caller.fail(status);
     }
+}
+
+fn into_body(body: RecvStream) -> Body {
+    let frames = stream::try_unfold(Messages::new(body, false), |mut chunks| async move {
+        let chunk = chunks.next().await?;
+        Ok::<_, h2::Error>(chunk.map(|chunk| (Frame::data(chunk), chunks)))
+    });
+    Body::new(StreamBody::new(frames))
 }
 
 impl Stream {
@@ -85,8 +96,14 @@ impl Stream {
         node: &mut SendStream<Bytes>,
     ) -> Result<(), h2::Error> {
         let mut requests = Messages::new(body, self.is_grpc);
+        let mut in_json = self
+            .json_method
+            .as_ref()
+            .map(|method| json::Requests::new(self.call.clone(), method));
         while let Some(message) = requests.next().await? {
-            if let Some(request) = self.read(&message) {
+            if let Some(in_json) = &mut in_json {
+                in_json.read(&message);
+            } else if let Some(request) = self.read(&message) {
                 self.call.read_request(request);
             }
             send(node, message).await?;
@@ -100,6 +117,11 @@ impl Stream {
             .await?
             .map_err(Cut::by_node)?
             .into_parts();
+        if let Some(method) = &self.json_method {
+            return self
+                .pass_json(method, Response::from_parts(head, body), caller)
+                .await;
+        }
         let is_all = body.is_end_stream();
         caller.begin(Response::from_parts(head, ()), is_all)?;
         if is_all {
@@ -111,6 +133,27 @@ impl Stream {
         }
         let trailers = caller.unless_gone(answers.body.trailers()).await?;
         caller.finish(trailers.map_err(Cut::by_node)?);
+        Ok(())
+    }
+
+    async fn pass_json(
+        &self,
+        method: &MethodDescriptor,
+        response: Response<RecvStream>,
+        caller: &mut Caller,
+    ) -> Result<(), Cut> {
+        let response = json::with_faults(self.call.clone(), method, response.map(into_body));
+        let (head, mut body) = caller
+            .unless_gone(response)
+            .await?
+            .map_err(Cut::With)?
+            .into_parts();
+        caller.begin(Response::from_parts(head, ()), false)?;
+        while let Some(frame) = caller.unless_gone(body.frame()).await? {
+            let chunk = frame.map_err(Cut::With)?.into_data().unwrap_or_default();
+            caller.send(chunk).await?;
+        }
+        caller.finish(None);
         Ok(())
     }
 
@@ -126,6 +169,8 @@ impl Stream {
             .await
             .map_err(Cut::With)?;
         Ok(self
+            .call
+            .link
             .addresses
             .rewrite(&self.call.method, answer)
             .or(message))

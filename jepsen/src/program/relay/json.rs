@@ -1,4 +1,4 @@
-//! Relays a connection of HTTP/1, and shows the messages of etcd's JSON gateway to a [`Call`].
+//! Shows the messages of etcd's JSON gateway to a [`Call`], and relays a connection of HTTP/1.
 //!
 //! The program and the node get each other's own JSON. Only the `Call` gets a translation to protobuf.
 
@@ -29,9 +29,9 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::Mutex,
 };
-use tonic::{Status, body::Body};
+use tonic::{Status, body::Body, codegen::StdError};
 
-use super::{super::switchboard::Switchboard, call::Call, members::Addresses};
+use super::{Link, call::Call};
 
 /// The paths below `/v3/` that the relay reads, each with its service and its method.
 const ROUTES: [(&str, &str, &str); 16] = [
@@ -67,25 +67,24 @@ pub(super) fn method_of(path: &str) -> Option<MethodDescriptor> {
     service.methods().find(|method| method.name() == *name)
 }
 
+/// Returns the path that a method has in gRPC.
+pub(super) fn grpc_path(method: &MethodDescriptor) -> String {
+    format!("/{}/{}", method.parent_service().full_name(), method.name())
+}
+
 struct Connection {
-    board: Arc<Switchboard>,
-    addresses: Addresses,
-    number: u64,
+    link: Link,
     node: Mutex<SendRequest<Body>>,
 }
 
 pub(super) async fn relay(
     program: impl AsyncRead + AsyncWrite + Unpin,
     node: impl AsyncRead + AsyncWrite + Unpin,
-    number: u64,
-    board: Arc<Switchboard>,
-    addresses: Addresses,
+    link: Link,
 ) -> hyper::Result<()> {
     let (sender, node) = client::handshake(TokioIo::new(node)).await?;
     let connection = Arc::new(Connection {
-        board,
-        addresses,
-        number,
+        link,
         node: Mutex::new(sender),
     });
     let service = service_fn(move |request| connection.clone().answer(request));
@@ -106,44 +105,59 @@ impl Connection {
         node.send_request(request).await
     }
 
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> hyper::Result<Response<Body>> {
+    async fn answer(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, StdError> {
         let Some(method) = method_of(request.uri().path()) else {
-            self.board.count_call();
+            self.link.board.count_call();
             return Ok(self.send(request.map(Body::new)).await?.map(Body::new));
         };
         let (head, body) = request.into_parts();
-        let path = format!("/{}/{}", method.parent_service().full_name(), method.name());
-        let call = Arc::new(Call::new(self.board.clone(), self.number, &path, &head));
-        let body = read_requests(body, call.clone(), method.input());
+        let call = Arc::new(Call::new(self.link.clone(), &grpc_path(&method), &head));
+        let mut requests = Requests::new(call.clone(), &method);
+        let body = Body::new(body.map_frame(move |frame: Frame<Bytes>| {
+            requests.read(frame.data_ref().map_or(&[], |chunk| chunk));
+            frame
+        }));
         let response = self.send(Request::from_parts(head, body)).await?;
-        if !response.status().is_success() {
-            return Ok(response.map(Body::new));
-        }
-        let (mut head, body) = response.into_parts();
-        // A fault changes the length.
-        head.headers.remove(CONTENT_LENGTH);
-        head.headers.remove(TRANSFER_ENCODING);
-        if method.is_server_streaming() {
-            let lines = Lines {
-                call,
-                output: method.output(),
-                body,
-                buffer: BytesMut::new(),
-            };
-            return Ok(Response::from_parts(head, lines.into_body()));
-        }
-        let mut answer = body.collect().await?.to_bytes();
-        if method.name() == "MemberList" {
-            answer = self.addresses.rewrite_json(&answer).unwrap_or(answer);
-        } else if let Err(status) = before_answer(&call, &method.output(), &answer).await {
-            head.status = StatusCode::SERVICE_UNAVAILABLE;
-            let text = status.message();
-            answer = json!({"error": text, "code": status.code() as i32, "message": text})
-                .to_string()
-                .into();
-        }
-        Ok(Response::from_parts(head, Body::new(Full::new(answer))))
+        Ok(with_faults(call, &method, response.map(Body::new)).await?)
     }
+}
+
+/// Returns what the program gets for the node's response.
+pub(super) async fn with_faults(
+    call: Arc<Call>,
+    method: &MethodDescriptor,
+    response: Response<Body>,
+) -> Result<Response<Body>, Status> {
+    if !response.status().is_success() {
+        return Ok(response);
+    }
+    let (mut head, body) = response.into_parts();
+    // A fault changes the length.
+    head.headers.remove(CONTENT_LENGTH);
+    head.headers.remove(TRANSFER_ENCODING);
+    if method.is_server_streaming() {
+        let lines = Lines {
+            call,
+            output: method.output(),
+            body,
+            buffer: BytesMut::new(),
+        };
+        return Ok(Response::from_parts(head, lines.into_body()));
+    }
+    let mut answer = body.collect().await?.to_bytes();
+    if method.name() == "MemberList" {
+        answer = call.link.addresses.rewrite_json(&answer).unwrap_or(answer);
+    } else if let Err(status) = before_answer(&call, &method.output(), &answer).await {
+        head.status = StatusCode::SERVICE_UNAVAILABLE;
+        let text = status.message();
+        answer = json!({"error": text, "code": status.code() as i32, "message": text})
+            .to_string()
+            .into();
+    }
+    Ok(Response::from_parts(head, Body::new(Full::new(answer))))
 }
 
 fn to_protobuf(call: &Call, descriptor: &MessageDescriptor, object: &Value) -> Option<Bytes> {
@@ -153,16 +167,35 @@ fn to_protobuf(call: &Call, descriptor: &MessageDescriptor, object: &Value) -> O
     Some(message.encode_to_vec().into())
 }
 
-/// Returns the same body. The call sees each request in it before the node does.
-fn read_requests(body: Incoming, call: Arc<Call>, input: MessageDescriptor) -> Body {
-    let mut buffer = BytesMut::new();
-    Body::new(body.map_frame(move |frame: Frame<Bytes>| {
-        buffer.extend_from_slice(frame.data_ref().map_or(&[], |chunk| chunk));
-        let mut objects = Deserializer::from_slice(&buffer).into_iter::<Value>();
+/// Finds the requests in the chunks of a body.
+pub(super) struct Requests {
+    call: Arc<Call>,
+    input: MessageDescriptor,
+    buffer: BytesMut,
+}
+
+impl Requests {
+    pub fn new(call: Arc<Call>, method: &MethodDescriptor) -> Self {
+        Self {
+            call,
+            input: method.input(),
+            buffer: BytesMut::new(),
+        }
+    }
+
+    /// Call this before the node gets the chunk.
+    pub fn read(&mut self, chunk: &[u8]) {
+        let Self {
+            call,
+            input,
+            buffer,
+        } = self;
+        buffer.extend_from_slice(chunk);
+        let mut objects = Deserializer::from_slice(buffer).into_iter::<Value>();
         let used_bytes = loop {
             match objects.next() {
                 Some(Ok(object)) => {
-                    if let Some(request) = to_protobuf(&call, &input, &object) {
+                    if let Some(request) = to_protobuf(call, input, &object) {
                         call.read_request(request);
                     }
                 }
@@ -174,8 +207,7 @@ fn read_requests(body: Incoming, call: Arc<Call>, input: MessageDescriptor) -> B
             }
         };
         buffer.advance(used_bytes);
-        frame
-    }))
+    }
 }
 
 /// Shows a whole response, or one line of a stream, to the call.
@@ -197,12 +229,12 @@ async fn before_answer(call: &Call, output: &MessageDescriptor, json: &[u8]) -> 
 struct Lines {
     call: Arc<Call>,
     output: MessageDescriptor,
-    body: Incoming,
+    body: Body,
     buffer: BytesMut,
 }
 
 impl Lines {
-    /// An error closes the program's connection, as the loss of a node does.
+    /// An error ends the program's connection or its stream, as the loss of a node does.
     fn into_body(self) -> Body {
         let frames = stream::try_unfold(self, |mut lines| async move {
             let line = lines.next().await;

@@ -234,7 +234,7 @@ impl Proved {
     }
 
     /// Notes the locks that a transaction has not got, because its comparison failed.
-    fn add_refusals(&mut self, txn: &TxnRequest) {
+    fn add_refusals(&mut self, txn: &TxnRequest, revision: i64) {
         for operation in &txn.success {
             if let Some(Request::RequestPut(put)) = &operation.request
                 && put.lease != 0
@@ -243,6 +243,7 @@ impl Proved {
                 self.facts.push(Fact::Refused {
                     key,
                     lease: put.lease,
+                    revision,
                 });
             }
         }
@@ -257,7 +258,7 @@ impl Proved {
         let branch = if response.succeeded {
             &txn.success
         } else {
-            self.add_refusals(txn);
+            self.add_refusals(txn, write.revision);
             &txn.failure
         };
         for (operation, result) in branch.iter().zip(&response.responses) {
