@@ -242,10 +242,11 @@ pub fn cluster_entry(folder: &str, config: &Config) -> String {
     );
     let machine = host(&node.advertise_peer_url);
     let systemctl = |words: &str| format!("sudo systemctl {words} holdfast");
-    // systemd restarts a killed node after 5 s, unless its unit is stopped.
+    // systemd restarts a killed node after 5 s, unless its unit is stopped. Only the main process gets the signal,
+    // because systemd 255 can report an error for the others, which would skip the stop.
     let kill = format!(
         "'{} && {}'",
-        systemctl("kill --signal=SIGKILL"),
+        systemctl("kill --signal=SIGKILL --kill-who=main"),
         systemctl("stop")
     );
     for (name, command) in [

@@ -258,6 +258,6 @@ fn the_kill_for_drills_also_stops_the_unit_on_the_same_machine() {
         .unwrap();
     assert_eq!(
         String::from_utf8(output.stdout).unwrap(),
-        "10.0.0.2: systemctl kill --signal=SIGKILL holdfast\n10.0.0.2: systemctl stop holdfast\n"
+        "10.0.0.2: systemctl kill --signal=SIGKILL --kill-who=main holdfast\n10.0.0.2: systemctl stop holdfast\n"
     );
 }
