@@ -71,7 +71,14 @@ export function signOut() {
 
 /** The names of the cluster, and of the user in the browser's certificate. @returns {Promise<Message>} */
 export async function fetchNames() {
-  return (await fetch("names.json", { signal: AbortSignal.timeout(WAIT_MS) })).json();
+  const response = await fetch("names.json", { headers: credentials(), signal: AbortSignal.timeout(WAIT_MS) });
+  if (!response.ok) throw new Error("this node cannot check the user now");
+  return response.json();
+}
+
+function credentials() {
+  const token = user()?.token;
+  return new Headers(token ? { Authorization: token } : {});
 }
 
 /** @param {string} url @param {string} [keyspace] */
@@ -88,9 +95,7 @@ function neededRight(url, keyspace) {
  * @param {string} [keyspace]
  */
 async function send(url, request, signal, keyspace) {
-  const headers = new Headers();
-  const token = user()?.token;
-  if (token) headers.set("Authorization", token);
+  const headers = credentials();
   if (keyspace) headers.set("Holdfast-Keyspace", keyspace);
   const response = await fetch(url, { method: "POST", headers, body: JSON.stringify(request), signal });
   if (!response.ok) throw new Refusal(await response.json(), neededRight(url, keyspace));

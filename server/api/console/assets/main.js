@@ -65,7 +65,7 @@ function askToSignIn() {
   const page = openPage(new URLSearchParams());
   const name = element("input", { name: "user", autocomplete: "username", required: true, value: user()?.name ?? "" });
   const password = element("input", { name: "password", type: "password", autocomplete: "current-password" });
-  const submit = () => page.attempt(() => signIn(name.value, password.value).then(route));
+  const submit = () => page.attempt(() => signIn(name.value, password.value).then(start));
   const fields = form("Sign in", submit, field("User", name), field("Password", password));
   page.show("Sign in", hint("This cluster has users. You see and change what your roles allow."), fields);
   name.focus();
@@ -100,7 +100,7 @@ function drawControls() {
 function currentUser() {
   const leave = () => {
     signOut();
-    route();
+    start();
   };
   if (user()) return button(`Sign out ${user()?.name}`, leave);
   if (!names) return null;
@@ -111,7 +111,7 @@ function currentUser() {
 async function showNames() {
   try {
     names = await fetchNames();
-    fill(part("#cluster"), names.cluster);
+    fill(part("#cluster"), names.cluster ?? "");
     drawControls();
   } catch {
     setTimeout(showNames, NAMES_RETRY_MS);
@@ -126,14 +126,19 @@ async function showConnection() {
   fill(part("#connection"), text, element("a", { href: `${node}/console/` }, "its console"), ".");
 }
 
+/** Loads all that depends on the user. */
+function start() {
+  route();
+  showNames();
+  // The answer names the other nodes, which stand in if this one fails. The page shows its own errors.
+  if (location.hash.length > 2) report("activity").catch(() => {});
+}
+
 addEventListener("hashchange", () => {
   route();
   scrollTo(0, 0);
   if (document.activeElement === document.body) part("main").focus({ preventScroll: true });
 });
 document.addEventListener("visibilitychange", () => current?.endPauses());
-route();
-showNames();
-// The answer names the other nodes, which stand in if this one fails. The page shows its own errors.
-if (location.hash.length > 2) report("activity").catch(() => {});
+start();
 setInterval(showConnection, 1000);

@@ -17,7 +17,7 @@ export const MARK_COLOURS = {
   outage: "#e5a00040",
   incident: "#e5a000",
   election: "#8892a0",
-  change: "#c061cb",
+  change: "#e66100",
 };
 const BINARY_STEPS = Array.from({ length: 50 }, (_, power) => 2 ** power);
 

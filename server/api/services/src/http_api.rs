@@ -63,7 +63,7 @@ impl HttpApi {
             return self.call_gateway(&route, request).await;
         }
         let (head, _) = request.into_parts();
-        match self.console_file(&head) {
+        match self.console_file(&head).await {
             Some(response) => response,
             None => {
                 let from = head

@@ -320,6 +320,7 @@ fn the_common_name_of_a_certificate_is_a_user() {
         let files = Some(authority::files(&dir, "ann"));
         let names = ports::exchange(&cluster.node(1).client_url(), files, request).await;
         assert!(names.contains(r#""certificate_user":"ann""#), "{names}");
+        assert!(names.contains(r#""cluster":""#), "{names}");
         until_warnings(cluster.node(1), &[]).await;
     });
 }

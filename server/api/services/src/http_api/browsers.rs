@@ -24,11 +24,11 @@ impl HttpApi {
         }
     }
 
-    pub(super) fn console_file(&self, head: &Parts) -> Option<Response<Body>> {
+    pub(super) async fn console_file(&self, head: &Parts) -> Option<Response<Body>> {
         let path = head.uri.path().strip_prefix(holdfast_console::PATH)?;
         let is_read = head.method == Method::GET || head.method == Method::HEAD;
         if is_read && path == "/names.json" {
-            return Some(self.names(head));
+            return Some(self.names(head).await);
         }
         let file = is_read.then(|| self.site().file(path))??;
         Some(file.map(|bytes| Body::new(Full::new(bytes::Bytes::from_static(bytes)))))
@@ -36,11 +36,18 @@ impl HttpApi {
 
     /// Returns the names for the console's header. A page cannot see which certificate its browser has sent.
     ///
-    /// This needs no permission, because a user must see which cluster asks for the password.
-    fn names(&self, head: &Parts) -> Response<Body> {
+    /// Only a caller that may read reports gets the cluster's name. Under the name `etcd`, it is the cluster's token.
+    async fn names(&self, head: &Parts) -> Response<Body> {
+        let mut request = Request::from_parts(head.clone(), Body::new("{}".to_owned()));
+        *request.method_mut() = Method::POST;
+        let report = self.call_gateway("holdfast/report/peers", request).await;
+        if report.status().is_server_error() {
+            return report;
+        }
+        let may_read = report.status().is_success();
         let origin = head.extensions.get::<Arc<Origin>>();
         let names = json!({
-            "cluster": self.context.config.cluster.name,
+            "cluster": may_read.then_some(&self.context.config.cluster.name),
             "certificate_user": origin.and_then(|it| it.certificate_user()),
         });
         let mut response = gateway::whole(StatusCode::OK, gateway::JSON, names.to_string());

@@ -500,6 +500,7 @@ async fn keys_open_in_the_users_default_keyspace(browser: &Browser, dev: &Dev) {
         browser.fill("User", user).await;
         browser.fill("Password", &format!("secret{ENTER}")).await;
         browser.sees("#controls", &format!("Sign out {user}")).await;
+        browser.sees("#cluster", "holdfast-dev").await;
     };
     sign_in("ann", "root").await;
     browser.click("Users").await;

@@ -60,3 +60,21 @@ fn a_page_of_another_origin_writes_neither_as_json_nor_as_grpc() {
         }
     });
 }
+
+#[test]
+fn a_cluster_with_users_does_not_tell_its_name_before_the_sign_in() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |it| it.auth.bcrypt_cost = 4).await;
+        let tells_name = async |headers| {
+            let mut http = Http::connect(cluster.node(1)).await;
+            http.extra = headers;
+            let (status, names) = http.get("/console/names.json").await;
+            assert_eq!(status, 200, "{names}");
+            !names.contains(r#""cluster":null"#)
+        };
+        assert!(tells_name("").await);
+        crate::users::enable(&cluster.client(1).await).await;
+        assert!(!tells_name("").await);
+        assert!(!tells_name("Authorization: expired\r\n").await);
+    });
+}
