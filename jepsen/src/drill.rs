@@ -51,7 +51,7 @@ pub(crate) async fn drill(
     let plan = Plan::load(&args.plan)?;
     let fleet = Fleet::connect(&plan).await?;
     let keyspaces = guard::keyspaces(&plan, &fleet).await?;
-    guard::require_request_quotas(&keyspaces)?;
+    guard::check_probe_pauses(&plan, &keyspaces)?;
     if let Some(why) = guard::unsteady(&fleet).await {
         bail!("the cluster is not steady: {why}");
     }

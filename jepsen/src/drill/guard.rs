@@ -1,6 +1,6 @@
 //! Decides whether a fault may be injected: steady state, error budgets, quotas and the blast radius.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use holdfast_client::proto::v1::{Keyspace, NodeHealth};
@@ -8,9 +8,9 @@ use holdfast_client::proto::v1::{Keyspace, NodeHealth};
 use super::{
     fleet::{Fleet, names},
     plan::{Fault, Plan},
-    probe::REQUEST_QUOTA_MIN,
+    probe::{self, PAUSE_PRECISE_MAX},
 };
-use crate::history::NodeId;
+use crate::{history::NodeId, terminal};
 
 /// Returns the keyspaces that the plan names, or all keyspaces if it names none.
 pub(super) async fn keyspaces(plan: &Plan, fleet: &Fleet) -> anyhow::Result<Vec<Keyspace>> {
@@ -61,19 +61,31 @@ pub(super) async fn require_budgets(fleet: &Fleet) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fails if the probes would take too much of a keyspace's request quota from its applications.
-pub(super) fn require_request_quotas(keyspaces: &[Keyspace]) -> anyhow::Result<()> {
+/// Says what slow probes can miss. Fails if they could miss a whole fault.
+pub(super) fn check_probe_pauses(plan: &Plan, keyspaces: &[Keyspace]) -> anyhow::Result<()> {
+    let mut by_pause = BTreeMap::<_, Vec<&str>>::new();
     for keyspace in keyspaces {
-        let quota = keyspace
-            .settings
-            .as_ref()
-            .map_or(0, |it| it.requests_per_second_max);
-        ensure!(
-            quota == 0 || quota >= REQUEST_QUOTA_MIN,
-            "keyspace {} has a quota of {quota} requests a second, which leaves no room for the probes; \
-             raise it to {REQUEST_QUOTA_MIN}, or list only other `keyspaces` in the plan",
-            keyspace.name
+        let settings = keyspace.settings.as_ref();
+        let quota = settings.map_or(0, |it| it.requests_per_second_max);
+        let pause = probe::pause(keyspaces.len(), quota);
+        by_pause.entry(pause).or_default().push(&keyspace.name);
+    }
+    by_pause.retain(|pause, _| *pause > PAUSE_PRECISE_MAX);
+    for (pause, names) in by_pause {
+        let pace = format!(
+            "the probes of {} are {} ms apart",
+            names.join(", "),
+            pause.as_millis()
         );
+        if let Some(fault) = plan.faults.iter().find(|it| it.get_ref().lasts.0 < pause) {
+            let why = format!(
+                "{pace}, and could miss this fault; make it longer, raise the request quota, or list fewer `keyspaces`"
+            );
+            return Err(plan.refuse(fault, why));
+        }
+        terminal::note(format_args!(
+            "{pace}, so an outage can be that much longer than measured"
+        ));
     }
     Ok(())
 }

@@ -23,13 +23,13 @@ use crate::{history::NodeId, terminal};
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// A probe uses at most one in so many requests of its keyspace's quota.
 const QUOTA_SHARES: u64 = 10;
-/// With a lower request quota, the pause would be over 100 ms, and could hide an outage.
-pub(super) const REQUEST_QUOTA_MIN: u64 = 10 * QUOTA_SHARES;
+/// A longer pause can hide a whole failover, so the drill tells its user.
+pub(super) const PAUSE_PRECISE_MAX: Duration = Duration::from_millis(100);
 /// How much longer a lease lives than the drill's own waits. A lease that expires would count as a lost write.
 const LEASE_MARGIN: Duration = Duration::from_secs(3_600);
 
 /// Returns the pause between two writes to one of so many keyspaces. A quota of 0 means no limit.
-fn pause(keyspaces: usize, request_quota: u64) -> Duration {
+pub(super) fn pause(keyspaces: usize, request_quota: u64) -> Duration {
     let for_total = Duration::from_millis(keyspaces as u64);
     let for_quota_us = (1_000_000 * QUOTA_SHARES).checked_div(request_quota);
     let for_quota = Duration::from_micros(for_quota_us.unwrap_or(0));
@@ -46,6 +46,8 @@ pub(super) struct Measured {
     /// A lower bound on the number of lost acknowledged writes. `None` if the final check got no answer.
     pub lost: Option<u64>,
     pub last_error: Option<String>,
+    /// The time between two writes. An outage can be so much longer than measured.
+    pub pause: Duration,
     longest_outage: Duration,
     /// Start time of the first write after the last acknowledged one.
     waiting_since: Option<Instant>,
@@ -159,8 +161,13 @@ impl Probe {
                     continue;
                 }
             };
+            // The pause after a failure counts as outage, so a long one would overstate it.
+            let pause = match result {
+                Ok(()) => self.pause,
+                Err(_) => self.pause.min(PAUSE_PRECISE_MAX),
+            };
             self.count(result, began.elapsed());
-            tokio::time::sleep(self.pause).await;
+            tokio::time::sleep(pause).await;
         }
     }
 
@@ -205,6 +212,7 @@ impl Probe {
     async fn finish(&self, broken: &BTreeSet<NodeId>) -> Measured {
         let mut measured = self.measured.lock().clone();
         measured.end_outage();
+        measured.pause = self.pause;
         let working = self
             .clients
             .iter()
@@ -236,7 +244,7 @@ mod tests {
 
     #[test]
     fn a_probe_takes_at_most_a_tenth_of_the_request_quota() {
-        for (keyspaces, quota, millis) in [(1, 0, 10), (1, 100, 100), (1, 9_000, 10), (80, 200, 80)]
+        for (keyspaces, quota, millis) in [(1, 0, 10), (1, 5, 2_000), (1, 9_000, 10), (80, 200, 80)]
         {
             assert_eq!(pause(keyspaces, quota), Duration::from_millis(millis));
         }

@@ -8,7 +8,10 @@ use std::{
 use comfy_table::{Table, presets};
 use holdfast_client::proto::v1::{Drill, DrillResult, Keyspace};
 
-use super::{plan::Plan, probe::Measured};
+use super::{
+    plan::Plan,
+    probe::{Measured, PAUSE_PRECISE_MAX},
+};
 use crate::checker::Verdict;
 
 const MILLION: u64 = 1_000_000;
@@ -43,17 +46,33 @@ fn share(objective: &'static str, target_ppm: u32, within: &str, good: u64, all:
     }
 }
 
+/// Judges the longest outage. It may have begun one `pause` before a probe met it.
+fn recovery_time(objective: Option<Duration>, seen: Duration, pause: Duration) -> Check {
+    let at_most = seen + pause;
+    let verdict = match objective {
+        Some(objective) if seen > objective => Verdict::Invalid,
+        Some(objective) if at_most > objective => Verdict::Unknown,
+        _ => Verdict::Valid,
+    };
+    let measured = if pause > PAUSE_PRECISE_MAX || verdict == Verdict::Unknown {
+        format!("{} to {} ms", seen.as_millis(), at_most.as_millis())
+    } else {
+        format!("{} ms", seen.as_millis())
+    };
+    Check {
+        objective: "RTO",
+        wanted: objective.map_or("any".to_owned(), |it| format!("{} ms", it.as_millis())),
+        measured,
+        verdict,
+    }
+}
+
 fn checks(plan: &Plan, keyspace: &Keyspace, measured: &Measured) -> Vec<Check> {
     let settings = keyspace.settings.clone().unwrap_or_default();
     let own = (settings.rto_ms > 0).then(|| Duration::from_millis(settings.rto_ms));
     let rto = own.into_iter().chain(plan.rto.map(|it| it.0)).min();
     let mut checks = vec![
-        Check {
-            objective: "RTO",
-            wanted: rto.map_or("any".to_owned(), |it| format!("{} ms", it.as_millis())),
-            measured: format!("{} ms", measured.rto().as_millis()),
-            verdict: met(rto.is_none_or(|rto| measured.rto() <= rto)),
-        },
+        recovery_time(rto, measured.rto(), measured.pause),
         Check {
             objective: "RPO",
             wanted: "0 lost".to_owned(),
@@ -177,8 +196,12 @@ impl fmt::Display for Outcome {
             Err(why) => writeln!(formatter, "the cluster is NOT healed: {why}")?,
         }
         write!(formatter, "drill {}", word(self.verdict()))?;
-        self.aborted
-            .iter()
-            .try_for_each(|why| write!(formatter, ": {why}"))
+        match &self.aborted {
+            Some(why) => write!(formatter, ": {why}"),
+            None if self.verdict() == Verdict::Unknown => {
+                write!(formatter, ": an objective is not proven")
+            }
+            None => Ok(()),
+        }
     }
 }

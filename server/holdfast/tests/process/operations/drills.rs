@@ -85,9 +85,9 @@ fn a_bad_plan_is_refused_with_its_line_before_any_fault() {
         assert_eq!(read.header.unwrap().revision, 1);
         assert!(!dev.printed().contains("SIGKILL"), "{}", dev.printed());
 
-        dev.ctl("keyspace alter default --requests-per-second-max 50")
+        dev.ctl("keyspace alter default --requests-per-second-max 1")
             .await;
-        drill(&dev, "plan.toml", 2, "no room for the probes").await;
+        drill(&dev, "plan.toml", 2, "could miss this fault").await;
     });
 }
 
@@ -158,6 +158,25 @@ mod slow {
             drill(&dev, "plan.toml", 0, "found it down").await;
             assert_healed(&dev).await;
             dev.ctl("put key value").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn slow_probes_prove_only_an_objective_that_is_longer_than_their_pause() {
+        run_alone(async |_| {
+            let dev = start().await;
+            dev.ctl("keyspace alter default --requests-per-second-max 3")
+                .await;
+            let fault = "[[faults]]\naction = 'kill'\nnode = 3\nfor = '4s'";
+            for (rto, code, verdict) in [
+                ("3s", 2, "an objective is not proven"),
+                ("20s", 0, "drill passed"),
+            ] {
+                write_plan(&dev, &format!("rto = '{rto}'\n{fault}"));
+                let text = drill(&dev, "plan.toml", code, verdict).await;
+                assert!(text.contains("are 3333 ms apart"), "{text}");
+            }
         });
     }
 
