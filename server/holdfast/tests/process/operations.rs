@@ -11,3 +11,4 @@ mod origins;
 mod peers;
 mod scale;
 mod traces;
+mod verdicts;

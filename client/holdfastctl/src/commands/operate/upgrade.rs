@@ -153,6 +153,12 @@ pub async fn run(
             Ok(version) => version.obstacle(to, &enabled),
             Err(_) => Some(format!("a node has the unknown version {v:?}")),
         });
+        let silent = cluster
+            .nodes
+            .iter()
+            .filter(|it| !versions.contains_key(&it.id));
+        let unknown = silent.map(|it| format!("the version of {} is unknown", cluster.name(it.id)));
+        let obstacles = obstacles.chain(unknown);
         let passed = format!("{to} is at most one release away from every node");
         all.extend(findings("target", obstacles.collect(), &passed));
     }
