@@ -77,6 +77,12 @@ pub const UNMET_SILENCE_MIN: Duration = Duration::from_secs(30);
 /// How long a peer must suspect a working majority before that counts as its own fault. It covers the time in which a
 /// far peer learns that nodes have returned.
 pub const CUT_OFF_MIN: Duration = Duration::from_millis(NOTICE_LAG_MS_MAX);
+/// When a leader confirms its keyspaces, after a peer has begun to suspect a node that works. The first time skips the
+/// moment in which nodes learn of a real failure. By the second, a peer that has restarted has recorded its fault too.
+pub const DISPUTE_CONFIRMED_AT: [Duration; 2] = [
+    NOTICED_WAIT_MIN,
+    UNMET_AFTER_RESTART_MIN.saturating_add(SAMPLE_INTERVAL.saturating_mul(2)),
+];
 /// How long an observation stays open after its last fault, to count the requests that end late.
 pub const OBSERVATION_LINGER: Duration = Duration::from_secs(1);
 /// Faults that are at most this far apart belong to one incident.

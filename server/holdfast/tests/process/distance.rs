@@ -36,12 +36,16 @@ pub async fn route_to(node: &Node, link: &Arc<LinkState>) -> PeerRoute {
 
 /// Leads the connections between two stopped nodes through `link`, in both directions.
 pub async fn route_through(cluster: &mut Cluster, one: u64, other: u64, link: &Arc<LinkState>) {
-    for (from, to) in [(one, other), (other, one)] {
-        let route = route_to(cluster.node(to), link).await;
-        cluster
-            .node_mut(from)
-            .configure(|it| it.node.peer_routes.push(route.clone()));
-    }
+    route_dials_through(cluster, one, other, link).await;
+    route_dials_through(cluster, other, one, link).await;
+}
+
+/// Like [`route_through`], but only for the connections that `from` opens.
+pub async fn route_dials_through(cluster: &mut Cluster, from: u64, to: u64, link: &Arc<LinkState>) {
+    let route = route_to(cluster.node(to), link).await;
+    cluster
+        .node_mut(from)
+        .configure(|it| it.node.peer_routes.push(route.clone()));
 }
 
 /// Starts three nodes with these round trips between 1 and 2, 1 and 3, and 2 and 3. Returns those links.

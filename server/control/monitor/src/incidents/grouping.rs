@@ -114,6 +114,12 @@ pub(super) fn abandon(observation: &mut Observation) {
     observation.outages.retain(|it| it.duration_ms.is_some());
 }
 
+fn reports_failure(observation: &Observation) -> bool {
+    !observation.faults.is_empty()
+        || !observation.downtimes.is_empty()
+        || !observation.recovery.is_empty()
+}
+
 /// Groups observations into incidents, oldest first.
 pub(super) fn group(mut all: Vec<Observation>, roster: &Roster, now_ms: u64) -> Vec<Merged> {
     all.sort_by_key(|it| it.began_at_ms);
@@ -135,6 +141,8 @@ pub(super) fn group(mut all: Vec<Observation>, roster: &Roster, now_ms: u64) -> 
             _ => groups.push((until, vec![observation])),
         }
     }
+    // Confirmations alone are no incident: not every suspicion of a peer becomes a fault.
+    groups.retain(|(_, observations)| observations.iter().any(reports_failure));
     let merged = groups.into_iter().map(|(until, observations)| {
         let members = members_then(&observations, until == u64::MAX, roster).into_iter();
         Merged {

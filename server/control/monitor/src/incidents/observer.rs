@@ -6,8 +6,10 @@
 //! until each of its keyspaces works.
 //!
 //! A leader also confirms each keyspace that a fault has not stopped, because a replica elsewhere may see it otherwise.
+//! It does the same if only a peer sees a fault.
 
 mod cut_off;
+mod disputes;
 mod probes;
 #[cfg(test)]
 mod tests;
@@ -33,7 +35,7 @@ use holdfast_proto::{
     v1::Roster,
 };
 
-use self::cut_off::CutOffPeers;
+use self::{cut_off::CutOffPeers, disputes::Disputes};
 use super::{episode::Episode, last_run::Restart};
 use crate::{Monitor, limits};
 
@@ -134,6 +136,7 @@ impl Monitor {
         let mut last_pass = Instant::now();
         let mut leaders = Leaders::new();
         let mut cut_off = CutOffPeers::default();
+        let mut disputes = Disputes::default();
         let started = Instant::now();
         let mut tick = tokio::time::interval(limits::SAMPLE_INTERVAL);
         tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -159,12 +162,13 @@ impl Monitor {
                 let after_pause = self.add_downtime(cause, pause);
                 probes.extend(after_pause.into_iter().map(|it| self.probe(it)));
             }
-            if let Some(stopped) =
-                self.update_observation(&leaders, &mut cut_off, started, unmet_min)
-            {
-                probes.extend(stopped.into_iter().map(|it| self.probe(it)));
+            let stopped = self.update_observation(&leaders, &mut cut_off, started, unmet_min);
+            let (working, suspects) = self.views();
+            let is_disputed = disputes.update(&working, suspects, Instant::now());
+            if stopped.is_some() || is_disputed {
                 confirmations.extend(self.led_here().map(|it| self.confirm(it)));
             }
+            probes.extend(stopped.into_iter().flatten().map(|it| self.probe(it)));
             if is_tick {
                 let groups = self.sources.keyspaces.served();
                 let known = groups
@@ -259,6 +263,15 @@ impl Monitor {
         }
     }
 
+    /// Returns the nodes that work for this node, and a test of whether one of them suspects another.
+    fn views(&self) -> (Vec<NodeId>, impl Fn(NodeId, NodeId) -> bool) {
+        let suspicions = self.sources.suspicions.borrow().clone();
+        let mut working: Vec<_> = suspicions.heard().collect();
+        working.retain(|node| suspicions.suspicion(self.sources.node, *node).is_none());
+        let suspects = move |peer, other| suspicions.suspicion(peer, other).is_some();
+        (working, suspects)
+    }
+
     fn active_faults(
         &self,
         roster: &Roster,
@@ -275,10 +288,7 @@ impl Monitor {
         let reports = self.sources.reporter.report();
         active_faults
             .extend((reports.iter()).filter_map(|it| Some((it.node, fault_of(it, unmet_min)?))));
-        let suspicions = self.sources.suspicions.borrow().clone();
-        let mut working: Vec<_> = suspicions.heard().collect();
-        working.retain(|node| suspicions.suspicion(self.sources.node, *node).is_none());
-        let suspects = |peer, other| suspicions.suspicion(peer, other).is_some();
+        let (working, suspects) = self.views();
         let node_count = roster.nodes().count();
         for (peer, age) in cut_off.update(node_count, &working, suspects, Instant::now()) {
             active_faults.insert(peer, (Cause::Silent, age));

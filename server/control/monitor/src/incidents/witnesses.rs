@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use holdfast_consensus::raft::NodeId;
 use holdfast_proto::registry::{Fault, Observation, Outage, fault::Cause};
 
+use super::grouping::overlaps;
 use crate::limits::NOTICE_LAG_MS_MAX;
 
 /// A time at which a node saw a keyspace work.
@@ -103,12 +104,15 @@ impl<'a> Witnesses<'a> {
             .filter(|it| it.began_at_ms <= began_at_ms);
         let noticed = causes.map(|it| it.noticed_at_ms);
         let from_ms = noticed.fold(began_at_ms.saturating_sub(NOTICE_LAG_MS_MAX), u64::max);
-        // A node that saw the keyspace work, and then saw this outage too, is no witness against it.
+        // A node that saw the keyspace work, and then saw this outage too or failed, is no witness against it.
         let is_outdated = |sighting: &Sighting| {
             let since = sighting.at_ms..began_at_ms + NOTICE_LAG_MS_MAX;
             let stopped =
                 |(node, at_ms): &(NodeId, u64)| *node == sighting.observer && since.contains(at_ms);
-            sighting.at_ms <= began_at_ms && seen.stops.iter().any(stopped)
+            let has_failed = self.faults.iter().any(|fault| {
+                fault.node_id == sighting.observer && overlaps(fault, began_at_ms, began_at_ms + 1)
+            });
+            sighting.at_ms <= began_at_ms && (has_failed || seen.stops.iter().any(stopped))
         };
         let sightings = seen.sightings.iter().copied();
         let valid = sightings.filter(|it| it.at_ms >= from_ms && !is_outdated(it));

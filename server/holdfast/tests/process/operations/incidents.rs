@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 
 use super::dev::{command, output};
 use crate::{
-    distance::route_through,
+    distance::{route_dials_through, route_through},
     harness::{Cluster, PATIENCE, run, run_alone, until},
     protocol::requests::put_request,
     recovery::{CONFIRM, recover},
@@ -183,6 +183,75 @@ async fn measure(rng: &mut StdRng, fault: &str) -> (Incident, u64) {
 
 mod slow {
     use super::*;
+
+    /// Cuts the connections that `callers` open to the follower 3, while a client writes through the leader 1. Checks
+    /// that the incident agrees with that client.
+    async fn write_past_a_follower(rng: &mut StdRng, callers: &[u64], restarts: bool) {
+        const CUT_FOR: Duration = Duration::from_secs(8);
+        /// The time until the follower records its suspicion, and the leader answers it.
+        const UNCONFIRMED_MS_MAX: u64 = 3_000;
+        let mut cluster = Cluster::down(rng, |_| {});
+        let link = Arc::new(LinkState::default());
+        for caller in callers {
+            route_dials_through(&mut cluster, *caller, 3, &link).await;
+        }
+        cluster.start_all_and_wait().await;
+        cluster.make_leader(1).await;
+        let urls = [cluster.node(1).client_url()];
+        // A move of the leader would end the follower's wait.
+        let (code, text) = output(command(
+            cluster.dir(),
+            &urls,
+            "holdfastctl autopilot pause --for 10m",
+        ))
+        .await;
+        assert_eq!(code, 0, "{text}");
+        until_saved(&cluster, 3, "").await;
+        let writer = cluster.client(1).await;
+        writer.put("key", "").await.unwrap();
+        // On a busy machine, the start can have an outage that belongs to the same incident.
+        let mut longest_ms = writer.incident("latest").await.map_or(0, |it| it.rto_ms);
+
+        link.set(LinkFault {
+            cut: true,
+            ..Default::default()
+        });
+        if restarts {
+            cluster.node_mut(3).kill9();
+            cluster.node_mut(3).start();
+        }
+        let cut_at = Instant::now();
+        while cut_at.elapsed() < CUT_FOR {
+            let began = Instant::now();
+            writer.put("key", "").await.unwrap();
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            longest_ms = longest_ms.max(began.elapsed().as_millis() as u64);
+        }
+        link.set(LinkFault::default());
+
+        let follower = Client::builder().endpoints([cluster.node(3).client_url()]);
+        let follower = follower.discover(false).connect_lazy().unwrap();
+        let incident = until_incident(&follower, |it| it.ended_at_ms > 0).await;
+        let lasted = Duration::from_millis(incident.ended_at_ms - incident.began_at_ms);
+        assert!(lasted > CUT_FOR / 2, "the cut was no fault: {lasted:?}");
+        assert!(
+            incident.rto_ms <= longest_ms + UNCONFIRMED_MS_MAX,
+            "the client waited {longest_ms} ms: {:?}",
+            incident.timeline
+        );
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_follower_that_no_peer_reaches_after_its_restart_stops_no_keyspace() {
+        run(async |rng| write_past_a_follower(rng, &[1, 2], true).await);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_follower_that_alone_suspects_its_leader_stops_no_keyspace() {
+        run(async |rng| write_past_a_follower(rng, &[1], false).await);
+    }
 
     #[test]
     #[ignore = "slow"]

@@ -23,10 +23,9 @@ impl Monitor {
         // The quorum answers after this time. At the end of the read, it may have failed already.
         let asked_at_ms = wall_clock_ms();
         let is_read = group.linearizable(self.probe_deadline()).await.is_ok();
-        if is_read
-            && leader_of(&group) == Some(self.sources.node)
-            && let Some(episode) = &mut *self.incidents.open.lock()
-        {
+        if is_read && leader_of(&group) == Some(self.sources.node) {
+            let mut open = self.incidents.open.lock();
+            let episode = open.get_or_insert_with(|| self.new_episode(asked_at_ms));
             episode.confirm(group.keyspace(), asked_at_ms);
         }
     }

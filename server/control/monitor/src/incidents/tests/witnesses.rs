@@ -86,3 +86,14 @@ fn a_quorum_that_is_lost_again_is_an_outage_again() {
     let brief_leader = seen(2, 0, Cause::Gone, &[1], Some((300, 2)));
     assert_eq!(the_incident(&[brief_leader, survivor]).rto_ms, 4_000);
 }
+
+#[test]
+fn a_leader_without_a_fault_is_a_witness_until_it_fails() {
+    let leader = confirming(seen(1, 400, Cause::Silent, &[], None), 400);
+    let mut observations = vec![leader];
+    assert_eq!(incidents(&observations), []);
+    observations.push(seen(3, 0, Cause::Silent, &[1], Some((5_000, 2))));
+    assert_eq!(the_incident(&observations).rto_ms, 400);
+    observations.push(seen(2, 1_000, Cause::Gone, &[1], Some((4_000, 2))));
+    assert_eq!(the_incident(&observations).rto_ms, 4_000);
+}
