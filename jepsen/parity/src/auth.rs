@@ -106,6 +106,10 @@ fn is_untranslated(call: &Call, etcd: &Outcome, holdfast: &Outcome) -> bool {
 
 /// Runs all sequences. Returns whether the servers always gave the same answers.
 pub async fn run(options: &Options) -> Result<bool> {
+    anyhow::ensure!(
+        options.sequences > 0 && options.requests > 0,
+        "a run without requests compares nothing"
+    );
     let mut programs = options.programs.identify()?;
     for program in &mut programs {
         program.flags.push("--bcrypt-cost=4".to_owned());

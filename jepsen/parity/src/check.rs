@@ -23,7 +23,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use futures_util::{TryStreamExt, stream::FuturesUnordered};
 
@@ -74,6 +74,10 @@ struct Run<'a> {
 
 /// Sends random request sequences to both servers. Returns whether all differences were accepted ones.
 pub async fn run(options: &Options) -> Result<bool> {
+    ensure!(
+        options.sequences > 0 && options.requests > 0,
+        "a run without requests compares nothing"
+    );
     let run = Run {
         options,
         programs: options.programs.identify()?,
@@ -110,7 +114,7 @@ impl Run<'_> {
         let (options, started) = (self.options, self.started.get());
         let elapsed = self.began.elapsed();
         if started >= options.sequences
-            || options.time.is_some_and(|time| elapsed > time)
+            || (started > 0 && options.time.is_some_and(|time| elapsed > time))
             || self.failures.borrow().len() >= options.failures.get()
         {
             return None;

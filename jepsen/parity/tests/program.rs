@@ -24,6 +24,16 @@ fn a_missing_server_is_no_pass() {
     assert!(text.contains("cannot run /nonexistent/etcd"), "{text}");
 }
 
+#[test]
+fn a_run_without_requests_is_no_pass() {
+    for command in ["check", "auth"] {
+        for flag in ["--sequences", "--requests"] {
+            let (code, text) = parity(&format!("{command} {flag} 0"));
+            assert!(code == 2 && text.contains("compares nothing"), "{text}");
+        }
+    }
+}
+
 mod needs_etcd {
     use super::*;
 

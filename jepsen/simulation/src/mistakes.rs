@@ -22,7 +22,7 @@ mod raft;
 mod rules;
 mod world;
 
-use std::time::Instant;
+use std::{num::NonZeroUsize, time::Instant};
 
 use anyhow::{Result, ensure};
 use clap::Args;
@@ -35,8 +35,8 @@ pub struct Options {
     #[arg(long, default_value_t = 1)]
     from: u64,
     /// The number of sequences
-    #[arg(long, default_value_t = 10_000)]
-    seeds: u64,
+    #[arg(long, default_value = "10000")]
+    seeds: NonZeroUsize,
     /// Go on after a seed has failed, and count the failures
     #[arg(long)]
     keep_going: bool,
@@ -48,7 +48,7 @@ pub struct Options {
 pub fn run(options: &Options) -> Result<()> {
     let start = Instant::now();
     let (mut played, mut failed) = (0, 0);
-    for seed in (options.from..).take(options.seeds.try_into()?) {
+    for seed in (options.from..).take(options.seeds.get()) {
         played += 1;
         let plan = Plan::random(seed);
         let Err(Stop(why)) = Operator::play(seed, &plan, options.trace) else {

@@ -69,3 +69,12 @@ fn the_copied_timeouts_are_those_of_a_node() {
     assert_copied!(transport: BULK_CHECK_EVERY, BULK_SILENT_CHECKS_MAX, PEER_PROBE_INTERVAL);
     assert_copied!(transport: LEADERS_ASKED_EVERY, PEER_PROBE_MAX, LARGE_FORWARD_BYTES_MIN);
 }
+
+#[test]
+fn a_search_without_seeds_is_no_pass() {
+    for search in ["search", "mistakes"] {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-simulation"));
+        let output = command.args([search, "--seeds", "0"]).output().unwrap();
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+    }
+}
