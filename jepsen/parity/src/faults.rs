@@ -108,7 +108,8 @@ fn is_acceptable(report: &Report, endpoints: Endpoints, gap_max: Duration) -> bo
     let is_stuck = report.failed.keys().any(|it| it.ends_with("no progress"));
     let is_quick = Duration::from_millis(report.write_gap_ms) <= gap_max;
     let is_unharmed = is_quick && report.is_clean();
-    report.wrong.is_empty() && !is_stuck && (is_unharmed || endpoints == Endpoints::AllZones)
+    let was_served = report.calls > 0 && !is_stuck;
+    report.wrong.is_empty() && was_served && (is_unharmed || endpoints == Endpoints::AllZones)
 }
 
 async fn trial(
@@ -126,7 +127,7 @@ async fn trial(
     let local = local_options(&server.path, dir.path(), flags);
     let cluster = LocalCluster::start(LocalOptions { target, ..local }).await?;
     let report = async {
-        let leader = leader(&cluster).await?;
+        let leader = leader(cluster.nodes()).await?;
         let nodes = cluster.nodes();
         let (mut flags, mut _proxy) = (Vec::new(), None);
         let listed = match endpoints {
@@ -142,7 +143,7 @@ async fn trial(
         let mut client = GoClient::start(&options.client, &listed, None, dir.path(), &flags)?;
         let start = client.report().await?;
         ensure!(start.is_clean(), "before the fault: {start:?}");
-        let is_still_leader = self::leader(&cluster).await? == leader;
+        let is_still_leader = self::leader(nodes).await? == leader;
         ensure!(is_still_leader, "the leader changed before the fault");
         inject(&cluster, fault, leader).await?;
         if endpoints == Endpoints::AllZones && fault != Fault::Kill {
@@ -150,7 +151,10 @@ async fn trial(
         } else {
             sleep(HELD).await;
         }
-        client.report().await
+        let report = client.report().await?;
+        let successor = self::leader(nodes.iter().filter(|node| node.id != leader)).await;
+        successor.with_context(|| format!("the fault has caused no failover; {report:?}"))?;
+        Ok(report)
     };
     let report = report.await;
     cluster.shut_down().await;
@@ -187,8 +191,8 @@ async fn start_proxy(
     Ok((address, process))
 }
 
-async fn leader(cluster: &LocalCluster) -> Result<u64> {
-    for node in cluster.nodes() {
+async fn leader(among: impl IntoIterator<Item = &Node>) -> Result<u64> {
+    for node in among {
         let connection = Connection::open(&node.direct, &Dialer::Plain).await?;
         let status: StatusResponse = connection.ask(wire::STATUS, &StatusRequest {}).await?;
         if status.header.unwrap_or_default().member_id == status.leader {
@@ -219,10 +223,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_client_without_calls_passes_no_fault() {
+        for endpoints in Endpoints::value_variants() {
+            assert!(!is_acceptable(&Report::default(), *endpoints, HELD));
+        }
+    }
+
+    #[test]
     fn a_failed_call_a_slow_writer_and_a_lost_session_fail_the_run() {
         let accepts = |endpoints, error: Option<&str>, write_gap_ms, sessions_lost| {
             let report = Report {
                 failed: error.iter().map(|text| (text.to_string(), 1)).collect(),
+                calls: 100,
                 write_gap_ms,
                 sessions_lost,
                 ..Report::default()

@@ -75,8 +75,9 @@ pub struct Report {
 }
 
 impl Report {
+    /// Returns whether the client made calls, and noticed nothing.
     pub fn is_clean(&self) -> bool {
-        self.failed.is_empty() && self.wrong.is_empty() && self.sessions_lost == 0
+        self.calls > 0 && self.failed.is_empty() && self.wrong.is_empty() && self.sessions_lost == 0
     }
 }
 
@@ -198,6 +199,15 @@ impl Results {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_client_without_calls_proves_nothing() {
+        let with = |calls| Report {
+            calls,
+            ..Report::default()
+        };
+        assert!(with(1).is_clean() && !with(0).is_clean());
+    }
 
     #[test]
     fn the_rounds_of_an_event_are_summed_up_with_their_errors() {

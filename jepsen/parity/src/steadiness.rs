@@ -70,12 +70,18 @@ pub async fn run(options: &Options) -> Result<bool> {
     let [acked, failed, slowest] = options.ctl.figures(&endpoints, &arguments, names).await?;
     drop(running);
     let files = disk.join().expect("the disk thread does not panic")?;
-    ensure!(files > 0, "the disk was not loaded");
+    require_load(files, acked)?;
 
     let after = terms(&cluster).await?;
     println!("{acked} writes acknowledged, {failed} failed; the slowest took {slowest:.0} ms");
     println!("{files} files of 200 MB synced; terms before: {before:?}, after: {after:?}");
     Ok(failed == 0.0 && before == after)
+}
+
+fn require_load(synced_files: u64, acked_writes: f64) -> Result<()> {
+    ensure!(synced_files > 0, "the disk was not loaded");
+    ensure!(acked_writes > 0.0, "the cluster took no write");
+    Ok(())
 }
 
 /// Returns the highest Raft term of each keyspace.
@@ -88,4 +94,15 @@ async fn terms(cluster: &Cluster) -> Result<BTreeMap<String, u64>> {
         }
     }
     Ok(terms)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_without_its_load_is_no_pass() {
+        assert!(require_load(1, 1.0).is_ok());
+        assert!(require_load(0, 1.0).is_err() && require_load(1, 0.0).is_err());
+    }
 }
