@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
-use clap::Args;
+use clap::{Args, builder::RangedU64ValueParser};
 use futures_util::future::try_join_all;
 use holdfast_consensus::raft::NodeId;
 use holdfast_proto::peer;
@@ -36,7 +36,7 @@ pub struct Options {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// How often each claim is checked, with three and with five voters in turn
-    #[arg(long, default_value_t = 2)]
+    #[arg(long, default_value_t = 2, value_parser = RangedU64ValueParser::<usize>::new().range(1..))]
     rounds: usize,
 }
 

@@ -72,9 +72,13 @@ fn the_copied_timeouts_are_those_of_a_node() {
 
 #[test]
 fn a_search_without_seeds_is_no_pass() {
-    for search in ["search", "mistakes"] {
+    for line in [
+        "search --seeds 0",
+        "mistakes --seeds 0",
+        "elections --rounds 0",
+    ] {
         let mut command = Command::new(env!("CARGO_BIN_EXE_holdfast-simulation"));
-        let output = command.args([search, "--seeds", "0"]).output().unwrap();
+        let output = command.args(line.split(' ')).output().unwrap();
         assert_eq!(output.status.code(), Some(2), "{output:?}");
     }
 }
