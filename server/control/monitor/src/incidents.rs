@@ -15,6 +15,7 @@ mod episode;
 mod grouping;
 mod last_run;
 mod observer;
+mod periods;
 mod story;
 #[cfg(test)]
 mod tests;

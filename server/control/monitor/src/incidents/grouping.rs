@@ -13,6 +13,7 @@ use holdfast_proto::{
 
 use super::{
     downtimes,
+    periods::{end, overlaps},
     witnesses::{Witnesses, severity},
 };
 use crate::limits::{DOWNTIME_OVERLAP_MS_MIN, INCIDENT_GAP_MS_MAX as GAP_MS};
@@ -81,19 +82,6 @@ impl Merged {
         at_ms + GAP_MS / 2 > self.began_at_ms
             && at_ms <= end(self.ended_at_ms).saturating_add(GAP_MS / 2)
     }
-}
-
-/// Maps the end time 0, which means "ongoing", to the largest possible time.
-fn end(ended_at_ms: u64) -> u64 {
-    if ended_at_ms == 0 {
-        u64::MAX
-    } else {
-        ended_at_ms
-    }
-}
-
-pub(super) fn overlaps(fault: &Fault, began_at_ms: u64, ended_at_ms: u64) -> bool {
-    fault.began_at_ms < end(ended_at_ms) && began_at_ms < end(fault.ended_at_ms)
 }
 
 fn outages_overlap(one: &Outage, other: &Outage) -> bool {

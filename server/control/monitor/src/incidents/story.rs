@@ -15,7 +15,7 @@ use holdfast_proto::{
     v1::{ClusterEvent, Impact, Incident, Member, NodeActivity, Roster},
 };
 
-use super::grouping::{Merged, overlaps};
+use super::{grouping::Merged, periods::overlaps};
 use crate::limits;
 
 /// The end of the year 9999. RFC 3339 cannot represent a later time.

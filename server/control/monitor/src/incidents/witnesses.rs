@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use holdfast_consensus::raft::NodeId;
 use holdfast_proto::registry::{Fault, Observation, Outage, fault::Cause};
 
-use super::grouping::overlaps;
+use super::periods::overlaps;
 use crate::limits::NOTICE_LAG_MS_MAX;
 
 /// A time at which a node saw a keyspace work.

@@ -31,6 +31,7 @@ fn a_node_that_was_not_asked_passes_no_check() {
         let text = until_says(&cluster, upgrade, 6, "the version of node-3 is unknown").await;
         assert!(!text.contains("away from every node"), "{text}");
         until_says(&cluster, "status --check", 6, "zone-c").await;
+        until_says(&cluster, "endpoint health --cluster", 1, "is unhealthy").await;
         until_says(&cluster, "what-if --lose zone-b --check", 6, "no quorum").await;
     });
 }
