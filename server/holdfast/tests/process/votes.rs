@@ -168,6 +168,15 @@ fn a_node_is_ready_only_as_a_voter_that_its_peers_reach() {
         until_ready(cluster.node(3)).await;
         assert_eq!(votes(cluster.node(1), 4).await, 6);
 
+        // A node that nobody reaches can read only while it lacks no entry.
+        until("its former id is removed", PATIENCE, async || {
+            let list = client.node_list().await.map_err(|it| it.to_string())?;
+            let is_over = list.is_settled && list.members.len() == 3;
+            is_over.then_some(()).ok_or(format!("{list:?}"))
+        })
+        .await;
+        until_ready(cluster.node(3)).await;
+
         let (advertised, elsewhere) = (cluster.node(3).peer_url(), free_address());
         cluster.node_mut(3).stop().await;
         cluster.node_mut(3).configure(|config| {
