@@ -1,4 +1,4 @@
-//! Runs Holdfast beside etcd. `check` compares their answers, and the other commands measure.
+//! Runs Holdfast beside etcd. `check`, `auth` and `runbooks` compare their answers, and the other commands measure.
 //!
 //! The program starts its own servers on loopback and removes them at the end, also after a signal.
 //! It does not link the server's logic, so it sees only what a client sees.
@@ -21,6 +21,7 @@ mod keyspaces;
 mod kubernetes;
 mod no_op;
 mod report;
+mod runbooks;
 mod scale;
 mod speed;
 mod steadiness;
@@ -49,6 +50,8 @@ enum Command {
     Check(check::Options),
     /// Compare the answers of both servers for users, roles and permissions
     Auth(auth::Options),
+    /// Play random runbooks with etcd's flags and tools on both servers, and compare the keys
+    Runbooks(runbooks::Options),
     /// Measure watches and leases on both servers
     Bench(bench::Options),
     /// Measure puts and gets on both servers through the `etcd-client` library
@@ -129,6 +132,7 @@ async fn run(command: Command) -> Result<bool> {
         match command {
             Command::Check(options) => check::run(&options).await,
             Command::Auth(options) => auth::run(&options).await,
+            Command::Runbooks(options) => runbooks::run(&options).await,
             Command::Bench(options) => bench::run(&options).await,
             Command::Speed(options) => speed::run(&options).await.map(|()| true),
             Command::Kubernetes(options) => kubernetes::run(&options).await.map(|()| true),

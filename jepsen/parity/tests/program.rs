@@ -5,7 +5,7 @@
     reason = "clippy knows test functions, not the functions that they share"
 )]
 
-use std::{fs, os::unix::fs::PermissionsExt, process::Command};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
 /// Runs the parity program. Returns its exit code and all its output.
 fn parity(arguments: &str) -> (i32, String) {
@@ -15,6 +15,11 @@ fn parity(arguments: &str) -> (i32, String) {
         .unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     (output.status.code().unwrap(), text)
+}
+
+fn write_script(path: &Path, commands: &str) {
+    fs::write(path, format!("#!/bin/sh\n{commands}\n")).unwrap();
+    fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
 #[test]
@@ -34,6 +39,28 @@ fn a_run_without_requests_is_no_pass() {
     }
 }
 
+#[test]
+fn runbooks_that_compared_nothing_are_no_pass() {
+    for flag in ["--sequences", "--steps"] {
+        let (code, text) = parity(&format!("runbooks {flag} 0"));
+        assert!(code == 2 && text.contains("compares nothing"), "{text}");
+    }
+
+    let directory = tempfile::tempdir().unwrap();
+    for name in ["etcd", "etcdctl", "etcdutl"] {
+        write_script(&directory.path().join(name), "echo etcd; exit 1");
+    }
+    let (code, text) = parity(&format!(
+        "runbooks --sequences 2 --etcd {0} --holdfast {0}",
+        directory.path().join("etcd").display()
+    ));
+    assert!(code == 2 && text.contains("compared nothing"), "{text}");
+    assert!(
+        text.contains("0 equal, 0 with a difference, 2 cut short"),
+        "{text}"
+    );
+}
+
 mod needs_etcd {
     use super::*;
 
@@ -47,8 +74,7 @@ mod needs_etcd {
 
         let directory = tempfile::tempdir().unwrap();
         let planted = directory.path().join("planted");
-        fs::write(&planted, "#!/bin/sh\nexec etcd --max-txn-ops 2 \"$@\"\n").unwrap();
-        fs::set_permissions(&planted, fs::Permissions::from_mode(0o755)).unwrap();
+        write_script(&planted, "exec etcd --max-txn-ops 2 \"$@\"");
         let (code, text) = parity(&format!("{check} {}", planted.display()));
         assert_eq!(code, 1, "{text}");
         assert!(text.contains("Shrunk to 1 of 100 requests."), "{text}");
