@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use holdfast_proto::{
-    etcdserverpb::{SnapshotRequest, SnapshotResponse, maintenance_client::MaintenanceClient},
+    etcdserverpb::{
+        SnapshotRequest, SnapshotResponse, TxnRequest, maintenance_client::MaintenanceClient,
+    },
     metadata::{SNAPSHOT_FORMAT, TIMEOUT},
     repeat::Content,
     v1::{
         ArchiveIdRequest, ArchiveIdResponse, BackupLocationRequest, BeginRestoreRequest,
-        BeginRestoreResponse, LoadRequest, RaiseRevisionRequest, RestoreRequest, RestoreResponse,
+        BeginRestoreResponse, LoadRequest, RaiseRevisionRequest, ReplayRequest, RestoreRequest,
+        RestoreResponse, SetAsideRequest,
     },
 };
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue};
@@ -116,6 +119,17 @@ impl Client {
     /// Adds records to a restore, or finishes it.
     pub async fn load(&self, request: LoadRequest) -> Result<()> {
         self.run(request).await.map(drop)
+    }
+
+    /// Applies transactions in order if the keyspace is at `revision`, regardless of this client's namespace. Returns how
+    /// many of them are known to have become the next revisions. After a lost answer, that can be too few.
+    pub async fn replay(&self, revision: i64, txns: Vec<TxnRequest>) -> Result<u64> {
+        Ok(self.run(ReplayRequest { revision, txns }).await?.applied)
+    }
+
+    /// Makes room for a restore, if this client's keyspace is at `revision`. Returns the name under which it is kept.
+    pub async fn set_aside(&self, revision: i64) -> Result<String> {
+        Ok(self.run(SetAsideRequest { revision }).await?.kept_keyspace)
     }
 
     /// Returns the location of the backups (the node's setting `backup.to`), if it is set.

@@ -211,6 +211,8 @@ rpc!(v1::RestoreRequest => v1::RestoreResponse, BackupsClient.restore, BackupsRe
 rpc!(v1::RaiseRevisionRequest => v1::RaiseRevisionResponse, BackupsClient.raise_revision, BackupsRaiseRevision);
 rpc!(v1::ArchiveIdRequest => v1::ArchiveIdResponse, BackupsClient.archive_id, BackupsArchiveId);
 rpc!(LoadRequest => LoadResponse, BackupsClient.load, BackupsLoad);
+rpc!(v1::ReplayRequest => v1::ReplayResponse, BackupsClient.replay, BackupsReplay);
+rpc!(v1::SetAsideRequest => v1::SetAsideResponse, BackupsClient.set_aside, BackupsSetAside);
 rpc!(BackupLocationRequest => BackupLocationResponse, BackupsClient.location, BackupsLocation);
 
 /// Returns `Class::Read` for a transaction without writes, and `Class::Write` otherwise.

@@ -102,6 +102,7 @@ impl Rpc {
             | AdminDebugDropGroups
             | AdminDebugStopGroups
             | AdminDebugStartGroups
+            | BackupsSetAside
             | KeyspacesCreate
             | KeyspacesAlter
             | KeyspacesDrop
@@ -112,6 +113,7 @@ impl Rpc {
 
             BackupsRaiseRevision
             | BackupsLoad
+            | BackupsReplay
             | MembershipAddMember
             | MembershipDrainMember
             | MembershipRemoveMember

@@ -118,6 +118,12 @@ impl Cluster {
         Process(self.shell(&format!("exec {command}")).spawn().unwrap())
     }
 
+    /// Returns the process id of the leader of `default`.
+    pub fn leader_pid(&self) -> u32 {
+        let leader = self.runtime.block_on(self.servers.leader());
+        self.servers.node(leader).pid()
+    }
+
     pub fn endpoint(&self, id: usize) -> String {
         self.servers.nodes[id - 1]
             .config

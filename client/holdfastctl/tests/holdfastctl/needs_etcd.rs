@@ -80,6 +80,20 @@ fn a_mirror_keeps_leases_until_the_switch() {
 
 #[test]
 #[ignore = "needs etcd in PATH"]
+fn a_mirror_reads_a_backlog_of_etcd_in_order() {
+    let (cluster, _etcd, etcd) = start();
+    Move::new(&cluster, &etcd, &cluster.endpoint(1)).writes_a_backlog_in_few_entries();
+}
+
+#[test]
+#[ignore = "needs etcd in PATH"]
+fn a_mirror_goes_on_after_a_pause_longer_than_a_lease() {
+    let (cluster, _etcd, etcd) = start();
+    Move::new(&cluster, &etcd, &cluster.endpoint(1)).goes_on_after_a_pause();
+}
+
+#[test]
+#[ignore = "needs etcd in PATH"]
 fn a_mirror_stops_where_it_cannot_keep_the_revisions() {
     in_both_directions(|stores| stores.stops_at_a_foreign_write());
     in_both_directions(|stores| stores.never_splits_a_revision());

@@ -141,6 +141,8 @@ pub const fn declared(rpc: Rpc) -> Declaration {
         Rpc::BackupsRaiseRevision => row(Root,    Admin, forward(Unserved, Small),        Unary, Brief, &[]),
         Rpc::BackupsArchiveId     => row(Root,    Admin, LOCAL,                           Unary, Brief, &[]),
         Rpc::BackupsLoad          => row(Root,    Admin, forward(NotRestoredHere, Small), Unary, Brief, &[]),
+        Rpc::BackupsReplay        => row(Root,    Write, forward(Unserved, Small),        Unary, Brief, &[]),
+        Rpc::BackupsSetAside      => row(Root,    Admin, forward(Unserved, Small),        Unary, Brief, &[]),
         Rpc::BackupsLocation      => row(Root,    Admin, LOCAL,                           Unary, Brief, &[]),
 
         Rpc::KeyspacesList     => row(Observer, Status, LOCAL, Unary, Brief, &[]),

@@ -63,8 +63,9 @@ const REPLACED: &[(&str, &str)] = &[
     ("--time 60s", "--time 6s --interval 1s --hold 1s"),
 ];
 
-/// The page whose samples need etcd.
+/// The pages whose samples need etcd.
 const MIGRATION: &str = "docs/migrate-from-etcd.md";
+const MIRROR: &str = "docs/mirror.md";
 
 fn run_page(page: &str, terminal: &mut Terminal) {
     for sample in samples(page) {
@@ -176,6 +177,16 @@ mod needs_etcd {
     #[test]
     #[ignore = "needs etcd and etcdctl in PATH"]
     fn the_migration_copies_the_keys() {
+        copies_the_keys(MIGRATION);
+    }
+
+    #[test]
+    #[ignore = "needs etcd and etcdctl in PATH"]
+    fn the_mirror_copies_the_keys() {
+        copies_the_keys(MIRROR);
+    }
+
+    fn copies_the_keys(page: &str) {
         let _shared = MACHINE.read();
         let mut terminal = Terminal::new();
         terminal.ensure_cluster();
@@ -185,7 +196,7 @@ mod needs_etcd {
              --listen-peer-urls http://127.0.0.1:0 2>etcd.log",
         );
         terminal.repeat_until_success("etcdctl --endpoints localhost:12379 put from etcd");
-        run_page(MIGRATION, &mut terminal);
+        run_page(page, &mut terminal);
         assert_eq!(terminal.run("holdfastctl get from"), "from\netcd\n");
     }
 }
@@ -197,7 +208,7 @@ mod slow {
     #[ignore = "slow"]
     fn the_samples_of_every_page_work() {
         let _shared = MACHINE.read();
-        let has_own_test = |page: &str| [MIGRATION, getting_started::PAGE].contains(&page);
+        let has_own_test = |page: &str| [MIGRATION, MIRROR, getting_started::PAGE].contains(&page);
         for page in pages().iter().filter(|page| !has_own_test(page)) {
             run_page(page, &mut Terminal::new());
         }

@@ -16,6 +16,7 @@
 //! - Everything in flight is bounded. At the bound, a request is refused at once.
 
 mod admission;
+mod at_revision;
 mod copies;
 mod degraded;
 mod disk_space;

@@ -10,24 +10,28 @@
 //! - Each revision of the destination is either written by this process, or checked against the same revision of the
 //!   source. That one rule covers a write with an unknown outcome, an earlier mirror, and a foreign write.
 //! - Leases and compactions take no revision. The mirror copies them once per `TICK`.
+//! - If leases have expired in the destination, [`lapse`] empties it, and the mirror starts again.
 
 mod apply;
 mod claim;
 mod compare;
+mod history;
+mod lapse;
 mod leases;
 mod plan;
 mod read;
+mod replay;
 mod seed;
 mod switch;
+
+use std::mem;
 
 use holdfast_client::{Client, Error, ErrorKind, KeyValue};
 use serde_json::json;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use self::{
-    claim::Claim,
-    leases::Leases,
-    read::{Revisions, current_revision},
+    claim::Claim, history::Revisions, leases::Leases, read::current_revision, replay::Accepted,
     switch::Switch,
 };
 use super::{MirrorArgs, TICK, progress::Progress, rollback};
@@ -57,6 +61,11 @@ struct Lockstep<'a> {
     witness: Option<KeyValue>,
     /// The number of keys that were written or deleted.
     changes: u64,
+    accepted: Accepted,
+    /// The destination has a revision that is not the source's.
+    has_diverged: bool,
+    /// How often the mirror has started again since it last followed the source.
+    lapses: u32,
 }
 
 /// Why a mirror ends without an error.
@@ -85,11 +94,11 @@ pub(super) async fn run<'a>(
         compact_revision: 1,
         witness: None,
         changes: 0,
+        accepted: Accepted::default(),
+        has_diverged: false,
+        lapses: 0,
     };
-    let mut claim = mirror.start().await.map_err(explain)?;
-    let end = mirror.follow_with_retries(&mut claim).await;
-    claim.release().await;
-    match end.map_err(explain)? {
+    match mirror.run().await.map_err(explain)? {
         End::CaughtUp => mirror.report_position(true)?,
         End::TakenOver if args.switch || args.once => {
             return Err(stop("another mirror has taken over"));
@@ -101,6 +110,22 @@ pub(super) async fn run<'a>(
 }
 
 impl Lockstep<'_> {
+    async fn run(&mut self) -> Result<End, Failure> {
+        loop {
+            let end = self.start_and_follow().await;
+            if !mem::take(&mut self.has_diverged) || !self.recover_from_lapse().await? {
+                return end;
+            }
+        }
+    }
+
+    async fn start_and_follow(&mut self) -> Result<End, Failure> {
+        let mut claim = self.start().await?;
+        let end = self.follow_with_retries(&mut claim).await;
+        claim.release().await;
+        end
+    }
+
     /// Makes sure that the destination is a copy of the source at some revision, and becomes its only mirror.
     async fn start(&mut self) -> Result<Claim, Failure> {
         if Claim::is_held(&self.source).await? {
@@ -116,6 +141,7 @@ impl Lockstep<'_> {
         };
         self.read_source_revision().await?;
         if self.revision > self.latest_revision {
+            self.has_diverged = true;
             return Err(stop(format!(
                 "the destination is at revision {}, which the source has not reached. Is the direction right? \
                  {START_AGAIN}",
@@ -124,7 +150,9 @@ impl Lockstep<'_> {
         }
         if seeded.is_none() {
             // Compare before the claim, so that a wrong command does not end a mirror that works.
-            self.compare_keys().await?;
+            let compared = self.compare_keys().await;
+            self.has_diverged = matches!(compared, Err(Failure::Stopped(..)));
+            compared?;
         }
         let claim = Claim::take(&self.destination).await?;
         self.leases.adopt().await?;
@@ -159,7 +187,7 @@ impl Lockstep<'_> {
                 next_tick = Instant::now() + TICK;
             }
             tokio::select! {
-                next = revisions.next() => self.apply(next?).await?,
+                waiting = revisions.waiting() => self.apply(waiting?).await?,
                 () = sleep_until(next_tick) => {}
             }
         }
@@ -174,6 +202,7 @@ impl Lockstep<'_> {
         self.check_destination().await?;
         self.leases.copy(self.revision).await?;
         self.copy_compaction().await?;
+        self.lapses = 0;
         if self.revision >= goal {
             return Ok(Some(End::CaughtUp));
         }

@@ -1,5 +1,7 @@
 //! `holdfastctl mirror --keep-revisions` and its switch. `needs_etcd` runs the methods of [`Move`] from and to etcd.
 
+mod lapse;
+mod replay;
 mod traffic;
 
 use holdfast_client::{Client, Put, Txn};
@@ -67,7 +69,7 @@ impl<'a> Move<'a> {
     }
 
     fn client(&self, endpoint: &str) -> Client {
-        let builder = Client::builder().endpoints([endpoint]);
+        let builder = Client::builder().endpoints(endpoint.split(','));
         let connect = builder.timeout(holdfast_testing::wait::PATIENCE).connect();
         self.runtime.block_on(connect).unwrap()
     }
@@ -227,6 +229,20 @@ fn a_wrong_command_changes_nothing() {
 
 mod slow {
     use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn no_foreign_change_is_taken_for_the_end_of_a_lease() {
+        for change in ["put a foreign --ignore-lease", "del plain", "del a"] {
+            lapse::leaves_alone(change);
+        }
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn revisions_stay_equal_through_failovers_and_a_second_mirror() {
+        replay::survives_failovers_and_a_second_mirror();
+    }
 
     #[test]
     #[ignore = "slow"]

@@ -1,5 +1,8 @@
 //! The Backups service, and the stream of `Maintenance.Snapshot`. `holdfast_archiver` does the work.
 
+mod replay;
+mod set_aside;
+
 use std::{sync::Arc, time::Instant};
 
 use futures_util::{StreamExt, TryStreamExt};
@@ -13,8 +16,9 @@ use holdfast_proto::{
     v1::{
         ArchiveIdRequest, ArchiveIdResponse, BackupAccounts, BackupAccountsRequest,
         BackupLocationRequest, BackupLocationResponse, BeginRestoreRequest, BeginRestoreResponse,
-        LoadRequest, LoadResponse, RaiseRevisionRequest, RaiseRevisionResponse, RestoreRequest,
-        RestoreResponse, backups_server::Backups,
+        LoadRequest, LoadResponse, RaiseRevisionRequest, RaiseRevisionResponse, ReplayRequest,
+        ReplayResponse, RestoreRequest, RestoreResponse, SetAsideRequest, SetAsideResponse,
+        backups_server::Backups,
     },
 };
 use tonic::{Request, Response, Status, codegen::BoxStream};
@@ -247,6 +251,16 @@ impl Backups for BackupsService {
         let loaded = self.0.backups.load(name, load, deadline).await;
         loaded.map_err(not_restored)?;
         Ok(Response::new(LoadResponse {}))
+    }
+
+    async fn replay(&self, request: Request<ReplayRequest>) -> Reply<ReplayResponse> {
+        replay::replay(&self.0, request).await.map(Response::new)
+    }
+
+    async fn set_aside(&self, request: Request<SetAsideRequest>) -> Reply<SetAsideResponse> {
+        set_aside::set_aside(&self.0, request)
+            .await
+            .map(Response::new)
     }
 
     async fn location(&self, _: Request<BackupLocationRequest>) -> Reply<BackupLocationResponse> {

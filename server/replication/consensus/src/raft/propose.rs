@@ -56,6 +56,7 @@ pub(super) struct Sharing {
     batch: Mutex<Batch>,
     /// Wakes the proposing task when the batch should not wait any longer.
     due: Notify,
+    turn: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -169,6 +170,21 @@ impl RaftGroup {
         }
         // The proposing task drops the sender without an answer only when the runtime shuts down.
         answered.await.unwrap_or(Err(ProposeError::Unknown))
+    }
+
+    /// Proposes encoded commands as one entry, and only in `term`. Returns their answers.
+    pub async fn propose_together(
+        &self,
+        commands: Vec<Bytes>,
+        term: u64,
+    ) -> Result<Vec<Answer>, ProposeError> {
+        let entry = mvcc::encode_entry(commands);
+        Ok(self.append(entry, Some(term)).await?.await?.answers)
+    }
+
+    /// Lets one caller at a time make a series of proposals. Proposals that take no turn do not wait.
+    pub async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.sharing.turn.lock().await
     }
 
     async fn propose_waiting(&self) {

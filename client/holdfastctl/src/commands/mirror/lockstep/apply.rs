@@ -1,7 +1,10 @@
-//! Writes one revision of the source as one request, and checks revisions that appear in the destination otherwise.
+//! Writes revisions of the source, and checks revisions that appear in the destination otherwise.
 //!
-//! No transaction can compare the revision of a store. So the mirror compares the keys that it writes, which makes a
-//! repeated request harmless and protects a foreign write. The response then shows which revision the request got.
+//! A revision that [`super::replay`] cannot take becomes an ordinary transaction, which cannot compare the revision of a
+//! store. So the mirror compares the keys that it writes, which makes a repeated request harmless and protects a foreign
+//! write. The response then shows which revision the request got.
+
+use std::collections::VecDeque;
 
 use holdfast_client::{
     Compare, Delete, ErrorKind, EventType, Op, Put,
@@ -10,29 +13,39 @@ use holdfast_client::{
 
 use super::{
     super::copy::successor,
-    Lockstep, START_AGAIN, compare, is_compacted,
+    Lockstep, START_AGAIN, compare,
+    history::{Revision, Revisions},
+    is_compacted,
     plan::{self, Deletions, Step},
-    read::{Pages, Revision, Revisions, current_revision},
+    read::{Pages, current_revision},
     stop,
 };
 use crate::exit::Failure;
 
 impl Lockstep<'_> {
-    pub(super) async fn apply(&mut self, revision: Revision) -> Result<(), Failure> {
-        let number = revision.number;
-        if number <= self.revision {
-            // `check_destination` has found it in the destination.
+    /// Writes some of the first revisions, and removes them.
+    pub(super) async fn apply(&mut self, waiting: &mut VecDeque<Revision>) -> Result<(), Failure> {
+        // `check_destination` has found these in the destination.
+        waiting.drain(..waiting.partition_point(|it| it.number <= self.revision));
+        let Some(first) = waiting.front() else {
             return Ok(());
-        }
+        };
+        let number = first.number;
         if number != self.revision + 1 {
             return Err(stop(format!(
                 "the source has jumped from revision {} to {number}. {START_AGAIN}",
                 self.revision
             )));
         }
-        if self.write(&revision).await? {
+        let proven = match self.replay(waiting).await? {
+            Some(proven) => proven,
+            None => usize::from(self.write(first).await?),
+        };
+        for revision in waiting.drain(..proven) {
             self.changes += revision.events.len() as u64;
             self.advance(revision);
+        }
+        if proven > 0 {
             return Ok(());
         }
         self.check_destination().await?;
@@ -80,6 +93,7 @@ impl Lockstep<'_> {
             let is_in_source = found.number <= self.latest_revision
                 && compare::is_same_revision(&expected.next().await?, &found);
             if !is_in_source {
+                self.has_diverged = true;
                 return Err(foreign_write(&found));
             }
             self.advance(found);
@@ -104,7 +118,7 @@ impl Lockstep<'_> {
         let mut puts = 0;
         for step in &steps {
             if let Step::Put(kv) = step {
-                self.leases.provide(kv.lease).await?;
+                self.leases.provide([kv.lease].into()).await?;
                 puts += 1;
             }
         }
@@ -168,7 +182,7 @@ impl Lockstep<'_> {
 }
 
 /// Returns the condition that the key of a step is as it was before `revision`.
-fn guard(step: &Step, revision: i64) -> Option<Compare> {
+pub(super) fn guard(step: &Step, revision: i64) -> Option<Compare> {
     match step {
         Step::Put(kv) => Some(Compare::version(kv.key.clone()).equal(kv.version - 1)),
         Step::Delete { first, last } if first == last => {
@@ -179,7 +193,7 @@ fn guard(step: &Step, revision: i64) -> Option<Compare> {
     }
 }
 
-fn operation(step: &Step) -> Op {
+pub(super) fn operation(step: &Step) -> Op {
     match step {
         Step::Put(kv) => Put::new(kv.key.clone(), kv.value.clone())
             .lease(kv.lease)

@@ -5,10 +5,7 @@ use std::{cmp::Ordering, collections::BTreeMap};
 use holdfast_client::{Event, KeyValue};
 use serde_json::json;
 
-use super::{
-    Lockstep, START_AGAIN,
-    read::{Pages, Revision},
-};
+use super::{Lockstep, START_AGAIN, history::Revision, read::Pages};
 use crate::exit::{Code, Failure};
 
 impl Lockstep<'_> {

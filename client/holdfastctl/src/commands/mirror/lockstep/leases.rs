@@ -142,12 +142,10 @@ impl Leases {
         self.copies.replace(|_| true).await
     }
 
-    /// Makes sure that the destination has a lease, so that a key can be attached to it.
-    pub(super) async fn provide(&mut self, id: i64) -> Result<()> {
-        if id == 0 || self.copies.keepers.contains_key(&id) {
-            return Ok(());
-        }
-        self.create([id]).await
+    /// Makes sure that the destination has these leases, so that keys can be attached to them.
+    pub(super) async fn provide(&mut self, mut ids: BTreeSet<i64>) -> Result<()> {
+        ids.retain(|id| *id != 0 && !self.copies.keepers.contains_key(id));
+        self.create(ids).await
     }
 
     async fn create(&mut self, ids: impl IntoIterator<Item = i64>) -> Result<()> {

@@ -1,13 +1,8 @@
-//! Reads a store with flat memory: its keys in pages, and its past revisions one at a time.
+//! Reads the revisions that a store is at, and its keys in pages.
 
-use std::{collections::VecDeque, io};
-
-use holdfast_client::{
-    Bytes, Client, DEFAULT_TIMEOUT, ErrorKind, Event, KeyValue, Result, WatchStream,
-};
+use holdfast_client::{Bytes, Client, DEFAULT_TIMEOUT, ErrorKind, KeyValue, Result};
 
 use super::super::copy::{PAGE_KEYS_FIRST, next_page_keys, successor};
-use crate::exit::Failure;
 
 /// The first possible key. As the end of a range, it means that the range has no end.
 const FIRST: Bytes = Bytes::from_static(b"\0");
@@ -87,45 +82,5 @@ impl Pages {
         self.cursor = last.map(|kv| successor(&kv.key));
         self.page_keys = next_page_keys(&page.kvs);
         Ok(page.kvs)
-    }
-}
-
-/// All changes of one revision, in their order.
-pub(super) struct Revision {
-    pub(super) number: i64,
-    pub(super) events: Vec<Event>,
-}
-
-/// The revisions of a store, in order. It holds one response of a watch.
-pub(super) struct Revisions {
-    watch: WatchStream,
-    received: VecDeque<Event>,
-}
-
-impl Revisions {
-    pub(super) async fn after(store: &Client, revision: i64) -> Result<Self> {
-        let watch = store.watch("").prefix().start_revision(revision + 1);
-        Ok(Self {
-            watch: watch.await?,
-            received: VecDeque::new(),
-        })
-    }
-
-    /// Waits for the next revision. Cancelling the future loses nothing.
-    pub(super) async fn next(&mut self) -> Result<Revision, Failure> {
-        let number_of = |event: &Event| event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-        loop {
-            if let Some(number) = self.received.front().map(number_of) {
-                // A response has all events of its revisions.
-                let count = self
-                    .received
-                    .partition_point(|event| number_of(event) == number);
-                let events = self.received.drain(..count).collect();
-                return Ok(Revision { number, events });
-            }
-            let response = self.watch.message().await?;
-            let response = response.ok_or_else(|| io::Error::other("the watch has ended"))?;
-            self.received = response.events.into();
-        }
     }
 }

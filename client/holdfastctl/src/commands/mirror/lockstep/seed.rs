@@ -72,7 +72,7 @@ impl Lockstep<'_> {
     }
 
     /// Returns a new revision of the source that only deletes a key.
-    async fn mark_source(&self) -> Result<i64, Failure> {
+    pub(super) async fn mark_source(&self) -> Result<i64, Failure> {
         self.source.put(MARKER_KEY, "").await?;
         let response = self.source.delete(MARKER_KEY).await?;
         let header = response.header.filter(|_| response.deleted == 1);

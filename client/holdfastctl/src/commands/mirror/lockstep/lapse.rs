@@ -1,0 +1,171 @@
+//! Makes room for a new copy after leases have expired in the destination, because no mirror renewed them.
+//!
+//! Each expiry has taken a revision that the source uses for another write. So the old copy cannot go on.
+//!
+//! ```text
+//!   destination   … equal to the source ──┬── only ends of leases ──▶ set aside, and kept for a day
+//!                                  all keys are compared here
+//! ```
+//!
+//! A destination with any other change is left as it is.
+
+use std::{collections::BTreeSet, io, time::Duration};
+
+use holdfast_client::{Client, ErrorKind, Event, EventType, ServerKind};
+
+use super::{
+    Lockstep, START_AGAIN,
+    history::{by_revision, number_of},
+    leases::{self, Leases},
+    read::{compaction_above, current_revision},
+    stop,
+};
+use crate::exit::{Failure, warn};
+
+/// Each new copy leaves an old one behind. So a mirror gives up if its leases keep ending before it can follow.
+const ATTEMPTS_MAX: u32 = 3;
+/// The call waits until the replicas have sealed the keyspace.
+const SET_ASIDE_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Lockstep<'_> {
+    /// Call it when the stores differ. Returns whether only leases have ended, so that the mirror can start again.
+    pub(super) async fn recover_from_lapse(&mut self) -> Result<bool, Failure> {
+        if self.destination.server_kind() == ServerKind::Etcd || self.lapses == ATTEMPTS_MAX {
+            return Ok(false);
+        }
+        let reached = current_revision(&self.destination).await?;
+        let oldest = compaction_above(&self.source, 1).await?.unwrap_or(1);
+        self.revision = before_lease_ends(&self.destination, oldest, reached).await?;
+        self.read_source_revision().await?;
+        if self.revision == reached || self.revision > self.latest_revision {
+            return Ok(false);
+        }
+        match self.compare_keys().await {
+            Err(Failure::Stopped(..)) => return Ok(false),
+            compared => compared?,
+        };
+        self.lapses += 1;
+        // The revision of a keyspace never goes back, so the source must pass it.
+        while self.mark_source().await? <= reached {}
+        self.set_aside(reached).await?;
+        Ok(true)
+    }
+
+    async fn set_aside(&mut self, reached: i64) -> Result<(), Failure> {
+        let patient = self.destination.with_timeout(SET_ASIDE_TIMEOUT);
+        let name = match patient.set_aside(reached).await {
+            Ok(name) => name,
+            Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => {
+                return Err(stop(format!(
+                    "leases have expired in the destination, and its version cannot be filled again. {START_AGAIN}"
+                )));
+            }
+            Err(error) => {
+                let now = current_revision(&self.destination).await;
+                if now.is_ok_and(|now| now != reached) {
+                    // The next start examines the new revisions.
+                    return Ok(());
+                }
+                warn("leases have expired in the destination, so it must be filled again");
+                return Err(error.into());
+            }
+        };
+        self.leases = Leases::new(self.source.clone(), self.destination.clone());
+        let kept = patient.keyspace(&name)?;
+        let sealed_at = current_revision(&kept).await?;
+        if before_lease_ends(&kept, reached, sealed_at).await? != reached {
+            return Err(stop(format!(
+                "foreign write: another client wrote to the destination while the mirror replaced it. Within a day, \
+                 `holdfastctl restore --undo {name}` brings it back with that write"
+            )));
+        }
+        warn(format_args!(
+            "leases have expired in the destination; copying all keys again. The old copy stays for a day as the \
+             keyspace {name}"
+        ));
+        Ok(())
+    }
+}
+
+/// Returns the lowest revision, from `oldest` on, after which only leases have ended up to `reached`.
+async fn before_lease_ends(store: &Client, oldest: i64, reached: i64) -> Result<i64, Failure> {
+    let oldest = compaction_above(store, 1).await?.unwrap_or(1).max(oldest);
+    let alive = leases::list(store).await?;
+    // A watch only reads forwards, so look back twice as far each time.
+    let mut length = 16;
+    loop {
+        let after = oldest.max(reached - length).min(reached);
+        let emptied = emptied_leases(store, after, reached).await?;
+        let before = reached - count_lease_ends(&emptied, &alive) as i64;
+        if before > after || after <= oldest {
+            return Ok(before);
+        }
+        length *= 2;
+    }
+}
+
+/// Returns [`emptied_lease`] for each revision in a range.
+async fn emptied_leases(
+    store: &Client,
+    after: i64,
+    through: i64,
+) -> Result<Vec<Option<i64>>, Failure> {
+    let mut emptied = Vec::new();
+    let watch = store.watch("").prefix().prev_kv();
+    let mut watch = watch.start_revision(after + 1).await?;
+    while watch.next_revision() <= through {
+        let response = watch.message().await?;
+        let mut response = response.ok_or_else(|| io::Error::other("the watch has ended"))?;
+        response.events.retain(|event| number_of(event) <= through);
+        emptied.extend(by_revision(&response.events).map(emptied_lease));
+    }
+    Ok(emptied)
+}
+
+/// Returns a lease if the revision does nothing but delete keys of it.
+fn emptied_lease(events: &[Event]) -> Option<i64> {
+    let lease_of = |event: &Event| event.prev_kv.as_ref().map(|kv| kv.lease);
+    let lease = lease_of(events.first()?).filter(|id| *id != 0)?;
+    let is_of_it =
+        |event: &Event| event.r#type() == EventType::Delete && lease_of(event) == Some(lease);
+    events.iter().all(is_of_it).then_some(lease)
+}
+
+/// Counts the last revisions that each end a lease. A delete was a client's if its lease lived on after it.
+fn count_lease_ends(emptied: &[Option<i64>], alive: &BTreeSet<i64>) -> usize {
+    let mut lived_on = alive.clone();
+    let is_end = |lease: &&Option<i64>| lease.is_some_and(|id| lived_on.insert(id));
+    emptied.iter().rev().take_while(is_end).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_client::KeyValue;
+
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_lease_only_deletes_keys_of_that_lease() {
+        let event = |kind: EventType, lease| Event {
+            r#type: kind.into(),
+            kv: None,
+            prev_kv: Some(KeyValue {
+                lease,
+                ..Default::default()
+            }),
+        };
+        let delete = |lease| event(EventType::Delete, lease);
+        assert_eq!(emptied_lease(&[delete(7), delete(7)]), Some(7));
+        assert_eq!(emptied_lease(&[delete(7), delete(8)]), None);
+        assert_eq!(emptied_lease(&[delete(7), event(EventType::Put, 7)]), None);
+        assert_eq!(emptied_lease(&[delete(0)]), None);
+    }
+
+    #[test]
+    fn a_lease_that_lives_on_has_not_ended() {
+        let count = |emptied: &[_]| count_lease_ends(emptied, &[9].into());
+        assert_eq!(count(&[Some(1), None, Some(2), Some(3)]), 2);
+        assert_eq!(count(&[Some(2), Some(3), Some(2)]), 2);
+        assert_eq!(count(&[Some(2), Some(9)]), 0);
+    }
+}
