@@ -1,4 +1,4 @@
-//! Restores a backup into a new cluster before it serves, for the setting `restore.from`.
+//! Restores a backup into a new cluster before it serves, for the setting `restore.from` or from etcd's directory.
 //!
 //! ```text
 //!   no record ─┬─ the cluster has data ─────────────────────────────────┬─▶ over: each node serves
@@ -43,14 +43,36 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 const NO_USERS: &str = "authentication was on where this backup was made, but it has no users, so every client could read \
     its keys. Use a snapshot that was saved with --all, or restore by hand into another new cluster";
 
-/// The restore that the settings of a node ask for.
+/// Opens the state of a stopped etcd. It blocks.
+pub type OpenSource = Arc<dyn Fn() -> Result<Source, Failure> + Send + Sync>;
+
+/// The restore that a node asks for.
 pub struct FirstRestore {
-    config: RestoreConfig,
-    location: Location,
+    /// `None` if only other nodes have the data.
+    origin: Option<Origin>,
     request: Request,
 }
 
+enum Origin {
+    Backup(Box<RestoreConfig>, Location),
+    Etcd(OpenSource),
+}
+
 impl FirstRestore {
+    /// Returns the restore that continues a stopped etcd. Without `open`, the node only waits for it.
+    pub fn of_etcd(open: Option<OpenSource>) -> Self {
+        Self {
+            origin: open.map(Origin::Etcd),
+            request: Request {
+                keep_leases: true,
+                // A watch that has seen etcd's last revision resumes at this one.
+                revision_bump: 1,
+                grant_existing: true,
+                ..Request::default()
+            },
+        }
+    }
+
     /// Checks the settings. Returns `None` if they ask for no restore. The backup and the key need not exist, because a
     /// cluster that has data never reads them.
     pub fn of(config: &RestoreConfig) -> Result<Option<Self>, String> {
@@ -63,8 +85,9 @@ impl FirstRestore {
             "" => At::Latest,
             at => At::Time(time::parse(at).ok_or(wrong_time)?),
         };
+        let location = from.parse().map_err(|why| format!("restore.from: {why}"))?;
         Ok(Some(Self {
-            location: from.parse().map_err(|why| format!("restore.from: {why}"))?,
+            origin: Some(Origin::Backup(Box::new(config.clone()), location)),
             request: Request {
                 at,
                 history: config.history.clone(),
@@ -76,7 +99,6 @@ impl FirstRestore {
                 grant_existing: true,
                 ..Request::default()
             },
-            config: config.clone(),
         }))
     }
 
@@ -150,6 +172,9 @@ impl FirstRestore {
             }
             return Ok(());
         }
+        let Some(origin) = &self.origin else {
+            return Ok(());
+        };
         let me = context.config.node.id;
         let is_running = |it: &holdfast_detector::Report| {
             it.node == record.runner && !matches!(it.state, State::Suspected(_))
@@ -165,13 +190,18 @@ impl FirstRestore {
             .write_first_restore(&claim, written_at, deadline())
             .await?
         {
-            self.attempt(cluster, &claim.problem).await?;
+            self.attempt(origin, cluster, &claim.problem).await?;
         }
         Ok(())
     }
 
     /// Runs the restore until it ends or another node takes it over, and records the outcome.
-    async fn attempt(&self, cluster: &OwnCluster, last_problem: &str) -> Result<(), Failure> {
+    async fn attempt(
+        &self,
+        origin: &Origin,
+        cluster: &OwnCluster,
+        last_problem: &str,
+    ) -> Result<(), Failure> {
         let registry = &cluster.0.registry;
         registry.read(deadline()).await?;
         let taken_over = async {
@@ -182,7 +212,7 @@ impl FirstRestore {
         let problem = tokio::select! {
             biased;
             () = taken_over => return Ok(()),
-            restored = self.restore(cluster) => restored.err().map(|error| with_flags_of_start(&error.to_string())),
+            restored = self.restore(origin, cluster) => restored.err().map(|error| with_flags_of_start(&error.to_string())),
         };
         let outcome = |record: &mut FirstRestoreRecord| {
             record.runner = 0;
@@ -206,12 +236,19 @@ impl FirstRestore {
         Ok(())
     }
 
-    async fn restore(&self, cluster: &OwnCluster) -> Result<(), Failure> {
+    async fn restore(&self, origin: &Origin, cluster: &OwnCluster) -> Result<(), Failure> {
         let live = cluster.live().await?;
-        let Survey { backup, sources } = self
-            .survey(&live)
-            .await
-            .map_err(|error| format!("{}: {error}", self.config.from))?;
+        let Survey { backup, sources } = match origin {
+            Origin::Backup(config, location) => {
+                let survey = self.survey(config, location, &live).await;
+                survey.map_err(|error| format!("{}: {error}", config.from))?
+            }
+            Origin::Etcd(open) => {
+                let open = open.clone();
+                let source = tokio::task::spawn_blocking(move || open()).await??;
+                self.survey_file(source).await?
+            }
+        };
         let mut plan = plan(backup, &live, &self.request)?;
         let checked = load::check(&mut plan, cluster).await;
         checked.map_err(|(keyspace, why)| format!("keyspace {keyspace:?}: {why}"))?;
@@ -221,22 +258,27 @@ impl FirstRestore {
         plan.warnings
             .iter()
             .for_each(|warning| tracing::warn!("restore: {warning}"));
-        load::run(&plan, &sources, cluster, &mut |_: Event<'_>| {}).await?;
+        load::run(&plan, &sources, cluster, &mut log_progress()).await?;
         Ok(cluster.add_users(plan.import.additions).await?)
     }
 
-    async fn survey(&self, live: &Live) -> Result<Survey, Failure> {
-        let identity = Some(&self.config.identity).filter(|it| !it.as_os_str().is_empty());
+    async fn survey(
+        &self,
+        config: &RestoreConfig,
+        location: &Location,
+        live: &Live,
+    ) -> Result<Survey, Failure> {
+        let identity = Some(&config.identity).filter(|it| !it.as_os_str().is_empty());
         let identities = identity
             .map(|file| Identities::read(file))
             .transpose()?
             .unwrap_or_default();
-        let path = self.location.directory().unwrap_or_default();
+        let path = location.directory().unwrap_or_default();
         if !tokio::fs::metadata(&path)
             .await
             .is_ok_and(|it| it.is_file())
         {
-            let archive = Archive::open(&self.location, false)
+            let archive = Archive::open(location, false)
                 .await?
                 .with_identities(identities);
             return Ok(survey::of_archive(&archive, live, &self.request, &mut |_| {}).await?);
@@ -247,8 +289,29 @@ impl FirstRestore {
             );
         }
         let source = Source::open(&path, false, identities).await?;
+        self.survey_file(source).await
+    }
+
+    async fn survey_file(&self, source: Source) -> Result<Survey, Failure> {
         let contents = source.check(|_| {}).await?;
         Ok(survey::of_file(source, contents, &self.request)?)
+    }
+}
+
+fn log_progress() -> impl FnMut(Event<'_>) + Send {
+    let mut logged_at = Instant::now();
+    move |event| {
+        if let Event::Loading(step, keys) = event
+            && logged_at.elapsed() >= limits::FIRST_RESTORE_PROGRESS_INTERVAL
+        {
+            logged_at = Instant::now();
+            tracing::info!(
+                keyspace = step.saved.target,
+                keys,
+                of = step.saved.contents.keys,
+                "restore: loading"
+            );
+        }
     }
 }
 
@@ -293,9 +356,12 @@ fn deadline() -> Instant {
 
 fn waiting_text(problem: &str) -> String {
     match problem {
-        "" => "the cluster serves when it has restored its backup (restore.from)".to_owned(),
+        "" => {
+            "the cluster serves when it has restored its backup (restore.from) or etcd's directory"
+                .to_owned()
+        }
         _ => format!(
-            "the cluster serves when it has restored its backup (restore.from), which fails: {problem}"
+            "the cluster serves when it has restored its backup (restore.from) or etcd's directory, which fails: {problem}"
         ),
     }
 }

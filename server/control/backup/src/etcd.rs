@@ -8,14 +8,15 @@
 //! | `auth` | `authEnabled` | 1 or 0 |
 //! | `meta` | `finishedCompactRev`, `scheduledCompactRev` | a revision |
 //!
-//! The bucket `key` is ordered by revision. One walk finds the last version of each key. Only the keys stay in memory;
-//! their values are read again in the order of the keys.
+//! The bucket `key` is ordered by revision. A walk finds the last version of each key, for as many keys as fit in its
+//! memory. Only their places are kept, and the records are read again in the order of the keys.
 
 pub(crate) mod bbolt;
 mod by_revision;
+mod stopped;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, num::NonZeroU32};
 
 use bytes::Bytes;
 use holdfast_proto::{
@@ -27,10 +28,15 @@ use prost::Message;
 use ring::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
 
 use self::bbolt::{Database, ReadAt};
-pub use self::writer::{EtcdBytes, EtcdWriter};
+pub use self::{
+    stopped::EtcdDatabase,
+    writer::{EtcdBytes, EtcdWriter},
+};
 use crate::{Error, format::BLOCK_BYTES, limits};
 
 const REVISION_BYTES: usize = 17;
+/// The memory that a key takes during a walk, besides its own bytes.
+const INDEX_ENTRY_BYTES: usize = 80;
 
 /// The users and roles of an etcd cluster.
 #[derive(Clone, Debug, Default)]
@@ -72,8 +78,74 @@ pub(crate) struct Snapshot<R> {
     pub revision: i64,
     pub leases: Vec<LeaseRecord>,
     pub accounts: Accounts,
-    /// Position, length and CRC32C of the `KeyValue` of each live key, in the order of the keys.
-    live: Vec<(u64, usize, u32)>,
+    /// In the order of the keys.
+    live: Vec<Place>,
+}
+
+/// Where the `KeyValue` of a live key is.
+#[derive(Clone, Debug, PartialEq)]
+enum Place {
+    File {
+        position: u64,
+        length: NonZeroU32,
+        checksum: u32,
+    },
+    /// The write was only in etcd's log.
+    Memory(Box<KeyValue>),
+}
+
+/// Returns the highest revision and the places of the live keys. Each walk covers the next range of keys, and ends
+/// that range where its keys take `bytes_max` of memory.
+fn find_live<R: ReadAt>(
+    database: &Database<'_, R>,
+    bytes_max: usize,
+) -> Result<(i64, Vec<Place>), Error> {
+    let mut revision = 1;
+    let mut places = Vec::new();
+    let mut end = Some(Box::<[u8]>::default());
+    while let Some(start) = end.take() {
+        let mut live = BTreeMap::<Box<[u8]>, Place>::new();
+        let mut bytes = 0;
+        let has_keys = database.walk_bucket("key", |entry| {
+            revision = revision.max(main_revision(&entry.key)?);
+            // `etcdutl snapshot restore --bump-revision` leaves a record that has only its revision.
+            let Some(length) = NonZeroU32::new(entry.value.len() as u32) else {
+                return Ok(());
+            };
+            let kv = KeyValue::decode(entry.value.clone()).map_err(Error::damaged)?;
+            let key = &kv.key[..];
+            if key < &start[..] || end.as_deref().is_some_and(|end| key >= end) {
+                return Ok(());
+            }
+            if entry.key[REVISION_BYTES..] == *b"t" {
+                if live.remove(key).is_some() {
+                    bytes -= INDEX_ENTRY_BYTES + key.len();
+                }
+                return Ok(());
+            }
+            let place = Place::File {
+                position: entry.position,
+                length,
+                checksum: crc32c::crc32c(&entry.value),
+            };
+            if live.insert(key.into(), place).is_none() {
+                bytes += INDEX_ENTRY_BYTES + key.len();
+            }
+            while bytes > bytes_max
+                && live.len() > 1
+                && let Some((last, _)) = live.pop_last()
+            {
+                bytes -= INDEX_ENTRY_BYTES + last.len();
+                end = Some(last);
+            }
+            Ok(())
+        })?;
+        if !has_keys {
+            return Err(Error::NotABackup);
+        }
+        places.extend(live.into_values());
+    }
+    Ok((revision, places))
 }
 
 /// Checks the SHA-256 that `etcdctl snapshot save` leaves at the end of a file of `length` bytes.
@@ -105,29 +177,9 @@ impl<R: ReadAt> Snapshot<R> {
     /// Reads the whole database. It blocks.
     pub fn open(file: R, length: u64) -> Result<Self, Error> {
         let database = Database::open(&file, length)?;
-        let (mut revision, mut live) = (1, BTreeMap::new());
-        let has_keys = database.walk_bucket("key", |entry| {
-            revision = revision.max(main_revision(&entry.key)?);
-            // `etcdutl snapshot restore --bump-revision` leaves a record that has only its revision.
-            if entry.value.is_empty() {
-                return Ok(());
-            }
-            let place = (
-                entry.position,
-                entry.value.len(),
-                crc32c::crc32c(&entry.value),
-            );
-            let kv = KeyValue::decode(entry.value).map_err(Error::damaged)?;
-            if entry.key[REVISION_BYTES..] == *b"t" {
-                live.remove(&kv.key[..]);
-            } else {
-                live.insert(Box::<[u8]>::from(&kv.key[..]), place);
-            }
-            Ok(())
-        })?;
-        if !has_keys {
-            return Err(Error::NotABackup);
-        }
+        let index_bytes = (length / limits::ETCD_INDEX_FRACTION) as usize;
+        let (mut revision, live) =
+            find_live(&database, index_bytes.max(limits::ETCD_INDEX_BYTES_MIN))?;
         // A compaction can remove the newest record if it is a deletion, so the compacted revision may be the highest.
         database.walk_bucket("meta", |entry| {
             if entry.key == "finishedCompactRev" || entry.key == "scheduledCompactRev" {
@@ -146,20 +198,34 @@ impl<R: ReadAt> Snapshot<R> {
             file,
             revision,
             leases,
-            live: live.into_values().collect(),
+            live,
         })
+    }
+
+    fn read(&self, place: &Place) -> Result<KeyValue, Error> {
+        match place {
+            Place::File {
+                position,
+                length,
+                checksum,
+            } => {
+                let record: Bytes = self.file.read_at(*position, length.get() as usize)?;
+                if crc32c::crc32c(&record) != *checksum {
+                    return Err(Error::damaged("it was changed while it was read"));
+                }
+                KeyValue::decode(record).map_err(Error::damaged)
+            }
+            Place::Memory(kv) => Ok(KeyValue::clone(kv)),
+        }
     }
 
     /// Reads the next chunk of live keys, after the first `skipped` ones. Returns no keys at the end. It blocks.
     pub fn keys(&self, skipped: usize) -> Result<Vec<KeyValue>, Error> {
         let (mut keys, mut bytes) = (Vec::new(), 0);
-        for &(position, length, checksum) in &self.live[skipped..] {
-            let record: Bytes = self.file.read_at(position, length)?;
-            if crc32c::crc32c(&record) != checksum {
-                return Err(Error::damaged("it was changed while it was read"));
-            }
-            keys.push(KeyValue::decode(record).map_err(Error::damaged)?);
-            bytes += length;
+        for place in &self.live[skipped..] {
+            let kv = self.read(place)?;
+            bytes += kv.encoded_len();
+            keys.push(kv);
             if bytes >= limits::CHUNK_BYTES {
                 break;
             }

@@ -26,7 +26,7 @@ pub use self::{
     contents::Contents,
     detour::Checked,
     error::Error,
-    etcd::{Accounts, EtcdBytes, EtcdWriter},
+    etcd::{Accounts, EtcdBytes, EtcdDatabase, EtcdWriter},
     location::Location,
     source::Source,
 };

@@ -47,6 +47,12 @@ impl From<Point> for Source {
     }
 }
 
+impl From<etcd::EtcdDatabase> for Source {
+    fn from(database: etcd::EtcdDatabase) -> Self {
+        Self(Kind::Etcd(Arc::new(database.0)))
+    }
+}
+
 impl Source {
     /// Opens a snapshot file. With `skip_hash_check`, an etcd database without a checksum is accepted.
     pub async fn open(

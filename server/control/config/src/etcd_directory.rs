@@ -1,12 +1,19 @@
-//! Recognizes a data directory of etcd.
+//! What etcd's flags say about the directory `member/`, from which a node may found its cluster.
 
-use std::path::Path;
+use std::path::PathBuf;
 
-/// Returns the steps for a move if a data directory holds the files of etcd. Such a directory must not count as empty.
-pub(crate) fn directory_problem(data_dir: &Path) -> Option<&'static str> {
-    data_dir.join("member").symlink_metadata().is_ok().then_some(
-        "has the directory member/ of etcd, which Holdfast does not run on; nothing was changed. To move the data, run \
-         `etcdctl snapshot save FILE` against etcd, stop all members, move member/ out of each data directory, and \
-         start all members with HOLDFAST_RESTORE_FROM=FILE; see docs/migrate-from-etcd.md",
-    )
+/// The flags that count when a node starts on etcd's directory. The directory itself names the members.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EtcdDirectory {
+    /// Where etcd kept its log, if not in `member/wal`.
+    pub wal_dir: Option<PathBuf>,
+    /// `--force-new-cluster`: the other members are left out.
+    pub is_only_founder: bool,
+    /// The name that follows from `--initial-cluster-token`, if that is given.
+    pub cluster_name: Option<String>,
+}
+
+impl EtcdDirectory {
+    /// etcd's default of `--initial-cluster-token`.
+    pub const DEFAULT_TOKEN: &str = "etcd-cluster";
 }

@@ -120,9 +120,8 @@ pub enum IdentityError {
     },
     /// The directory is a data directory of etcd.
     #[error(
-        "{path} is a data directory of etcd, and Holdfast cannot read etcd's files; nothing was changed. To \
-         migrate, start Holdfast with an empty node.data_dir and copy the keys from the running etcd with a \
-         client: see docs/migrate-from-etcd.md"
+        "{path} is a data directory of etcd; nothing was changed. To migrate, run `holdfast etcd` with etcd's flags: see \
+         docs/migrate-from-etcd.md"
     )]
     Etcd {
         /// The directory with etcd's files.

@@ -84,11 +84,16 @@ pub struct DataDir {
 impl DataDir {
     /// Creates the directory if it is missing, and keeps other processes out of it while the result is open.
     pub fn lock(path: &Path) -> Result<File, IdentityError> {
+        check_for_etcd(path)?;
+        Self::lock_beside_etcd(path)
+    }
+
+    /// Like [`Self::lock`], for a directory whose files of etcd are about to be imported.
+    pub fn lock_beside_etcd(path: &Path) -> Result<File, IdentityError> {
         let io = |path: &Path| {
             let path = path.to_path_buf();
             move |source| IdentityError::Io { path, source }
         };
-        check_for_etcd(path)?;
         fs::create_dir_all(path).map_err(io(path))?;
         let lock_path = path.join(LOCK);
         let lock = File::options()

@@ -108,7 +108,11 @@ pub(super) fn place(
             .copied()
             .filter(|id| cluster.may_vote(*id)),
     );
+    let may_keep_voters = settings == present_settings && !present.voters.is_empty();
+    let all_vote = cluster.all_vote(&placement_spec::of(name, &settings, cluster));
     let voters = match placement_spec::place(name, &settings, cluster, &others) {
+        // Fewer voters would survive fewer failures than the member list promises.
+        _ if all_vote && may_keep_voters => present.voters,
         // A create would fill in the survival goal. A restore sets only what its plan names.
         Ok(placed) => {
             return Ok(Keyspace {
@@ -119,7 +123,7 @@ pub(super) fn place(
         // With fewer than three nodes that may vote, each is a voter, as for the keyspace `default`.
         Err(_) if may_vote.len() < 3 && settings.zones.is_empty() => may_vote,
         // Some nodes may be down, but the replaced keyspace has just answered, so its voters have a quorum.
-        Err(_) if settings == present_settings && !present.voters.is_empty() => present.voters,
+        Err(_) if may_keep_voters => present.voters,
         Err(unmet) => {
             return Err(refused(format!(
                 "{unmet}; create the keyspace with other settings first, or pass --default-settings{}",
@@ -161,6 +165,27 @@ mod tests {
         };
         let placed = place("orders", saved, &cluster, &Contents::default());
         assert_eq!(placed.ok().map(|it| it.voters), Some(vec![1]));
+    }
+
+    #[test]
+    fn a_keyspace_in_which_all_members_vote_keeps_its_voters() {
+        let voters = vec![1, 2, 3, 4];
+        let mut cluster = Cluster::default();
+        for id in &voters {
+            let (zone, health) = (format!("zone-{id}"), holdfast_placement::Health::Healthy);
+            cluster
+                .nodes
+                .insert(*id, holdfast_placement::Node { zone, health });
+        }
+        cluster.all_vote_in.insert("default".to_owned());
+        let mut contents = Contents::default();
+        let present = Keyspace {
+            voters: voters.clone(),
+            ..Keyspace::default()
+        };
+        contents.keyspaces.insert("default".to_owned(), present);
+        let placed = place("default", KeyspaceSettings::default(), &cluster, &contents);
+        assert_eq!(placed.ok().map(|it| it.voters), Some(voters));
     }
 
     #[test]

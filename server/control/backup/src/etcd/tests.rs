@@ -48,6 +48,15 @@ fn a_snapshot_has_the_last_version_of_each_live_key() {
 }
 
 #[test]
+fn several_walks_with_little_memory_find_the_same_keys_as_one() {
+    let database = Database::open(&SNAPSHOT, SNAPSHOT.len() as u64).unwrap();
+    let at_once = find_live(&database, usize::MAX).unwrap();
+    for bytes_max in [0, 200, 1000] {
+        assert_eq!(find_live(&database, bytes_max).unwrap(), at_once);
+    }
+}
+
+#[test]
 fn the_record_of_a_revision_bump_is_no_key() {
     // Written by `testdata/record-etcd-snapshot-after-bump`.
     let bytes: &[u8] = include_bytes!("../../testdata/etcd-3.5-after-bump.db");

@@ -1,0 +1,53 @@
+//! Decides whether etcd has certainly permitted a write of its log. etcd checks that only when it applies the write.
+//!
+//! Its releases differ in what they check. These rules are the strictest, so they prove no refusal.
+
+use bytes::Bytes;
+use holdfast_backup::Accounts;
+use holdfast_proto::authpb::{Permission, permission::Type};
+
+/// A key, or a range of keys, as etcd's API gives it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Span {
+    pub key: Bytes,
+    /// Empty for one key, and a zero byte for all further keys.
+    pub end: Bytes,
+}
+
+impl Span {
+    pub fn new(key: &Bytes, end: &Bytes) -> Self {
+        Self {
+            key: key.clone(),
+            end: end.clone(),
+        }
+    }
+
+    pub fn of_key(key: &Bytes) -> Self {
+        Self::new(key, &Bytes::new())
+    }
+
+    pub fn contains(&self, other: &Self) -> bool {
+        let reaches = match (&self.end[..], &other.end[..]) {
+            ([], _) => self == other,
+            ([0], _) => true,
+            (_, [0]) => false,
+            (_, []) => other.key < self.end,
+            _ => other.end <= self.end,
+        };
+        self.key <= other.key && reaches
+    }
+}
+
+/// Returns whether a user has one permission for all of a span.
+pub(crate) fn permits(accounts: &Accounts, user: &str, access: Type, span: &Span) -> bool {
+    let Some(user) = accounts.users.iter().find(|it| it.name == user) else {
+        return false;
+    };
+    let has_role = |name: &[u8]| user.roles.iter().any(|role| role.as_bytes() == name);
+    let covers = |it: &Permission| {
+        [access, Type::Readwrite].contains(&it.perm_type())
+            && Span::new(&it.key, &it.range_end).contains(span)
+    };
+    let roles = accounts.roles.iter().filter(|role| has_role(&role.name));
+    has_role(b"root") || roles.flat_map(|role| &role.key_permission).any(covers)
+}

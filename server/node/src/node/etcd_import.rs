@@ -1,0 +1,263 @@
+//! Founds a cluster from the directories `member/` of a stopped etcd. [`holdfast_import`] reads and decides.
+//!
+//! ```text
+//!   read member/ ─▶ save the offer ─▶ meet ─▶ save the agreement ─▶ set member/ aside ─▶ write the identity ─▶ load
+//!   └───────────────────── etcd can still start ─────────────────┘
+//! ```
+//!
+//! - While `member/` is in its place, each start reads it and meets again, because etcd may have run meanwhile.
+//! - Afterwards, a start continues from `etcd-import.json`. The load is the cluster's first restore.
+
+mod meeting;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use holdfast_api::{FirstRestore, MetricsPort, OpenSource};
+use holdfast_config::{Config, EtcdDirectory};
+use holdfast_identity::{Contents, DataDir, Identity, read_json, replace_identity, write_json};
+use holdfast_import::{Agreement, Directory, Error, Offer, Record, marker};
+use holdfast_net::tls::NodeTls;
+use holdfast_proto::v1::{Member, MemberState, Roster};
+use serde::{Deserialize, Serialize};
+
+use super::{StartError, admission};
+
+const FILE: &str = "etcd-import.json";
+const FORMAT: u32 = 1;
+
+/// The contents of `etcd-import.json`.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Import {
+    format: u32,
+    record: Record,
+    /// The name of etcd's directory once it is set aside.
+    kept_as: String,
+    wal_dir: Option<PathBuf>,
+    /// The node may have run with the incarnation of its offer, so that is never used again.
+    has_identity: bool,
+}
+
+/// Returns whether the next start takes its members from etcd's directory.
+pub(super) fn is_due(dir: &Path) -> bool {
+    let is_unfinished = |it: Import| it.record.agreement.is_some() && !it.has_identity;
+    marker::etcd_directory(dir).is_some()
+        || Import::read(dir).is_ok_and(|it| it.is_some_and(is_unfinished))
+}
+
+/// Opens the data directory, after taking it over from etcd if need be. Also returns the import with which its
+/// cluster began.
+pub(super) async fn open_data_dir(
+    config: &Config,
+    tls: &NodeTls,
+    probes: &MetricsPort,
+) -> Result<(Arc<DataDir>, Option<Import>), StartError> {
+    let dir = &config.node.data_dir;
+    if let Some(flags) = &config.etcd_directory
+        && let Some(member) = marker::etcd_directory(dir)
+    {
+        take_over(config, flags, member, tls, probes).await?;
+    }
+    let mut import = Import::read(dir)?;
+    if let Some(import) = &mut import
+        && marker::etcd_directory(dir).is_none()
+    {
+        import.write_identity(dir)?;
+    }
+    let data = admission::open_data_dir(config, tls, probes).await?;
+    if config.etcd_directory.is_some() {
+        marker::write(dir).map_err(|source| not_marked(dir, source))?;
+    }
+    let roster = data.identity().roster.unwrap_or_default();
+    let is_of_this_cluster = |it: &Agreement| roster.continues(it.id());
+    let import = import.filter(|it| it.record.agreement.as_ref().is_some_and(is_of_this_cluster));
+    Ok((Arc::new(data), import))
+}
+
+fn not_marked(dir: &Path, source: std::io::Error) -> Error {
+    Error::Io {
+        path: dir.join("member"),
+        source,
+    }
+}
+
+/// Meets the other members, and sets etcd's directory aside.
+async fn take_over(
+    config: &Config,
+    flags: &EtcdDirectory,
+    member: PathBuf,
+    tls: &NodeTls,
+    probes: &MetricsPort,
+) -> Result<(), StartError> {
+    let dir = &config.node.data_dir;
+    probes.waits_for("etcd's directory to be read".to_owned());
+    let directory = read(member, flags.wal_dir.clone()).await?;
+    // Installers restore by replacing only member/. Any other one may be older than the node's data, or empty.
+    if Contents::read(dir) != Contents::Nothing && !directory.is_restored {
+        return Err(Error::Refused(format!(
+            "{} has Holdfast's data, and a directory member/ on which etcd has run; nothing was changed. To keep \
+             Holdfast's data, move member/ away. To take etcd's, move everything else away, on all members",
+            dir.display()
+        ))
+        .into());
+    }
+    let _lock = DataDir::lock_beside_etcd(dir)?;
+    let mut offer = meeting::offer(config, flags, directory.summary.clone());
+    // The others may have agreed on the offer of an earlier start.
+    if let Some(earlier) = Import::read(dir)?.filter(|it| !it.has_identity) {
+        let mut repeated = offer.clone();
+        repeated.member.incarnation = earlier.record.offer.member.incarnation;
+        if repeated == earlier.record.offer {
+            offer = repeated;
+        }
+    }
+    let mut import = Import {
+        format: FORMAT,
+        record: Record {
+            offer,
+            agreement: None,
+        },
+        kept_as: marker::free_name(dir),
+        wal_dir: flags.wal_dir.clone(),
+        has_identity: false,
+    };
+    write_json(dir, FILE, &import)?;
+    import.record.agreement = Some(meeting::meet(config, &import.record, tls, probes).await?);
+    write_json(dir, FILE, &import)?;
+    marker::set_aside(dir, &import.kept_as).map_err(|source| not_marked(dir, source))?;
+    tracing::info!(
+        dir = %dir.join(&import.kept_as).display(),
+        "all of etcd's members have met, and etcd's directory is set aside; keep it until the cluster serves"
+    );
+    for url in &directory.unstarted {
+        tracing::warn!(
+            url,
+            "a member that never started is left out; run `etcdctl member add` for it again"
+        );
+    }
+    if !config.restore.from.is_empty() {
+        tracing::warn!("restore.from is ignored, because the cluster begins with etcd's directory");
+    }
+    Ok(())
+}
+
+/// Reads etcd's directory, and checks all keys as the load will.
+async fn read(member: PathBuf, wal_dir: Option<PathBuf>) -> Result<Directory, Error> {
+    let file = member.join("snap/db");
+    let bytes = fs::metadata(&file).map_or(0, |it| it.len());
+    tracing::info!(dir = %member.display(), bytes, "reading etcd's directory");
+    let reading = tokio::task::spawn_blocking(move || Directory::read(&member, wal_dir.as_deref()));
+    let directory = reading.await.expect("no file makes the reader panic")?;
+    let mut keys = 0;
+    let checked = directory.source.check(|so_far| keys = so_far).await;
+    checked.map_err(|error| Error::of_file(file, error))?;
+    tracing::info!(
+        keys,
+        revision = directory.revision,
+        entries_only_in_log = directory.entries_in_log,
+        "etcd's directory is read"
+    );
+    Ok(directory)
+}
+
+impl Import {
+    fn read(dir: &Path) -> Result<Option<Self>, StartError> {
+        // Opening the data directory reports what is wrong with that.
+        if !dir.join(FILE).exists() {
+            return Ok(None);
+        }
+        Ok(read_json(&dir.join(FILE), FORMAT)?)
+    }
+
+    /// Makes the node a founder of the agreed cluster, once. Data that it had before is set aside.
+    fn write_identity(&mut self, dir: &Path) -> Result<(), StartError> {
+        if let Some(agreement) = &self.record.agreement
+            && !self.has_identity
+        {
+            let _lock = DataDir::lock(dir)?;
+            replace_identity(dir, identity(agreement, &self.record.offer))?;
+            self.has_identity = true;
+            write_json(dir, FILE, self)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the answer for a founder that asks late.
+    pub(super) fn answer(&self) -> Vec<u8> {
+        self.record.encode()
+    }
+
+    /// Returns this node's part in the load. It can run the load only if it has the agreed state.
+    pub(super) fn first_restore(&self, dir: &Path) -> FirstRestore {
+        let state = self.record.offer.directory.state.clone();
+        let is_agreed = self
+            .record
+            .agreement
+            .as_ref()
+            .is_some_and(|it| Ok(it.state) == state);
+        let member = dir.join(&self.kept_as);
+        let wal_dir = self.wal_dir.clone();
+        let open: OpenSource = Arc::new(move || {
+            let directory = Directory::read(&member, wal_dir.as_deref())?;
+            if directory.summary.state != state {
+                return Err(
+                    format!("{} has changed since the members met", member.display()).into(),
+                );
+            }
+            Ok(directory.source)
+        });
+        FirstRestore::of_etcd(is_agreed.then_some(open))
+    }
+}
+
+/// Returns the identity of a founder that has met the others.
+fn identity(agreement: &Agreement, own: &Offer) -> Identity {
+    let founders = &agreement.founders;
+    let numbered = |(id, offer): (u64, &Offer)| {
+        let mut member = Member {
+            id,
+            first_id: id,
+            ..offer.member.clone()
+        };
+        if agreement.learners.contains(&offer.directory.member_id) {
+            member.set_state(MemberState::Learner);
+        }
+        member
+    };
+    let members = Vec::from_iter((1..).zip(founders).map(numbered));
+    let own_member = members
+        .iter()
+        .find(|it| it.incarnation == own.member.incarnation);
+    let own_id = own_member
+        .expect("a node agrees only if it is a founder")
+        .id;
+    let mut features = founders[0].features.clone();
+    features.retain(|name| founders.iter().all(|it| it.features.contains(name)));
+    // Installers give no token to the members that joined.
+    let name = founders.iter().find_map(|it| it.cluster_name.as_deref());
+    // Only a cluster without a recorded roster has the same number for both ids.
+    let founding_id = !agreement.id();
+    let mut identity = Identity::new(
+        name.unwrap_or(EtcdDirectory::DEFAULT_TOKEN),
+        founding_id,
+        own_id,
+    );
+    identity.incarnation = own.member.incarnation;
+    let voters = members
+        .iter()
+        .filter(|it| it.state() == MemberState::Active);
+    identity.roster = Some(Roster {
+        cluster_id: agreement.id(),
+        next_id: members.len() as u64 + 1,
+        founders: voters.map(|it| it.id).collect(),
+        // Only then does the controller add the members that are no voters to `system`.
+        has_changed: members.iter().any(|it| it.state() == MemberState::Learner),
+        members,
+        features,
+        ..Roster::default()
+    });
+    identity
+}
