@@ -22,6 +22,7 @@ mod init;
 mod logging;
 mod proxy;
 mod recover;
+mod self_signed;
 mod stop;
 mod systemd;
 #[cfg(target_os = "linux")]
@@ -142,7 +143,7 @@ fn start(source: &Source, check: bool) -> ExitCode {
         Err(error) => return fail(EXIT_REFUSED, error),
     };
     if check {
-        if let Err(error) = holdfast_server::Node::check(&config) {
+        if let Err(error) = holdfast_server::Node::check(&self_signed::without_missing(&config)) {
             return fail(EXIT_REFUSED, error);
         }
         return print(config.to_toml().as_bytes());
@@ -214,6 +215,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     // Signals are handled before the node starts, so that a signal during a long start is not lost.
     let mut stop = StopWatch::start()?;
     let mut hangups = Hangups::new()?;
+    recover::force_if_due(&config).await?;
+    self_signed::create(&config).map_err(StartError::Tls)?;
     let node = tokio::select! {
         biased;
         node = Node::start(config) => node?,
@@ -226,6 +229,8 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     };
     let report_ready = async {
         node.serving().await;
+        // Test kits for etcd wait for these words.
+        tracing::info!("ready to serve client requests");
         systemd::notify(systemd::READY);
         std::future::pending::<Infallible>().await
     };

@@ -1,12 +1,14 @@
 //! `holdfast recover`: shows the data that may be lost, asks for a confirmation, and recovers the cluster.
+//! `--force-new-cluster` runs the same recovery on one directory, before its node starts.
 
 use std::{
     io::{IsTerminal, Write},
-    path::PathBuf,
+    path::{Path, PathBuf},
 };
 
 use anyhow::{Context, bail};
-use holdfast_recovery::{Access, Plan};
+use holdfast_recovery::{Absent, Access, Loss, Plan};
+use holdfast_server::{ForceMarker, config::Config};
 
 const CONFIRMATION: &str = "accept the loss";
 
@@ -35,7 +37,7 @@ pub async fn run(args: RecoverArgs) -> anyhow::Result<()> {
     #[cfg(feature = "planted-bugs")]
     holdfast_server::planted::plant(&std::env::vars().collect())?;
     let progress = |dir: &PathBuf| _ = writeln!(std::io::stderr(), "reading {}", dir.display());
-    let plan = Plan::make(&args.data_dir, progress).await?;
+    let plan = Plan::make(&args.data_dir, Absent::MayReturn, progress).await?;
     // An operator who cannot see the plan must not confirm it.
     describe(&plan).context("cannot print the plan")?;
     if args.dry_run {
@@ -60,6 +62,43 @@ pub async fn run(args: RecoverArgs) -> anyhow::Result<()> {
         "Recovered as cluster {cluster_id:016x}. Start the survivors, and restart all clients."
     );
     Ok(())
+}
+
+/// Recovers the cluster from this node alone, if its last start has found no quorum.
+pub async fn force_if_due(config: &Config) -> anyhow::Result<()> {
+    let marker = ForceMarker::of(&config.node.data_dir);
+    if !config.cluster.force_new || !marker.is_due() {
+        return Ok(());
+    }
+    // After a refusal, the next start must look for a quorum again.
+    let plan = plan_alone(&config.node.data_dir)
+        .await
+        .inspect_err(|_| marker.remove());
+    let plan = plan.context("--force-new-cluster has changed nothing")?;
+    for outcome in &plan.outcomes {
+        tracing::warn!(keyspace = outcome.keyspace, "{}", outcome.loss);
+    }
+    let removed = plan.lost_members.join(", ");
+    let unfinished = "the recovery is unfinished; start with --force-new-cluster again";
+    let cluster_id = plan.run().await.context(unfinished)?;
+    marker.set_used().context(unfinished)?;
+    tracing::warn!(
+        removed,
+        "this node is now the only member of cluster {cluster_id:016x}"
+    );
+    Ok(())
+}
+
+async fn plan_alone(dir: &Path) -> anyhow::Result<Plan> {
+    let plan = Plan::make(&[dir.to_owned()], Absent::AreRemoved, |_| {}).await?;
+    // In etcd, each member has all keys. So the flag is no consent to the loss of a whole keyspace.
+    if let Some(lost) = plan.outcomes.iter().find(|it| it.loss == Loss::Everything) {
+        bail!(
+            "this member has no replica of keyspace {:?}. Use another member, or accept the loss with `holdfast recover`",
+            lost.keyspace
+        );
+    }
+    Ok(plan)
 }
 
 fn describe(plan: &Plan) -> std::io::Result<()> {

@@ -20,5 +20,5 @@ pub use holdfast_planted as planted;
 
 pub use self::{
     descriptors::raise as raise_open_files,
-    node::{Node, NodeFailure, StartError, StoppedNode},
+    node::{ForceMarker, Node, NodeFailure, StartError, StoppedNode},
 };

@@ -64,6 +64,11 @@ pub const DESCRIPTORS_GROUPS_MAX: u64 = 64;
 
 // ---- groups and the data directory --------------------------------------------------------------
 
+/// Size of etcd's database that a node loads with its usual caches. Beyond: it loads within
+/// [`IMPORT_MEMORY_BYTES_MAX`], and restarts before it serves.
+pub const IMPORT_WITH_CACHES_BYTES_MAX: u64 = 48 * MIB;
+/// The limit of memory from which the caches follow during such a load.
+pub const IMPORT_MEMORY_BYTES_MAX: u64 = 256 * MIB;
 /// Groups of a node that start at the same time. At the bound: wait.
 pub const GROUPS_STARTING_MAX: usize = 16;
 /// Groups of a node that fetch a lost state from a peer at the same time. At the bound: wait.
@@ -122,6 +127,9 @@ pub const LOG_SUMMARY_BYTES_MAX: usize = 512;
 /// How long a starting node with data looks for a quorum before it takes clients. At the bound: it takes them, for
 /// serializable reads, status and snapshots. It may be fixed because other requests then wait for the quorum.
 pub const START_QUORUM_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a node with `cluster.force_new` looks for a quorum. At the bound: it gives up the other members. It may be
+/// fixed because members that run answer within a few round trips.
+pub const FORCE_WAIT: Duration = Duration::from_secs(5);
 /// How long a starting node catches up with its quorum before it takes clients. At the bound: it takes them, and
 /// forwards their requests while it is far behind. So it may be fixed.
 pub const START_CATCH_UP_MAX: Duration = Duration::from_secs(4);

@@ -32,10 +32,7 @@ use holdfast_controller::{
 use holdfast_detector::{Detector, Suspicions, Watched};
 use holdfast_host::{Cause, StallMonitor, disk_space::DiskSpace};
 use holdfast_integrity::Integrity;
-use holdfast_keyspace::{
-    Keyspaces, Registry,
-    roster::{Members, features},
-};
+use holdfast_keyspace::{Keyspaces, Registry, roster::features};
 use holdfast_monitor::{Monitor, Sources, traces::Traces};
 use holdfast_net::{Serving, tls::NodeTls};
 use holdfast_store::state::Database;
@@ -59,7 +56,9 @@ mod assigned;
 mod client_port;
 mod disk_space;
 mod error;
+mod etcd_import;
 mod follow_roster;
+mod forcing;
 mod founding;
 mod groups;
 mod joining;
@@ -68,6 +67,8 @@ mod lifecycle;
 mod lost_files;
 mod opening;
 mod quarantine;
+mod quota;
+mod recorded_tls;
 mod refusals;
 mod renaming;
 mod standing;
@@ -78,8 +79,8 @@ mod stopping;
 mod surroundings;
 
 pub use self::error::{NodeFailure, StartError};
-pub use self::stopped::StoppedNode;
 use self::{assigned::Assigned, error::RunError, groups::OpenState, starting::Starts};
+pub use self::{forcing::ForceMarker, stopped::StoppedNode};
 
 /// A running node.
 pub struct Node {
@@ -142,15 +143,17 @@ impl Node {
 
     /// Returns whether a data directory belongs to a member that knows its cluster, so that it needs no list of founders.
     pub fn is_member(data_dir: &Path) -> bool {
-        holdfast_identity::DataDir::knows_members(data_dir)
+        holdfast_identity::DataDir::knows_members(data_dir) || etcd_import::is_due(data_dir)
     }
 
     async fn assemble(mut config: Config) -> Result<Self, StartError> {
         let tls = Arc::new(NodeTls::load(&config)?);
         let first_restore = FirstRestore::of(&config.restore).map_err(StartError::Restore)?;
         let metrics = MetricsPort::open(&config, client_port::metrics_tls(&config)?).await?;
-        let data = Arc::new(admission::open_data_dir(&config, &tls, &metrics).await?);
-        let members = Arc::new(Members::new(founding::roster_at_start(&config, &data)?));
+        let (data, import) = etcd_import::open_data_dir(&mut config, &tls, &metrics).await?;
+        let of_etcd = import.as_ref().map(|it| it.first_restore(data.path()));
+        let members = Arc::new(founding::members_at_start(&mut config, &data)?);
+        let tls = recorded_tls::apply(&mut config, tls)?;
         let identity = data.identity();
         // The cluster may have assigned an id that differs from the configured one, and has told a joiner its name.
         config.node.id = identity.node_id;
@@ -178,7 +181,6 @@ impl Node {
         transport.set_peers(follow_roster::connected_peers(&config, &roster))?;
         let stall_monitor = Arc::new(StallMonitor::default());
         let keyspaces = Arc::new(Keyspaces::default());
-        let peer_addr = config.node.peer_addr;
         let registry = Arc::new(Registry::new(
             identity.node_id,
             keyspaces.clone(),
@@ -276,7 +278,7 @@ impl Node {
             backups,
             tls: tls.clone(),
         });
-        let first_restore = FirstRestore::hold_clients(first_restore, context.clone());
+        let first_restore = FirstRestore::hold_clients(of_etcd.or(first_restore), context.clone());
         // Count `system`, and `default`, which is not yet assigned at the first start.
         let groups = 1 + Assigned::read(data.path())?.groups().count().max(1);
         let shares = descriptors::take(&context.config, roster.nodes().count(), groups);
@@ -293,8 +295,9 @@ impl Node {
         let peer_server = PeerServer::new(gossip, here, versions.clone(), trust, failover.clone())
             .with_traces(context.monitor.traces.clone());
         let peers = serve_forwarded(PeerPort::new(peer_server), &context)
+            .with_import(import.as_ref().map(|it| it.answer()), &tls.peers)
             .serve(
-                peer_addr,
+                context.config.node.clone(),
                 shares.peers_max,
                 tls.peers.clone(),
                 detector.connection_sender(),
@@ -338,7 +341,8 @@ impl Node {
                     inner.report_able_to_answer(),
                     tls.follow_files(|| inner.transport.trust.client_warning()),
                     inner.context.access.policies.follow(),
-                    first_restore,
+                    inner.load(first_restore, import),
+                    quota::apply(&inner.context),
                 );
             }
         });

@@ -49,28 +49,34 @@ const fn row(values: &'static str, switches: &'static str, effect: Effect) -> Ro
 pub const ROWS: &[Row] = &[
     row("cert-file key-file trusted-ca-file client-crl-file peer-cert-file peer-key-file peer-trusted-ca-file \
          peer-crl-file peer-cert-allowed-cn peer-cert-allowed-hostname cipher-suites tls-min-version tls-max-version \
-         auth-token auth-token-ttl bcrypt-cost auto-compaction-mode auto-compaction-retention listen-metrics-urls",
+         auth-token auth-token-ttl bcrypt-cost auto-compaction-mode auto-compaction-retention listen-metrics-urls \
+         peer-client-cert-file peer-client-key-file",
         "client-cert-auth peer-client-cert-auth", Same),
+    row("", "force-new-cluster", Same),
     row("max-request-bytes", "", Renamed("request-bytes-max")),
     row("max-txn-ops", "", Renamed("txn-ops-max")),
+    row("max-concurrent-streams", "", Renamed("connection-streams-max")),
 
     row("name", "", Derived("the name of the node, and its zone unless --zone or HOLDFAST_ZONE gives one")),
     row("data-dir", "", Derived("the data directory; by default NAME.etcd")),
     row("listen-client-urls listen-client-http-urls", "",
         Derived("the client addresses. Each serves gRPC and HTTP, with TLS if its scheme is https")),
-    row("listen-peer-urls advertise-client-urls initial-advertise-peer-urls", "",
+    row("listen-peer-urls", "", Derived("the peer addresses. Of URLs with both schemes, those with https count")),
+    row("", "auto-tls peer-auto-tls",
+        Derived("a self-signed certificate in fixtures/ of the data directory, unless the port has a certificate")),
+    row("quota-backend-bytes", "", Derived("--default-bytes-max. A value of 0 or less sets no quota")),
+    row("advertise-client-urls initial-advertise-peer-urls", "",
         Derived("of several URLs, the first that is not on loopback counts")),
     row("initial-cluster initial-cluster-state initial-cluster-token", "",
         Derived("the founders and the name of a new cluster, or the members to join. A member's restart ignores them")),
     row("watch-progress-notify-interval log-level log-format", "", Derived("the setting with the same flag")),
+    row("wal-dir", "", Derived("where an import finds etcd's log. Holdfast's log is in log/ of the data directory")),
     row("config-file", "", Derived("the YAML file, which replaces all other flags of etcd and all ETCD_* variables")),
 
     row("heartbeat-interval election-timeout raft-read-timeout raft-write-timeout", "initial-election-tick-advance",
         Ignored("the failure detector adapts to the network and the disks")),
     row("snapshot-count snapshot-catchup-entries snapshot-catch-up-entries max-snapshots max-wals", "",
         Ignored("--log-entries-max and --log-bytes-max limit the Raft log")),
-    row("quota-backend-bytes", "",
-        Ignored("a keyspace has no quota until you run `holdfastctl keyspace alter default --bytes-max SIZE`")),
     row("backend-batch-interval backend-batch-limit backend-bbolt-freelist-type bootstrap-defrag-threshold-megabytes \
          compaction-batch-limit compaction-sleep-interval",
         "memory-mlock txn-mode-write-with-shared-buffer stop-grpc-service-on-defrag",
@@ -83,8 +89,9 @@ pub const ROWS: &[Row] = &[
     row("", "peer-skip-client-san-verification",
         Ignored("a peer's certificate must have its name or the host of its peer URL, whatever address it calls from")),
     row("client-cert-file client-key-file", "", Ignored("a node never calls its own client port")),
+    row("self-signed-cert-validity", "", Ignored("a self-signed certificate is valid for ten years")),
     row("cors", "", Ignored("only the node's own console may call it from a browser")),
-    row("max-concurrent-streams grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout",
+    row("grpc-keepalive-min-time grpc-keepalive-interval grpc-keepalive-timeout",
         "socket-reuse-port socket-reuse-address",
         Ignored("the section [clients] has the limits of clients")),
     row("logger log-outputs log-rotation-config-json warning-apply-duration warning-unary-request-duration",
@@ -94,7 +101,7 @@ pub const ROWS: &[Row] = &[
          distributed-tracing-service-name", "enable-distributed-tracing",
         Ignored("--traces-to sends traces to an OpenTelemetry collector")),
     row("v2-deprecation enable-v2v3", "enable-v2", Ignored("there is no v2 API")),
-    row("feature-gates max-learners downgrade-check-time self-signed-cert-validity discovery-fallback discovery-proxy \
+    row("feature-gates max-learners downgrade-check-time discovery-fallback discovery-proxy \
          discovery-srv-name discovery-cacert discovery-cert discovery-key discovery-user discovery-password \
          discovery-dial-timeout discovery-request-timeout discovery-keepalive-time discovery-keepalive-timeout \
          proxy-failure-wait proxy-refresh-interval proxy-dial-timeout proxy-read-timeout proxy-write-timeout",
@@ -106,11 +113,6 @@ pub const ROWS: &[Row] = &[
 
     row("discovery discovery-srv discovery-endpoints discovery-token discovery-config", "",
         Refused("there is no discovery; list the members with --initial-cluster, or use --join")),
-    row("", "force-new-cluster", Refused("use `holdfast recover`; see docs/membership.md")),
-    row("wal-dir", "", Refused("the Raft log is always in log/ of the data directory; mount its disk there")),
-    row("", "auto-tls peer-auto-tls", Refused("make certificates with `holdfastctl cert`; see docs/security.md")),
-    row("peer-client-cert-file peer-client-key-file", "",
-        Refused("a node calls others with --peer-cert-file, which must allow both usages")),
     row("client-cert-allowed-hostname client-cert-allowed-cn", "",
         Refused("the client port accepts every certificate of its CAs, so give it a CA of its own; see docs/security.md")),
     row("host-whitelist", "",
@@ -170,6 +172,9 @@ pub fn tip(flag: &str) -> Option<&'static str> {
     let is_ours = crate::settings::SETTINGS.iter().any(|it| it.flag == flag);
     if is_alias || is_ours || ["config", "initial-cluster-state"].contains(&flag) {
         return None;
+    }
+    if flag.ends_with("auto-tls") {
+        return Some("make certificates with `holdfastctl cert`, or use --cert-self-signed");
     }
     Some(match find(flag)?.row.effect {
         Ignored(why) | Refused(why) => why,

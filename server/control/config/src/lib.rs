@@ -48,6 +48,7 @@ pub use backup::{BackupConfig, BackupKeep, BackupMode};
 pub use compaction::{CompactionConfig, CompactionMode};
 pub use error::{ConfigError, Origin, Problem};
 pub use etcd_api::{EtcdConfig, EtcdVersion, SnapshotFormat};
+pub use etcd_directory::EtcdDirectory;
 pub use load::{Given, load, load_with_warnings};
 pub use memory::MemoryBudgets;
 pub use monitoring::{ConsoleConfig, TracesConfig};
@@ -55,10 +56,10 @@ pub use node_section::{NodeConfig, PeerRoute, Rejoin, Role};
 pub use restore::RestoreConfig;
 pub use rules::{client_url_problem, log_level_problem, name_problem, url_problem};
 pub use sections::{
-    ClusterConfig, Config, EngineName, LimitsConfig, LogConfig, LogFormat, Member, PlacementConfig,
-    RaftConfig, StorageConfig,
+    ClusterConfig, Config, Defaulted, EngineName, LimitsConfig, LogConfig, LogFormat, Member,
+    PlacementConfig, RaftConfig, StorageConfig,
 };
-pub use tls::TlsConfig;
+pub use tls::{PeerIdentity, TlsConfig};
 
 #[cfg(test)]
 mod domain_tests;

@@ -55,6 +55,21 @@ pub struct Config {
     pub traces: TracesConfig,
     /// What the process writes to standard error.
     pub log: LogConfig,
+    /// Which values of `node` no operator has given.
+    #[serde(skip)]
+    pub defaulted: Defaulted,
+    /// Set for a node that runs as `etcd`. It is no setting.
+    #[serde(skip)]
+    pub etcd_directory: Option<crate::EtcdDirectory>,
+}
+
+/// The values that are only defaults. A member keeps what its cluster has recorded instead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Defaulted {
+    /// `node.name` is a default.
+    pub name: bool,
+    /// `node.zone` is a default.
+    pub zone: bool,
 }
 
 section! {
@@ -71,6 +86,11 @@ section! {
         /// The nodes that found the cluster, including this one. Use the same list on each of them. Later nodes use
         /// --join. A founder with an empty client URL reports that and its zone when it has started. May be repeated.
         members: Vec<Member> = Vec::new(), Members, "initial-cluster", "this node alone";
+        /// Peer URLs change only with `etcdctl member update`. --advertise-peer-url then counts only at the first start.
+        fixed_peer_urls: bool = false, Switch, "fixed-peer-urls";
+        /// If this node finds no quorum at its start, it recovers the cluster from its own data, as the only member.
+        /// Writes may be lost. `holdfast recover` shows which, and can use several survivors.
+        force_new: bool = false, Switch, "force-new-cluster";
     }
 }
 
@@ -163,6 +183,11 @@ section! {
         /// Maximum number of operations in each list of a transaction. Larger transactions fail with InvalidArgument,
         /// as in etcd.
         txn_ops_max: usize = limits::TXN_OPS_DEFAULT, Integer, "txn-ops-max";
+        /// Quota of the keyspace default. It is set when the cluster is founded, and when a node restarts with another
+        /// value.
+        default_bytes_max: u64 = 0, Bytes, "default-bytes-max", "no quota";
+        /// Open requests and streams of one HTTP/2 connection. Further ones wait in the client.
+        connection_streams_max: u32 = 0, Integer, "connection-streams-max", "the most that a node allows";
         /// Maximum number of pending writes per keyspace on this node. Further writes fail with ResourceExhausted and
         /// have no effect.
         proposals_in_flight_max: usize = limits::PROPOSALS_IN_FLIGHT_DEFAULT, Integer, "proposals-in-flight-max";
@@ -253,6 +278,9 @@ section! {
         dead_after_ms: u64 = 300_000, Millis, "dead-after-ms";
         /// How long all nodes of a zone must be unreachable before any replica moves off an unreachable node.
         zone_dead_after_ms: u64 = 0, Millis, "zone-dead-after-ms", "six times placement.dead_after_ms";
+        /// As in etcd, each member that may vote does so in `system` and `default`, and takes clients only then. Their
+        /// leaders stay where they are. Use the same value on all nodes.
+        all_vote: bool = false, Switch, "all-vote";
     }
 }
 

@@ -35,6 +35,8 @@ pub struct Members {
     roster: watch::Sender<Arc<Roster>>,
     /// Locked only during a change of `roster`.
     moves: Mutex<Moves>,
+    /// Only the record says where a member is. The member itself may not have heard of its new peer URL yet.
+    has_fixed_urls: bool,
 }
 
 impl Members {
@@ -43,6 +45,15 @@ impl Members {
         Self {
             roster: watch::Sender::new(Arc::new(roster)),
             moves: Mutex::default(),
+            has_fixed_urls: false,
+        }
+    }
+
+    /// Like [`Self::new`], and follows the setting `cluster.fixed_peer_urls`.
+    pub fn configured(roster: Roster, config: &Config) -> Self {
+        Self {
+            has_fixed_urls: config.cluster.fixed_peer_urls,
+            ..Self::new(roster)
         }
     }
 
@@ -88,7 +99,7 @@ impl Members {
 
     /// Overrides a member's peer URL locally, until its record changes.
     pub fn has_moved(&self, id: NodeId, peer_url: &str) {
-        if holdfast_config::url_problem(peer_url).is_some() {
+        if self.has_fixed_urls || holdfast_config::url_problem(peer_url).is_some() {
             return;
         }
         self.roster.send_if_modified(|known| {

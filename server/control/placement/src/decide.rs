@@ -392,6 +392,9 @@ impl Subject<'_> {
     /// leader.
     pub(crate) fn less_loaded_peer(&self, leader: NodeId) -> Option<NodeId> {
         let index = self.view.index;
+        if index.cluster.all_vote(&self.observation.spec) {
+            return None;
+        }
         let zone = index.node(leader)?.zone;
         let leaders = |node: NodeId| {
             self.view

@@ -70,6 +70,24 @@ pub(crate) fn next_voters(
     })
 }
 
+/// Returns the next voters of a keyspace that has no spares. Only an operator takes a vote away.
+pub(crate) fn all_voters(observation: &Observation, index: &Index<'_>) -> BTreeSet<NodeId> {
+    let Observation { spec, voters, .. } = observation;
+    let index = &*index.for_spec(spec);
+    let stays = |node: &NodeId| index.cluster.may_vote(*node) && spec.allows(index.zone_of(*node));
+    let mut next: BTreeSet<NodeId> = voters.iter().copied().filter(stays).collect();
+    next.extend(spares(voters, index).filter(|node| index.state(*node).votes()));
+    // A new member that is down must not hold up other changes, so it is waited for last.
+    if next == *voters {
+        next.extend(spares(voters, index));
+    }
+    if next.is_empty() {
+        voters.clone()
+    } else {
+        next
+    }
+}
+
 /// Returns how many voters the keyspace would get if no node were dead.
 fn wanted_count(observation: &Observation, index: &Index<'_>) -> usize {
     let shape = Shape::new(index, &observation.spec, &observation.voters);

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use crate::Policy;
+use crate::{PlacementSpec, Policy};
 
 /// The member id of a node. Ids are never reused.
 pub type NodeId = u64;
@@ -97,6 +97,8 @@ pub struct Cluster {
     pub readers: BTreeSet<NodeId>,
     /// Members that vote even as the second node of a cluster, because an operator asked for it.
     pub must_vote: BTreeSet<NodeId>,
+    /// The names of the keyspaces that have no spares, unless they state a number of replicas.
+    pub all_vote_in: BTreeSet<String>,
     /// The measured network round trips between the zones.
     pub round_trips: RoundTrips,
     /// The links that carry heartbeats, but no large messages. The lower node id comes first.
@@ -147,6 +149,11 @@ impl Cluster {
         self.nodes.contains_key(&node)
             && !self.excluded.contains(&node)
             && !self.readers.contains(&node)
+    }
+
+    /// Returns whether each node that may vote in a keyspace should do so. An automatic home then follows the leader.
+    pub fn all_vote(&self, spec: &PlacementSpec) -> bool {
+        spec.replicas.is_none() && self.all_vote_in.contains(&spec.name)
     }
 
     /// Returns the nodes that may vote, including those that are down.

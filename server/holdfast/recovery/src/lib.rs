@@ -33,7 +33,7 @@ use holdfast_consensus::raft::{
 use holdfast_keyspace::{SYSTEM, SYSTEM_GROUP, revisions::Clock};
 use holdfast_proto::{
     command::{Command, Restore, Settings, command::Op},
-    v1::Roster,
+    v1::{Member, Roster},
 };
 use holdfast_wal::LogPos;
 
@@ -50,6 +50,15 @@ const SKIPPED_REVISIONS: i64 = 1_000_000_000;
 /// The Raft terms that a recovered group skips. Clients discard an answer whose term is lower than one that they have
 /// seen.
 const SKIPPED_TERMS: u64 = 1_000;
+
+/// What becomes of the members that are not among the survivors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Absent {
+    /// Each keeps a place in the list, and joins by itself if it returns.
+    MayReturn,
+    /// They leave the list, and an operator must add them again.
+    AreRemoved,
+}
 
 /// A recovery that is ready to run. The data directories stay locked until the plan is dropped.
 pub struct Plan {
@@ -144,6 +153,7 @@ impl Plan {
     /// Plans a recovery from the data directories of all survivors. Calls `progress` before it reads each directory.
     pub async fn make(
         dirs: &[PathBuf],
+        absent: Absent,
         mut progress: impl FnMut(&PathBuf),
     ) -> Result<Self, RecoveryError> {
         let mut survivors = Vec::new();
@@ -166,10 +176,13 @@ impl Plan {
         let incarnations = survivor::incarnations(&survivors, &former)?;
         let cluster_id = rand::random_range(1..=u64::MAX);
         let Recovered {
-            roster,
+            mut roster,
             lost: lost_members,
             promoted: promoted_members,
         } = new_members::recovered(&former, &incarnations, cluster_id);
+        if absent == Absent::AreRemoved {
+            roster.members.retain(Member::has_started);
+        }
         let (mut takeovers, mut outcomes) = (Vec::new(), Vec::new());
         for mut keyspace in records.keyspaces(&former.founders, &survivors)? {
             let group = keyspace.group_id;

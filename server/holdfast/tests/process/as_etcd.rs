@@ -1,5 +1,8 @@
 //! The program in etcd's place: started by installers under that name, by systemd, and behind HAProxy.
 
+mod certificates;
+mod flags;
+mod members;
 mod needs_etcd;
 
 use std::{
@@ -151,7 +154,7 @@ fn learners_join_a_founder_without_its_token_and_all_restart_with_other_flags() 
         }
         all[0].until_lists(&all).await;
 
-        // A fourth member gets no replica. Installers replace a member whose status has an error.
+        // A learner gets no replica. Installers replace a member whose status has an error.
         let spare = Machine::new("cp-4");
         let request = MemberAddRequest {
             peer_ur_ls: vec![spare.peer_url.clone()],
@@ -229,12 +232,12 @@ fn founders_with_lists_in_any_order_form_one_cluster_that_reports_the_newest_ver
 }
 
 #[test]
-fn a_directory_of_etcd_is_refused_and_stays_as_it_is() {
+fn an_incomplete_directory_of_etcd_is_refused_and_stays_as_it_is() {
     run(async |_| {
         let (workdir, machine) = (Workdir::new(), Machine::new("a"));
         let data_dir = workdir.path().join("a.etcd");
         fs::create_dir_all(data_dir.join("member/wal")).unwrap();
-        assert_eq!(machine.start(workdir.path(), "").exit_code(), 2);
+        assert_eq!(machine.start(workdir.path(), "").exit_code(), 1);
         assert_eq!(fs::read_dir(data_dir).unwrap().count(), 1);
     });
 }

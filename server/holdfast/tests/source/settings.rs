@@ -39,6 +39,14 @@ const NOT_DRAWN: &[(&str, &[&str])] = &[
         "restore-default-settings", "restore-lift-zones",
     ]),
     ("the start as etcd sets them", &["etcd-version", "etcd-snapshot-format"]),
+    ("they stand for flags of etcd, and the process tests under that name try them", &[
+        "dual-stack", "extra-peer-addrs", "connection-streams-max", "default-bytes-max", "cert-self-signed",
+        "peer-cert-self-signed", "peer-client-cert-file", "peer-client-key-file", "peer-identity",
+        "client-allow-plain", "peer-allow-plain",
+    ]),
+    ("they are etcd's rules for members, which the random runbooks test", &[
+        "all-vote", "fixed-peer-urls", "force-new-cluster",
+    ]),
     ("they change what a node reports, and no answer to a client", &[
         "audit-rule", "audit-file-bytes-max", "audit-files-kept", "console-hosts", "traces-to",
         "traces-sample-one-in", "log-level",

@@ -1,7 +1,8 @@
 //! Finds out when the node can answer clients, and lets their writes finish before it stops a group.
 //!
 //! A starting node takes clients once it has caught up with a quorum. Without a quorum it takes them after a short
-//! wait, because serializable reads, status and snapshots need none.
+//! wait, because serializable reads, status and snapshots need none. A new member that is meant to vote takes them only
+//! as a voter.
 
 use std::{
     sync::Arc,
@@ -35,6 +36,7 @@ impl Inner {
         // A node that joins knows no voters until the leader of `system` has added it. It can answer nothing before.
         let knows_voters = |group: &Arc<Group>| !group.status().voters.is_empty();
         until(|| self.context.keyspaces.all().iter().any(knows_voters)).await;
+        self.force_if_quorum_is_lost().await;
         let (since, standing) = (Instant::now(), &self.context.standing);
         let has_waited = || {
             let waited = since.elapsed();
@@ -53,6 +55,10 @@ impl Inner {
         tokio::select! {
             () = caught_up => {}
             () = until(has_waited) => {}
+        }
+        if self.context.membership.owes_vote() {
+            tracing::info!("this member takes clients once it has copied the data and votes");
+            until(|| !self.context.membership.owes_vote()).await;
         }
     }
 

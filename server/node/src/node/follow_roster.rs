@@ -191,7 +191,9 @@ impl Inner {
                 member.name.clone_from(&node.name);
             }
             member.zone.clone_from(&node.zone);
-            member.peer_url.clone_from(&node.advertise_peer_url);
+            if !self.context.config.cluster.fixed_peer_urls {
+                member.peer_url.clone_from(&node.advertise_peer_url);
+            }
             member.client_url.clone_from(&node.advertise_client_url);
         };
         let mut logged = String::new();

@@ -8,16 +8,38 @@ use std::sync::Arc;
 
 use holdfast_config::Config;
 use holdfast_consensus::raft::{NodeId, has_acked_nothing};
-use holdfast_keyspace::roster::initial_roster;
+use holdfast_keyspace::roster::{Members, initial_roster};
 use holdfast_proto::v1::Roster;
 use holdfast_wal::{Log, files::DiskFiles};
 
 use super::{StartError, opening::log_options};
 use holdfast_identity::DataDir;
 
+/// Returns the members that a node starts with. Its own record replaces the settings that must not change that record.
+pub(super) fn members_at_start(config: &mut Config, data: &DataDir) -> Result<Members, StartError> {
+    let roster = roster_at_start(config, data)?;
+    if let Some(own) = roster.member(data.identity().node_id) {
+        let node = &mut config.node;
+        if config.defaulted.name {
+            node.name.clone_from(&own.name);
+        }
+        if config.defaulted.zone {
+            node.zone.clone_from(&own.zone);
+        }
+        if config.cluster.fixed_peer_urls && node.advertise_peer_url != own.peer_url {
+            tracing::info!(
+                peer_url = own.peer_url,
+                "this member keeps its recorded peer URL; `etcdctl member update` changes it"
+            );
+            node.advertise_peer_url.clone_from(&own.peer_url);
+        }
+    }
+    Ok(Members::configured(roster, config))
+}
+
 /// Returns the roster that a node starts with. Its cluster id is 0 for a founder that has not met the other founders
 /// yet.
-pub(super) fn roster_at_start(config: &Config, data: &DataDir) -> Result<Roster, StartError> {
+fn roster_at_start(config: &Config, data: &DataDir) -> Result<Roster, StartError> {
     let identity = data.identity();
     let is_founder = identity.first_id == 0 && !config.cluster.joins();
     if is_founder && identity.founding_id != founding_id(config) && acked_nothing(config, data)? {

@@ -133,7 +133,7 @@ impl Cluster for ClusterService {
         } else {
             MemberState::Active
         };
-        let url = only_url(&asked.peer_ur_ls)?;
+        let url = advertised_url(&asked.peer_ur_ls)?;
         let added = self
             .context
             .membership
@@ -190,7 +190,7 @@ impl Cluster for ClusterService {
     ) -> Reply<MemberUpdateResponse> {
         Caller::of(request.extensions()).is_about(format_args!("member {}", request.get_ref().id));
         let deadline = context::deadline(request.metadata());
-        let url = only_url(&request.get_ref().peer_ur_ls)?;
+        let url = advertised_url(&request.get_ref().peer_ur_ls)?;
         let change = |member: &mut v1::Member| url.clone_into(&mut member.peer_url);
         // Only a node itself may move another member, by what that member has told it.
         let stated = Default::default();
@@ -223,6 +223,19 @@ impl Cluster for ClusterService {
     }
 }
 
+/// Fails with etcd's error on a member that is to vote later. etcd's clients then try another endpoint.
+pub(super) fn refuse_on_learner(context: &ServiceContext) -> Result<(), Status> {
+    let roster = context.registry.members.now();
+    let state = roster.member(context.config.node.id).map(v1::Member::state);
+    let is_learner = context.config.placement.all_vote && state == Some(MemberState::Learner);
+    if is_learner || context.membership.owes_vote() {
+        return Err(Status::failed_precondition(
+            "etcdserver: rpc not supported for learner",
+        ));
+    }
+    Ok(())
+}
+
 fn as_in_etcd(member: &v1::Member) -> Member {
     let client_url = member.reported_client_url().map(str::to_owned);
     Member {
@@ -240,12 +253,11 @@ fn as_in_etcd(member: &v1::Member) -> Member {
     }
 }
 
-/// Returns the only URL in the list. Any other length is an error, because a node has exactly one peer URL.
-fn only_url(urls: &[String]) -> Result<&str, Status> {
-    match urls {
-        [url] => Ok(url.trim_end_matches('/')),
-        _ => Err(Status::invalid_argument(INVALID_URLS)),
-    }
+/// Returns the one URL that a member advertises. The member chooses the same one from its `--initial-cluster`.
+fn advertised_url(urls: &[String]) -> Result<&str, Status> {
+    let url = holdfast_config::etcd::peer_url(urls.iter().map(String::as_str).collect());
+    let url = url.ok_or_else(|| Status::invalid_argument(INVALID_URLS))?;
+    Ok(url.trim_end_matches('/'))
 }
 
 const INVALID_URLS: &str = "etcdserver: given member URLs are invalid";

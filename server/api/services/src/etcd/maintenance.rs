@@ -161,6 +161,8 @@ fn hand_over_status(error: &HandOverError) -> Status {
 #[tonic::async_trait]
 impl Maintenance for MaintenanceService {
     async fn alarm(&self, request: Request<AlarmRequest>) -> Reply<AlarmResponse> {
+        // `etcdctl endpoint health` lists the alarms. As in etcd, it must fail on a member without a vote.
+        super::cluster::refuse_on_learner(&self.context)?;
         if request.get_ref().action() != AlarmAction::Get {
             let identity = &Caller::of(request.extensions()).identity;
             let decided = self

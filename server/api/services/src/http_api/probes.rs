@@ -95,6 +95,8 @@ async fn health(target: &Target<'_>, query: Query<'_>) -> Response<Body> {
     } else if query.values("serializable").any(|value| value == "true") {
         let read = target.check(Check::SerializableRead).await;
         read.map_err(|why| format!("RANGE ERROR:{why}"))
+    } else if target.context.membership.owes_vote() {
+        Err("this member does not vote yet".to_owned())
     } else {
         let read = target.check(Check::LinearizableRead).await;
         read.map_err(|why| {

@@ -1,17 +1,19 @@
 //! Turns the values of etcd's flags into flags of `holdfast start`, and loads those.
 
+mod certificates;
+
 use std::{collections::BTreeMap, path::Path};
 
 use holdfast_settings::value::split;
 
 use super::{
-    CommandLine,
+    CommandLine, ports,
     sources::{Value, Values},
     urls,
 };
 use crate::{
-    Config, ConfigError, Given, LogConfig, Origin, Problem,
-    etcd_directory::directory_problem,
+    Config, ConfigError, Defaulted, Given, LogConfig, Origin, Problem,
+    etcd_directory::EtcdDirectory,
     etcd_flags::Effect,
     load_with_warnings, name_problem,
     settings::{SETTINGS, Setting},
@@ -25,7 +27,8 @@ pub fn load(
     is_member: impl Fn(&Path) -> bool,
     warnings: &mut Vec<String>,
 ) -> Result<Config, ConfigError> {
-    let values = line.values(environment, warnings)?;
+    let mut values = line.values(environment, warnings)?;
+    ports::choose(&mut values).map_err(|problem| ConfigError::Invalid(vec![problem]))?;
     let mut own_variables = environment.clone();
     own_variables.retain(|name, text| !name.starts_with("ETCD_") && !text.trim().is_empty());
     let mut translation = Translation {
@@ -36,14 +39,22 @@ pub fn load(
             flags: line.own.clone(),
         },
         origins: BTreeMap::new(),
+        is_member: false,
         problems: Vec::new(),
         warnings,
     };
     translation.by_table();
     translation.units_and_words();
     translation.client_urls();
+    let defaulted = translation.membership();
     translation.identity(is_member);
-    translation.finish()
+    translation.certificates();
+    translation.refusals();
+    let mut config = translation.finish()?;
+    if config.cluster.joins() {
+        config.defaulted = defaulted;
+    }
+    Ok(config)
 }
 
 fn setting(flag: &str) -> &'static Setting {
@@ -56,6 +67,8 @@ struct Translation<'a> {
     given: Given,
     /// Where the value of each translated setting came from, by its field. Errors name that, not the translation.
     origins: BTreeMap<String, Origin>,
+    /// Whether the data directory knows its cluster.
+    is_member: bool,
     problems: Vec<Problem>,
     warnings: &'a mut Vec<String>,
 }
@@ -83,21 +96,44 @@ impl<'a> Translation<'a> {
         self.origins.insert(setting(flag).field(), origin);
     }
 
+    fn ignore(&mut self, value: &Value, why: &str) {
+        let (name, origin) = (value.flag.name, &value.origin);
+        self.warnings
+            .push(format!("{name} ({origin}) is ignored: {why}"));
+    }
+
+    /// Refuses each flag whose promise the node cannot keep, unless the flag has no effect in etcd either.
+    fn refusals(&mut self) {
+        let addresses = self.current("client-addr").unwrap_or_default();
+        let has_only_tls =
+            split(&addresses).all(urls::has_tls) && self.current("plain-client-urls").is_none();
+        for (name, value) in self.values {
+            let Effect::Refused(why) = value.flag.row.effect else {
+                continue;
+            };
+            if value.is_off() {
+                continue;
+            }
+            if name.starts_with("discovery") && self.is_member {
+                self.ignore(value, "this member knows its cluster");
+            } else if *name == "host-whitelist" && has_only_tls {
+                self.ignore(value, "it applies only to clients without TLS");
+            } else {
+                self.problems.push(value.problem(why));
+            }
+        }
+    }
+
     fn by_table(&mut self) {
         for (name, value) in self.values {
             match value.flag.row.effect {
                 Effect::Same => self.set(name, &value.text, Some(value)),
                 Effect::Renamed(flag) => self.set(flag, &value.text, Some(value)),
-                Effect::Derived(_) => {}
-                Effect::Ignored(why) => {
-                    let origin = &value.origin;
-                    self.warnings
-                        .push(format!("{name} ({origin}) is ignored: {why}"));
-                }
-                Effect::Refused(_) if value.is_off() => {}
-                Effect::Refused(why) => self.problems.push(value.problem(why)),
+                Effect::Derived(_) | Effect::Refused(_) => {}
+                Effect::Ignored(why) => self.ignore(value, why),
             }
         }
+        self.set("dual-stack", "true", None);
         self.set("etcd-version", "newest", None);
         self.set("etcd-snapshot-format", "etcd", None);
         if let Some(path) = self.given.environment.remove("HOLDFAST_CONFIG") {
@@ -121,6 +157,14 @@ impl<'a> Translation<'a> {
                 .map(|ns: u64| ns.div_ceil(1_000_000).to_string());
             let text = of_nanoseconds.unwrap_or(value.text.clone());
             self.set(value.flag.name, text, Some(value));
+        }
+        if let Some(value) = self.value("wal-dir") {
+            self.ignore(value, "only an import reads it. The Raft log is in log/ of the data directory; mount its disk there");
+        }
+        if let Some(value) = self.value("quota-backend-bytes") {
+            let is_negative = value.text.parse().is_ok_and(|bytes: i64| bytes < 0);
+            let text = if is_negative { "0" } else { &value.text };
+            self.set("default-bytes-max", text, Some(value));
         }
         if let Some(value) = self.value("log-format") {
             self.set(
@@ -162,10 +206,6 @@ impl<'a> Translation<'a> {
         let of_http = of_http.map_or("", |value| &value.text);
         let all = Vec::from_iter(split(listed).chain(split(of_http)));
         let has_tls = all.iter().any(|url| urls::has_tls(url));
-        if let Some(certificate) = self.value("cert-file").filter(|_| !has_tls) {
-            let remedy = "would not be used: give --listen-client-urls a URL with https";
-            self.problems.push(certificate.problem(remedy));
-        }
         let is_plain = |url: &&str| has_tls && url.to_lowercase().starts_with("http://");
         let (plain, others): (Vec<&str>, Vec<&str>) = all.iter().copied().partition(is_plain);
         let source = source.or(self.value("listen-client-http-urls"));
@@ -176,6 +216,42 @@ impl<'a> Translation<'a> {
         if let Some(value) = self.value("advertise-client-urls") {
             let url = urls::advertised(self.one_url(value));
             self.set("advertise-client-url", url, Some(value));
+        }
+    }
+
+    /// Translates the peer URLs to listen on, and returns the one that others can use best.
+    fn peer_addresses(&mut self) -> &'a str {
+        let source = self.value("listen-peer-urls");
+        let listed = source.map_or("http://localhost:2380", |value| &value.text);
+        let best = urls::best(split(listed)).unwrap_or(listed);
+        self.set("peer-addr", best, source);
+        let mut others = Vec::new();
+        for url in split(listed).filter(|url| *url != best) {
+            if urls::scheme(url) == urls::scheme(best) {
+                others.push(url);
+            } else {
+                self.warnings.push(format!(
+                    "{url} in listen-peer-urls is ignored: all peer URLs need the scheme of {best}"
+                ));
+            }
+        }
+        if !others.is_empty() {
+            self.set("extra-peer-addrs", others.join(","), source);
+        }
+        best
+    }
+
+    /// Selects etcd's rules for members. Returns which values [`Self::identity`] will have to make up.
+    fn membership(&mut self) -> Defaulted {
+        self.set("all-vote", "true", None);
+        // Holdfast's own flag counts at each start.
+        if self.current("advertise-peer-url").is_none() {
+            self.set("fixed-peer-urls", "true", None);
+        }
+        let has_zone = self.given.environment.contains_key("HOLDFAST_ZONE");
+        Defaulted {
+            name: self.value("name").is_none() && self.current("name").is_none(),
+            zone: !has_zone && self.current("zone").is_none(),
         }
     }
 
@@ -191,25 +267,15 @@ impl<'a> Translation<'a> {
         let default = format!("{name}.etcd");
         self.set("data-dir", source.map_or(&default, |it| &it.text), source);
         let data_dir = self.current("data-dir").unwrap_or_default();
-        // `etcdutl snapshot restore` makes member/. Beside a node's own data, it is a restore that must not be missed.
-        if let Some(remedy) = directory_problem(Path::new(&data_dir)) {
-            self.problems.push(Problem {
-                field: "data-dir".to_owned(),
-                value: data_dir.clone(),
-                remedy: remedy.to_owned(),
-                origin: source.map(|value| value.origin.clone()),
-            });
-        }
-        if let Err(problem) = self.cluster(&name, is_member(Path::new(&data_dir))) {
+        self.is_member = is_member(Path::new(&data_dir));
+        if let Err(problem) = self.cluster(&name, self.is_member) {
             self.problems.push(problem);
         }
     }
 
     /// Translates the peer URLs and returns the advertised one. `listed` is the node's URL in the list of members.
     fn peer_urls(&mut self, listed: Option<&String>) -> String {
-        let source = self.value("listen-peer-urls");
-        let listening = source.map_or("http://localhost:2380", |value| self.one_url(value));
-        self.set("peer-addr", listening, source);
+        let listening = self.peer_addresses();
         let source = self.value("initial-advertise-peer-urls");
         let url = match (source, listed) {
             (Some(value), Some(listed)) if split(&value.text).any(|url| url == listed) => listed,
@@ -255,7 +321,7 @@ impl<'a> Translation<'a> {
             source,
         );
         let source = self.value("initial-cluster-token");
-        let token = source.map_or("etcd-cluster", |value| &value.text);
+        let token = source.map_or(EtcdDirectory::DEFAULT_TOKEN, |value| &value.text);
         self.set("cluster-name", cluster_name(token), source);
         Ok(())
     }
@@ -265,6 +331,9 @@ impl<'a> Translation<'a> {
             return Err(ConfigError::Invalid(self.problems));
         }
         let mut loaded = load_with_warnings(&self.given, self.warnings);
+        if let Ok(config) = &mut loaded {
+            config.etcd_directory = Some(etcd_directory(self.values));
+        }
         // The founders must know each other's names from the start, because their certificates may have nothing else.
         for founder in loaded
             .iter_mut()
@@ -279,6 +348,15 @@ impl<'a> Translation<'a> {
             }
         }
         loaded
+    }
+}
+
+fn etcd_directory(values: &Values) -> EtcdDirectory {
+    let given = |name: &str| values.get(name).filter(|value| !value.is_off());
+    EtcdDirectory {
+        wal_dir: given("wal-dir").map(|value| value.text.clone().into()),
+        is_only_founder: given("force-new-cluster").is_some(),
+        cluster_name: given("initial-cluster-token").map(|value| cluster_name(&value.text)),
     }
 }
 

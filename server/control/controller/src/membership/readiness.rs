@@ -16,7 +16,8 @@
 use std::{collections::BTreeMap, time::Instant};
 
 use holdfast_consensus::raft::{GroupId, NodeId};
-use holdfast_keyspace::SYSTEM_GROUP;
+use holdfast_keyspace::{DEFAULT, SYSTEM_GROUP};
+use holdfast_proto::v1::{Member, MemberState, Roster};
 use tokio::sync::Mutex;
 
 use super::{Membership, overview::Overview};
@@ -37,7 +38,36 @@ struct State {
 /// Why a node is not ready, by group. A problem of the whole node is listed under `system`.
 type Problems = BTreeMap<GroupId, String>;
 
+/// Returns whether an operator counts on a member's vote, which the member does not have yet. A learner, a reader and a
+/// node that may become a spare promise no vote.
+fn owes_vote(member: &Member, all_vote: bool) -> bool {
+    let is_to_vote = member.state() == MemberState::Active && !member.is_reader();
+    is_to_vote && member.awaits_votes && (all_vote || member.must_vote)
+}
+
 impl Membership {
+    /// Returns whether etcd's tools would take this node for a voter, although it is none yet. It must not look healthy
+    /// then, because they stop another member next. Asks no other node.
+    pub fn owes_vote(&self) -> bool {
+        let me = self.placement.node;
+        let all_vote = self.placement.observer.config.all_vote;
+        let owes_in = |roster: &Roster| roster.member(me).is_some_and(|it| owes_vote(it, all_vote));
+        if owes_in(&self.registry.members.now()) {
+            return true;
+        }
+        // The others can make this node a voter before its own replicas have received that change.
+        let Some(contents) = self.registry.known().filter(|_| all_vote) else {
+            return false;
+        };
+        let is_listed = contents
+            .keyspaces
+            .get(DEFAULT)
+            .is_some_and(|it| it.voters.contains(&me));
+        let replica = self.placement.here.keyspaces().by_name(DEFAULT);
+        let is_behind = replica.is_some_and(|it| !it.status().voters.contains(&me));
+        contents.recorded_roster().is_some_and(owes_in) || (is_listed && is_behind)
+    }
+
     /// Succeeds if this node is a reachable, caught-up voter wherever it should be one. The error gives the reason.
     pub async fn check_ready(&self) -> Result<(), String> {
         let mut state = self.readiness.0.lock().await;
@@ -134,7 +164,7 @@ mod tests {
     use holdfast_placement::{Health, Home, Node, Observation, Observed, PlacementSpec};
     use holdfast_proto::{
         peer::{PlacedGroup, PlacedResponse},
-        v1::Keyspace,
+        v1::{Keyspace, MemberRole},
     };
 
     use super::*;
@@ -168,6 +198,24 @@ mod tests {
         };
         let reports = [(2, report(2)), (3, report(3))].into();
         !lagging(3, &overview, &reports, was_ready).is_empty()
+    }
+
+    #[test]
+    fn only_a_member_that_is_meant_to_vote_owes_a_vote() {
+        let owes = |change: fn(&mut Member), all_vote| {
+            let mut member = Member {
+                awaits_votes: true,
+                ..Member::default()
+            };
+            change(&mut member);
+            owes_vote(&member, all_vote)
+        };
+        assert!(owes(|_| {}, true));
+        assert!(!owes(|_| {}, false));
+        assert!(owes(|it| it.must_vote = true, false));
+        assert!(!owes(|it| it.awaits_votes = false, true));
+        assert!(!owes(|it| it.set_state(MemberState::Learner), true));
+        assert!(!owes(|it| it.set_role(MemberRole::Reader), true));
     }
 
     #[test]

@@ -115,6 +115,7 @@ impl World {
         let config = PlacementConfig {
             dead_after_ms: DEAD_AFTER_MS,
             zone_dead_after_ms: 2 * DEAD_AFTER_MS,
+            all_vote: false,
         };
         let cluster = topology::cluster(
             0,

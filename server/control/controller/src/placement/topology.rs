@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, time::Duration};
 use holdfast_config::PlacementConfig;
 use holdfast_consensus::raft::NodeId;
 use holdfast_detector::{Report, Reporter, State};
+use holdfast_keyspace::{DEFAULT, SYSTEM};
 use holdfast_placement::{Cluster, Health, Node};
 use holdfast_planted::planted;
 use holdfast_proto::{
@@ -31,6 +32,9 @@ pub(crate) fn cluster(
         readers: roster.with_role(MemberRole::Reader).collect(),
         ..Cluster::default()
     };
+    if config.all_vote {
+        cluster.all_vote_in = [SYSTEM, DEFAULT].map(str::to_owned).into();
+    }
     cluster.policy.dead_after = config.dead_after();
     cluster.policy.zone_dead_after = config.zone_dead_after();
     planted!(LeaderReturnedLagging => cluster.policy = crate::planted::hasty());

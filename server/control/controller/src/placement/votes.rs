@@ -52,6 +52,9 @@ pub(crate) fn missing<'a>(
                 let is_active = member.state() == MemberState::Active;
                 return !reads && is_active && seen.spec.allows(&member.zone);
             }
+            if observed.cluster.all_vote(&seen.spec) {
+                return !votes && observed.cluster.may_vote(id) && seen.spec.allows(&member.zone);
+            }
             !votes && wanted_voters(observed, keyspace.group_id).is_some_and(|it| it.contains(&id))
         };
         seen.voters.iter().any(is_former_id) || (member.awaits_votes && is_awaited())

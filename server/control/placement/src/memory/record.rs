@@ -12,7 +12,7 @@ use crate::{
     choice::{ChoiceInput, hashed_home},
     index::{Index, State},
     quorum::is_fit,
-    replacement::{next_voters, weakens_unasked},
+    replacement::{all_voters, next_voters, weakens_unasked},
     wanted_readers,
 };
 
@@ -234,6 +234,9 @@ impl Record {
         index: &Index<'_>,
         load: &dyn Fn(NodeId) -> Load,
     ) -> Option<(BTreeSet<NodeId>, Option<Swap>)> {
+        if index.cluster.all_vote(&observation.spec) {
+            return Some((all_voters(observation, index), None));
+        }
         let ideal = |voters: &BTreeSet<NodeId>| {
             let choice_input = self.choice_input(keyspace, observation, voters);
             let picked = choice_input.strict(index, load).ok();
@@ -336,7 +339,11 @@ impl Record {
             return;
         }
         let index = &*index.for_spec(spec);
-        if let Some(mut auto) = known {
+        let led = observation.leader.map(|leader| index.zone_of(leader));
+        let home = led.filter(|zone| may_be_home(zone));
+        // Runbooks for etcd move the leader away from a member that they stop next. It must not return there.
+        let follows_leader = home.is_some() && index.cluster.all_vote(spec);
+        if let Some(mut auto) = known.filter(|_| !follows_leader) {
             auto.update(writes, index.cluster, |writes| {
                 let latency = |home| {
                     let mut input = self.choice_input(keyspace, observation, &observation.voters);
@@ -349,8 +356,6 @@ impl Record {
             return;
         }
         // The leader's zone is the first home, until the write statistics select another zone.
-        let led = observation.leader.map(|leader| index.zone_of(leader));
-        let home = led.filter(|zone| may_be_home(zone));
         if let Some(home) = home.or_else(|| hashed_home(index, keyspace)) {
             self.auto = Some(AutoHome::new(home.to_owned(), false, writes, index.cluster));
         }

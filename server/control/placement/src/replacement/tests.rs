@@ -1,7 +1,7 @@
 //! What happens to the voters of a keyspace when nodes die, are drained, or return with a new id.
 
 use crate::{
-    NodeId, Survive,
+    Home, NodeId, Survive,
     sketch::{World, secs, spec},
 };
 
@@ -104,4 +104,25 @@ fn an_arbiter_does_not_stay_the_only_voter_beside_a_full_node() {
     world.run(secs(60));
     assert_eq!(world.seen(7).voters, [1, 2].into());
     assert_eq!(world.seen(7).leader, Some(1));
+}
+
+#[test]
+fn without_spares_a_fourth_member_votes_and_keeps_a_leadership() {
+    let mut world = world("a: 1, b: 2, c: 3, d: 4", &[1, 2, 3]);
+    world.observed.cluster.all_vote_in.insert("orders".into());
+    world.seen(7).spec.home = Home::Auto;
+    let expected = ["add learner 4", "change voters to 1, 2, 3 and 4"];
+    assert_eq!(steps(&mut world, 2), expected);
+    world.seen(7).leader = Some(4);
+    world.down(2);
+    assert_eq!(steps(&mut world, 3_600), [""; 0]);
+}
+
+#[test]
+fn without_spares_a_new_member_that_is_down_delays_no_removal() {
+    let mut world = world("a: 1, b: 2, c: 3, d: 4", &[1, 2, 3]);
+    world.observed.cluster.all_vote_in.insert("orders".into());
+    world.down(4);
+    world.observed.cluster.excluded.insert(3);
+    assert_eq!(steps(&mut world, 2), ["change voters to 1 and 2"]);
 }
