@@ -158,6 +158,24 @@ impl Authority {
     }
 }
 
+/// Writes a new key, and a certificate that it has signed for a server with these hosts. Overwrites existing files.
+pub fn write_self_signed(
+    cert: &Path,
+    key: &Path,
+    name: &str,
+    hosts: Vec<String>,
+    until: SystemTime,
+) -> Result<(), FileError> {
+    let failed = |error| FileError::new(cert, error);
+    let mut params = params(name, hosts, until).map_err(failed)?;
+    params.is_ca = IsCa::ExplicitNoCa;
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    let pair = KeyPair::generate().map_err(failed)?;
+    let signed = params.self_signed(&pair).map_err(failed)?;
+    write(key, &pair.serialize_pem(), 0o600)?;
+    write(cert, &signed.pem(), 0o644)
+}
+
 /// Returns whether the name constraints of a CA allow [`PEER_HOST`]. One forbidden name makes a certificate invalid.
 fn may_issue_peer_host(ca: &[u8]) -> bool {
     let parsed = parse_whole(ca);

@@ -29,7 +29,7 @@ use crate::{
     pem,
     protocols::Protocols,
     revocation::{Revocation, Revocations},
-    verifier::{Authorities, Purpose, ServerVerifier, unsupported_key},
+    verifier::{Authorities, Purpose, ServerVerifier, Verifies, unsupported_key},
 };
 
 /// The ALPN name with which a new node asks a client port for the URL of the peer port. Both sides use their peer
@@ -182,19 +182,30 @@ impl Credentials {
 
     /// Returns whether a client with these CAs accepts a server's certificate. Host names are not checked.
     pub fn trusts_server(&self, certificate: &Certificate) -> bool {
-        let (der, chain) = (&certificate.der, &certificate.intermediates);
-        let cas = self.authorities();
-        let verified = cas.verify_chain(der, chain, Purpose::Server, UnixTime::now());
-        verified.is_ok()
+        self.check_server(certificate).is_ok()
     }
 
     /// Checks that these CAs accept a certificate for both client and server authentication, as a node's certificate
     /// requires.
     pub fn check_both_sides(&self, certificate: &Certificate) -> Result<(), String> {
+        self.check_client(certificate)?;
+        self.check_server(certificate)
+    }
+
+    /// Checks that these CAs accept a certificate for client authentication.
+    pub fn check_client(&self, certificate: &Certificate) -> Result<(), String> {
+        self.check_for(Purpose::Client, certificate)
+    }
+
+    /// Checks that these CAs accept a certificate for server authentication. Host names are not checked.
+    pub fn check_server(&self, certificate: &Certificate) -> Result<(), String> {
+        self.check_for(Purpose::Server, certificate)
+    }
+
+    fn check_for(&self, purpose: Purpose, certificate: &Certificate) -> Result<(), String> {
         let (der, chain) = (&certificate.der, &certificate.intermediates);
-        let (cas, now) = (self.authorities(), UnixTime::now());
-        let verified = cas.verify_chain(der, chain, Purpose::Client, now);
-        let verified = verified.and_then(|()| cas.verify_chain(der, chain, Purpose::Server, now));
+        let cas = self.authorities();
+        let verified = cas.verify_chain(der, chain, purpose, UnixTime::now());
         verified.map_err(|error| explain_refusal(&error))
     }
 
@@ -286,6 +297,11 @@ impl Credentials {
     pub(crate) fn to_any(&self) -> Arc<ClientConfig> {
         self.loaded.read().to_any.clone()
     }
+
+    /// Returns the client configuration that accepts any certificate.
+    pub(crate) fn to_unverified(&self) -> Arc<ClientConfig> {
+        self.loaded.read().to_unverified.clone()
+    }
 }
 
 /// Returns the possible signers of a certificate that look like the certificate of a client or a node.
@@ -360,6 +376,7 @@ struct Loaded {
     server: Option<Arc<ServerConfig>>,
     to_host: Arc<ClientConfig>,
     to_any: Arc<ClientConfig>,
+    to_unverified: Arc<ClientConfig>,
 }
 
 impl Loaded {
@@ -375,10 +392,11 @@ impl Loaded {
             Some(ca) => read_authorities(ca, revocations)?,
             None => system_authorities(),
         };
-        let [to_host, to_any] = [true, false].map(|checks_host| {
+        let all = [Verifies::IssuerAndHost, Verifies::Issuer, Verifies::Nothing];
+        let [to_host, to_any, to_unverified] = all.map(|verifies| {
             let verifier = ServerVerifier {
                 authorities: authorities.clone(),
-                checks_host,
+                verifies,
             };
             protocols.client_config(verifier, identity.clone())
         });
@@ -391,6 +409,7 @@ impl Loaded {
                 .map(|identity| Arc::new(protocols.server_config(of_clients, identity))),
             to_host: Arc::new(to_host),
             to_any: Arc::new(to_any),
+            to_unverified: Arc::new(to_unverified),
         })
     }
 }

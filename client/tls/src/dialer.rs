@@ -32,13 +32,15 @@ pub enum Dialer {
     ToHost(Arc<Credentials>),
     /// TLS. The server's certificate must pass the [`Check`], and its host names are not verified.
     ToNode(Arc<Credentials>, Check),
+    /// TLS with any server. The connection is encrypted, but nothing shows who is at its other end.
+    Unverified(Arc<Credentials>),
 }
 
 impl fmt::Debug for Dialer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Plain => f.write_str("Plain"),
-            Self::ToHost(credentials) | Self::ToNode(credentials, _) => credentials.fmt(f),
+            Self::ToHost(it) | Self::ToNode(it, _) | Self::Unverified(it) => it.fmt(f),
         }
     }
 }
@@ -81,7 +83,7 @@ impl Dialer {
     /// Follows the server's certificate after a handshake, so that a later revocation can end the connection.
     pub fn revocation(&self, connection: &CommonState) -> Revocation {
         match self {
-            Self::Plain => Revocation::default(),
+            Self::Plain | Self::Unverified(_) => Revocation::default(),
             Self::ToHost(it) | Self::ToNode(it, _) => it.revocation(connection),
         }
     }
@@ -116,6 +118,7 @@ impl Dialer {
                 Some(credentials.to_host())
             }
             Self::ToNode(credentials, _) => Some(credentials.to_any()),
+            Self::Unverified(credentials) => Some(credentials.to_unverified()),
         }
     }
 }

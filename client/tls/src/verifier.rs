@@ -314,11 +314,19 @@ impl ClientCertVerifier for Authorities {
     }
 }
 
+/// What a client verifies of a server's certificate. The server must always prove that it has the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Verifies {
+    /// The certificate is from a trusted CA, and is valid for the host in the URL.
+    IssuerAndHost,
+    Issuer,
+    Nothing,
+}
+
 #[derive(Debug)]
 pub(crate) struct ServerVerifier {
     pub(crate) authorities: Arc<Authorities>,
-    /// Whether the certificate must be valid for the host in the URL.
-    pub(crate) checks_host: bool,
+    pub(crate) verifies: Verifies,
 }
 
 impl ServerCertVerifier for ServerVerifier {
@@ -330,9 +338,11 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.authorities
-            .verify(certificate, intermediates, Purpose::Server, now)?;
-        if self.checks_host {
+        if self.verifies != Verifies::Nothing {
+            self.authorities
+                .verify(certificate, intermediates, Purpose::Server, now)?;
+        }
+        if self.verifies == Verifies::IssuerAndHost {
             // The chain is valid, so only the version can keep rustls from parsing the certificate.
             let parsed = ParsedCertificate::try_from(certificate)
                 .map_err(|_| unsupported("the certificate is of version 1, so it has no host"))?;

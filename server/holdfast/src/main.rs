@@ -229,9 +229,10 @@ async fn serve(config: Config) -> anyhow::Result<()> {
     };
     let report_ready = async {
         node.serving().await;
-        // Test kits for etcd wait for these words.
-        tracing::info!("ready to serve client requests");
         systemd::notify(systemd::READY);
+        node.caught_up().await;
+        // Test kits for etcd wait for these words, and then expect a quorum.
+        tracing::info!("ready to serve client requests");
         std::future::pending::<Infallible>().await
     };
     let name = tokio::select! {

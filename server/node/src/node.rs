@@ -370,6 +370,11 @@ impl Node {
         self.context.port.until_serving().await;
     }
 
+    /// Waits until the node has caught up with a quorum. It may take clients without one.
+    pub fn caught_up(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.inner.until_caught_up())
+    }
+
     /// Waits until the node has a fatal error, and returns that error.
     pub async fn failed(&self) -> NodeFailure {
         let mut failed = self.inner.failed.subscribe();

@@ -5,9 +5,13 @@ pub mod http2;
 pub mod limits;
 pub mod listener;
 mod serving;
+mod sockets;
 pub mod timeout;
 pub mod tls;
 pub mod unix;
 mod writes;
 
-pub use self::serving::{ServeError, Serving, bind, run};
+pub use self::{
+    serving::{ServeError, Serving, run},
+    sockets::{bind_for, bind_peers},
+};

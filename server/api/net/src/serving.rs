@@ -1,8 +1,8 @@
-//! Binds a port, runs its server as a task, and stops it.
+//! Runs the server of a port as a task, and stops it.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
-use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
+use tokio::{sync::watch, task::JoinHandle};
 
 /// Why a server could not start.
 #[derive(Debug, thiserror::Error)]
@@ -44,17 +44,6 @@ impl Serving {
             self.task.abort();
         }
     }
-}
-
-/// Listens on `address`. `field` names its setting in errors.
-pub async fn bind(field: &'static str, address: SocketAddr) -> Result<TcpListener, ServeError> {
-    TcpListener::bind(address)
-        .await
-        .map_err(|source| ServeError::Bind {
-            field,
-            address,
-            source,
-        })
 }
 
 /// Runs the server that `start` returns. `start` gets a future that completes when the server must stop.

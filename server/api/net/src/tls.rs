@@ -3,131 +3,22 @@
 //! A node keeps its connections when its files change, so an unusable certificate would be noticed only at a restart. A
 //! reload therefore never replaces a working certificate with a broken one.
 
+mod port;
+
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
-    path::{Path, PathBuf},
-    sync::{Arc, atomic::AtomicU64},
+    path::Path,
+    sync::Arc,
     time::{Instant, SystemTime},
 };
 
 use holdfast_config::{Config, TlsConfig};
-use holdfast_tls::{Certificate, Credentials, FileError, Files, Protocols};
+use holdfast_tls::{Certificate, Credentials, FileError};
 use parking_lot::Mutex;
 
+pub use self::port::{Allowed, Handshakes, PeerPort, PortTls, load_credentials};
 use crate::limits;
-
-/// The TLS settings of one port.
-#[derive(Clone, Debug, Default)]
-pub struct PortTls {
-    /// The port's certificate, key and CAs. `None` if the port has no TLS.
-    pub credentials: Option<Arc<Credentials>>,
-    /// Whether the port accepts plain connections even though it has credentials.
-    pub allows_plain: bool,
-    /// The names that the peer port requires in a certificate, in addition to a trusted CA.
-    pub allowed: Allowed,
-    /// Set only for the client port: this node's peer port, to which joining nodes are redirected.
-    pub peer_port: Option<Arc<PeerPort>>,
-    /// How the port's new connections have begun.
-    pub handshakes: Arc<Handshakes>,
-}
-
-/// Counts the new connections of a port. A client that fails at TLS makes no call, so it shows only here.
-#[derive(Debug, Default)]
-pub struct Handshakes {
-    /// The connections that have reached the port's server.
-    pub succeeded: AtomicU64,
-    /// The connections that either end has refused, or on which only one end spoke TLS.
-    pub failed: AtomicU64,
-}
-
-/// The URL and TLS settings of this node's peer port. A joining node may have no certificate that the client port
-/// accepts, so the client port tells this URL to every node that the peer port would accept.
-#[derive(Debug)]
-pub struct PeerPort {
-    pub(crate) tls: PortTls,
-    pub(crate) url: String,
-}
-
-/// The allowed names of peers. A peer's certificate must have one of them.
-#[derive(Clone, Debug, Default)]
-pub enum Allowed {
-    /// Any name is allowed.
-    #[default]
-    Any,
-    /// The common names from `--peer-cert-allowed-cn`.
-    CommonNames(Arc<[String]>),
-    /// The host names from `--peer-cert-allowed-hostname`. A certificate's common name does not count as a host.
-    Hosts(Arc<[String]>),
-}
-
-impl Allowed {
-    fn of(tls: &TlsConfig) -> Self {
-        match (
-            &tls.peer_cert_allowed_cn[..],
-            &tls.peer_cert_allowed_hostname[..],
-        ) {
-            ([], []) => Self::Any,
-            ([], hosts) => Self::Hosts(hosts.into()),
-            (names, _) => Self::CommonNames(names.into()),
-        }
-    }
-
-    fn check(&self, certificate: &Certificate) -> Result<(), String> {
-        let name = &certificate.common_name;
-        let is_for = |host: &String| certificate.is_for_host(host.trim_end_matches('.'));
-        match self {
-            Self::CommonNames(names) if !names.contains(name) => Err(format!(
-                "the common name {name:?} is not in --peer-cert-allowed-cn"
-            )),
-            Self::Hosts(hosts) if !hosts.iter().any(is_for) => Err(format!(
-                "the certificate of {name:?} is valid for no host in --peer-cert-allowed-hostname"
-            )),
-            _ => Ok(()),
-        }
-    }
-}
-
-impl PortTls {
-    /// Reads the certificate, the key, the CAs and the revocation lists. An empty path is not set.
-    fn load(paths: [&PathBuf; 4], allowed: Allowed, tls: &TlsConfig) -> Result<Self, FileError> {
-        let given = |path: &PathBuf| (!path.as_os_str().is_empty()).then(|| path.clone());
-        let [cert, key, ca, lists] = paths.map(given);
-        let files = cert.is_some().then_some(Files { cert, key, ca });
-        let load = |files| load_credentials(files, lists, tls);
-        Ok(Self {
-            credentials: files.map(load).transpose()?,
-            allows_plain: tls.allow_plain,
-            allowed,
-            peer_port: None,
-            handshakes: Arc::default(),
-        })
-    }
-
-    fn of_clients(tls: &TlsConfig) -> Result<Self, FileError> {
-        let files = [
-            &tls.cert_file,
-            &tls.key_file,
-            &tls.trusted_ca_file,
-            &tls.client_crl_file,
-        ];
-        Self::load(files, Allowed::Any, tls)
-    }
-
-    /// Returns whether the port refuses connections without TLS.
-    pub fn is_required(&self) -> bool {
-        self.credentials.is_some() && !self.allows_plain
-    }
-
-    /// Refuses a certificate that a trusted CA issued but that cannot belong to a node. Both ends of a connection check
-    /// it.
-    pub fn check_peer(&self, certificate: &Certificate) -> Result<(), String> {
-        if !certificate.may_serve {
-            return Err("its certificate is that of a client, not of a node".to_owned());
-        }
-        self.allowed.check(certificate)
-    }
-}
 
 /// The TLS settings of a node's client port and peer port.
 #[derive(Debug, Default)]
@@ -152,13 +43,7 @@ impl NodeTls {
     pub fn load(config: &Config) -> Result<Self, FileError> {
         let (tls, node) = (&config.tls, &config.node);
         let mut clients = PortTls::of_clients(tls)?;
-        let peer_files = [
-            &tls.peer_cert_file,
-            &tls.peer_key_file,
-            &tls.peer_trusted_ca_file,
-            &tls.peer_crl_file,
-        ];
-        let peers = PortTls::load(peer_files, Allowed::of(tls), tls)?;
+        let peers = PortTls::of_peers(tls)?;
         clients.peer_port = Some(Arc::new(PeerPort {
             tls: peers.clone(),
             url: node.advertise_peer_url.clone(),
@@ -166,7 +51,8 @@ impl NodeTls {
         let open_ports = [
             open_port("client", &clients, &node.client_addrs()),
             open_port("client", &PortTls::default(), &node.plain_client_addrs()),
-            open_port("peer", &peers, &[node.peer_addr]),
+            open_port("peer", &peers, &node.peer_addrs()),
+            anonymous_peers(&peers),
         ];
         let open_ports = open_ports.into_iter().flatten().collect();
         Ok(Self::new(clients, peers, open_ports))
@@ -201,19 +87,43 @@ impl NodeTls {
 
     /// Checks the CA files, the peer port's certificate, and the version of the client port's certificate.
     fn check_trust(&self) -> Result<(), FileError> {
-        let peers = self.peers.credentials.as_deref();
         self.credentials()
             .try_for_each(|it| it.check_authorities())?;
         let clients = self.clients.credentials.as_deref();
         clients.map_or(Ok(()), check_version)?;
-        peers.map_or(Ok(()), |peers| {
-            check_for_peers(peers, peers).and_then(|()| self.check_not_revoked(peers))
+        for own in self.peers.credentials.iter().chain(&self.peers.for_calls) {
+            self.check_for_peers(own, own)?;
+            self.check_not_revoked(own)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the CAs of `peers` accept the certificate of `holder` for each use that it has between nodes.
+    fn check_for_peers(&self, holder: &Credentials, peers: &Credentials) -> Result<(), FileError> {
+        let Some(serving) = self.peers.with_ca() else {
+            return Ok(());
+        };
+        let calling = self.peers.for_calls.as_ref().unwrap_or(serving);
+        let refused =
+            |why| format!("nodes with this --peer-trusted-ca-file refuse the certificate: {why}");
+        check_own_certificate(holder, |own| {
+            if holder.files().cert == calling.files().cert {
+                peers.check_client(own).map_err(refused)?;
+            }
+            if holder.files().cert == serving.files().cert {
+                peers.check_server(own).map_err(refused)?;
+            }
+            Ok(())
         })
     }
 
     fn credentials(&self) -> impl Iterator<Item = &Arc<Credentials>> {
-        let ports = [&self.clients, &self.peers].into_iter();
-        ports.filter_map(|port| port.credentials.as_ref())
+        let all = [
+            &self.clients.credentials,
+            &self.peers.credentials,
+            &self.peers.for_calls,
+        ];
+        all.into_iter().flatten()
     }
 
     /// Returns the expiry time of each certificate file and CA file in use.
@@ -288,18 +198,23 @@ impl NodeTls {
         let mut sound_at = self.sound_at.lock();
         // Reload the peer port first, because the check of the client port may need the peer port's new CAs.
         let is_listed: Check<'_> = &|it| self.check_listed(it);
-        let for_peers: Check<'_> = &|it| check_for_peers(it, it);
+        let for_peers: Check<'_> = &|it| self.check_for_peers(it, it);
         let for_clients: Check<'_> = &|it| self.check_for_clients(it);
         let not_revoked: Check<'_> = &|it| self.check_not_revoked(it);
+        let peers = self.peers.credentials.as_deref();
+        let calls = self.peers.for_calls.as_deref();
+        let clients = self.clients.credentials.as_deref();
         let reloads = [
-            reload_port("peers", &self.peers, &[for_peers, is_listed, not_revoked]),
+            reload_port("peers", peers, &[for_peers, is_listed, not_revoked]),
+            reload_port("calls", calls, &[for_peers, is_listed, not_revoked]),
             reload_port(
                 "clients",
-                &self.clients,
+                clients,
                 &[for_clients, is_listed, not_revoked, &check_version],
             ),
-            reload_revocations("peers", &self.peers),
-            reload_revocations("clients", &self.clients),
+            reload_revocations("peers", peers),
+            reload_revocations("calls", calls),
+            reload_revocations("clients", clients),
         ];
         // The checks verify signatures, which would be a tenth of the work of a quiet node.
         let is_unchanged = reloads.iter().all(|it| *it == Ok(false));
@@ -314,8 +229,8 @@ impl NodeTls {
 
     /// Checks that a port's certificate has an allowed peer name, if the peer port uses the same certificate file.
     fn check_listed(&self, holder: &Credentials) -> Result<(), FileError> {
-        let peers = self.peers.credentials.as_deref();
-        if peers.is_none_or(|it| it.files().cert != holder.files().cert) {
+        let mut of_peers = self.peers.credentials.iter().chain(&self.peers.for_calls);
+        if of_peers.all(|it| it.files().cert != holder.files().cert) {
             return Ok(());
         }
         check_own_certificate(holder, |own| {
@@ -337,11 +252,11 @@ impl NodeTls {
 
     /// Checks the files of the client port. Its certificate need not be from a CA that this node knows.
     fn check_for_clients(&self, clients: &Credentials) -> Result<(), FileError> {
-        let peers = self.peers.credentials.as_deref();
+        let peers = self.peers.with_ca().map(Arc::as_ref);
         if let Some(peers) = peers.filter(|it| it.files().cert == clients.files().cert) {
             // The peer port may have just refused the new CA file. A port with the same files must refuse it too.
             let has_same_cas = peers.files().ca == clients.files().ca;
-            return check_for_peers(clients, if has_same_cas { clients } else { peers });
+            return self.check_for_peers(clients, if has_same_cas { clients } else { peers });
         }
         check_own_certificate(clients, |own| {
             if !own.is_valid_at(SystemTime::now()) {
@@ -386,25 +301,16 @@ impl NodeTls {
     }
 }
 
-/// Reads the files of a port. Its connections use only the versions and cipher suites that `tls` allows.
-pub fn load_credentials(
-    files: Files,
-    lists: Option<PathBuf>,
-    tls: &TlsConfig,
-) -> Result<Arc<Credentials>, FileError> {
-    let protocols = Protocols::only(&tls.allowed_suites()).ok_or_else(|| FileError {
-        path: files.cert.clone().unwrap_or_default(),
-        why: "the settings allow no version of TLS with a cipher suite".to_owned(),
-    })?;
-    Credentials::load_with(files, lists, protocols)
-}
-
 type Check<'a> = &'a dyn Fn(&Credentials) -> Result<(), FileError>;
 
 /// Switches a port to its changed TLS files if they pass every check that the current files pass. Returns whether it
 /// has switched.
-fn reload_port(name: &str, port: &PortTls, checks: &[Check<'_>]) -> Result<bool, String> {
-    let Some(used) = port.credentials.as_deref() else {
+fn reload_port(
+    name: &str,
+    used: Option<&Credentials>,
+    checks: &[Check<'_>],
+) -> Result<bool, String> {
+    let Some(used) = used else {
         return Ok(false);
     };
     let mut passed = checks.iter().filter(|check| check(used).is_ok());
@@ -419,8 +325,8 @@ fn reload_port(name: &str, port: &PortTls, checks: &[Check<'_>]) -> Result<bool,
 
 /// Switches a port to its changed revocation lists, even if they revoke this node's own certificate. Returns whether
 /// it has switched.
-fn reload_revocations(name: &str, port: &PortTls) -> Result<bool, String> {
-    let Some(used) = port.credentials.as_deref() else {
+fn reload_revocations(name: &str, used: Option<&Credentials>) -> Result<bool, String> {
+    let Some(used) = used else {
         return Ok(false);
     };
     let is_new = used
@@ -430,16 +336,6 @@ fn reload_revocations(name: &str, port: &PortTls) -> Result<bool, String> {
         tracing::info!(server = name, "new revocation lists are in use");
     }
     Ok(is_new)
-}
-
-/// Checks that the CAs of `peers` accept the certificate of `holder` as a node certificate.
-fn check_for_peers(holder: &Credentials, peers: &Credentials) -> Result<(), FileError> {
-    check_own_certificate(holder, |own| {
-        let checked = peers.check_both_sides(own);
-        checked.map_err(|why| {
-            format!("nodes with this --peer-trusted-ca-file refuse the certificate: {why}")
-        })
-    })
 }
 
 /// Checks that the certificate of the client port is not X.509 version 1, which cannot list host names.
@@ -466,16 +362,19 @@ fn check_own_certificate(
 }
 
 fn trusts_own_certificate(port: &PortTls) -> bool {
-    let with_ca = port
-        .credentials
-        .as_ref()
-        .filter(|it| it.files().ca.is_some());
-    with_ca.is_some_and(|it| it.certificate().is_some_and(|own| it.trusts_server(&own)))
+    port.with_ca()
+        .is_some_and(|it| it.certificate().is_some_and(|own| it.trusts_server(&own)))
+}
+
+fn anonymous_peers(tls: &PortTls) -> Option<String> {
+    let warning = "the peer port has TLS without a CA, so anyone with access can read and write all data; see docs/security.md";
+    (tls.is_required() && !tls.identifies_callers()).then(|| warning.to_owned())
 }
 
 fn open_port(name: &str, tls: &PortTls, addresses: &[SocketAddr]) -> Option<String> {
     if tls.credentials.is_some() {
-        let remedy = "remove --allow-plain when all clients and nodes use TLS";
+        let remedy =
+            "remove --allow-plain when all clients and nodes use TLS, or give etcd's URLs https";
         let warning = format!("the {name} port also accepts connections without TLS; {remedy}");
         return tls.allows_plain.then_some(warning);
     }

@@ -57,8 +57,8 @@ pub enum Who {
     /// A user with the role `root`. The node's copy of the auth policy may be stale only while no quorum confirms it,
     /// so that the data can be saved then.
     Rescuer,
-    /// Any caller, and no quorum is needed. An unauthenticated caller learns only the addresses of the nodes. The gate
-    /// applies this to `MemberList` through the JSON gateway.
+    /// Any caller, and no quorum is needed. The gate applies this to `AuthStatus` from etcd 3.7 on, and to `MemberList`
+    /// through the JSON gateway, where an unauthenticated caller learns only the addresses of the nodes.
     Seeker,
 }
 

@@ -21,7 +21,7 @@ mod valve;
 use std::{io, sync::Arc};
 
 use holdfast_access::{KeyError, Passwords, Quotas, Tokens, audit::AuditLog};
-use holdfast_config::Config;
+use holdfast_config::{Config, EtcdVersion};
 use holdfast_gateway::Budget;
 use holdfast_keyspace::Registry;
 use holdfast_standing::Outward;
@@ -62,6 +62,8 @@ pub struct Access {
     pub(super) bodies: Budget,
     /// Limits how many socket reads and requests of unauthenticated connections proceed at a time.
     pub(super) turns: Arc<Semaphore>,
+    /// Some methods are open to more callers in later versions of etcd.
+    reported: EtcdVersion,
 }
 
 impl Access {
@@ -79,6 +81,7 @@ impl Access {
             quotas: Quotas::new(config.clients.clone()),
             bodies: Budget::new(config.memory().request_bodies),
             turns: Arc::new(Semaphore::new(limits::UNVERIFIED_TURNS_MAX)),
+            reported: config.etcd.reported(),
         })
     }
 }

@@ -286,6 +286,10 @@ async fn start_serving(
     let shared = context.clone();
     let needs_users = move || shared.access.policies.may_be_enabled();
     let state = context.port.clone();
+    let streams_max = match context.config.limits.connection_streams_max {
+        0 => limits::STREAMS_PER_CONNECTION_MAX,
+        given => given.min(limits::STREAMS_PER_CONNECTION_MAX),
+    };
     let has_metrics_port = !context.config.node.listen_metrics_urls.is_empty();
     let incoming = incoming.map(move |connection| {
         let (connection, port) = (connection?, port.clone());
@@ -306,14 +310,7 @@ async fn start_serving(
                     _ = state.until(|phase| phase == Phase::Out), if has_metrics_port => {}
                 }
             };
-            connections::serve(
-                incoming,
-                state.clone(),
-                stopped,
-                limits::STREAMS_PER_CONNECTION_MAX,
-                needs_users,
-            )
-            .await;
+            connections::serve(incoming, state.clone(), stopped, streams_max, needs_users).await;
             reporting.abort();
             Ok(())
         })

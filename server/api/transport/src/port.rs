@@ -2,12 +2,13 @@
 //!
 //! Every forwarded request is checked like a peer message before its service sees it.
 
-use std::{convert::Infallible, net::SocketAddr, sync::Arc};
+use std::{convert::Infallible, sync::Arc};
 
 use futures_util::future::BoxFuture;
+use holdfast_config::NodeConfig;
 use holdfast_detector::ConnectionSender;
 use holdfast_net::{
-    ServeError, Serving, bind,
+    ServeError, Serving, bind_peers,
     listener::{self, VerifiedBy},
     run,
     tls::PortTls,
@@ -32,7 +33,7 @@ use crate::limits;
 /// The services of the peer port, before it listens.
 pub struct PeerPort {
     server: Arc<PeerServer>,
-    routes: Routes,
+    pub(super) routes: Routes,
 }
 
 impl PeerPort {
@@ -72,15 +73,14 @@ impl PeerPort {
     /// Listens for at most `connections_max` connections. Passes failure detector connections to `detector`.
     pub fn serve(
         self,
-        address: SocketAddr,
+        node: NodeConfig,
         connections_max: usize,
         tls: PortTls,
         detector: ConnectionSender,
     ) -> BoxFuture<'static, Result<Serving, ServeError>> {
         Box::pin(async move {
-            let socket = bind("node.peer_addr", address).await?;
             let incoming = listener::accept(
-                vec![socket],
+                bind_peers(&node).await?,
                 "peers",
                 connections_max,
                 VerifiedBy::BySignature,

@@ -101,7 +101,7 @@ impl Gossip {
             news: &news,
             evidence: self.examine(&news),
             // With TLS, the certificate is that of `peer`, which must not speak for another member.
-            is_trusted: news.node_id == peer || !self.transport.trust.tls.is_required(),
+            is_trusted: news.node_id == peer || !self.transport.trust.tls.identifies_callers(),
             was_confirmed,
         });
         if news.node_id != peer {

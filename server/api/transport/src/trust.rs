@@ -6,6 +6,8 @@
 //! - the member's name, as its common name or as a DNS name; or
 //! - the host of the member's peer URL, if that is not loopback and no other node has it, as etcd's certificates do.
 //!
+//! With `--peer-identity host`, any host counts, so that the members of a machine can share a certificate.
+//!
 //! A certificate with `CA:TRUE` lets its holder issue one with any name. So a certificate that a client or a node may
 //! have signed belongs to a member only if that member serves with a certificate of the same signer.
 //!
@@ -104,16 +106,31 @@ impl Trust {
             }
         };
         let mut members = ids.iter().filter_map(|id| roster.member(*id));
-        members.try_for_each(|member| check(certificate, member, &roster))
+        members.try_for_each(|member| self.check_owner(certificate, member, &roster))
     }
 
     /// Returns an error text if this node's own certificate does not match its roster entry, so that peers will reject
     /// it.
     pub fn own_problem(&self, me: NodeId) -> Option<String> {
-        let certificate = self.tls.credentials.as_ref()?.certificate()?;
         let roster = self.members.now();
-        let why = check(&certificate, roster.member(me)?, &roster).err()?;
+        let member = roster.member(me)?;
+        let all = [self.tls.with_ca()?].into_iter().chain(&self.tls.for_calls);
+        let mut certificates = all.filter_map(|it| it.certificate());
+        let why = certificates.find_map(|it| self.check_owner(&it, member, &roster).err())?;
         Some(format!("other nodes refuse this node: {why}"))
+    }
+
+    /// Checks that a certificate has the name or the host of `member`.
+    fn check_owner(
+        &self,
+        certificate: &Certificate,
+        member: &Member,
+        roster: &Roster,
+    ) -> Result<(), String> {
+        if self.tls.shares_hosts && host(member).is_some_and(|it| certificate.is_for_host(&it)) {
+            return Ok(());
+        }
+        check(certificate, member, roster)
     }
 
     fn check(&self, certificate: &Certificate, id: NodeId) -> Result<(), String> {
@@ -124,16 +141,20 @@ impl Trust {
     /// Checks that a caller's certificate belongs to `member`.
     ///
     /// A client certificate can have the name or host of a member, and no extended key usage. With authentication on,
-    /// such a certificate is refused if the member is known to present a proper server certificate.
+    /// such a certificate is refused if the member is known to present a proper server certificate, unless nodes call
+    /// with certificates of that form.
     fn check_caller(
         &self,
         certificate: &Certificate,
         member: &Member,
         roster: &Roster,
     ) -> Result<(), String> {
-        check(certificate, member, roster)?;
+        self.check_owner(certificate, member, roster)?;
         self.check_signers(certificate, member)?;
-        if certificate.is_made_for_server() || !roster.has_feature(features::AUTH) {
+        if certificate.is_made_for_server()
+            || !roster.has_feature(features::AUTH)
+            || self.tls.calls_as_client()
+        {
             return Ok(());
         }
         let served = self.served_by(member, roster);
@@ -168,7 +189,7 @@ impl Trust {
     fn check_server(&self, certificate: &Certificate, id: NodeId) -> Result<(), String> {
         let roster = self.members.now();
         let member = member(&roster, id)?;
-        check(certificate, member, &roster)?;
+        self.check_owner(certificate, member, &roster)?;
         let mut served = self.served.lock();
         served.retain(|first_id, _| roster.members.iter().any(|it| it.first_id == *first_id));
         served.insert(member.first_id, certificate.clone());
@@ -179,7 +200,7 @@ impl Trust {
     fn served_by(&self, member: &Member, roster: &Roster) -> Option<Certificate> {
         let served = self.served.lock().get(&member.first_id).cloned();
         let own = || self.tls.credentials.as_ref()?.certificate();
-        served.or_else(|| own().filter(|own| check(own, member, roster).is_ok()))
+        served.or_else(|| own().filter(|own| self.check_owner(own, member, roster).is_ok()))
     }
 
     /// Returns whether the settings show that no client has this certificate.
@@ -208,10 +229,10 @@ impl PeerTrust for Trust {
     }
 
     fn is_of(&self, certificate: &Certificate, peer: NodeId) -> bool {
-        let credentials = self.tls.credentials.as_ref();
-        let completed = credentials.map(|it| it.with_signers(certificate.clone()));
-        let checked = self.check(completed.as_ref().unwrap_or(certificate), peer);
-        checked.is_ok()
+        self.tls.with_ca().is_none_or(|credentials| {
+            let completed = credentials.with_signers(certificate.clone());
+            self.check(&completed, peer).is_ok()
+        })
     }
 
     fn revocation(&self, connection: &Connection) -> Revocation {
@@ -227,14 +248,22 @@ pub fn to_any_node(tls: &PortTls, url: &str) -> Dialer {
 
 /// Chooses TLS or plain text. While TLS is optional, a peer may have no certificate yet, so the URL scheme decides.
 fn dialer(tls: &PortTls, url: &str, check: Check) -> Dialer {
-    match &tls.credentials {
-        Some(credentials) if tls.is_required() || url.starts_with("https://") => {
-            let tls = tls.clone();
-            let check = move |it: &Certificate| tls.check_peer(it).and_then(|()| check(it));
-            Dialer::ToNode(credentials.clone(), Arc::new(check))
-        }
-        _ => Dialer::Plain,
+    let credentials = tls.for_calls.clone().or(tls.credentials.clone());
+    let Some(credentials) =
+        credentials.filter(|_| tls.is_required() || url.starts_with("https://"))
+    else {
+        return Dialer::Plain;
+    };
+    if tls.is_self_signed {
+        return Dialer::Unverified(credentials);
     }
+    // The CAs of the system vouch for hosts, and know nothing of members.
+    if tls.with_ca().is_none() {
+        return Dialer::ToHost(credentials);
+    }
+    let tls = tls.clone();
+    let check = move |it: &Certificate| tls.check_peer(it).and_then(|()| check(it));
+    Dialer::ToNode(credentials, Arc::new(check))
 }
 
 pub(crate) fn shown<T>(request: &Request<T>) -> Option<&Certificate> {

@@ -10,6 +10,7 @@
 //! Each flag is translated, ignored with one warning, or refused with the reason. A flag that promises security or
 //! durability is never ignored.
 
+mod ports;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,10 @@ mod translate;
 mod urls;
 mod yaml;
 
-pub use self::{sources::CommandLine, translate::load};
+pub use self::{
+    sources::CommandLine,
+    translate::load,
+    urls::{imported_peer_url, peer_url},
+};
 
 pub use crate::etcd_flags::{Effect, ROWS, Row, alias, tip};

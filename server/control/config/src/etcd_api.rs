@@ -43,6 +43,16 @@ impl EtcdVersion {
         Self { patch: 0, ..self }
     }
 
+    /// Returns whether every user may call `Maintenance.Status`, and not only root.
+    pub fn shows_status_to_users(self) -> bool {
+        matches!((self.minor, self.patch), (5, 32..) | (6, 12..) | (7.., _))
+    }
+
+    /// Returns whether `Auth.AuthStatus` needs no user.
+    pub fn shows_auth_status_to_anyone(self) -> bool {
+        self.minor >= 7
+    }
+
     /// Returns the version of the storage, which etcd reports from 3.6 on.
     pub fn of_storage(self) -> Option<Self> {
         (self.minor >= 6).then(|| self.of_cluster())
@@ -90,6 +100,24 @@ impl EtcdConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_status_calls_open_in_the_releases_that_opened_them_in_etcd() {
+        for (text, expected) in [
+            ("3.5.31", (false, false)),
+            ("3.5.32", (true, false)),
+            ("3.6.11", (false, false)),
+            ("3.6.12", (true, false)),
+            ("3.7.0", (true, true)),
+        ] {
+            let version: EtcdVersion = text.parse().unwrap();
+            let open = (
+                version.shows_status_to_users(),
+                version.shows_auth_status_to_anyone(),
+            );
+            assert_eq!(open, expected, "{text}");
+        }
+    }
 
     #[test]
     fn a_version_has_three_numbers_or_is_the_newest() {

@@ -49,6 +49,10 @@ pub struct NodeConfig {
     pub listen_metrics_urls: Vec<String>,
     /// The address on which the node listens for other nodes.
     pub peer_addr: SocketAddr,
+    /// Further such addresses. [`Self::peer_addrs`] parses them.
+    pub extra_peer_addrs: Vec<String>,
+    /// Whether a wildcard address stands for both IPv4 and IPv6.
+    pub dual_stack: bool,
     /// How other nodes reach this node. Empty before `resolve` means `http://peer_addr`.
     pub advertise_peer_url: String,
     /// URLs that this node uses instead of the URLs that other nodes advertise.
@@ -126,6 +130,17 @@ impl NodeConfig {
         urls.filter_map(|url| address::parse(url).ok()).collect()
     }
 
+    /// Returns the different addresses on which the node listens for other nodes. One that `resolve` refuses is left
+    /// out.
+    pub fn peer_addrs(&self) -> Vec<SocketAddr> {
+        let extra = self.extra_peer_addrs.iter();
+        let mut addrs = Vec::from_iter(extra.filter_map(|text| address::parse(text).ok()));
+        addrs.push(self.peer_addr);
+        addrs.sort_unstable();
+        addrs.dedup();
+        addrs
+    }
+
     /// Returns the different addresses in `listen_metrics_urls`. A URL that `resolve` refuses is left out.
     pub fn metrics_addrs(&self) -> Vec<MetricsAddr> {
         let urls = self.listen_metrics_urls.iter();
@@ -172,6 +187,10 @@ section! {
         listen_metrics_urls: Vec<String> = Vec::new(), Urls, "listen-metrics-urls", "only the client port";
         /// Address to listen on for other nodes.
         peer_addr: SocketAddr = localhost(2380), Address, "peer-addr";
+        /// Further addresses to listen on for other nodes. May be repeated.
+        extra_peer_addrs: Vec<String> = Vec::new(), Urls, "extra-peer-addrs", "none";
+        /// Let each wildcard address, such as 0.0.0.0, take both IPv4 and IPv6, as far as the machine has them.
+        dual_stack: bool = false, Switch, "dual-stack";
         /// URL at which other nodes reach this node. Required if the peer address is a wildcard such as 0.0.0.0.
         advertise_peer_url: String = String::new(), Text, "advertise-peer-url", "the peer address";
         /// Connect to another node at this URL instead of its advertised one, for example through a tunnel or a proxy.
@@ -210,6 +229,8 @@ impl From<NodeConfig> for NodeSection {
             advertise_client_url: node.advertise_client_url,
             listen_metrics_urls: node.listen_metrics_urls,
             peer_addr: node.peer_addr,
+            extra_peer_addrs: node.extra_peer_addrs,
+            dual_stack: node.dual_stack,
             advertise_peer_url: node.advertise_peer_url,
             peer_routes: node.peer_routes,
             worker_threads: node.worker_threads,
@@ -236,6 +257,8 @@ impl From<NodeSection> for NodeConfig {
             advertise_client_url: node.advertise_client_url,
             listen_metrics_urls: node.listen_metrics_urls,
             peer_addr: node.peer_addr,
+            extra_peer_addrs: node.extra_peer_addrs,
+            dual_stack: node.dual_stack,
             advertise_peer_url: node.advertise_peer_url,
             peer_routes: node.peer_routes,
             worker_threads: node.worker_threads,

@@ -4,6 +4,8 @@ mod protocols;
 
 use std::path::{Path, PathBuf};
 
+use serde::{Deserialize, Serialize};
+
 use crate::setting::section;
 
 section! {
@@ -14,6 +16,8 @@ section! {
         cert_file: PathBuf = PathBuf::new(), File, "cert-file", "no TLS for clients";
         /// Private key of --cert-file.
         key_file: PathBuf = PathBuf::new(), File, "key-file", "none";
+        /// If --cert-file is missing, write a self-signed certificate there, and a new key to --key-file.
+        cert_self_signed: bool = false, Switch, "cert-self-signed";
         /// CAs of the clients. With this file, every client must show a certificate, as in etcd.
         trusted_ca_file: PathBuf = PathBuf::new(), File, "trusted-ca-file", "clients need no certificate";
         /// Take the common name of a client's certificate as its user. Needs --trusted-ca-file.
@@ -25,6 +29,17 @@ section! {
         peer_cert_file: PathBuf = PathBuf::new(), File, "peer-cert-file", "no TLS between nodes";
         /// Private key of --peer-cert-file.
         peer_key_file: PathBuf = PathBuf::new(), File, "peer-key-file", "none";
+        /// Like --cert-self-signed, for the peer port. The node then accepts any certificate of the nodes that it
+        /// calls. Needs --peer-identity none.
+        peer_cert_self_signed: bool = false, Switch, "peer-cert-self-signed";
+        /// Certificate with which this node calls other nodes. If it is only for client authentication, the peer port
+        /// accepts such certificates too.
+        peer_client_cert_file: PathBuf = PathBuf::new(), File, "peer-client-cert-file", "--peer-cert-file";
+        /// Private key of --peer-client-cert-file.
+        peer_client_key_file: PathBuf = PathBuf::new(), File, "peer-client-key-file", "none";
+        /// What a node's certificate stands for: one member; all members of its host; or none, which needs no CA file
+        /// and lets anyone call the peer port.
+        peer_identity: PeerIdentity = PeerIdentity::Member, Choice(&["member", "host", "none"]), "peer-identity";
         /// CAs of the nodes. Only a node with a certificate from them can connect or join.
         peer_trusted_ca_file: PathBuf = PathBuf::new(), File, "peer-trusted-ca-file", "none";
         /// Revocation lists for the certificates of nodes, in PEM or DER format.
@@ -45,7 +60,24 @@ section! {
         /// Also accept connections without TLS, while a running cluster moves to TLS. The node is not secure until you
         /// remove this.
         allow_plain: bool = false, Switch, "allow-plain";
+        /// Like --allow-plain, only for the client port.
+        client_allow_plain: bool = false, Switch, "client-allow-plain";
+        /// Like --allow-plain, only for the peer port.
+        peer_allow_plain: bool = false, Switch, "peer-allow-plain";
     }
+}
+
+/// What the certificate of a node stands for.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum PeerIdentity {
+    /// One member, which it names or which alone has its host.
+    #[default]
+    Member,
+    /// Also each member whose peer URL has one of its hosts.
+    Host,
+    /// Nothing. Callers show no certificate.
+    None,
 }
 
 fn is_set(path: &Path) -> bool {
@@ -65,15 +97,15 @@ impl TlsConfig {
 
     /// Whether the client port serves nothing but TLS.
     pub fn is_required_of_clients(&self) -> bool {
-        self.serves_clients() && !self.allow_plain
+        self.serves_clients() && !self.allow_plain && !self.client_allow_plain
     }
 
     /// Whether the peer port serves nothing but TLS.
     pub fn is_required_of_peers(&self) -> bool {
-        self.serves_peers() && !self.allow_plain
+        self.serves_peers() && !self.allow_plain && !self.peer_allow_plain
     }
 
-    pub(crate) fn paths_mut(&mut self) -> [&mut PathBuf; 8] {
+    pub(crate) fn paths_mut(&mut self) -> [&mut PathBuf; 10] {
         [
             &mut self.cert_file,
             &mut self.key_file,
@@ -81,6 +113,8 @@ impl TlsConfig {
             &mut self.client_crl_file,
             &mut self.peer_cert_file,
             &mut self.peer_key_file,
+            &mut self.peer_client_cert_file,
+            &mut self.peer_client_key_file,
             &mut self.peer_trusted_ca_file,
             &mut self.peer_crl_file,
         ]
@@ -90,17 +124,27 @@ impl TlsConfig {
     /// starts.
     pub fn problems(&self) -> Vec<(&'static str, String, &'static str)> {
         let client = [&self.cert_file, &self.key_file, &self.trusted_ca_file];
-        let has_client = self.client_cert_auth || client.iter().any(|path| is_set(path));
+        let has_client = self.client_cert_auth
+            || self.cert_self_signed
+            || client.iter().any(|path| is_set(path));
         let peer = [
             ("tls.peer_cert_file", &self.peer_cert_file),
             ("tls.peer_key_file", &self.peer_key_file),
-            ("tls.peer_trusted_ca_file", &self.peer_trusted_ca_file),
         ];
+        let calling = [
+            ("tls.peer_client_cert_file", &self.peer_client_cert_file),
+            ("tls.peer_client_key_file", &self.peer_client_key_file),
+        ];
+        let has_calling = calling.iter().any(|(_, path)| is_set(path));
         let has_lists = [&self.peer_cert_allowed_cn, &self.peer_cert_allowed_hostname];
         let has_lists = has_lists.map(|list| !list.is_empty());
-        let has_peer = self.peer_client_cert_auth
+        let checks_peers = self.peer_client_cert_auth
+            || is_set(&self.peer_trusted_ca_file)
             || is_set(&self.peer_crl_file)
-            || has_lists.contains(&true)
+            || has_lists.contains(&true);
+        let has_peer = checks_peers
+            || has_calling
+            || self.peer_cert_self_signed
             || peer.iter().any(|(_, path)| is_set(path));
         let mut needed = Vec::new();
         if has_client {
@@ -119,7 +163,24 @@ impl TlsConfig {
         if has_peer {
             let remedy = "TLS between nodes needs --peer-cert-file, --peer-key-file and --peer-trusted-ca-file";
             needed.extend(peer.map(|(field, path)| (field, path, remedy)));
+            if checks_peers || self.peer_identity != PeerIdentity::None {
+                needed.push((
+                    "tls.peer_trusted_ca_file",
+                    &self.peer_trusted_ca_file,
+                    remedy,
+                ));
+            }
         }
+        if has_calling {
+            let remedy = "give both --peer-client-cert-file and --peer-client-key-file";
+            needed.extend(calling.map(|(field, path)| (field, path, remedy)));
+        }
+        let is_anonymous = self.peer_cert_self_signed || self.peer_identity == PeerIdentity::None;
+        let unused_ca = (is_anonymous && is_set(&self.peer_trusted_ca_file)).then(|| (
+            "tls.peer_trusted_ca_file",
+            self.peer_trusted_ca_file.display().to_string(),
+            "would check no node, with self-signed certificates or --peer-identity none; remove one of the two",
+        ));
         let missing = needed.into_iter().filter(|(_, path, _)| !is_set(path));
         let conflict = (has_lists == [true, true]).then_some((
             "tls.peer_cert_allowed_hostname",
@@ -129,6 +190,7 @@ impl TlsConfig {
         let missing = missing.map(|(field, _, remedy)| (field, String::new(), remedy));
         missing
             .chain(conflict)
+            .chain(unused_ca)
             .chain(self.protocol_problem())
             .collect()
     }

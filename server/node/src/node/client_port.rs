@@ -48,9 +48,7 @@ impl Inner {
             // A group that fetches a lost state can take long. Other nodes answer for it meanwhile.
             let started = until(|| self.starts.have_all_ended());
             let _ = tokio::time::timeout(limits::START_QUORUM_WAIT_MAX, started).await;
-            while !self.has_caught_up().await {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
+            self.until_caught_up().await;
         };
         tokio::select! {
             () = caught_up => {}
@@ -59,6 +57,12 @@ impl Inner {
         if self.context.membership.owes_vote() {
             tracing::info!("this member takes clients once it has copied the data and votes");
             until(|| !self.context.membership.owes_vote()).await;
+        }
+    }
+
+    pub(super) async fn until_caught_up(&self) {
+        while !self.has_caught_up().await {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 

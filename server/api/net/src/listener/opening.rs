@@ -27,7 +27,7 @@ pub(super) async fn open(
     tls: PortTls,
     detector: Option<ConnectionSender>,
 ) -> Option<Opened> {
-    let from = socket.peer_addr().ok()?.ip();
+    let from = socket.peer_addr().ok()?.ip().to_canonical();
     let opening = Opening {
         admission: &slot.admission,
         detector,
@@ -105,7 +105,7 @@ impl Opening<'_> {
             return Ok(None);
         }
         let is_peer_port = self.detector.is_some();
-        if is_peer_port {
+        if is_peer_port && tls.with_ca().is_some() {
             certificate = certificate.map(|it| credentials.with_signers(it));
             tls.check_peer(certificate.as_ref().ok_or(DAMAGED)?)?;
         }

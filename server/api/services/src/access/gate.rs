@@ -92,7 +92,7 @@ impl Access {
         A: From<Body> + http_body::Body<Data = Bytes, Error = Status> + Send + 'static,
     {
         let refuse = |status: Status| status.into_http::<Body>().map(A::from);
-        let Some(method) = methods::find(&request) else {
+        let Some(method) = methods::find(&request, self.reported) else {
             if self.policies.may_be_enabled() {
                 return refuse(status::unsupported(request.uri().path()));
             }

@@ -1,7 +1,7 @@
 //! Finds out who may call the method of a request. While authentication is on, an unknown method is refused for every
 //! caller.
 
-use holdfast_config::AuditKind;
+use holdfast_config::{AuditKind, EtcdVersion};
 use holdfast_rpcs::{Rpc, Who, declared};
 
 /// A gRPC method, who may call it, and its category in the audit log.
@@ -11,12 +11,16 @@ pub(super) type Method = (Rpc, Who, AuditKind);
 #[derive(Clone, Copy)]
 pub(crate) struct ViaGateway;
 
-pub(super) fn find<B>(request: &http::Request<B>) -> Option<Method> {
+pub(super) fn find<B>(request: &http::Request<B>, reported: EtcdVersion) -> Option<Method> {
     let rpc = Rpc::from_path(request.uri().path())?;
     let row = declared(rpc);
-    // Patroni 4.0.6 signs in only after it has listed the members.
-    if rpc == Rpc::ClusterMemberList && request.extensions().get::<ViaGateway>().is_some() {
-        return Some((rpc, Who::Seeker, row.audit));
-    }
-    Some((rpc, row.who, row.audit))
+    let who = match rpc {
+        // Patroni 4.0.6 signs in only after it has listed the members.
+        Rpc::ClusterMemberList if request.extensions().get::<ViaGateway>().is_some() => Who::Seeker,
+        // Clients expect the rules of the version that the node reports.
+        Rpc::MaintenanceStatus if reported.shows_status_to_users() => Who::Observer,
+        Rpc::AuthStatus if reported.shows_auth_status_to_anyone() => Who::Seeker,
+        _ => row.who,
+    };
+    Some((rpc, who, row.audit))
 }

@@ -10,7 +10,7 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use holdfast_net::{
-    ServeError, bind,
+    ServeError, bind_for,
     listener::{self, Connection, Opened, VerifiedBy},
     tls::PortTls,
     unix::UnixSocket,
@@ -52,7 +52,7 @@ pub(crate) async fn for_clients(
     for (field, addresses, tls) in ports {
         let mut sockets = Vec::new();
         for address in addresses {
-            sockets.push(bind(field, address).await?);
+            sockets.push(bind_for(node, field, address).await?);
         }
         let accepted = listener::accept(
             sockets,

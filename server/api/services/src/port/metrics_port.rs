@@ -12,7 +12,7 @@ use std::{
 use futures_util::{StreamExt, future::BoxFuture, stream::select_all};
 use holdfast_config::{Config, EtcdVersion};
 use holdfast_net::{
-    ServeError, Serving, bind,
+    ServeError, Serving, bind_for,
     listener::{self, VerifiedBy},
     run,
     tls::PortTls,
@@ -57,7 +57,7 @@ impl MetricsPort {
             });
             let mut ports = Vec::new();
             for it in config.node.metrics_addrs() {
-                let socket = bind("node.listen_metrics_urls", it.addr).await?;
+                let socket = bind_for(&config.node, "node.listen_metrics_urls", it.addr).await?;
                 let tls = if it.has_tls {
                     tls.clone()
                 } else {
@@ -77,7 +77,7 @@ impl MetricsPort {
             let serving = (!ports.is_empty()).then(|| {
                 let incoming = select_all(ports).map(move |opened| {
                     let (opened, shared) = (opened?, shared.clone());
-                    let from = opened.address()?.ip();
+                    let from = opened.address()?.ip().to_canonical();
                     Ok((opened, move |request| shared.clone().answer(from, request)))
                 });
                 run("metrics", |stopped| {

@@ -46,7 +46,8 @@ impl PortState {
         self.is_held.send_replace(is_held);
     }
 
-    pub(crate) fn is_held(&self) -> bool {
+    /// Returns whether clients wait for a first restore.
+    pub fn is_held(&self) -> bool {
         *self.is_held.borrow()
     }
 

@@ -8,8 +8,8 @@
 //!   send a roster ──────────────▶ a certificate of any member
 //! ```
 //!
-//! A connection without TLS proves nothing, so it can pose as a member. It still needs an announcement to join as a new
-//! member.
+//! A connection without a certificate proves nothing, so it can pose as a member. It still needs an announcement to join
+//! as a new member.
 
 use holdfast_keyspace::{
     Registry,
@@ -65,8 +65,7 @@ impl Trust {
                 (Place::Announced, roster.member(id).is_some_and(fits))
             }
             Admission::Replaces { old, .. } => {
-                let fits =
-                    |old| certificate.is_none_or(|it| self.check_caller(it, old, roster).is_ok());
+                let fits = |old| certificate.is_none_or(|it| self.proves_member(it, old, roster));
                 (Place::Member, roster.member(old).is_some_and(fits))
             }
             Admission::Repeated(_) | Admission::NotNeeded => {
@@ -96,13 +95,19 @@ impl Trust {
         Shown {
             common_name: &certificate.common_name,
             is_in_force: peers.is_some_and(|peers| {
-                peers.check_both_sides(certificate).is_ok() && !peers.is_revoked(certificate)
+                let checked = if self.tls.calls_as_client() {
+                    peers.check_client(certificate)
+                } else {
+                    peers.check_both_sides(certificate)
+                };
+                checked.is_ok() && !peers.is_revoked(certificate)
             }),
             has_real_signers: certificate.leaf_signers.is_empty(),
             is_listed: self.is_listed(certificate),
             has_issuer_for_nodes: self.has_issuer_for_nodes(certificate),
             has_host: !certificate.hosts.is_empty(),
-            has_usage_of_node: clients.is_none() || certificate.is_made_for_server(),
+            has_usage_of_node: certificate.is_made_for_server()
+                || (clients.is_none() && certificate.may_serve),
             is_unrevoked_for_clients: clients.is_none_or(|it| !it.is_revoked(certificate)),
         }
     }
@@ -110,7 +115,7 @@ impl Trust {
     /// Returns a warning if this node has only the weak rule for some certificates. It matters only while
     /// authentication is on.
     pub fn weak_rule_warning(&self) -> Option<String> {
-        let peers = self.tls.credentials.as_ref()?;
+        let peers = self.tls.with_ca()?;
         let has_list = !matches!(self.tls.allowed, Allowed::Any);
         let clients = self.client_port.as_ref();
         let has_own_cas = clients.is_some_and(|it| it.excludes_authorities_of(peers));
@@ -170,7 +175,23 @@ impl Trust {
 
     fn is_of_any_member(&self, certificate: &Certificate, roster: &Roster) -> bool {
         let mut nodes = roster.nodes();
-        nodes.any(|node| self.check_caller(certificate, node, roster).is_ok())
+        nodes.any(|node| self.proves_member(certificate, node, roster))
+    }
+
+    /// Returns whether a certificate gives the rights of `member` to join.
+    ///
+    /// Clients often have a shared host such as loopback too. A certificate that fits only by such a host, or that has
+    /// the form of a client's, also needs a common name that nodes are known to use.
+    fn proves_member(&self, certificate: &Certificate, member: &Member, roster: &Roster) -> bool {
+        if self.check_caller(certificate, member, roster).is_err() {
+            return false;
+        }
+        if certificate.may_serve && check(certificate, member, roster).is_ok() {
+            return true;
+        }
+        let own = self.tls.for_calls.as_ref().and_then(|it| it.certificate());
+        let mut known = self.served_by(member, roster).into_iter().chain(own);
+        known.any(|it| it.common_name == certificate.common_name)
     }
 }
 

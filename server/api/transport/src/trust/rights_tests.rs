@@ -370,3 +370,19 @@ fn a_node_has_time_to_join_before_its_certificate_is_reported() {
     fixture.trust.note_client(&certificate);
     assert_eq!(fixture.trust.client_warning(), None);
 }
+
+#[test]
+fn a_shared_host_lets_only_the_certificate_of_the_nodes_replace_a_member() {
+    let fixture = Fixture::new(|tls| tls.peer_identity = holdfast_config::PeerIdentity::Host);
+    let mut roster = (*fixture.trust.members.now()).clone();
+    roster.members[1].peer_url = "https://10.0.0.1:2381".to_owned();
+    roster.version += 1;
+    fixture.trust.members.adopt(&roster);
+    let proves = |name| {
+        let certificate = fixture.issue(name, Usage::Both, &["10.0.0.1"]);
+        let replacing = Admitted::Replaces { old: 2, new: 3 };
+        fixture.trust.place(Some(&certificate), replacing, &roster) == proof::Place::Member
+    };
+    assert!(proves("db-1"));
+    assert!(!proves("ann"));
+}

@@ -127,9 +127,9 @@ fn a_wrong_file_is_refused_with_its_cause() {
         ("[node]\nid = 1", "", "is refused"),
         (&large, "", "larger than"),
         (
-            "peer-transport-security:\n  auto-tls: true",
+            "peer-transport-security:\n  auto-tls: true\n  trusted-ca-file: ca",
             "",
-            "holdfastctl cert",
+            "would check no node",
         ),
         (
             "client-transport-security:\n  allowed-hostname: [a]",
@@ -216,7 +216,17 @@ fn the_scheme_of_each_client_url_decides_on_tls() {
     assert_eq!(node.plain_client_urls, ["http://127.0.0.1:1"]);
     assert_eq!(node.advertise_client_url, "https://db:2");
     refused(urls, "needs --cert-file");
-    refused("--cert-file c --key-file k", "would not be used");
+    let unused = "--cert-file c --key-file k --trusted-ca-file ca";
+    assert_eq!(config(unused), config(""));
+    refused(
+        &format!("{unused} --client-cert-auth"),
+        "would check no client",
+    );
+    let for_metrics = config(&format!(
+        "{unused} --listen-metrics-urls https://127.0.0.1:3"
+    ))
+    .tls;
+    assert!(for_metrics.serves_clients() && !for_metrics.is_required_of_clients());
     refused("--listen-client-urls unixs://a:1", "without TLS");
 
     let mut only_socket = config("--listen-client-urls unix://a:1");
@@ -232,18 +242,62 @@ fn the_scheme_of_each_client_url_decides_on_tls() {
 }
 
 #[test]
-fn a_directory_of_etcd_is_refused_for_every_way_of_starting() {
+fn the_peer_url_that_etcd_has_recorded_counts_unless_it_is_the_default() {
+    let url = |recorded: &str| super::imported_peer_url(&[recorded.to_owned()], "http://flag:1");
+    assert_eq!(url("http://recorded:1"), "http://recorded:1");
+    assert_eq!(url("http://localhost:2380"), "http://flag:1");
+}
+
+#[test]
+fn a_peer_port_with_http_stays_open_unless_a_flag_promises_to_close_it() {
+    let files = "--peer-cert-file c --peer-key-file k --peer-trusted-ca-file ca";
+    let open = config(files);
+    assert!(open.tls.serves_peers() && !open.tls.is_required_of_peers());
+    assert_eq!(open.node.advertise_peer_url, "http://localhost:2380");
+    for closing in ["--peer-client-cert-auth", "--peer-cert-allowed-cn a"] {
+        assert!(
+            config(&format!("{files} {closing}"))
+                .tls
+                .is_required_of_peers()
+        );
+        refused(
+            &format!("--peer-auto-tls {closing}"),
+            "--peer-trusted-ca-file",
+        );
+    }
+}
+
+#[test]
+fn a_refused_flag_passes_where_etcd_ignores_it_too() {
+    load_as("--discovery-srv example.com", true).unwrap();
+    let secure = "--host-whitelist a --auto-tls --listen-client-urls https://127.0.0.1:1";
+    config(secure);
+    refused(&format!("{secure},http://127.0.0.1:2"), "Host header");
+}
+
+#[test]
+fn a_self_signed_certificate_replaces_no_given_one_and_none_of_etcd() {
     let dir = tempfile::tempdir().unwrap();
-    let mut own = config(&format!(
-        "--data-dir {} --join http://10.0.0.1:2379",
-        dir.path().display()
-    ));
-    fs::create_dir(dir.path().join("member")).unwrap();
-    let error = own.clone().resolve().unwrap_err().to_string();
-    assert!(error.contains("etcdctl snapshot save"), "{error}");
-    // `holdfast start` goes on with a directory that it has used before.
-    fs::write(dir.path().join("identity.json"), "").unwrap();
-    own = own.resolve().unwrap();
-    let line = format!("--data-dir {}", own.node.data_dir.display());
-    refused(&line, "etcdctl snapshot save");
+    let line = format!("--peer-auto-tls --data-dir {}", dir.path().display());
+    let of_etcd = dir.path().join("fixtures/peer");
+    assert_eq!(config(&line).tls.peer_key_file, of_etcd.join("key.pem"));
+    fs::create_dir_all(&of_etcd).unwrap();
+    fs::write(of_etcd.join("key.pem"), "BEGIN EC PRIVATE KEY").unwrap();
+    assert_eq!(
+        config(&line).tls.peer_key_file,
+        of_etcd.join("holdfast/key.pem")
+    );
+    let given = config(&format!("{line} --peer-cert-file c --peer-key-file k"));
+    assert!(!given.tls.peer_cert_self_signed);
+}
+
+#[test]
+fn a_port_0_is_advertised_as_the_port_that_was_chosen() {
+    let url = "http://127.0.0.1:0";
+    let node = config(&format!("--listen-peer-urls {url} --initial-advertise-peer-urls {url} --initial-cluster default={url}/")).node;
+    assert_ne!(node.peer_addr.port(), 0);
+    assert_eq!(
+        node.advertise_peer_url,
+        format!("http://{}", node.peer_addr)
+    );
 }

@@ -17,6 +17,11 @@ fn ip(url: &str) -> Option<IpAddr> {
     host(url).trim_matches(['[', ']']).parse().ok()
 }
 
+pub(super) fn scheme(url: &str) -> Option<String> {
+    url.split_once("://")
+        .map(|(scheme, _)| scheme.to_lowercase())
+}
+
 pub(super) fn has_tls(url: &str) -> bool {
     url.to_lowercase().starts_with("https://")
 }
@@ -37,6 +42,19 @@ pub(super) fn advertised(url: &str) -> String {
     url.to_owned()
 }
 
+/// Returns the peer URL of a member that starts on etcd's directory. As in etcd, the recorded URLs count.
+pub fn imported_peer_url(recorded: &[String], configured: &str) -> String {
+    // `etcdutl snapshot restore` records this one if it is given none.
+    let is_usable =
+        |url: &String| url != "http://localhost:2380" && crate::url_problem(url).is_none();
+    if recorded.iter().any(|url| url == configured) {
+        return configured.to_owned();
+    }
+    let best = best(recorded.iter().map(String::as_str)).map(advertised);
+    best.filter(is_usable)
+        .unwrap_or_else(|| configured.to_owned())
+}
+
 /// Returns the peer URL of each member in `NAME=URL,…`. A name may be repeated, and the order does not matter.
 pub(super) fn members(list: &str) -> Result<BTreeMap<&str, String>, String> {
     let mut all = BTreeMap::<&str, Vec<&str>>::new();
@@ -48,9 +66,12 @@ pub(super) fn members(list: &str) -> Result<BTreeMap<&str, String>, String> {
         };
         all.entry(name.trim()).or_default().push(url.trim());
     }
-    let choose = |(name, mut urls): (_, Vec<_>)| {
-        urls.sort_unstable();
-        Some((name, advertised(best(urls)?)))
-    };
+    let choose = |(name, urls)| Some((name, advertised(peer_url(urls)?)));
     Ok(all.into_iter().filter_map(choose).collect())
+}
+
+/// Returns the one that counts among the peer URLs of a member. Their order does not matter, so all nodes agree.
+pub fn peer_url(mut urls: Vec<&str>) -> Option<&str> {
+    urls.sort_unstable();
+    best(urls)
 }

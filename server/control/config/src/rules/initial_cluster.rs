@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use super::Rules;
 use crate::{
     Config,
-    address::{MetricsAddr, UNIX, overlap},
-    etcd_directory, limits,
+    address::{self, MetricsAddr, UNIX, overlap},
+    limits,
 };
 
 const PORT_TAKEN: &str = "is also node.client_addr or node.peer_addr: give it a port of its own";
@@ -60,13 +60,6 @@ impl Rules {
                 "name the directory for the data of this node: --data-dir DIR",
             );
         }
-        // A node joins before it opens its directory. One that it has used may still hold the files of an earlier etcd.
-        if config.cluster.joins()
-            && !node.data_dir.join("identity.json").exists()
-            && let Some(remedy) = etcd_directory::directory_problem(&node.data_dir)
-        {
-            self.refuse("node.data_dir", node.data_dir.display(), remedy);
-        }
         self.within(
             "node.worker_threads",
             node.worker_threads as u64,
@@ -102,6 +95,11 @@ impl Rules {
                 &node.advertise_client_url,
                 "node.client_addr",
             );
+        }
+        for text in &node.extra_peer_addrs {
+            if let Err(remedy) = address::parse(text) {
+                self.refuse("node.extra_peer_addrs", text, remedy);
+            }
         }
         self.keyspace_domains(&node.keyspace_domains);
         self.plain_client_urls(config);
@@ -141,7 +139,7 @@ impl Rules {
 
     fn plain_client_urls(&mut self, config: &Config) {
         let node = &config.node;
-        let taken = [node.client_addrs(), vec![node.peer_addr]].concat();
+        let taken = [node.client_addrs(), node.peer_addrs()].concat();
         for url in &node.plain_client_urls {
             let remedy = match MetricsAddr::parse(url) {
                 Err(remedy) => remedy,
@@ -158,7 +156,7 @@ impl Rules {
     fn metrics_urls(&mut self, config: &Config) {
         let node = &config.node;
         let clients = [node.client_addrs(), node.plain_client_addrs()].concat();
-        let taken = [clients, vec![node.peer_addr]].concat();
+        let taken = [clients, node.peer_addrs()].concat();
         for url in &node.listen_metrics_urls {
             let remedy = match MetricsAddr::parse(url) {
                 Err(remedy) => remedy,
