@@ -112,6 +112,7 @@ impl<'a> Site<'a> {
         command.stdin(Stdio::null()).kill_on_drop(true);
         // Many sites share the cores.
         command.env("GOMAXPROCS", "1").env("GOGC", "400");
+        command.env("ETCDCTL_DIAL_TIMEOUT", "10s");
         command.env("HOLDFAST_NODE_WORKER_THREADS", "1");
         Ok(command)
     }
