@@ -1,6 +1,7 @@
 use std::fs;
 
 use holdfast_testing::certificates::{Ca, Usage, write_recipes};
+use holdfast_tls::{Files, Protocols};
 
 use super::*;
 
