@@ -201,7 +201,10 @@ fn a_member_ignores_the_flags_of_the_founding() {
         &format!("--name c {THREE} --initial-cluster-token other"),
         true,
     );
-    assert_eq!(restarted.unwrap().0, joiner);
+    let mut restarted = restarted.unwrap().0;
+    // Only an import of etcd's directory reads the token.
+    restarted.etcd_directory.as_mut().unwrap().cluster_name = None;
+    assert_eq!(restarted, joiner);
 }
 
 #[test]
@@ -230,7 +233,8 @@ fn the_scheme_of_each_client_url_decides_on_tls() {
     refused("--listen-client-urls unixs://a:1", "without TLS");
 
     let mut only_socket = config("--listen-client-urls unix://a:1");
-    // The list in a TOML file has no names.
+    // A TOML file has no names in its list, and nothing on etcd's directory.
+    only_socket.etcd_directory = None;
     only_socket.cluster.members[0].name = None;
     assert_eq!(only_socket.node.client_addrs(), []);
     assert_eq!(
