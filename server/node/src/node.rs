@@ -365,9 +365,9 @@ impl Node {
         Box::pin(self.context.tls.clone().reload_now())
     }
 
-    /// Waits until the node takes clients.
+    /// Waits until the node takes clients. With `placement.all_vote`, also waits for a quorum.
     pub async fn serving(&self) {
-        self.context.port.until_serving().await;
+        self.inner.until_ready().await;
     }
 
     /// Waits until the node has caught up with a quorum. It may take clients without one.

@@ -32,6 +32,15 @@ impl Inner {
         }
     }
 
+    /// Waits until a supervisor may call the node started.
+    pub(super) async fn until_ready(&self) {
+        self.context.port.until_serving().await;
+        // A rolling restart of etcd stops the next member at this sign, which etcd gives only in a quorum.
+        if self.context.config.placement.all_vote {
+            self.until_caught_up().await;
+        }
+    }
+
     async fn until_able_to_answer(&self) {
         // A node that joins knows no voters until the leader of `system` has added it. It can answer nothing before.
         let knows_voters = |group: &Arc<Group>| !group.status().voters.is_empty();

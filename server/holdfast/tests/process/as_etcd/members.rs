@@ -158,8 +158,12 @@ mod slow {
             drop((first, second));
             fs::remove_file(dir.join("a.log")).unwrap();
             first = a.start(dir, FORCE);
-            until_logged(a, dir, "ready to serve").await;
+            until_logged(a, dir, "this node serves clients").await;
+            assert!(!passes(a, "/health"));
+            let log = fs::read_to_string(dir.join("a.log")).unwrap();
+            assert!(!log.contains("ready to serve"), "{log}");
             second = b.start(dir, FORCE);
+            until_logged(a, dir, "ready to serve").await;
             until_logged(b, dir, "the cluster has a quorum").await;
             b.put("together").await;
             assert_eq!([cluster_id(a).await, cluster_id(b).await], [forced; 2]);
@@ -168,7 +172,7 @@ mod slow {
             drop((first, second));
             fs::remove_file(dir.join("a.log")).unwrap();
             first = a.start(dir, "");
-            until_logged(a, dir, "ready to serve").await;
+            until_logged(a, dir, "this node serves clients").await;
             drop(first);
             let _first = a.start(dir, FORCE);
             a.until_lists(&all[..1]).await;
