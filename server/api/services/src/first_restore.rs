@@ -43,6 +43,9 @@ type Failure = Box<dyn std::error::Error + Send + Sync>;
 const NO_USERS: &str = "authentication was on where this backup was made, but it has no users, so every client could read \
     its keys. Use a snapshot that was saved with --all, or restore by hand into another new cluster";
 
+const NEWEST_IS_LOST: &str = "only a lost member had etcd's newest state. To take this member's, move its etcd-member-N/ into an \
+    empty data directory as member/, and start with --force-new-cluster";
+
 /// Opens the state of a stopped etcd. It blocks.
 pub type OpenSource = Arc<dyn Fn() -> Result<Source, Failure> + Send + Sync>;
 
@@ -51,6 +54,8 @@ pub struct FirstRestore {
     /// `None` if only other nodes have the data.
     origin: Option<Origin>,
     request: Request,
+    /// The process restarts after the restore, so it lets no client in.
+    is_followed_by_restart: bool,
 }
 
 enum Origin {
@@ -60,9 +65,10 @@ enum Origin {
 
 impl FirstRestore {
     /// Returns the restore that continues a stopped etcd. Without `open`, the node only waits for it.
-    pub fn of_etcd(open: Option<OpenSource>) -> Self {
+    pub fn of_etcd(open: Option<OpenSource>, is_followed_by_restart: bool) -> Self {
         Self {
             origin: open.map(Origin::Etcd),
+            is_followed_by_restart,
             request: Request {
                 keep_leases: true,
                 // A watch that has seen etcd's last revision resumes at this one.
@@ -88,6 +94,7 @@ impl FirstRestore {
         let location = from.parse().map_err(|why| format!("restore.from: {why}"))?;
         Ok(Some(Self {
             origin: Some(Origin::Backup(Box::new(config.clone()), location)),
+            is_followed_by_restart: false,
             request: Request {
                 at,
                 history: config.history.clone(),
@@ -116,6 +123,7 @@ impl FirstRestore {
             loop {
                 let changed = cluster.0.access.policies.next_change_of_system();
                 match Self::advance(asks.as_ref(), &cluster).await {
+                    Ok(true) if asks.as_ref().is_some_and(|it| it.is_followed_by_restart) => return,
                     Ok(true) => return cluster.hold(None),
                     Err(error) if cluster.0.port.is_held() => {
                         cluster.hold(Some(waiting_text(&error.to_string())))
@@ -159,7 +167,9 @@ impl FirstRestore {
         written_at: i64,
     ) -> Result<(), Failure> {
         let (context, registry) = (&cluster.0, &cluster.0.registry);
-        if written_at == 0 && !cluster.is_empty().await? {
+        // All founders hold their clients until etcd's data is in, so only a recovery can have raised a revision.
+        let is_of_backup = matches!(self.origin, Some(Origin::Backup(..)));
+        if is_of_backup && written_at == 0 && !cluster.is_empty().await? {
             let over = FirstRestoreRecord {
                 is_over: true,
                 ..record
@@ -173,6 +183,9 @@ impl FirstRestore {
             return Ok(());
         }
         let Some(origin) = &self.origin else {
+            if cluster.is_recovered() {
+                return Err(NEWEST_IS_LOST.into());
+            }
             return Ok(());
         };
         let me = context.config.node.id;
@@ -249,7 +262,14 @@ impl FirstRestore {
                 self.survey_file(source).await?
             }
         };
-        let mut plan = plan(backup, &live, &self.request)?;
+        // A recovery raises the revision of an empty keyspace too, which then seems to have data.
+        let replace = matches!(origin, Origin::Etcd(_)) && cluster.is_recovered();
+        let request = Request {
+            replace,
+            no_undo: replace,
+            ..self.request.clone()
+        };
+        let mut plan = plan(backup, &live, &request)?;
         let checked = load::check(&mut plan, cluster).await;
         checked.map_err(|(keyspace, why)| format!("keyspace {keyspace:?}: {why}"))?;
         plan.to_string()
@@ -326,7 +346,7 @@ fn plan(mut backup: Backup, live: &Live, request: &Request) -> Result<Plan, Fail
         |it: &LiveKeyspace| it.revision != Some(1) && !it.record.restored_from.is_empty();
     backup
         .keyspaces
-        .retain(|it| !live.keyspaces.get(&it.target).is_some_and(is_loaded));
+        .retain(|it| request.replace || !live.keyspaces.get(&it.target).is_some_and(is_loaded));
     let request = Request {
         users,
         ..request.clone()

@@ -30,7 +30,7 @@ pub use self::{
     access::{Access, AccessError},
     context::ServiceContext,
     etcd::{kv::large_reads::LargeReads, watch::budget::WatchBudget},
-    first_restore::FirstRestore,
+    first_restore::{FirstRestore, OpenSource},
     forward::connections::Forwarder,
     port::{metrics_port::MetricsPort, phase::PortState},
     server::{serve_clients, serve_forwarded},

@@ -61,6 +61,8 @@ pub const BODY_STALL_MAX: Duration = Duration::from_secs(30);
 pub const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(10);
 /// How long a request waits for an existing keyspace to start on this node, plus the distance. At the bound: refused.
 pub const KEYSPACE_START_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Most transactions of one replay, which share a log entry. Beyond: the request is refused.
+pub const REPLAY_TXNS_MAX: usize = 2_048;
 /// Bytes by which a restored key with its value may exceed the largest request. Beyond: the restore is refused.
 pub const RESTORE_RECORD_OVERHEAD_BYTES: u64 = 64;
 /// Zones and nodes whose loss one what-if request may simulate. At the bound: refused.
@@ -175,3 +177,5 @@ pub const CLIENT_WRITE_STALL_MAX: Duration = Duration::from_secs(60);
 pub const FIRST_RESTORE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause of a node whose attempt at the first restore has failed.
 pub const FIRST_RESTORE_RETRY_AFTER: Duration = Duration::from_secs(5);
+/// The interval at which the first restore logs its progress.
+pub const FIRST_RESTORE_PROGRESS_INTERVAL: Duration = Duration::from_secs(2);

@@ -26,6 +26,7 @@ mod compression;
 mod connections;
 mod dial;
 mod each_peer;
+pub mod etcd_meeting;
 pub mod evidence;
 mod forward;
 #[cfg(test)]

@@ -44,6 +44,9 @@ pub enum StartError {
     /// A key for tokens or the audit file cannot be used.
     #[error(transparent)]
     Access(#[from] holdfast_api::AccessError),
+    /// etcd's directory cannot be taken over.
+    #[error(transparent)]
+    Import(#[from] holdfast_import::Error),
     /// A setting of the first restore is invalid. The text names it.
     #[error("{0}")]
     Restore(String),
@@ -62,7 +65,9 @@ impl StartError {
             Self::Identity(error) => error.cause(),
             Self::Log(error) => error.into(),
             Self::Quarantine(error) => Cause::of(error),
+            Self::Import(holdfast_import::Error::Io { source, .. }) => Cause::of(source),
             Self::Detector(_)
+            | Self::Import(_)
             | Self::Serve(_)
             | Self::Peers(_)
             | Self::Vote(_)

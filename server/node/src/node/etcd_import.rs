@@ -7,6 +7,7 @@
 //!
 //! - While `member/` is in its place, each start reads it and meets again, because etcd may have run meanwhile.
 //! - Afterwards, a start continues from `etcd-import.json`. The load is the cluster's first restore.
+//! - A large load would fill all caches with data that no client has asked for. So it runs with small ones.
 
 mod meeting;
 
@@ -17,14 +18,16 @@ use std::{
 };
 
 use holdfast_api::{FirstRestore, MetricsPort, OpenSource};
-use holdfast_config::{Config, EtcdDirectory};
+use holdfast_config::{Config, EtcdDirectory, MemoryBudgets};
+use holdfast_host::Cause;
 use holdfast_identity::{Contents, DataDir, Identity, read_json, replace_identity, write_json};
 use holdfast_import::{Agreement, Directory, Error, Offer, Record, marker};
 use holdfast_net::tls::NodeTls;
 use holdfast_proto::v1::{Member, MemberState, Roster};
 use serde::{Deserialize, Serialize};
 
-use super::{StartError, admission};
+use super::{Inner, NodeFailure, StartError, admission};
+use crate::limits;
 
 const FILE: &str = "etcd-import.json";
 const FORMAT: u32 = 1;
@@ -39,6 +42,8 @@ pub(super) struct Import {
     wal_dir: Option<PathBuf>,
     /// The node may have run with the incarnation of its offer, so that is never used again.
     has_identity: bool,
+    /// The database is large, and this node has not seen the end of its load.
+    has_small_caches: bool,
 }
 
 /// Returns whether the next start takes its members from etcd's directory.
@@ -51,7 +56,7 @@ pub(super) fn is_due(dir: &Path) -> bool {
 /// Opens the data directory, after taking it over from etcd if need be. Also returns the import with which its
 /// cluster began.
 pub(super) async fn open_data_dir(
-    config: &Config,
+    config: &mut Config,
     tls: &NodeTls,
     probes: &MetricsPort,
 ) -> Result<(Arc<DataDir>, Option<Import>), StartError> {
@@ -74,7 +79,45 @@ pub(super) async fn open_data_dir(
     let roster = data.identity().roster.unwrap_or_default();
     let is_of_this_cluster = |it: &Agreement| roster.continues(it.id());
     let import = import.filter(|it| it.record.agreement.as_ref().is_some_and(is_of_this_cluster));
+    if import.as_ref().is_some_and(|it| it.has_small_caches) {
+        shrink_caches(config);
+    }
     Ok((Arc::new(data), import))
+}
+
+fn shrink_caches(config: &mut Config) {
+    let limit = config
+        .limits
+        .memory_bytes
+        .min(limits::IMPORT_MEMORY_BYTES_MAX);
+    let budgets = MemoryBudgets::within(limit, config.limits.request_bytes_max);
+    config.limits.memory_bytes = limit;
+    config.storage.table_bytes_max = budgets.write_buffer as u64;
+    config.storage.cache_bytes = budgets.read_cache as u64;
+}
+
+impl Inner {
+    /// Runs this node's part of the first restore. If that had small caches, the node then restarts with its usual ones.
+    pub(super) async fn load(
+        &self,
+        first_restore: impl Future<Output = ()>,
+        import: Option<Import>,
+    ) {
+        first_restore.await;
+        let Some(mut import) = import.filter(|it| it.has_small_caches) else {
+            return;
+        };
+        import.has_small_caches = false;
+        self.stop_groups().await;
+        match tokio::task::block_in_place(|| write_json(self.context.data.path(), FILE, &import)) {
+            Ok(()) => self.end_with(NodeFailure {
+                cause: Cause::Other,
+                why: "etcd's data is loaded, so the caches can have their usual size".to_owned(),
+                needs_restart: true,
+            }),
+            Err(error) => self.fail(&error.into()),
+        }
+    }
 }
 
 fn not_marked(dir: &Path, source: std::io::Error) -> Error {
@@ -94,6 +137,8 @@ async fn take_over(
 ) -> Result<(), StartError> {
     let dir = &config.node.data_dir;
     probes.waits_for("etcd's directory to be read".to_owned());
+    let bytes = fs::metadata(member.join("snap/db")).map_or(0, |it| it.len());
+    tracing::info!(dir = %member.display(), bytes, "reading etcd's directory");
     let directory = read(member, flags.wal_dir.clone()).await?;
     // Installers restore by replacing only member/. Any other one may be older than the node's data, or empty.
     if Contents::read(dir) != Contents::Nothing && !directory.is_restored {
@@ -123,6 +168,7 @@ async fn take_over(
         kept_as: marker::free_name(dir),
         wal_dir: flags.wal_dir.clone(),
         has_identity: false,
+        has_small_caches: bytes > limits::IMPORT_WITH_CACHES_BYTES_MAX,
     };
     write_json(dir, FILE, &import)?;
     import.record.agreement = Some(meeting::meet(config, &import.record, tls, probes).await?);
@@ -147,8 +193,6 @@ async fn take_over(
 /// Reads etcd's directory, and checks all keys as the load will.
 async fn read(member: PathBuf, wal_dir: Option<PathBuf>) -> Result<Directory, Error> {
     let file = member.join("snap/db");
-    let bytes = fs::metadata(&file).map_or(0, |it| it.len());
-    tracing::info!(dir = %member.display(), bytes, "reading etcd's directory");
     let reading = tokio::task::spawn_blocking(move || Directory::read(&member, wal_dir.as_deref()));
     let directory = reading.await.expect("no file makes the reader panic")?;
     let mut keys = 0;
@@ -209,7 +253,7 @@ impl Import {
             }
             Ok(directory.source)
         });
-        FirstRestore::of_etcd(is_agreed.then_some(open))
+        FirstRestore::of_etcd(is_agreed.then_some(open), self.has_small_caches)
     }
 }
 

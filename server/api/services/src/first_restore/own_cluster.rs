@@ -142,6 +142,11 @@ impl OwnCluster {
         }
     }
 
+    /// Returns whether a recovery has made this cluster from another one.
+    pub fn is_recovered(&self) -> bool {
+        !self.0.registry.members.now().former_cluster_ids.is_empty()
+    }
+
     /// Returns whether this node still runs a keyspace that the registry has dropped, such as the empty `default`.
     pub fn runs_dropped_keyspace(&self) -> Result<bool, ChangeError> {
         let system = self.0.registry.system().ok_or(ChangeError::NotRunning)?;

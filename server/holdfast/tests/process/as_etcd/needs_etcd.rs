@@ -1,5 +1,7 @@
 //! The way back: random writes go from Holdfast through a snapshot into a real etcd, and from there into Holdfast.
 
+mod directories;
+
 use std::{collections::BTreeMap, path::Path, process::Command};
 
 use holdfast_client::{Client, ErrorKind, KeyValue};

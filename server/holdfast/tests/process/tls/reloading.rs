@@ -62,7 +62,7 @@ fn sighup_does_not_end_a_node_that_starts_or_restarts_itself() {
             () = signalling => {}
             _ = cluster.until_voters(1, &[1, 3, 4]) => {}
         }
-        assert!(node.log().contains("the node restarts with its new id"));
+        assert!(node.log().contains("the node restarts itself"));
         cluster.node_mut(2).check_alive().unwrap();
     });
 }

@@ -13,7 +13,7 @@ use holdfast_client::{Client, Compare, Put};
 use holdfast_proto::etcdserverpb::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, cluster_client::ClusterClient,
 };
-use holdfast_server::exit::EXIT_NO_SPACE;
+use holdfast_server::{exit::EXIT_NO_SPACE, limits::IMPORT_WITH_CACHES_BYTES_MAX};
 use holdfast_testing::wait::holds_in;
 use holdfast_tls::authority::Holder;
 use rand::RngExt;
@@ -266,6 +266,53 @@ mod clusters {
 
     #[test]
     #[ignore = "needs etcd, etcdctl and etcdutl in PATH"]
+    fn a_member_that_is_forced_before_or_after_the_load_has_all_keys() {
+        run(async |_| {
+            let workdir = Workdir::new();
+            let (dir, all) = (workdir.path(), ["a", "b"].map(Machine::new));
+            let url = &all[0].client_url;
+            let etcd = all[0].start_real(dir, "");
+            all[0].put("key").await;
+            all[0]
+                .client()
+                .await
+                .put("large", vec![0; 200_000])
+                .await
+                .unwrap();
+            tool(
+                dir,
+                &format!("etcdctl --endpoints {url} snapshot save saved.db"),
+            );
+            drop(etcd);
+            fs::create_dir_all(all[1].path(dir, "member")).unwrap();
+            let restore = |flags| {
+                all.each_ref().map(|it| {
+                    it.restore(dir, "saved.db", &all);
+                    it.start(dir, flags)
+                })
+            };
+            let keys_when_forced = async || {
+                let _alone = all[0].start(dir, "--force-new-cluster");
+                state(&all[0].client().await).await.keys.len()
+            };
+
+            let running = restore("--max-request-bytes 100000");
+            let failures = all
+                .iter()
+                .map(|it| Box::pin(it.until_logged(dir, "the backup is not restored")));
+            futures_util::future::select_all(failures).await;
+            drop(running);
+            assert_eq!(keys_when_forced().await, 2);
+
+            let running = restore("");
+            all[0].put("later").await;
+            drop(running);
+            assert_eq!(keys_when_forced().await, 3);
+        });
+    }
+
+    #[test]
+    #[ignore = "needs etcd, etcdctl and etcdutl in PATH"]
     fn members_meet_over_tls_and_take_the_newest_state_whenever_they_are_killed() {
         run(async |rng| {
             let workdir = Workdir::new();
@@ -302,6 +349,15 @@ mod clusters {
             write_randomly(&client, rng).await;
             let expected = state(&client).await;
             drop((second, third));
+            // Free space at its end makes a database count as large.
+            for machine in &all[1..] {
+                let file = fs::File::options()
+                    .write(true)
+                    .open(machine.path(dir, "member/snap/db"));
+                file.unwrap()
+                    .set_len(IMPORT_WITH_CACHES_BYTES_MAX + 1)
+                    .unwrap();
+            }
             let before = all.each_ref().map(|it| hashes(&it.path(dir, "member")));
 
             let with_stranger = (start(1), all[2].start(dir, &tls(&all[2], "other")));
@@ -337,6 +393,7 @@ mod clusters {
                 assert_eq!(hashes(&machine.path(dir, "etcd-member-1")), before);
             }
             all[0].until_lists(&all).await;
+            all[1].until_logged(dir, r#"memory_limit="256 MiB""#).await;
         });
     }
 
