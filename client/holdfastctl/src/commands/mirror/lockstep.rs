@@ -104,7 +104,10 @@ pub(super) async fn run<'a>(
             return Err(stop("another mirror has taken over"));
         }
         End::TakenOver => warn("another mirror has taken over"),
-        End::Equal { keys, leases } => mirror.report_equal(keys, leases)?,
+        End::Equal { keys, leases } => {
+            leases::revoke(&mirror.destination, leases::ONLY_A_COPY).await?;
+            mirror.report_equal(keys, leases)?;
+        }
     }
     Ok(Code::Ok)
 }

@@ -7,16 +7,16 @@
 //!                                  all keys are compared here
 //! ```
 //!
-//! A destination with any other change is left as it is.
+//! A destination with any other change is left as it is. So is one after the switch: its applications end leases too.
 
 use std::{collections::BTreeSet, io, time::Duration};
 
-use holdfast_client::{Client, ErrorKind, Event, EventType, ServerKind};
+use holdfast_client::{Client, ErrorKind, Event, EventType};
 
 use super::{
     Lockstep, START_AGAIN,
     history::{by_revision, number_of},
-    leases::{self, Leases},
+    leases::{self, Leases, ONLY_A_COPY},
     read::{compaction_above, current_revision},
     stop,
 };
@@ -30,7 +30,8 @@ const SET_ASIDE_TIMEOUT: Duration = Duration::from_secs(60);
 impl Lockstep<'_> {
     /// Call it when the stores differ. Returns whether only leases have ended, so that the mirror can start again.
     pub(super) async fn recover_from_lapse(&mut self) -> Result<bool, Failure> {
-        if self.destination.server_kind() == ServerKind::Etcd || self.lapses == ATTEMPTS_MAX {
+        let mark = leases::granted_ttl(&self.destination, ONLY_A_COPY).await?;
+        if mark.is_none() || self.lapses == ATTEMPTS_MAX {
             return Ok(false);
         }
         let reached = current_revision(&self.destination).await?;

@@ -16,15 +16,21 @@ pub(super) const OF_CLAIM: [i64; 2] = [
     i64::from_be_bytes(*b"mirror:1"),
     i64::from_be_bytes(*b"mirror:2"),
 ];
+/// Marks a store that is only a copy, from its filling until the switch. No other store is ever filled again.
+pub(super) const ONLY_A_COPY: i64 = i64::from_be_bytes(*b"mirror:3");
+/// A copy that is this old may be in use without a switch.
+pub(super) const ONLY_A_COPY_TTL_SECONDS: i64 = 30 * 24 * 3_600;
 /// The time to live of a copy whose original has ended before the mirror has applied its keys.
 const ENDED_TTL_SECONDS: i64 = 60;
 /// Requests about leases that are in flight at the same time.
 const REQUESTS_RUNNING_MAX: usize = 64;
 
-/// Returns the ids of a store's leases, without those of a mirror's claim.
+/// Returns the ids of a store's leases, without a mirror's own.
 pub(super) async fn list(store: &Client) -> Result<BTreeSet<i64>> {
     let ids = store.leases().await?.leases.into_iter().map(|it| it.id);
-    Ok(ids.filter(|id| !OF_CLAIM.contains(id)).collect())
+    Ok(ids
+        .filter(|id| !OF_CLAIM.contains(id) && *id != ONLY_A_COPY)
+        .collect())
 }
 
 /// Returns the time to live that a lease was granted, or `None` if it does not exist.

@@ -19,7 +19,7 @@ use serde_json::json;
 
 use super::{
     Lockstep,
-    leases::{ask_each, ttl_of_copy},
+    leases::{ONLY_A_COPY, ONLY_A_COPY_TTL_SECONDS, ask_each, ttl_of_copy},
     read::{Pages, current_revision},
     stop,
 };
@@ -56,7 +56,9 @@ impl Lockstep<'_> {
         }
         // The leases come last, because their time runs until the mirror can renew them.
         let ttl_of = async |id| ttl_of_copy(&self.source, id).await.map(Some);
-        for (id, ttl) in ask_each(leases, ttl_of).await? {
+        let mut ttls = ask_each(leases, ttl_of).await?;
+        ttls.insert(ONLY_A_COPY, ONLY_A_COPY_TTL_SECONDS);
+        for (id, ttl) in ttls {
             let lease = LeaseRecord {
                 id,
                 ttl_seconds: ttl.unsigned_abs(),

@@ -51,6 +51,18 @@ fn a_destination_whose_leases_have_ended_is_filled_again() {
 }
 
 #[test]
+fn a_mirror_that_restarts_after_the_switch_revives_no_lock() {
+    between_two_clusters(|stores| {
+        let lease = stores.grant(600);
+        stores.output(&format!("src put lock held --lease {lease}"));
+        stores.switch();
+        stores.output(&format!("dst lease revoke {lease}"));
+        stores.exits(1, "--once");
+        assert_eq!(stores.output("dst get lock --prefix --count-only"), "0\n");
+    });
+}
+
+#[test]
 fn a_foreign_put_before_the_end_of_a_lease_is_left_alone() {
     leaves_alone("put mine 1");
 }
