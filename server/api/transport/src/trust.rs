@@ -151,10 +151,17 @@ impl Trust {
     ) -> Result<(), String> {
         self.check_owner(certificate, member, roster)?;
         self.check_signers(certificate, member)?;
-        if certificate.is_made_for_server()
-            || !roster.has_feature(features::AUTH)
-            || self.tls.calls_as_client()
+        if !roster.has_feature(features::AUTH) || self.tls.calls_as_client() {
+            return Ok(());
+        }
+        // Clients often have a shared host such as loopback too.
+        if let Err(why) = check(certificate, member, roster)
+            && !self.excludes_clients(certificate)
+            && !self.has_name_of_node(certificate, member, roster)
         {
+            return Err(why);
+        }
+        if certificate.is_made_for_server() {
             return Ok(());
         }
         let served = self.served_by(member, roster);
@@ -166,6 +173,18 @@ impl Trust {
             ));
         }
         Ok(())
+    }
+
+    /// Returns whether `member` serves, or this node calls, with the common name of this certificate.
+    fn has_name_of_node(
+        &self,
+        certificate: &Certificate,
+        member: &Member,
+        roster: &Roster,
+    ) -> bool {
+        let own = self.tls.for_calls.as_ref().and_then(|it| it.certificate());
+        let mut known = self.served_by(member, roster).into_iter().chain(own);
+        known.any(|it| it.common_name == certificate.common_name)
     }
 
     /// Refuses a certificate that a client or another node may have made for itself.

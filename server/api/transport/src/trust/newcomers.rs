@@ -189,9 +189,7 @@ impl Trust {
         if certificate.may_serve && check(certificate, member, roster).is_ok() {
             return true;
         }
-        let own = self.tls.for_calls.as_ref().and_then(|it| it.certificate());
-        let mut known = self.served_by(member, roster).into_iter().chain(own);
-        known.any(|it| it.common_name == certificate.common_name)
+        self.has_name_of_node(certificate, member, roster)
     }
 }
 

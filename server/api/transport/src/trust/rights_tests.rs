@@ -385,4 +385,13 @@ fn a_shared_host_lets_only_the_certificate_of_the_nodes_replace_a_member() {
     };
     assert!(proves("db-1"));
     assert!(!proves("ann"));
+
+    roster.features.push(features::AUTH.to_owned());
+    let may_call = |name| {
+        let certificate = fixture.issue(name, Usage::Both, &["10.0.0.1"]);
+        fixture
+            .trust
+            .check_caller(&certificate, &roster.members[1], &roster)
+    };
+    assert!(may_call("db-1").is_ok() && may_call("ann").is_err());
 }

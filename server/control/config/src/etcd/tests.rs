@@ -225,6 +225,12 @@ fn the_scheme_of_each_client_url_decides_on_tls() {
         &format!("{unused} --client-cert-auth"),
         "would check no client",
     );
+    let overridden = "--listen-client-urls https://127.0.0.1:1 --client-addr 127.0.0.1:2";
+    assert!(
+        config(&format!("{unused} {overridden}"))
+            .tls
+            .is_required_of_clients()
+    );
     let for_metrics = config(&format!(
         "{unused} --listen-metrics-urls https://127.0.0.1:3"
     ))
@@ -254,8 +260,10 @@ fn the_peer_url_that_etcd_has_recorded_counts_unless_it_is_the_default() {
 
 #[test]
 fn a_peer_port_with_http_stays_open_unless_a_flag_promises_to_close_it() {
-    let files = "--peer-cert-file c --peer-key-file k --peer-trusted-ca-file ca";
+    let files = "--peer-cert-file c --peer-key-file k";
     let open = config(files);
+    let files = format!("{files} --peer-trusted-ca-file ca");
+    assert!(config(&files).tls.is_required_of_peers());
     assert!(open.tls.serves_peers() && !open.tls.is_required_of_peers());
     assert_eq!(open.node.advertise_peer_url, "http://localhost:2380");
     for closing in ["--peer-client-cert-auth", "--peer-cert-allowed-cn a"] {

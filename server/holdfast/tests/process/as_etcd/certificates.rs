@@ -168,7 +168,7 @@ mod slow {
             let (dir, all) = (workdir.path(), ["a", "b"].map(Machine::new));
             write_certificates(dir);
             let members = initial_cluster(&all);
-            let with_files = format!("{members} {SHARED} --peer-trusted-ca-file ca.pem");
+            let with_files = format!("{members} {SHARED}");
             let _processes = [all[0].start(dir, &with_files), all[1].start(dir, &members)];
             all[0].put("key").await;
         });

@@ -7,7 +7,8 @@ use holdfast_settings::value::split;
 use super::{Translation, urls};
 
 /// The settings that promise that only some nodes can use the peer port.
-const CLOSING_PEER_PORT: [&str; 3] = [
+const CLOSING_PEER_PORT: [&str; 4] = [
+    "peer-trusted-ca-file",
     "peer-client-cert-auth",
     "peer-cert-allowed-cn",
     "peer-cert-allowed-hostname",
@@ -52,9 +53,12 @@ impl Translation<'_> {
         self.set(&flag("cert-self-signed"), &value.text, Some(value));
     }
 
-    /// Keeps the client port open if all its URLs have `http`.
+    /// Keeps the client port open if all its URLs have `http`, and only etcd's flags give it a certificate.
     fn client_certificate(&mut self) {
-        if self.has_https("client-addr") {
+        let listed = self.value("listen-client-urls");
+        let lists_https = listed.is_some_and(|it| split(&it.text).any(urls::has_tls));
+        let is_of_variable = self.is_on("cert-file") && !self.given.flags.contains_key("cert-file");
+        if self.has_https("client-addr") || lists_https || is_of_variable {
             return;
         }
         if let Some(promise) = self.value("client-cert-auth").filter(|it| !it.is_off()) {
