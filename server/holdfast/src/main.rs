@@ -177,7 +177,7 @@ fn start(source: &Source, check: bool) -> ExitCode {
                 .downcast_ref()
                 .is_some_and(|failure: &NodeFailure| failure.needs_restart) =>
         {
-            tracing::info!("{error}; the node restarts with its new id");
+            tracing::info!("{error}; the node restarts itself");
             logging::flush();
             tracing::error!(
                 "the node cannot restart itself; start it again: {}",
