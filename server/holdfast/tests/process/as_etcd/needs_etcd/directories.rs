@@ -293,7 +293,9 @@ mod clusters {
             };
             let keys_when_forced = async || {
                 let _alone = all[0].start(dir, "--force-new-cluster");
-                state(&all[0].client().await).await.keys.len()
+                // Each attempt has a new client, because the cluster gets a new id meanwhile.
+                let read = async || all[0].client().await.get("").prefix().await;
+                until_ok("the member serves alone", read).await.count
             };
 
             let running = restore("--max-request-bytes 100000");
