@@ -187,10 +187,14 @@ impl Inner {
         // Wait until peers accept this data directory, so that an old copy cannot overwrite the member's addresses.
         self.context.standing.until(Outward::takes_part).await;
         let own_values = |member: &mut Member| {
-            if !node.name.is_empty() {
+            // A default was taken from the roster on disk, which may be older than the record.
+            let defaulted = &self.context.config.defaulted;
+            if !node.name.is_empty() && !defaulted.name {
                 member.name.clone_from(&node.name);
             }
-            member.zone.clone_from(&node.zone);
+            if !defaulted.zone {
+                member.zone.clone_from(&node.zone);
+            }
             if !self.context.config.cluster.fixed_peer_urls {
                 member.peer_url.clone_from(&node.advertise_peer_url);
             }

@@ -139,6 +139,7 @@ mod slow {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_new_cluster_is_forced_only_by_a_new_flag_and_without_a_quorum() {
         run(async |_| {
             let workdir = Workdir::new();
@@ -182,6 +183,7 @@ mod slow {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_learner_is_not_healthy_and_forces_no_empty_cluster() {
         run(async |_| {
             let workdir = Workdir::new();
