@@ -4,6 +4,6 @@
 pub const RECORD_BYTES_MAX: u64 = 256 << 20;
 /// Bytes of the log entries that etcd's database lacks. etcd writes it ten times a second. Beyond: etcd must apply them.
 pub const TAIL_BYTES_MAX: usize = 64 << 20;
-/// Entries that two members compare, for each power of two of their distance from the log's end. Beyond: the oldest
-/// is left out.
+/// Entries that two members compare, for each power of two of their distance from the log's end. Beyond: the second
+/// oldest is left out.
 pub const MARKS_PER_LEVEL_MAX: usize = 16;

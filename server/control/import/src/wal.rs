@@ -209,7 +209,8 @@ impl Log {
         if entry.kind == NORMAL && !entry.data.is_empty() {
             let level = self.marks.entry(index.trailing_zeros()).or_default();
             if level.len() == limits::MARKS_PER_LEVEL_MAX {
-                level.pop_front();
+                // The first stays, for a member that has only the beginning of this log.
+                level.remove(1);
             }
             level.push_back((index, crc32c::crc32c(&entry.data)));
         }

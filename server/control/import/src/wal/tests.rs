@@ -90,7 +90,9 @@ fn a_member_that_is_far_behind_shares_marks_with_the_newest() {
     };
     let newest = marks(5000);
     assert!(newest.len() < 200);
-    assert!(marks(300).keys().any(|index| newest.contains_key(index)));
+    for last in [9, 300] {
+        assert!(marks(last).keys().any(|index| newest.contains_key(index)));
+    }
 }
 
 #[test]
