@@ -168,7 +168,7 @@ fn a_node_is_ready_only_as_a_voter_that_its_peers_reach() {
         until_ready(cluster.node(3)).await;
         assert_eq!(votes(cluster.node(1), 4).await, 6);
 
-        // A node that nobody reaches can read only while it lacks no entry.
+        // The leader cannot send entries to the new address, so the node must have them all before it moves.
         until("its former id is removed", PATIENCE, async || {
             let list = client.node_list().await.map_err(|it| it.to_string())?;
             let is_over = list.is_settled && list.members.len() == 3;
