@@ -8,8 +8,9 @@ use holdfast_proto::{
     authpb::{Permission, UserAddOptions},
     etcdserverpb::{self as pb, AuthStatusResponse, KeyspacePermission},
     v1::{
-        BackupAccounts, BackupAccountsRequest, GetDefaultKeyspaceRequest, RotateSecretRequest,
-        SetDefaultKeyspaceRequest,
+        BackupAccounts, BackupAccountsRequest, GetDefaultKeyspaceRequest, GrantRightRequest,
+        ListRightsRequest, RaiseAuthRevisionRequest, RevokeRightRequest, Right,
+        RotateSecretRequest, SetDefaultKeyspaceRequest,
     },
 };
 
@@ -47,7 +48,8 @@ impl Client {
         self.run(pb::AuthStatusRequest {}).await
     }
 
-    /// Returns all users and roles, including password hashes. Requires the role `root`. etcd does not support this.
+    /// Returns all users and roles, including password hashes. Requires the role `root` or the right `backup`. etcd
+    /// does not support this.
     pub async fn accounts(&self) -> Result<BackupAccounts> {
         self.run(Confirmed(BackupAccountsRequest {})).await
     }
@@ -61,6 +63,12 @@ impl Client {
     /// etcd does not support this.
     pub async fn auth_rotate_secret(&self) -> Result<()> {
         self.run(RotateSecretRequest {}).await.map(drop)
+    }
+
+    /// Raises the auth revision above that of another cluster, so that none of its tokens becomes valid here. All tokens
+    /// that the operator's key has signed become invalid. etcd does not support this.
+    pub async fn auth_raise_revision(&self, above: u64) -> Result<()> {
+        self.run(RaiseAuthRevisionRequest { above }).await.map(drop)
     }
 
     /// Signs in and returns an auth token, for requests that do not go through this library.
@@ -212,6 +220,31 @@ impl Client {
             perm: Some(perm),
         };
         Ok(answer.perm.into_iter().map(in_default).collect())
+    }
+
+    /// Returns the rights of a role. With etcd and with older nodes, no role has any.
+    pub async fn role_rights(&self, role: &str) -> Result<Vec<Right>> {
+        if self.server_kind() == ServerKind::Etcd {
+            return Ok(Vec::new());
+        }
+        let role = role.to_owned();
+        match self.run(ListRightsRequest { role }).await {
+            Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => Ok(Vec::new()),
+            answer => Ok(answer?.rights),
+        }
+    }
+
+    /// Grants a role a right, such as [`Right::BACKUP`]. The cluster needs the feature `rights`. etcd does not support
+    /// this.
+    pub async fn role_grant_right(&self, role: &str, right: Right) -> Result<()> {
+        let (role, right) = (role.to_owned(), Some(right));
+        self.run(GrantRightRequest { role, right }).await.map(drop)
+    }
+
+    /// Revokes a right from a role. This also ends the running snapshots that needed it.
+    pub async fn role_revoke_right(&self, role: &str, right: Right) -> Result<()> {
+        let (role, right) = (role.to_owned(), Some(right));
+        self.run(RevokeRightRequest { role, right }).await.map(drop)
     }
 
     /// Grants a role a permission in this client's keyspace. It replaces an existing permission for the same range. The

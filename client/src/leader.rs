@@ -87,7 +87,7 @@ impl Leader {
                         leader.term.store(status.raft_term, Ordering::Relaxed);
                     }
                 }
-                // Only root may call `Status`, so do not try again in this term.
+                // This user may not call `Status`, so do not try again in this term.
                 Ok(Err(refusal)) if refusal.code() == tonic::Code::PermissionDenied => {
                     leader.term.store(term, Ordering::Relaxed)
                 }

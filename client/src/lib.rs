@@ -128,6 +128,7 @@ pub use holdfast_proto::{
     etcdserverpb::{AlarmType, WatchResponse, alarm_request::AlarmAction, compare::CompareResult},
     metadata::{CLIENT_ID, KEYSPACE, REQUEST_SEQ, RETRY},
     mvccpb::{Event, KeyValue, event::EventType},
+    v1::{Right, RightKind},
 };
 pub use holdfast_tls::{FileError as TlsFileError, Files as TlsFiles};
 pub use key_range::prefix_end;

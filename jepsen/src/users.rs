@@ -54,7 +54,7 @@ pub struct UserArgs {
     /// With --users: how the load signs in [default: simple]
     #[arg(long, global = true, value_enum, value_name = "HOW")]
     sign_in: Option<SignIn>,
-    /// For an existing cluster: sign in as this user, who needs the role root
+    /// For an existing cluster: sign in as this user, who needs the role root, or for a drill the right operate
     #[arg(long, global = true, env = "HOLDFAST_USER", hide_env_values = true, value_parser = name_and_password, value_name = "NAME:PASSWORD")]
     user: Option<(String, String)>,
 }

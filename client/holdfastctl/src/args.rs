@@ -5,6 +5,7 @@
 mod bench;
 pub mod examples;
 mod global;
+mod password_file;
 mod values;
 
 use std::{ffi::OsString, time::Duration};
@@ -232,8 +233,8 @@ pub struct CompactArgs {
 
 #[derive(Debug, ClapArgs)]
 pub struct StatusArgs {
-    /// Exit with code 6 if a keyspace is at risk or refuses writes, if a backup is not healthy, or if the endpoints
-    /// belong to different clusters
+    /// Exit with code 6 if a keyspace is at risk or refuses writes, if a backup is not healthy, if a restore is
+    /// unfinished, or if the endpoints belong to different clusters
     #[arg(long)]
     pub check: bool,
     /// Show the Raft state of the keyspace on each node: leader, term, index and revision

@@ -56,8 +56,17 @@ impl Args {
         });
         let matches = command.get_matches();
         let mut args = Self::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-        let has_zone_flag = matches.value_source("zone") == Some(ValueSource::CommandLine);
-        if has_zone_flag && matches!(&args.command, Command::Keyspace(it) if it.omits_zones()) {
+        let is_flag = |id: &str| matches.value_source(id) == Some(ValueSource::CommandLine);
+        // A password on the command line takes precedence over one of the environment, in either form.
+        let user = args.global.user.as_deref().unwrap_or_default();
+        let has_password_flag = is_flag("password") || (is_flag("user") && user.contains(':'));
+        // Without a user, as with a certificate, the variable is not needed.
+        if (has_password_flag || user.is_empty()) && !is_flag("password_file") {
+            args.global.password_file = None;
+        } else if is_flag("password_file") && !is_flag("password") {
+            args.global.password = None;
+        }
+        if is_flag("zone") && matches!(&args.command, Command::Keyspace(it) if it.omits_zones()) {
             eprintln!(
                 "holdfastctl: --zone only chooses the node to ask; to limit where the data lives, use --zones"
             );

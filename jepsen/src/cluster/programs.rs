@@ -26,6 +26,7 @@ pub fn holdfastctl(cluster: &dyn Cluster) -> Command {
     command.args(crate::tls::client_flags());
     if let Some((name, password)) = crate::users::operator() {
         command.envs([("HOLDFAST_USER", name), ("HOLDFAST_PASSWORD", password)]);
+        command.env_remove("HOLDFAST_PASSWORD_FILE");
     }
     command
 }

@@ -6,7 +6,7 @@ use clap::{Args as ClapArgs, ValueEnum};
 use holdfast_client::{Client, ClientBuilder, TlsFiles};
 use holdfast_tls::{Credentials, Dialer, FileError};
 
-use super::{duration, values::one_zone};
+use super::{duration, password_file, values::one_zone};
 use crate::{encoding::Encoding, exit::Failure, output::Format};
 
 #[derive(Debug, ClapArgs)]
@@ -49,6 +49,14 @@ pub struct Global {
         value_name = "PASSWORD"
     )]
     pub password: Option<String>,
+    /// Read the password of --user from this file, which has one line
+    #[arg(
+        long,
+        global = true,
+        env = "HOLDFAST_PASSWORD_FILE",
+        value_name = "FILE"
+    )]
+    pub password_file: Option<PathBuf>,
     #[arg(skip)]
     pub token: Option<http::HeaderValue>,
     /// Keyspace to use [default: that of the user, or default]
@@ -92,8 +100,19 @@ impl Global {
         }
     }
 
-    /// Splits `--user NAME:PASSWORD` into name and password. Prompts for the password if none is given.
+    /// Splits `--user NAME:PASSWORD` into name and password. Reads the password from its file, or prompts for it.
     pub fn complete_user(&mut self) -> Result<(), Failure> {
+        if let Some(path) = &self.password_file {
+            if self.user.is_none() {
+                return Err(Failure::usage("--password-file needs --user"));
+            }
+            if self.password.is_some() {
+                return Err(Failure::usage(
+                    "give only one of --password and --password-file, or of their variables",
+                ));
+            }
+            self.password = Some(password_file::read(path)?);
+        }
         if let Some(user) = &self.user {
             let (name, password) = name_and_password(user, self.password.as_deref())?;
             (self.user, self.password) = (Some(name), Some(password));

@@ -41,7 +41,7 @@ pub enum AccessCommand {
     /// Add users and give them roles
     #[command(subcommand, after_help = USER_EXAMPLES)]
     User(UserCommand),
-    /// Add roles and give them permissions
+    /// Add roles and give them permissions and rights
     #[command(subcommand, after_help = role::EXAMPLES)]
     Role(role::RoleCommand),
 }
@@ -81,7 +81,7 @@ pub enum UserCommand {
     /// Show the roles and the default keyspace of a user
     Get {
         name: String,
-        /// Also show the permissions of each role
+        /// Also show the permissions and rights of each role
         #[arg(long)]
         detail: bool,
     },

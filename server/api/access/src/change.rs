@@ -7,6 +7,7 @@ use holdfast_proto::{
     authpb::Permission,
     etcdserverpb::KeyspacePermission,
     registry::{PolicyRecord, RoleRecord, UserRecord},
+    v1::{Right, RightKind},
 };
 
 use crate::{ROOT, Refusal, limits};
@@ -18,6 +19,12 @@ pub enum Change {
     Enable,
     Disable,
     RotateSecret,
+    /// The operator's key may have signed tokens of another cluster, whose revisions this change passes. With such a
+    /// key, it must end all tokens.
+    RaiseRevision {
+        above: u64,
+        ends_tokens: bool,
+    },
     AddUser {
         user: String,
         password_hash: String,
@@ -58,6 +65,14 @@ pub enum Change {
         keyspace: String,
         key: Bytes,
         end: Bytes,
+    },
+    GrantRight {
+        role: String,
+        right: Right,
+    },
+    RevokeRight {
+        role: String,
+        right: Right,
     },
 }
 
@@ -111,6 +126,22 @@ fn place(given: &KeyspacePermission) -> (&str, &[u8], &[u8]) {
     }
 }
 
+fn is_valid(right: &Right) -> bool {
+    match right.kind() {
+        RightKind::Unspecified => false,
+        RightKind::Own => !right.keyspace.is_empty(),
+        // They hold in the whole cluster, so a keyspace would look like a limit and be none.
+        RightKind::Monitor | RightKind::Backup | RightKind::Operate => right.keyspace.is_empty(),
+    }
+}
+
+/// Returns where a right is among the sorted rights of a role, or where it belongs.
+fn search(rights: &[Right], right: &Right) -> Result<usize, usize> {
+    rights.binary_search_by_key(&(right.kind, &right.keyspace), |held| {
+        (held.kind, &held.keyspace)
+    })
+}
+
 impl Change {
     /// Applies this change to a record. If it is refused, the record must not be stored.
     pub fn apply(&self, record: &mut PolicyRecord) -> Result<(), Refusal> {
@@ -133,6 +164,18 @@ impl Change {
                 refuse_if(has_default_keyspaces(record), Refusal::HasDefaultKeyspaces)?;
                 record.is_enabled = false;
                 end_tokens_before(record, next);
+            }
+            Self::RaiseRevision { above, ends_tokens } => {
+                refuse_if(
+                    *above >= limits::RAISED_REVISION_MAX,
+                    Refusal::InvalidManagement,
+                )?;
+                let raised = next.max(above + 1);
+                record.revision = raised;
+                if *ends_tokens || !is_enabled {
+                    end_tokens_before(record, raised);
+                }
+                return Ok(());
             }
             Self::RotateSecret => {
                 record.secret = new_secret();
@@ -247,6 +290,19 @@ impl Change {
                     .position(|held| place(held) == (keyspace, key, end));
                 permissions.remove(at.ok_or(Refusal::PermissionNotGranted)?);
             }
+            Self::GrantRight { role, right } => {
+                refuse_if(!is_valid(right), Refusal::InvalidRight)?;
+                let rights = &mut role_mut(record, role)?.rights;
+                match search(rights, right) {
+                    Ok(_) => return Ok(()),
+                    Err(at) => rights.insert(at, right.clone()),
+                }
+            }
+            Self::RevokeRight { role, right } => {
+                let rights = &mut role_mut(record, role)?.rights;
+                let at = search(rights, right).or(Err(Refusal::RightNotGranted))?;
+                rights.remove(at);
+            }
         }
         record.revision = next;
         Ok(())
@@ -259,6 +315,7 @@ impl fmt::Display for Change {
         match self {
             Self::Enable => write!(f, "enable authentication"),
             Self::Disable => write!(f, "disable authentication"),
+            Self::RaiseRevision { above, .. } => write!(f, "raise the auth revision above {above}"),
             Self::RotateSecret => write!(f, "rotate the secret of tokens"),
             Self::AddUser { user, .. } => write!(f, "add user {user}"),
             Self::DeleteUser { user } => write!(f, "delete user {user}"),
@@ -282,6 +339,8 @@ impl fmt::Display for Change {
             Self::RevokePermission { role, .. } => {
                 write!(f, "revoke a permission from role {role}")
             }
+            Self::GrantRight { role, right } => write!(f, "grant right {right} to role {role}"),
+            Self::RevokeRight { role, right } => write!(f, "revoke right {right} from role {role}"),
         }
     }
 }

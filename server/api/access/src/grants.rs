@@ -6,6 +6,7 @@ use bytes::Bytes;
 use holdfast_proto::{
     authpb::{Permission, permission::Type},
     etcdserverpb::KeyspacePermission,
+    v1::{Right, RightKind},
 };
 
 use crate::{Mode, Use};
@@ -14,6 +15,8 @@ use crate::{Mode, Use};
 #[derive(Debug, Default)]
 pub struct Grants {
     is_root: bool,
+    reads_all_keys: bool,
+    rights: Vec<Right>,
     keyspaces: HashMap<String, KeyspaceGrants>,
 }
 
@@ -67,11 +70,15 @@ impl Grants {
     pub(crate) fn root() -> Self {
         Self {
             is_root: true,
-            keyspaces: HashMap::new(),
+            reads_all_keys: true,
+            ..Self::default()
         }
     }
 
-    pub(crate) fn of<'a>(permissions: impl Iterator<Item = &'a KeyspacePermission>) -> Self {
+    pub(crate) fn of<'a>(
+        permissions: impl Iterator<Item = &'a KeyspacePermission>,
+        rights: Vec<Right>,
+    ) -> Self {
         let mut keyspaces = HashMap::<String, KeyspaceGrants>::new();
         for KeyspacePermission { keyspace, perm } in permissions {
             let Some(permission) = perm else { continue };
@@ -90,6 +97,9 @@ impl Grants {
         }
         Self {
             is_root: false,
+            // The verification of a backup compares it with the live keys.
+            reads_all_keys: rights.contains(&Right::BACKUP),
+            rights,
             keyspaces,
         }
     }
@@ -99,6 +109,27 @@ impl Grants {
         self.is_root
     }
 
+    /// Returns whether the caller may read every key of every keyspace.
+    pub fn reads_all_keys(&self) -> bool {
+        self.reads_all_keys
+    }
+
+    /// Returns whether the caller is root, or has one of these rights. `own` must be for `keyspace`.
+    pub fn has_right(&self, kinds: &[RightKind], keyspace: &str) -> bool {
+        let fits = |right: &Right| {
+            let applies_here = right.kind() != RightKind::Own || right.keyspace == keyspace;
+            applies_here && kinds.contains(&right.kind())
+        };
+        self.is_root || self.rights.iter().any(fits)
+    }
+
+    fn needs_no_permission(&self, mode: Mode) -> bool {
+        match mode {
+            Mode::Read => self.reads_all_keys,
+            Mode::Write => self.is_root,
+        }
+    }
+
     /// Returns whether the caller has any permission in a keyspace.
     pub fn reaches(&self, keyspace: &str) -> bool {
         self.is_root || self.keyspaces.contains_key(keyspace)
@@ -106,7 +137,7 @@ impl Grants {
 
     /// Returns whether the caller may access every key of `used`.
     pub fn allows(&self, keyspace: &str, used: Use<'_>) -> bool {
-        self.is_root
+        self.needs_no_permission(used.mode)
             || (self.granted(keyspace, used.mode)).is_some_and(|it| it.contain(used.key, used.end))
     }
 
@@ -114,7 +145,7 @@ impl Grants {
     /// exclusive, and `None` is no end.
     pub fn ranges(&self, keyspace: &str, mode: Mode) -> &[Range] {
         static ALL: [Range; 1] = [(Bytes::from_static(b"\0"), None)];
-        if self.is_root {
+        if self.needs_no_permission(mode) {
             return &ALL;
         }
         self.granted(keyspace, mode).map_or(&[], |it| &it.0)
@@ -167,7 +198,7 @@ mod tests {
                 keyspace: "a".into(),
                 perm: Some(Permission { perm_type: Type::Read.into(), key: key.clone().into(), range_end: end.clone().into() }),
             });
-            let grants = Grants::of(permissions.collect::<Vec<_>>().iter());
+            let grants = Grants::of(permissions.collect::<Vec<_>>().iter(), Vec::new());
             let all_keys = (0..64u8).flat_map(|n| (1..=3).map(move |length| [n % 4, n / 4 % 4, n / 16][..length].to_vec()));
             let mut asked = all_keys.filter(|candidate| holds(&key, &end, candidate));
             let expected = asked.all(|candidate| given.iter().any(|(key, end)| holds(key, end, &candidate)));

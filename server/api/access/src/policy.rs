@@ -6,7 +6,10 @@ use std::{
 };
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
-use holdfast_proto::registry::{PolicyRecord, UserRecord};
+use holdfast_proto::{
+    registry::{PolicyRecord, RoleRecord, UserRecord},
+    v1::RightKind,
+};
 use ring::hmac;
 
 use crate::{Grants, Identity, ROOT, Refusal, change};
@@ -91,9 +94,15 @@ impl Policy {
         if user.roles.iter().any(|role| role == ROOT) {
             return Grants::root();
         }
-        let roles = user.roles.iter();
-        let roles = roles.filter_map(|role| self.record.roles.get(role));
-        Grants::of(roles.flat_map(|role| &role.permissions))
+        let permissions = self.roles_of(user).flat_map(|role| &role.permissions);
+        let rights = self.roles_of(user).flat_map(|role| &role.rights);
+        Grants::of(permissions, rights.cloned().collect())
+    }
+
+    /// Returns the records of a user's roles. The role `root` need not have one.
+    pub fn roles_of<'a>(&'a self, user: &'a UserRecord) -> impl Iterator<Item = &'a RoleRecord> {
+        let names = user.roles.iter();
+        names.filter_map(|role| self.record.roles.get(role))
     }
 
     /// Succeeds if `is_allowed` accepts the rights of the caller.
@@ -108,8 +117,18 @@ impl Policy {
 
     /// Succeeds if the caller has the role `root`.
     pub fn check_root(&self, identity: &Identity) -> Result<(), Refusal> {
+        self.check_right(identity, &[], "")
+    }
+
+    /// Succeeds if the caller has the role `root`, or one of these rights. `own` must be for `keyspace`.
+    pub fn check_right(
+        &self,
+        identity: &Identity,
+        kinds: &[RightKind],
+        keyspace: &str,
+    ) -> Result<(), Refusal> {
         match self.grants(identity) {
-            Ok(grants) if grants.is_root() => Ok(()),
+            Ok(grants) if grants.has_right(kinds, keyspace) => Ok(()),
             Ok(_) => Err(Refusal::PermissionDenied),
             Err(Refusal::PermissionDenied) => Err(Refusal::UserNotFound),
             Err(refusal) => Err(refusal),

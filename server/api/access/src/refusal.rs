@@ -66,4 +66,8 @@ pub enum Refusal {
          leases belong to the old keyspace"
     )]
     DefaultKeyspaceChanged,
+    #[error("holdfast: a right is monitor, backup, operate or own, and only own takes a name")]
+    InvalidRight,
+    #[error("holdfast: the role does not have this right")]
+    RightNotGranted,
 }

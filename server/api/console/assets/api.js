@@ -14,7 +14,7 @@ const PEERS_SILENCE_MS = 700;
 const WAIT_MS = 10_000;
 /** The gRPC code of a node that cannot serve now. */
 const UNAVAILABLE = 14;
-/** The permission that a route needs in its keyspace. The other routes that can be denied need `root`. */
+/** The permission that a route needs in its keyspace. */
 const PERMISSIONS = new Map([
   ["kv/range", "read each requested key"],
   ["kv/txn", "read and write this key"],
@@ -83,9 +83,12 @@ function credentials() {
 
 /** @param {string} url @param {string} [keyspace] */
 function neededRight(url, keyspace) {
-  const permission = PERMISSIONS.get(url.split("/v3/").at(-1) ?? "");
+  const route = url.split("/v3/").at(-1) ?? "";
+  const permission = PERMISSIONS.get(route);
   const place = keyspace ? `the keyspace ${keyspace}` : "your default keyspace";
-  return permission ? `permission to ${permission} in ${place}` : "the role root";
+  if (permission) return `permission to ${permission} in ${place}`;
+  if (route.startsWith("holdfast/report/")) return "the right monitor";
+  return route === "holdfast/note" ? "the right operate" : "the role root";
 }
 
 /**

@@ -1,6 +1,7 @@
 // Charts of a series. Each node has a line. Elections, changes, incidents, outages and downtimes are marked.
 
 import { report } from "./api.js";
+import { mayCall } from "./caller.js";
 import { memberLink, memberName, rate } from "./cluster.js";
 import { badge, button, element, hint, link, update } from "./dom.js";
 import { count, micros, plural, size, time } from "./format.js";
@@ -277,7 +278,8 @@ export class LiveCharts extends Charts {
       onLoad?.();
     });
     cluster.repeat(INCIDENTS_PACE, async () => {
-      // Only root may see incidents. The charts work without them.
+      // The charts work without incidents.
+      if (!mayCall("holdfast/report/incidents")) return;
       const answer = await report("incidents").catch(() => null);
       const before = JSON.stringify(this.incidents);
       if (answer) this.incidents = answer.incidents ?? [];

@@ -1,6 +1,7 @@
 // Shows the page that the address names, and the controls around it.
 
 import { fetchNames, report, signIn, signOut, standIn, user } from "./api.js";
+import { learnCaller, mayCall, mayReadSome } from "./caller.js";
 import { button, element, field, fill, form, hint, link } from "./dom.js";
 import { Page } from "./page.js";
 import { backups } from "./pages/backups.js";
@@ -41,6 +42,15 @@ const PAGES = new Map([
   ["backups", ["Backups", backups]],
 ]);
 
+/** The entries of the menu that not every user gets. @type {Map<string, () => boolean>} */
+const IS_OFFERED = new Map([
+  ["Keys", () => mayReadSome()],
+  ["Clients", () => mayCall("holdfast/report/clients")],
+  ["Users", () => mayCall("auth/user/list")],
+  ["Incidents", () => mayCall("holdfast/report/incidents")],
+  ["Events", () => mayCall("holdfast/report/events")],
+]);
+
 /** @param {string} selector */
 function part(selector) {
   return /** @type {HTMLElement} */ (document.querySelector(selector));
@@ -76,6 +86,7 @@ function route() {
   const [entry, show] = PAGES.get(path) ?? ["", (page) => page.show("No such page")];
   const links = new Map();
   for (const [path, [title]] of PAGES) if (!links.has(title)) links.set(title, link(title, path));
+  for (const [title, isOffered] of IS_OFFERED) if (!isOffered()) links.delete(title);
   links.get(entry)?.setAttribute("aria-current", "page");
   fill(part("nav"), [...links.values()]);
   drawControls();
@@ -100,6 +111,8 @@ function drawControls() {
 function currentUser() {
   const leave = () => {
     signOut();
+    // Remove what the user has seen, before the wait for the node.
+    openPage(new URLSearchParams());
     start();
   };
   if (user()) return button(`Sign out ${user()?.name}`, leave);
@@ -127,7 +140,8 @@ async function showConnection() {
 }
 
 /** Loads all that depends on the user. */
-function start() {
+async function start() {
+  await learnCaller();
   route();
   showNames();
   // The answer names the other nodes, which stand in if this one fails. The page shows its own errors.

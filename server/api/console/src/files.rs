@@ -16,6 +16,7 @@ macro_rules! files {
 const FILES: &[(&str, &[u8])] = files![
     "api.js",
     "bytes.js",
+    "caller.js",
     "charts.js",
     "cluster.js",
     "console.css",

@@ -16,6 +16,7 @@ mod tests;
 
 use holdfast_config::AuditKind;
 pub use holdfast_proto::Rpc;
+use holdfast_proto::v1::RightKind;
 
 pub use self::table::declared;
 
@@ -24,6 +25,9 @@ pub use self::table::declared;
 pub struct Declaration {
     /// Who may call the method while authentication is on.
     pub who: Who,
+    /// The rights that admit further callers. A right stands in for the role `root`, or with [`Who::User`] for a
+    /// permission in the keyspace. The service still checks the keys.
+    pub rights: Rights,
     /// The category of its lines in the audit log.
     pub audit: AuditKind,
     /// What a node does if its own replica cannot answer.
@@ -36,6 +40,9 @@ pub struct Declaration {
     /// these must change nothing and show no keys.
     pub json_routes: &'static [&'static str],
 }
+
+/// Rights of roles, of which a caller needs one. `own` counts only in its keyspace.
+pub type Rights = &'static [RightKind];
 
 /// Who may call a method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +67,13 @@ pub enum Who {
     /// Any caller, and no quorum is needed. The gate applies this to `AuthStatus` from etcd 3.7 on, and to `MemberList`
     /// through the JSON gateway, where an unauthenticated caller learns only the addresses of the nodes.
     Seeker,
+}
+
+impl Who {
+    /// Returns whether a caller needs the role `root`, or one of the method's rights.
+    pub fn is_privileged(self) -> bool {
+        matches!(self, Self::Root | Self::RootObserver | Self::Rescuer)
+    }
 }
 
 /// When and how a node passes a call on to a node with a replica of its keyspace.

@@ -1,6 +1,7 @@
 //! The table of all methods of the client port, by service.
 
 use holdfast_config::AuditKind::{self, Admin, Auth, Read, Status, Write};
+use holdfast_proto::v1::RightKind;
 
 use crate::{
     Answer::{self, Large, Small, Stream},
@@ -9,7 +10,7 @@ use crate::{
         Campaign, KeepAlive, Lock, MemberList, Nodes, Observe, Proclaim, Reflection, Unlock, Watch,
     },
     Proxy::{self, Download, Own, Unary},
-    Rpc,
+    Rights, Rpc,
     Span::{self, Brief, Lasting},
     When::{self, AsTxn, InBatches, Never, NoReplica, NotRestoredHere, Unserved},
     Who::{self, Anyone, Observer, Rescuer, Root, RootObserver, User, Watcher},
@@ -17,6 +18,7 @@ use crate::{
 
 const fn row(
     who: Who,
+    rights: Rights,
     audit: AuditKind,
     forwarding: Forwarding,
     proxy: Proxy,
@@ -25,6 +27,7 @@ const fn row(
 ) -> Declaration {
     Declaration {
         who,
+        rights,
         audit,
         forwarding,
         proxy,
@@ -39,173 +42,193 @@ const fn forward(when: When, answer: Answer) -> Forwarding {
 
 const LOCAL: Forwarding = forward(Never, Small);
 
+const NONE: Rights = &[];
+/// `operate` includes `monitor`.
+const MONITOR: Rights = &[RightKind::Monitor, RightKind::Operate];
+const BACKUP: Rights = &[RightKind::Backup];
+const OPERATE: Rights = &[RightKind::Operate];
+const OWN: Rights = &[RightKind::Own];
+const BACKUP_OWN: Rights = &[RightKind::Backup, RightKind::Own];
+const OPERATE_OWN: Rights = &[RightKind::Operate, RightKind::Own];
+const ANY: Rights = &RightKind::ALL;
+
 /// Returns the row of a method.
 // Inlined, so that a caller computes only the column that it reads.
 #[inline]
 #[rustfmt::skip]
 pub const fn declared(rpc: Rpc) -> Declaration {
     match rpc {
-        Rpc::KvRange       => row(User, Read,  forward(Unserved, Large),  Unary,    Brief, &["kv/range"]),
-        Rpc::KvPut         => row(User, Write, forward(Unserved, Small),  Unary,    Brief, &["kv/put"]),
+        Rpc::KvRange       => row(User, BACKUP, Read,  forward(Unserved, Large),  Unary,    Brief, &["kv/range"]),
+        Rpc::KvPut         => row(User, NONE,   Write, forward(Unserved, Small),  Unary,    Brief, &["kv/put"]),
         // It is audited as a read until the KV service finds a write in it.
-        Rpc::KvTxn         => row(User, Read,  forward(Unserved, Large),  Unary,    Brief, &["kv/txn"]),
-        Rpc::KvDeleteRange => row(User, Write, forward(Unserved, Small),  Unary,    Brief, &["kv/deleterange"]),
-        Rpc::KvRangeStream => row(User, Read,  forward(Unserved, Stream), Download, Brief, &[]),
-        Rpc::KvCompact     => row(Root, Admin, forward(Unserved, Small),  Unary,    Brief, &["kv/compaction"]),
+        Rpc::KvTxn         => row(User, BACKUP, Read,  forward(Unserved, Large),  Unary,    Brief, &["kv/txn"]),
+        Rpc::KvDeleteRange => row(User, NONE,   Write, forward(Unserved, Small),  Unary,    Brief, &["kv/deleterange"]),
+        Rpc::KvRangeStream => row(User, BACKUP, Read,  forward(Unserved, Stream), Download, Brief, &[]),
+        Rpc::KvCompact     => row(Root, OWN,    Admin, forward(Unserved, Small),  Unary,    Brief, &["kv/compaction"]),
 
         // The service relays each watch itself.
-        Rpc::Watch => row(Watcher, Read, LOCAL, Own(Watch), Lasting, &["watch"]),
+        Rpc::Watch => row(Watcher, BACKUP, Read, LOCAL, Own(Watch), Lasting, &["watch"]),
 
+        // A drill probes each keyspace with leases that have no keys.
         Rpc::LeaseGrant =>
-            row(User, Write, forward(Unserved, Small),  Unary,          Brief,   &["lease/grant"]),
+            row(User, OPERATE, Write, forward(Unserved, Small),  Unary,          Brief,   &["lease/grant"]),
         Rpc::LeaseRevoke =>
-            row(User, Write, forward(Unserved, Small),  Unary,          Brief,   &["lease/revoke", "kv/lease/revoke"]),
+            row(User, OPERATE, Write, forward(Unserved, Small),  Unary,          Brief,   &["lease/revoke", "kv/lease/revoke"]),
         Rpc::LeaseKeepAlive =>
-            row(User, Write, forward(InBatches, Small), Own(KeepAlive), Lasting, &["lease/keepalive"]),
+            row(User, NONE,    Write, forward(InBatches, Small), Own(KeepAlive), Lasting, &["lease/keepalive"]),
         Rpc::LeaseTimeToLive =>
-            row(User, Read,  forward(Unserved, Large),  Unary,          Brief,   &["lease/timetolive", "kv/lease/timetolive"]),
+            row(User, BACKUP,  Read,  forward(Unserved, Large),  Unary,          Brief,   &["lease/timetolive", "kv/lease/timetolive"]),
         Rpc::LeaseLeases =>
-            row(User, Read,  forward(Unserved, Large),  Unary,          Brief,   &["lease/leases", "kv/lease/leases"]),
+            row(User, BACKUP,  Read,  forward(Unserved, Large),  Unary,          Brief,   &["lease/leases", "kv/lease/leases"]),
 
-        Rpc::Lock       => row(User, Write, forward(AsTxn, Small),    Own(Lock),   Lasting, &["lock/lock"]),
-        Rpc::LockUnlock => row(User, Write, forward(AsTxn, Small),    Own(Unlock), Brief,   &["lock/unlock"]),
+        Rpc::Lock       => row(User, NONE, Write, forward(AsTxn, Small),    Own(Lock),   Lasting, &["lock/lock"]),
+        Rpc::LockUnlock => row(User, NONE, Write, forward(AsTxn, Small),    Own(Unlock), Brief,   &["lock/unlock"]),
 
         Rpc::ElectionCampaign =>
-            row(User, Write, forward(AsTxn, Small),     Own(Campaign), Lasting, &["election/campaign"]),
+            row(User, NONE,   Write, forward(AsTxn, Small),     Own(Campaign), Lasting, &["election/campaign"]),
         Rpc::ElectionProclaim =>
-            row(User, Write, forward(AsTxn, Small),     Own(Proclaim), Brief,   &["election/proclaim"]),
+            row(User, NONE,   Write, forward(AsTxn, Small),     Own(Proclaim), Brief,   &["election/proclaim"]),
         Rpc::ElectionResign =>
-            row(User, Write, forward(AsTxn, Small),     Unary,         Brief,   &["election/resign"]),
+            row(User, NONE,   Write, forward(AsTxn, Small),     Unary,         Brief,   &["election/resign"]),
         Rpc::ElectionLeader =>
-            row(User, Read,  forward(AsTxn, Small),     Unary,         Brief,   &["election/leader"]),
+            row(User, BACKUP, Read,  forward(AsTxn, Small),     Unary,         Brief,   &["election/leader"]),
         Rpc::ElectionObserve =>
-            row(User, Read,  forward(AsTxn, Stream),    Own(Observe),  Lasting, &["election/observe"]),
+            row(User, BACKUP, Read,  forward(AsTxn, Stream),    Own(Observe),  Lasting, &["election/observe"]),
 
-        Rpc::SessionsRegister => row(User, Status, forward(Unserved, Small), Unary, Brief, &[]),
+        // A compaction and the probes of a drill take retry ids.
+        Rpc::SessionsRegister => row(User, OPERATE_OWN, Status, forward(Unserved, Small), Unary, Brief, &[]),
 
-        Rpc::Authenticate             => row(Anyone,       Auth, LOCAL, Unary, Brief, &["auth/authenticate"]),
-        Rpc::AuthStatus               => row(RootObserver, Auth, LOCAL, Unary, Brief, &["auth/status"]),
-        Rpc::AuthUserGet              => row(Observer,     Auth, LOCAL, Unary, Brief, &["auth/user/get"]),
-        Rpc::AuthRoleGet              => row(Observer,     Auth, LOCAL, Unary, Brief, &["auth/role/get"]),
-        Rpc::AuthEnable               => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/enable"]),
-        Rpc::AuthDisable              => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/disable"]),
-        Rpc::AuthUserAdd              => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/user/add"]),
-        Rpc::AuthUserList             => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/user/list"]),
-        Rpc::AuthUserDelete           => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/user/delete"]),
-        Rpc::AuthUserChangePassword   => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/user/changepw"]),
-        Rpc::AuthUserGrantRole        => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/user/grant"]),
-        Rpc::AuthUserRevokeRole       => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/user/revoke"]),
-        Rpc::AuthRoleAdd              => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/role/add"]),
-        Rpc::AuthRoleList             => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/role/list"]),
-        Rpc::AuthRoleDelete           => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/role/delete"]),
-        Rpc::AuthRoleGrantPermission  => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/role/grant"]),
-        Rpc::AuthRoleRevokePermission => row(Root,         Auth, LOCAL, Unary, Brief, &["auth/role/revoke"]),
+        Rpc::Authenticate             => row(Anyone,       NONE, Auth, LOCAL, Unary, Brief, &["auth/authenticate"]),
+        Rpc::AuthStatus               => row(RootObserver, NONE, Auth, LOCAL, Unary, Brief, &["auth/status"]),
+        Rpc::AuthUserGet              => row(Observer,     NONE, Auth, LOCAL, Unary, Brief, &["auth/user/get"]),
+        Rpc::AuthRoleGet              => row(Observer,     NONE, Auth, LOCAL, Unary, Brief, &["auth/role/get"]),
+        Rpc::AuthEnable               => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/enable"]),
+        Rpc::AuthDisable              => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/disable"]),
+        Rpc::AuthUserAdd              => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/user/add"]),
+        Rpc::AuthUserList             => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/user/list"]),
+        Rpc::AuthUserDelete           => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/user/delete"]),
+        Rpc::AuthUserChangePassword   => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/user/changepw"]),
+        Rpc::AuthUserGrantRole        => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/user/grant"]),
+        Rpc::AuthUserRevokeRole       => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/user/revoke"]),
+        Rpc::AuthRoleAdd              => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/role/add"]),
+        Rpc::AuthRoleList             => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/role/list"]),
+        Rpc::AuthRoleDelete           => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/role/delete"]),
+        Rpc::AuthRoleGrantPermission  => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/role/grant"]),
+        Rpc::AuthRoleRevokePermission => row(Root,         NONE, Auth, LOCAL, Unary, Brief, &["auth/role/revoke"]),
 
-        Rpc::ClusterMemberList    => row(Observer, Status, LOCAL, Own(MemberList), Brief, &["cluster/member/list"]),
-        Rpc::ClusterMemberAdd     => row(Root,     Admin,  LOCAL, Unary,           Brief, &["cluster/member/add"]),
-        Rpc::ClusterMemberRemove  => row(Root,     Admin,  LOCAL, Unary,           Brief, &["cluster/member/remove"]),
-        Rpc::ClusterMemberUpdate  => row(Root,     Admin,  LOCAL, Unary,           Brief, &["cluster/member/update"]),
-        Rpc::ClusterMemberPromote => row(Root,     Admin,  LOCAL, Unary,           Brief, &["cluster/member/promote"]),
+        Rpc::ClusterMemberList    => row(Observer, NONE, Status, LOCAL, Own(MemberList), Brief, &["cluster/member/list"]),
+        Rpc::ClusterMemberAdd     => row(Root,     NONE, Admin,  LOCAL, Unary,           Brief, &["cluster/member/add"]),
+        Rpc::ClusterMemberRemove  => row(Root,     NONE, Admin,  LOCAL, Unary,           Brief, &["cluster/member/remove"]),
+        Rpc::ClusterMemberUpdate  => row(Root,     NONE, Admin,  LOCAL, Unary,           Brief, &["cluster/member/update"]),
+        Rpc::ClusterMemberPromote => row(Root,     NONE, Admin,  LOCAL, Unary,           Brief, &["cluster/member/promote"]),
 
         Rpc::MaintenanceStatus =>
-            row(RootObserver, Status, LOCAL,                      Unary,    Brief, &["maintenance/status"]),
+            row(RootObserver, ANY,        Status, LOCAL,                      Unary,    Brief, &["maintenance/status"]),
         Rpc::MaintenanceAlarm =>
-            row(Observer,     Status, LOCAL,                      Unary,    Brief, &["maintenance/alarm"]),
+            row(Observer,     NONE,       Status, LOCAL,                      Unary,    Brief, &["maintenance/alarm"]),
         Rpc::MaintenanceDefragment =>
-            row(Root,         Admin,  LOCAL,                      Unary,    Brief, &["maintenance/defragment"]),
+            row(Root,         NONE,       Admin,  LOCAL,                      Unary,    Brief, &["maintenance/defragment"]),
         Rpc::MaintenanceHash =>
-            row(Root,         Admin,  forward(NoReplica, Small),  Unary,    Brief, &["maintenance/hash"]),
+            row(Root,         OPERATE,    Admin,  forward(NoReplica, Small),  Unary,    Brief, &["maintenance/hash"]),
         Rpc::MaintenanceHashKV =>
-            row(Root,         Admin,  forward(NoReplica, Small),  Unary,    Brief, &["maintenance/hashkv"]),
+            row(Root,         OPERATE,    Admin,  forward(NoReplica, Small),  Unary,    Brief, &["maintenance/hashkv"]),
         Rpc::MaintenanceSnapshot =>
-            row(Rescuer,      Admin,  forward(NoReplica, Stream), Download, Brief, &["maintenance/snapshot"]),
+            row(Rescuer,      BACKUP_OWN, Admin,  forward(NoReplica, Stream), Download, Brief, &["maintenance/snapshot"]),
         Rpc::MaintenanceMoveLeader =>
-            row(Root,         Admin,  LOCAL,                      Unary,    Brief, &["maintenance/transfer-leadership"]),
+            row(Root,         OPERATE,    Admin,  LOCAL,                      Unary,    Brief, &["maintenance/transfer-leadership"]),
         Rpc::MaintenanceDowngrade =>
-            row(Root,         Admin,  LOCAL,                      Unary,    Brief, &["maintenance/downgrade"]),
+            row(Root,         NONE,       Admin,  LOCAL,                      Unary,    Brief, &["maintenance/downgrade"]),
 
-        Rpc::AdminNodes             => row(Observer, Status, LOCAL, Own(Nodes), Brief,   &[]),
-        Rpc::AdminGroups            => row(Observer, Status, LOCAL, Unary,      Brief,   &[]),
-        Rpc::AdminWatchGroups       => row(Observer, Status, LOCAL, Download,   Lasting, &[]),
-        Rpc::AdminPeers             => row(Observer, Status, LOCAL, Unary,      Brief,   &["holdfast/report/peers"]),
-        Rpc::AdminWarnings          => row(Observer, Status, LOCAL, Unary,      Brief,   &[]),
-        Rpc::AdminTransferLeader    => row(Root,     Admin,  LOCAL, Unary,      Brief,   &[]),
-        Rpc::AdminDebugCreateGroups => row(Root,     Admin,  LOCAL, Unary,      Brief,   &[]),
-        Rpc::AdminDebugDropGroups   => row(Root,     Admin,  LOCAL, Unary,      Brief,   &[]),
-        Rpc::AdminDebugStopGroups   => row(Root,     Admin,  LOCAL, Unary,      Brief,   &[]),
-        Rpc::AdminDebugStartGroups  => row(Root,     Admin,  LOCAL, Unary,      Brief,   &[]),
+        Rpc::AdminNodes             => row(Observer, NONE,    Status, LOCAL, Own(Nodes), Brief,   &[]),
+        Rpc::AdminGroups            => row(Observer, NONE,    Status, LOCAL, Unary,      Brief,   &[]),
+        Rpc::AdminWatchGroups       => row(Observer, NONE,    Status, LOCAL, Download,   Lasting, &[]),
+        Rpc::AdminPeers             => row(Observer, NONE,    Status, LOCAL, Unary,      Brief,   &["holdfast/report/peers"]),
+        Rpc::AdminWarnings          => row(Observer, NONE,    Status, LOCAL, Unary,      Brief,   &[]),
+        Rpc::AdminTransferLeader    => row(Root,     OPERATE, Admin,  LOCAL, Unary,      Brief,   &[]),
+        Rpc::AdminDebugCreateGroups => row(Root,     NONE,    Admin,  LOCAL, Unary,      Brief,   &[]),
+        Rpc::AdminDebugDropGroups   => row(Root,     NONE,    Admin,  LOCAL, Unary,      Brief,   &[]),
+        Rpc::AdminDebugStopGroups   => row(Root,     NONE,    Admin,  LOCAL, Unary,      Brief,   &[]),
+        Rpc::AdminDebugStartGroups  => row(Root,     NONE,    Admin,  LOCAL, Unary,      Brief,   &[]),
 
-        Rpc::BackupsAccounts      => row(Rescuer, Admin, LOCAL,                           Unary, Brief, &[]),
-        Rpc::BackupsBeginRestore  => row(Root,    Admin, forward(NotRestoredHere, Small), Unary, Brief, &[]),
-        Rpc::BackupsRestore       => row(Root,    Admin, forward(NotRestoredHere, Small), Unary, Brief, &[]),
-        Rpc::BackupsRaiseRevision => row(Root,    Admin, forward(Unserved, Small),        Unary, Brief, &[]),
-        Rpc::BackupsArchiveId     => row(Root,    Admin, LOCAL,                           Unary, Brief, &[]),
-        Rpc::BackupsLoad          => row(Root,    Admin, forward(NotRestoredHere, Small), Unary, Brief, &[]),
-        Rpc::BackupsReplay        => row(Root,    Write, forward(Unserved, Small),        Unary, Brief, &[]),
-        Rpc::BackupsSetAside      => row(Root,    Admin, forward(Unserved, Small),        Unary, Brief, &[]),
-        Rpc::BackupsLocation      => row(Root,    Admin, LOCAL,                           Unary, Brief, &[]),
+        Rpc::BackupsAccounts      => row(Rescuer, BACKUP, Admin, LOCAL,                           Unary, Brief, &[]),
+        Rpc::BackupsBeginRestore  => row(Root,    NONE,   Admin, forward(NotRestoredHere, Small), Unary, Brief, &[]),
+        Rpc::BackupsRestore       => row(Root,    NONE,   Admin, forward(NotRestoredHere, Small), Unary, Brief, &[]),
+        Rpc::BackupsRaiseRevision => row(Root,    NONE,   Admin, forward(Unserved, Small),        Unary, Brief, &[]),
+        Rpc::BackupsArchiveId     => row(Root,    BACKUP, Admin, LOCAL,                           Unary, Brief, &[]),
+        Rpc::BackupsLoad          => row(Root,    NONE,   Admin, forward(NotRestoredHere, Small), Unary, Brief, &[]),
+        Rpc::BackupsReplay        => row(Root,    NONE,   Write, forward(Unserved, Small),        Unary, Brief, &[]),
+        Rpc::BackupsSetAside      => row(Root,    NONE,   Admin, forward(Unserved, Small),        Unary, Brief, &[]),
+        Rpc::BackupsLocation      => row(Root,    BACKUP, Admin, LOCAL,                           Unary, Brief, &[]),
 
-        Rpc::KeyspacesList     => row(Observer, Status, LOCAL, Unary, Brief, &[]),
-        Rpc::KeyspacesDescribe => row(Observer, Status, LOCAL, Unary, Brief, &[]),
-        Rpc::KeyspacesHistory  => row(Observer, Status, LOCAL, Unary, Brief, &[]),
-        Rpc::KeyspacesCreate   => row(Root,     Admin,  LOCAL, Unary, Brief, &[]),
-        Rpc::KeyspacesAlter    => row(Root,     Admin,  LOCAL, Unary, Brief, &[]),
-        Rpc::KeyspacesDrop     => row(Root,     Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::BackupsRestores       => row(Root, NONE, Admin, LOCAL, Unary, Brief, &[]),
+        Rpc::BackupsRecordRestores => row(Root, NONE, Admin, LOCAL, Unary, Brief, &[]),
 
-        Rpc::MembershipJoin           => row(Anyone,       Admin,  LOCAL, Unary, Brief, &[]),
-        Rpc::MembershipListMembers    => row(Observer,     Status, LOCAL, Unary, Brief, &[]),
-        Rpc::MembershipListFeatures   => row(Observer,     Status, LOCAL, Unary, Brief, &[]),
-        Rpc::MembershipListEvents     => row(RootObserver, Status, LOCAL, Unary, Brief, &["holdfast/report/events"]),
-        Rpc::MembershipAddMember      => row(Root,         Admin,  LOCAL, Unary, Brief, &[]),
-        Rpc::MembershipDrainMember    => row(Root,         Admin,  LOCAL, Unary, Brief, &[]),
-        Rpc::MembershipRemoveMember   => row(Root,         Admin,  LOCAL, Unary, Brief, &[]),
-        Rpc::MembershipPauseAutopilot => row(Root,         Admin,  LOCAL, Unary, Brief, &[]),
-        Rpc::MembershipEnableFeature  => row(Root,         Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::KeyspacesList     => row(Observer, NONE, Status, LOCAL, Unary, Brief, &[]),
+        Rpc::KeyspacesDescribe => row(Observer, NONE, Status, LOCAL, Unary, Brief, &[]),
+        Rpc::KeyspacesHistory  => row(Observer, NONE, Status, LOCAL, Unary, Brief, &[]),
+        Rpc::KeyspacesCreate   => row(Root,     NONE, Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::KeyspacesAlter    => row(Root,     NONE, Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::KeyspacesDrop     => row(Root,     NONE, Admin,  LOCAL, Unary, Brief, &[]),
+
+        Rpc::MembershipJoin           => row(Anyone,       NONE,    Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::MembershipListMembers    => row(Observer,     NONE,    Status, LOCAL, Unary, Brief, &[]),
+        Rpc::MembershipListFeatures   => row(Observer,     NONE,    Status, LOCAL, Unary, Brief, &[]),
+        Rpc::MembershipListEvents     => row(RootObserver, MONITOR, Status, LOCAL, Unary, Brief, &["holdfast/report/events"]),
+        Rpc::MembershipAddMember      => row(Root,         NONE,    Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::MembershipDrainMember    => row(Root,         OPERATE, Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::MembershipRemoveMember   => row(Root,         NONE,    Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::MembershipPauseAutopilot => row(Root,         OPERATE, Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::MembershipEnableFeature  => row(Root,         NONE,    Admin,  LOCAL, Unary, Brief, &[]),
 
         Rpc::MonitorWatchPeers =>
-            row(Observer,     Status, LOCAL,                    Download, Lasting, &["holdfast/report/watch-peers"]),
+            row(Observer,     NONE,    Status, LOCAL,                    Download, Lasting, &["holdfast/report/watch-peers"]),
         Rpc::MonitorActivity =>
-            row(Observer,     Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/activity"]),
+            row(Observer,     NONE,    Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/activity"]),
         Rpc::MonitorBudgets =>
-            row(Observer,     Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/budgets"]),
+            row(Observer,     NONE,    Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/budgets"]),
         Rpc::MonitorListDrills =>
-            row(Observer,     Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/drills"]),
+            row(Observer,     NONE,    Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/drills"]),
         Rpc::MonitorSizes =>
-            row(User,         Read,   forward(Unserved, Small), Unary,    Brief,   &["holdfast/sizes"]),
+            row(User,         BACKUP,  Read,   forward(Unserved, Small), Unary,    Brief,   &["holdfast/sizes"]),
         Rpc::MonitorClients =>
-            row(RootObserver, Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/clients"]),
+            row(RootObserver, MONITOR, Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/clients"]),
         Rpc::MonitorListIncidents =>
-            row(RootObserver, Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/incidents"]),
+            row(RootObserver, MONITOR, Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/incidents"]),
         Rpc::MonitorGetIncident =>
-            row(RootObserver, Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/incident"]),
+            row(RootObserver, MONITOR, Status, LOCAL,                    Unary,    Brief,   &["holdfast/report/incident"]),
         Rpc::MonitorAddNote =>
-            row(Root,         Admin,  LOCAL,                    Unary,    Brief,   &["holdfast/note"]),
+            row(Root,         OPERATE, Admin,  LOCAL,                    Unary,    Brief,   &["holdfast/note"]),
         Rpc::MonitorRecordDrill =>
-            row(Root,         Admin,  LOCAL,                    Unary,    Brief,   &[]),
+            row(Root,         OPERATE, Admin,  LOCAL,                    Unary,    Brief,   &[]),
 
-        Rpc::PlacementOverview => row(Observer, Status, LOCAL, Unary, Brief, &["holdfast/report/overview"]),
-        Rpc::PlacementExplain  => row(Observer, Status, LOCAL, Unary, Brief, &[]),
-        Rpc::PlacementWhatIf   => row(Observer, Status, LOCAL, Unary, Brief, &["holdfast/report/what-if"]),
+        Rpc::PlacementOverview => row(Observer, NONE, Status, LOCAL, Unary, Brief, &["holdfast/report/overview"]),
+        Rpc::PlacementExplain  => row(Observer, NONE, Status, LOCAL, Unary, Brief, &[]),
+        Rpc::PlacementWhatIf   => row(Observer, NONE, Status, LOCAL, Unary, Brief, &["holdfast/report/what-if"]),
 
         Rpc::ReportsHistory =>
-            row(Observer, Status, LOCAL,                    Unary, Brief, &["holdfast/report/history"]),
+            row(Observer, NONE,   Status, LOCAL,                    Unary, Brief, &["holdfast/report/history"]),
         Rpc::ReportsListKeys =>
-            row(User,     Read,   forward(Unserved, Small), Unary, Brief, &["holdfast/keys"]),
+            row(User,     BACKUP, Read,   forward(Unserved, Small), Unary, Brief, &["holdfast/keys"]),
 
-        Rpc::DrillsAnnounce => row(Root, Admin, LOCAL, Unary, Brief, &[]),
+        Rpc::DrillsAnnounce => row(Root, OPERATE, Admin, LOCAL, Unary, Brief, &[]),
 
-        Rpc::RolloutsListSwitches => row(Observer, Status, LOCAL, Unary, Brief, &[]),
-        Rpc::RolloutsSetSwitch    => row(Root,     Admin,  LOCAL, Unary, Brief, &[]),
-        Rpc::RolloutsRecordStep   => row(Root,     Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::RolloutsListSwitches => row(Observer, NONE,    Status, LOCAL, Unary, Brief, &[]),
+        Rpc::RolloutsSetSwitch    => row(Root,     OPERATE, Admin,  LOCAL, Unary, Brief, &[]),
+        Rpc::RolloutsRecordStep   => row(Root,     OPERATE, Admin,  LOCAL, Unary, Brief, &[]),
 
-        Rpc::TokensRotateSecret => row(Root, Auth, LOCAL, Unary, Brief, &[]),
+        Rpc::TokensRotateSecret => row(Root, NONE, Auth, LOCAL, Unary, Brief, &[]),
+        Rpc::TokensRaiseAuthRevision => row(Root, NONE, Auth, LOCAL, Unary, Brief, &[]),
 
-        Rpc::UsersSetDefaultKeyspace => row(Root,     Auth, LOCAL, Unary, Brief, &[]),
-        Rpc::UsersGetDefaultKeyspace => row(Observer, Auth, LOCAL, Unary, Brief, &[]),
+        Rpc::UsersSetDefaultKeyspace => row(Root,     NONE, Auth, LOCAL, Unary, Brief, &[]),
+        Rpc::UsersGetDefaultKeyspace => row(Observer, NONE, Auth, LOCAL, Unary, Brief, &[]),
+        Rpc::UsersGrantRight         => row(Root,     NONE, Auth, LOCAL, Unary, Brief, &[]),
+        Rpc::UsersRevokeRight        => row(Root,     NONE, Auth, LOCAL, Unary, Brief, &[]),
+        Rpc::UsersListRights         => row(Observer, NONE, Auth, LOCAL, Unary, Brief, &["holdfast/rights"]),
+        Rpc::UsersDescribeCaller     => row(Observer, NONE, Auth, LOCAL, Unary, Brief, &["holdfast/caller"]),
 
-        Rpc::HealthCheck => row(Anyone, Status, LOCAL, Unary,    Brief,   &[]),
-        Rpc::HealthWatch => row(Anyone, Status, LOCAL, Download, Lasting, &[]),
+        Rpc::HealthCheck => row(Anyone, NONE, Status, LOCAL, Unary,    Brief,   &[]),
+        Rpc::HealthWatch => row(Anyone, NONE, Status, LOCAL, Download, Lasting, &[]),
 
-        Rpc::ServerReflectionInfo => row(Anyone, Status, LOCAL, Own(Reflection), Lasting, &[]),
+        Rpc::ServerReflectionInfo => row(Anyone, NONE, Status, LOCAL, Own(Reflection), Lasting, &[]),
     }
 }

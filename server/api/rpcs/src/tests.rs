@@ -51,3 +51,32 @@ fn a_stream_that_the_proxy_opens_again_changes_nothing() {
         assert_eq!(rpc.class(Content::Unread), Class::Read, "{rpc:?}");
     }
 }
+
+#[test]
+fn no_right_changes_users_or_adds_a_member() {
+    let adds_member = [
+        Rpc::ClusterMemberAdd,
+        Rpc::ClusterMemberUpdate,
+        Rpc::ClusterMemberPromote,
+        Rpc::MembershipAddMember,
+    ];
+    for (rpc, row) in rows() {
+        if row.audit == AuditKind::Auth || adds_member.contains(&rpc) {
+            assert!(row.rights.is_empty(), "{rpc:?}");
+        }
+    }
+}
+
+#[test]
+fn monitor_and_backup_change_nothing() {
+    for (rpc, row) in rows() {
+        if row.rights.contains(&RightKind::Monitor) {
+            assert_eq!(row.audit, AuditKind::Status, "{rpc:?}");
+            assert_eq!(rpc.class(Content::Unread), Class::Read, "{rpc:?}");
+        }
+        // The writes of a transaction need permissions for their keys.
+        if row.rights.contains(&RightKind::Backup) && rpc != Rpc::KvTxn {
+            assert_eq!(rpc.class(Content::Unread), Class::Read, "{rpc:?}");
+        }
+    }
+}

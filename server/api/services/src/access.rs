@@ -32,7 +32,7 @@ pub(super) use self::{
     caller::{Caller, Origin},
     excuses::Excuses,
     gate::{AnsweredByPeer, Port},
-    methods::ViaGateway,
+    methods::{ViaGateway, denied_routes},
     streams::Place,
     valve::Throttled,
 };

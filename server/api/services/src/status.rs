@@ -288,6 +288,7 @@ pub(super) fn refused(refusal: Refusal) -> Status {
         | Refusal::RoleEmpty
         | Refusal::PermissionNotGiven
         | Refusal::InvalidManagement
+        | Refusal::InvalidRight
         | Refusal::BadHash
         | Refusal::PasswordTooLong
         | Refusal::NameTooLong => Code::InvalidArgument,
@@ -300,6 +301,7 @@ pub(super) fn refused(refusal: Refusal) -> Status {
         | Refusal::RoleNotFound
         | Refusal::RoleNotGranted
         | Refusal::PermissionNotGranted
+        | Refusal::RightNotGranted
         | Refusal::NoRootUser
         | Refusal::NoRootRole => Code::FailedPrecondition,
     };

@@ -222,9 +222,11 @@ impl Membership {
     }
 
     /// Drains or removes a member, or makes it active. Without `force`, no keyspace may lose a working voter.
+    /// The caller `may_change` only members in some states.
     pub async fn set_state(
         &self,
         id: NodeId,
+        may_change: impl Fn(MemberState) -> bool,
         state: MemberState,
         force: bool,
         deadline: Instant,
@@ -236,6 +238,10 @@ impl Membership {
         };
         loop {
             let mut draft = self.draft(deadline).await?;
+            let member = draft.roster.member(id).ok_or(RuleError::NotFound(id))?;
+            if !may_change(member.state()) {
+                return Err(MembershipError::NeedsRoot(id));
+            }
             changes::set_state(&mut draft.roster, id, state)?;
             if draft.roster == draft.read.0 {
                 return Ok(());

@@ -9,6 +9,7 @@ mod needs_prometheus;
 mod objectives;
 mod origins;
 mod peers;
+mod rights;
 mod scale;
 mod traces;
 mod verdicts;

@@ -198,9 +198,11 @@ mod slow {
 }
 
 mod needs_old_program {
+    use holdfast_client::Right;
     use rand::rngs::StdRng;
 
     use super::*;
+    use crate::protocol::requests::assert_error;
 
     async fn old_cluster(rng: &mut StdRng) -> (Cluster, PathBuf) {
         let program = std::env::var_os("HOLDFAST_TEST_OLD_PROGRAM");
@@ -254,7 +256,13 @@ mod needs_old_program {
 
     /// Enables the features that the older program lacked. `status` must offer them, and only if there are any.
     async fn enable_new_features(cluster: &Cluster) {
-        let newest = features(cluster, false).await.pop();
+        let mut missing = features(cluster, false).await;
+        if missing.iter().any(|name| name == "rights") {
+            let client = cluster.client(1).await;
+            let granted = client.role_grant_right("any", Right::MONITOR).await;
+            assert_error(granted, "feature enable rights");
+        }
+        let newest = missing.pop();
         let status = until_succeeds(cluster, "status").await;
         let is_offered = status.contains("holdfastctl feature enable");
         assert_eq!(is_offered, newest.is_some(), "{status}");

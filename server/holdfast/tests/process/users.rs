@@ -8,6 +8,7 @@ mod leases;
 mod limits;
 mod methods;
 mod no_quorum;
+mod rights;
 mod tokens;
 
 use std::time::Duration;
@@ -25,6 +26,7 @@ use rand::rngs::StdRng;
 use serde_json::json;
 use tonic::{Code, Request};
 
+pub use self::rights::add_holders;
 use crate::{
     crashes::steps::{ensure, until_code, until_error},
     harness::{Cluster, PATIENCE, Wire, channel, run, until},

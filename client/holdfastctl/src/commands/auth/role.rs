@@ -1,10 +1,10 @@
-//! `role`: roles and their permissions.
+//! `role`: roles with their permissions and rights.
 
 use std::ffi::OsString;
 
 use clap::{Args as ClapArgs, Subcommand, ValueEnum};
 use holdfast_client::{
-    Bytes, Client, DEFAULT_KEYSPACE, ErrorKind, Permission, PermissionType, prefix_end,
+    Bytes, Client, DEFAULT_KEYSPACE, ErrorKind, Permission, PermissionType, Right, prefix_end,
 };
 use serde_json::{Value, json};
 
@@ -19,6 +19,9 @@ pub const EXAMPLES: &str = "Examples:
   holdfastctl role add shop
   holdfastctl role grant-permission shop readwrite --prefix cart/
   holdfastctl --keyspace default role grant-permission shop read --prefix ''
+  holdfastctl role grant-right shop monitor
+  holdfastctl role grant-right shop own default
+  holdfastctl role revoke-right shop monitor
   holdfastctl role get shop
   holdfastctl role delete shop";
 
@@ -28,7 +31,7 @@ pub enum RoleCommand {
     Add { role: String },
     /// Delete a role, and revoke it from all users
     Delete { role: String },
-    /// Show the permissions of a role in all keyspaces
+    /// Show the permissions of a role in all keyspaces, and its rights
     Get { role: String },
     /// List the roles
     List,
@@ -46,6 +49,47 @@ pub enum RoleCommand {
         #[command(flatten)]
         keys: Keys,
     },
+    /// Allow a role a task that otherwise needs the role root
+    GrantRight(RightArgs),
+    /// Revoke a right from a role
+    RevokeRight(RightArgs),
+}
+
+#[derive(Debug, ClapArgs)]
+pub struct RightArgs {
+    role: String,
+    #[arg(value_enum, ignore_case = true)]
+    right: RightName,
+    /// The keyspace, only for own
+    #[arg(value_name = "KEYSPACE")]
+    owned: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum RightName {
+    /// Read the status, events, incidents and charts, and no key
+    Monitor,
+    /// Save and verify backups. This reads all keys and the hashes of all passwords
+    Backup,
+    /// Drain nodes, move leaders, and run rolling restarts and drills. Includes monitor
+    Operate,
+    /// Compact and save one keyspace, without the users
+    Own,
+}
+
+impl RightArgs {
+    fn right(&self) -> Result<Right, Failure> {
+        match (self.right, &self.owned) {
+            (RightName::Monitor, None) => Ok(Right::MONITOR),
+            (RightName::Backup, None) => Ok(Right::BACKUP),
+            (RightName::Operate, None) => Ok(Right::OPERATE),
+            (RightName::Own, Some(keyspace)) => Ok(Right::own(keyspace)),
+            (RightName::Own, None) => Err(Failure::usage("name the keyspace, as in `own orders`")),
+            (_, Some(_)) => Err(Failure::usage(
+                "this right holds in all keyspaces; only own takes a keyspace",
+            )),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -112,7 +156,9 @@ pub async fn run(
                 range_end,
             };
             client.role_grant_permission(&role, permission).await?;
-            warn_if_keyspace_is_missing(client).await;
+            if let Ok(keyspace) = client.keyspace_name().await {
+                warn_if_missing(client, &keyspace, "permission").await;
+            }
             done(screen, format!("Role {role} updated"))
         }
         RoleCommand::RevokePermission { role, keys } => {
@@ -124,17 +170,32 @@ pub async fn run(
                 format!("Permission of {keys} is revoked from role {role}"),
             )
         }
+        RoleCommand::GrantRight(args) => {
+            let (role, right) = (&args.role, args.right()?);
+            client.role_grant_right(role, right.clone()).await?;
+            let granted = format!("Right {right} is granted to role {role}");
+            let Some(keyspace) = &args.owned else {
+                // Unlike for a permission, --keyspace does not limit it.
+                return done(screen, format!("{granted}, for all keyspaces"));
+            };
+            warn_if_missing(client, keyspace, "right").await;
+            done(screen, granted)
+        }
+        RoleCommand::RevokeRight(args) => {
+            let (role, right) = (&args.role, args.right()?);
+            client.role_revoke_right(role, right.clone()).await?;
+            done(screen, format!("Right {right} is revoked from role {role}"))
+        }
     }
 }
 
-/// The permission is already granted, so the command succeeds even if this check fails.
-async fn warn_if_keyspace_is_missing(client: &Client) {
-    if let Ok(keyspace) = client.keyspace_name().await
-        && let Err(error) = client.describe_keyspace(&keyspace).await
+/// The grant is already made, so the command succeeds even if this check fails.
+async fn warn_if_missing(client: &Client, keyspace: &str, granted: &str) {
+    if let Err(error) = client.describe_keyspace(keyspace).await
         && matches!(error.kind(), ErrorKind::KeyspaceNotFound(_))
     {
         warn(format_args!(
-            "warning: keyspace {keyspace:?} does not exist; the permission has no effect until you create it"
+            "warning: keyspace {keyspace:?} does not exist; the {granted} has no effect until you create it"
         ));
     }
 }
@@ -159,6 +220,7 @@ pub async fn show(client: &Client, role: &str, screen: &mut Screen) -> Result<()
         held.iter()
             .filter_map(|it| Some((&it.keyspace, it.perm.as_ref()?)))
     };
+    let rights = client.role_rights(role).await?;
     if screen.format == Format::Json {
         let permissions = held().map(|(keyspace, it)| {
             json!({
@@ -168,7 +230,14 @@ pub async fn show(client: &Client, role: &str, screen: &mut Screen) -> Result<()
                 "range_end": encoding.json(&it.range_end),
             })
         });
-        return screen.json(&json!({ "permissions": permissions.collect::<Value>() }));
+        let rights = rights.iter().map(|right| {
+            let keyspace = Some(&right.keyspace).filter(|name| !name.is_empty());
+            json!({ "right": right.kind().name(), "keyspace": keyspace })
+        });
+        return screen.json(&json!({
+            "permissions": permissions.collect::<Value>(),
+            "rights": rights.collect::<Value>(),
+        }));
     }
     screen.line(shown(&format!("Role {role}")))?;
     for (title, left_out) in [
@@ -183,6 +252,13 @@ pub async fn show(client: &Client, role: &str, screen: &mut Screen) -> Result<()
                 _ => format!("\t{keys} in keyspace {keyspace}"),
             })?;
         }
+    }
+    // A role without rights looks as in etcdctl.
+    if !rights.is_empty() {
+        screen.line("Rights:")?;
+    }
+    for right in rights {
+        screen.line(format!("\t{right}"))?;
     }
     Ok(())
 }

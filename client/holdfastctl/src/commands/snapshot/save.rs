@@ -14,7 +14,7 @@ use holdfast_backup::{
     encryption::Recipients,
     format::{Decoder, Encoder, Part},
 };
-use holdfast_client::{Bytes, Client, SnapshotStream};
+use holdfast_client::{Bytes, Client, ErrorKind, SnapshotStream};
 
 use super::{of_file, open};
 use crate::{
@@ -248,7 +248,18 @@ async fn copy_for_etcd(
     }
     decoder.finish().map_err(failed)?;
     let accounts = quorum.ask(|needs_quorum| accounts::for_snapshot(client, needs_quorum));
-    let (accounts, contents) = (accounts.await?, writer.contents().clone());
+    let accounts = match accounts.await {
+        // The owner of a keyspace saves it without the users.
+        Err(Failure::Request(error)) if is_not_permitted(error.kind()) => {
+            warn(
+                "warning: the snapshot has no users or roles, because they need the right backup; an etcd that is \
+                 restored from it has authentication off",
+            );
+            None
+        }
+        accounts => accounts?,
+    };
+    let contents = writer.contents().clone();
     let mut bytes = writer
         .finish(&accounts.unwrap_or_default())
         .map_err(failed)?;
@@ -258,6 +269,11 @@ async fn copy_for_etcd(
         tokio::task::yield_now().await;
     }
     Ok(contents)
+}
+
+/// Returns whether a valid user lacks a right. A failed sign-in is denied too.
+fn is_not_permitted(error: &ErrorKind) -> bool {
+    matches!(error, ErrorKind::Denied(why) if why.ends_with("permission denied"))
 }
 
 /// Writes the snapshots of all keyspaces as one stream with one checksum, so that a missing keyspace is detected.

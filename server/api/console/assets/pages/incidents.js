@@ -1,6 +1,7 @@
 // The list of incidents, and one incident with its charts, timeline and notes.
 
 import { call, report } from "../api.js";
+import { mayCall } from "../caller.js";
 import { Charts, MEASURES, outages } from "../charts.js";
 import { memberLink, rate, hasAnswered } from "../cluster.js";
 import {
@@ -243,7 +244,7 @@ export function incident(page) {
     timeline.element,
     heading("Notes"),
     notes,
-    form("Add note", () => page.attempt(addNote), field("What you found or did", text)),
+    mayCall("holdfast/note") && form("Add note", () => page.attempt(addNote), field("What you found or did", text)),
     hint("For a report in Markdown: ", element("span", { className: "text" }, `holdfastctl incident report ${id}`)),
   );
   // The answer tells current members from former ones. The page works without it.

@@ -2,6 +2,7 @@
 
 import { call, defaultKeyspace, Refusal } from "../api.js";
 import { decode, escaped, fromEscaped, fromPlain, label, plain } from "../bytes.js";
+import { mayWrite } from "../caller.js";
 import { difference } from "../diff.js";
 import { button, element, facts, field, fill, heading, hint, keyspaceLink, notice } from "../dom.js";
 import { count, size } from "../format.js";
@@ -32,6 +33,7 @@ class KeyPage {
     this.page = page;
     this.keyspace = page.parameter("keyspace", defaultKeyspace());
     this.key = fromEscaped(page.parameter("key"));
+    this.mayWrite = mayWrite(this.keyspace, this.key);
   }
 
   /** @param {string} revision @returns {Promise<Message | undefined>} */
@@ -46,7 +48,7 @@ class KeyPage {
     const newest = this.current ?? (from ? await this.read(from) : undefined);
     fill(
       this.versions,
-      !newest && hint("To restore a deleted key, look for it under Keys, as of an earlier revision."),
+      !newest && this.mayWrite && hint("To restore a deleted key, look for it under Keys, as of an earlier revision."),
     );
     if (newest) await this.showVersions(newest);
   }
@@ -64,7 +66,8 @@ class KeyPage {
       ? element("pre", { className: "card", tabIndex: 0 }, plain(kv.value) ?? escaped(kv.value))
       : hint("This key does not exist.");
     const edit = button(kv ? "Edit" : "Create", () => this.edit(value ?? ""), "primary");
-    fill(this.editor, entries, shown, this.#actions(edit, kv && button("Delete", () => this.preview(null))));
+    const actions = this.#actions(edit, kv && button("Delete", () => this.preview(null)));
+    fill(this.editor, entries, shown, this.mayWrite ? actions : hint("You may only read this key."));
   }
 
   /** @param {Content[]} buttons */
@@ -160,7 +163,8 @@ class KeyPage {
   /** @param {Message} kv @param {Message} [older] */
   #version(kv, older) {
     const isCurrent = kv.mod_revision === this.current?.mod_revision;
-    const action = isCurrent ? "current" : button(`Restore version ${kv.version}`, () => this.preview(valueIn(kv)));
+    const restore = this.mayWrite && button(`Restore version ${kv.version}`, () => this.preview(valueIn(kv)));
+    const action = isCurrent ? "current" : restore;
     const title = element("strong", {}, `Version ${kv.version}, revision ${kv.mod_revision}`);
     return element(
       "div",

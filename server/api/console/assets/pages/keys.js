@@ -2,6 +2,7 @@
 
 import { call, defaultKeyspace, report } from "../api.js";
 import { after, below, escaped, fromEscaped, label } from "../bytes.js";
+import { mayReadBelow, mayReadSome, mayWriteSome, permissions } from "../caller.js";
 import { button, element, field, fill, form, go, hint, link, numbers, Table } from "../dom.js";
 import { count, plural } from "../format.js";
 
@@ -15,7 +16,7 @@ const SEARCH = { keys: 5000, steps: 40 };
 export const UNNAMED = "(your default)";
 
 /**
- * A list of all keyspaces to choose from.
+ * A list of the keyspaces in which the user may read keys.
  * @param {import("../page.js").Page} page
  * @param {string} chosen
  * @param {() => void} onchange
@@ -28,7 +29,8 @@ function keyspaceChoice(page, chosen, onchange) {
   page.attempt(async () => {
     /** @type {Message[]} */
     const all = (await report("activity")).keyspaces ?? [];
-    fill(choice, options([defaultKeyspace(), ...all.map((it) => it.name), chosen]));
+    const readable = [defaultKeyspace(), ...all.map((it) => it.name)].filter(mayReadSome);
+    fill(choice, options([...readable, chosen]));
   }, "keyspaces");
   return choice;
 }
@@ -87,6 +89,15 @@ function searchReader(page, keyspace, prefix, at, contains) {
   };
 }
 
+/** A link to the keys of a permission. A range that is no prefix opens at its first key. @param {Message} permission */
+function permittedLink({ keyspace, perm: { key, range_end } }) {
+  const start = key === "AA==" && range_end === "AA==" ? "" : key;
+  const name = escaped(start);
+  const text = element("span", { className: "text" }, `${label(name) || "(all keys)"} in ${keyspace}`);
+  if (mayReadBelow(keyspace, start)) return link(text, "keys", { keyspace, prefix: name });
+  return link(text, "key", { keyspace, key: name });
+}
+
 /** @param {import("../page.js").Page} page */
 export function keys(page) {
   const keyspace = page.parameter("keyspace", defaultKeyspace());
@@ -127,6 +138,7 @@ export function keys(page) {
   );
   const progress = element("div", { role: "status" });
   const name = element("input", { name: "key", value: prefix, required: true, spellcheck: false });
+  const open = mayWriteSome(keyspace) ? "Open or create" : "Open";
   page.show(
     "Keys",
     form(
@@ -140,9 +152,13 @@ export function keys(page) {
     element("p", { className: "path text" }, path),
     table.element,
     progress,
-    form("Open or create", () => go("key", { ...scope, key: name.value }), field("Key", name)),
+    form(open, () => go("key", { ...scope, key: name.value }), field("Key", name)),
   );
   const bytes = fromEscaped(prefix);
+  if (mayReadSome() && !mayReadBelow(keyspace, bytes)) {
+    const links = permissions("READ").map((it) => element("p", {}, permittedLink(it)));
+    return fill(progress, hint("A list needs permission to read all keys below its prefix. You may read:"), links);
+  }
   const read = contains ? searchReader(page, keyspace, bytes, at, contains) : folderReader(keyspace, bytes, at);
   /** @returns {Promise<void>} */
   const load = () =>

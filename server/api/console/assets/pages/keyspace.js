@@ -2,6 +2,7 @@
 
 import { call, report } from "../api.js";
 import { escaped, label } from "../bytes.js";
+import { mayReadBelow, mayReadSome } from "../caller.js";
 import { LiveCharts, MEASURES } from "../charts.js";
 import { Cluster, nodeLink, rate, replicaRole } from "../cluster.js";
 import {
@@ -88,14 +89,12 @@ export function keyspace(page) {
   const details = element(
     "div",
     {},
-    link("Browse the keys", "keys", { keyspace: name }),
+    mayReadSome(name) && link("Browse the keys", "keys", { keyspace: name }),
     new LiveCharts(cluster, [requests, failures, slowestLag, writes, reads, data], { keyspace: name }).element,
     heading("Replicas"),
     replicas.element,
-    heading("Size by prefix"),
-    sizesByPrefix(page, name),
-    heading("Leases"),
-    leases(page, name),
+    mayReadBelow(name, "") && [heading("Size by prefix"), ...sizesByPrefix(page, name)],
+    mayReadSome(name) && [heading("Leases"), leases(page, name)],
   );
   page.show(`Keyspace ${name}`, summary, details);
   /** @type {Message | undefined} */

@@ -6,7 +6,7 @@ import { element, fill, heading, hint, notice, Table } from "../dom.js";
 
 /** @import { Message } from "../api.js" */
 
-/** Each user and each role takes a request. A browser sends six at once. */
+/** Each user and each role takes its own requests. A browser sends six at once. */
 const REQUESTS_AT_ONCE = 6;
 const RETRY_PAUSE_MS = 5000;
 /** @type {Record<string, string>} */
@@ -22,6 +22,16 @@ function inWords({ keyspace, perm: { permType = "READ", key = "", range_end } })
   if (range_end === "AA==") keys = ["", "AA=="].includes(key) ? ["all keys"] : ["from ", shown(key), " on"];
   if (!range_end) keys = ["key ", shown(key)];
   return element("div", {}, `${ACCESS[permType]} in ${keyspace}: `, keys);
+}
+
+/** @param {Message} right */
+function rightInWords({ kind, keyspace = "" }) {
+  return `${String(kind).replace("RIGHT_KIND_", "").toLowerCase()} ${keyspace}`.trim();
+}
+
+/** @param {string} role */
+async function readRole(role) {
+  return { ...(await call("auth/role/get", { role })), ...(await call("holdfast/rights", { role })) };
 }
 
 /** @param {import("../page.js").Page} page */
@@ -46,6 +56,10 @@ export function users(page) {
       {
         title: "Permissions",
         cell: (it) => (it.name === "root" ? "everything" : (it.holdfast_permissions?.map(inWords) ?? "none")),
+      },
+      {
+        title: "Rights",
+        cell: (it) => (it.name === "root" ? "all" : (it.rights?.map(rightInWords).join(", ") ?? "none")),
       },
     ],
     "There is no role.",
@@ -81,7 +95,7 @@ export function users(page) {
     const off = notice("warn", "Authentication is off. Every client may read and write all keys.");
     fill(status, enabled ? notice("good", "Authentication is on.") : off);
     await list(users, all, (await call("auth/user/list", {})).users, (name) => call("auth/user/get", { name }));
-    await list(roles, [], (await call("auth/role/list", {})).roles, (role) => call("auth/role/get", { role }));
+    await list(roles, [], (await call("auth/role/list", {})).roles, readRole);
     isComplete = true;
   });
 }

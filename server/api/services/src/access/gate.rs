@@ -19,7 +19,7 @@ use holdfast_access::{
 };
 use holdfast_keyspace::DEFAULT;
 use holdfast_proto::metadata::{CALLER, CALLER_ADDRESS, KEYSPACE, TOKEN};
-use holdfast_rpcs::{Rpc, Who};
+use holdfast_rpcs::{Rpc, Who, declared};
 use http::{HeaderMap, HeaderValue, Request, Response, header::AUTHORIZATION, request::Parts};
 use tonic::{Status, body::Body};
 
@@ -127,7 +127,7 @@ impl Access {
             }
             Port::Peers => None,
         };
-        let (claim, admitted) = self.admit(port, method.1, claim, &head.headers).await;
+        let (claim, admitted) = self.admit(port, method, claim, &head.headers).await;
         note(&claim);
         let (identity, of_user) = (claim.identity, claim.of_user);
         if let Some(keyspace) = &of_user {
@@ -262,7 +262,7 @@ impl Access {
     async fn admit<'a>(
         &self,
         port: Port<'_>,
-        who: Who,
+        (rpc, who, _): Method,
         mut claim: Claim<'a>,
         headers: &HeaderMap,
     ) -> (Claim<'a>, Result<(), Status>) {
@@ -272,16 +272,16 @@ impl Access {
             Who::Rescuer => self.policies.confirm_if_possible().await,
             Who::Watcher | Who::User | Who::Root => self.policies.confirm().await,
         };
-        let confirmed = match who {
-            Who::Root | Who::RootObserver | Who::Rescuer => {
-                confirmed.and_then(|()| self.policies.check_knows_cluster())
-            }
-            _ => confirmed,
+        let confirmed = if who.is_privileged() {
+            confirmed.and_then(|()| self.policies.check_knows_cluster())
+        } else {
+            confirmed
         };
         if confirmed.is_err() {
             let known = self.claim(port, &self.policies.known(), claim.named, headers);
             return (known, confirmed);
         }
+        let rights = declared(rpc).rights;
         let decided = self.policies.decide(|policy| {
             claim = self.claim(port, policy, claim.named, headers);
             let (identity, keyspace) = (&claim.identity, claim.keyspace());
@@ -289,10 +289,12 @@ impl Access {
                 Who::Anyone => Ok(()),
                 Who::Watcher | Who::Observer | Who::Seeker => policy.check(identity, |_| true),
                 // Some requests name no key, such as the grant of a lease. etcd allows them to every user.
-                Who::User => {
-                    policy.check(identity, |it| keyspace == DEFAULT || it.reaches(keyspace))
+                Who::User => policy.check(identity, |it| {
+                    keyspace == DEFAULT || it.reaches(keyspace) || it.has_right(rights, keyspace)
+                }),
+                Who::Root | Who::RootObserver | Who::Rescuer => {
+                    policy.check_right(identity, rights, keyspace)
                 }
-                Who::Root | Who::RootObserver | Who::Rescuer => policy.check_root(identity),
             }
         });
         let decided: Result<(), Refusal> = decided.await;

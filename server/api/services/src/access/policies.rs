@@ -319,6 +319,17 @@ impl Policies {
         };
     }
 
+    /// Fails unless the cluster has a feature. `what` names the part of the policy that needs it.
+    pub(crate) fn check_feature(&self, feature: &str, what: &str) -> Result<(), Status> {
+        if self.registry.members.now().has_feature(feature) {
+            return Ok(());
+        }
+        Err(Status::failed_precondition(format!(
+            "holdfast: older nodes do not know {what}; upgrade all nodes, and run \
+             `holdfastctl feature enable {feature}`"
+        )))
+    }
+
     /// Changes the policy with a compare-and-swap. The caller must be `root` in the policy version that is replaced.
     pub(crate) async fn change(
         &self,
@@ -330,6 +341,9 @@ impl Policies {
             self.catch_up(deadline).await?;
             let Stored { policy, written_at } = self.stored.borrow().clone();
             policy.check_root(identity).map_err(status::refused)?;
+            if matches!(change, Change::GrantRight { .. }) {
+                self.check_feature(features::RIGHTS, "rights of roles")?;
+            }
             let (before, mut record) = (policy.record(), policy.record().clone());
             change.apply(&mut record).map_err(status::refused)?;
             if (record.revision, record.is_enabled) == (before.revision, before.is_enabled) {
@@ -342,6 +356,7 @@ impl Policies {
                     | Change::AddRole { .. }
                     | Change::GrantRole { .. }
                     | Change::GrantPermission { .. }
+                    | Change::GrantRight { .. }
             ) || matches!(change, Change::SetDefaultKeyspace { keyspace, .. } if !keyspace.is_empty());
             if adds && record.encoded_len() > POLICY_BYTES_MAX {
                 return Err(status::refused(Refusal::PolicyTooLarge));

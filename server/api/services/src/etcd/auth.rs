@@ -13,12 +13,17 @@ use holdfast_controller::membership::MembershipError;
 use holdfast_keyspace::{DEFAULT, roster::features};
 use holdfast_proto::{
     etcdserverpb::{self as pb, ResponseHeader, auth_server::Auth},
-    v1::{RotateSecretRequest, RotateSecretResponse, tokens_server::Tokens},
+    registry::RoleRecord,
+    v1::{
+        RaiseAuthRevisionRequest, RaiseAuthRevisionResponse, RotateSecretRequest,
+        RotateSecretResponse, tokens_server::Tokens,
+    },
 };
 use tonic::{Request, Response, Status};
 
 use crate::{
     access::Caller,
+    admin::backup::restores,
     admin::membership::{self, MembershipService},
     context::{self, ServiceContext},
     status::{self, Reply},
@@ -104,6 +109,23 @@ fn check_reader(
     policy.check_root(identity).map_err(status::refused)
 }
 
+/// Returns a role, if the caller has it or is root.
+fn read_role<'a>(
+    policy: &'a Policy,
+    caller: &Caller,
+    name: &str,
+) -> Result<&'a RoleRecord, Status> {
+    caller.is_about(format_args!("role {name}"));
+    let record = policy.record();
+    let has_role = |own: &str| {
+        let user = record.users.get(own);
+        user.is_some_and(|user| user.roles.iter().any(|role| role == name))
+    };
+    check_reader(policy, &caller.identity, has_role)?;
+    let role = record.roles.get(name);
+    role.ok_or_else(|| status::refused(Refusal::RoleNotFound))
+}
+
 #[tonic::async_trait]
 impl Tokens for AuthService {
     async fn rotate_secret(
@@ -112,6 +134,15 @@ impl Tokens for AuthService {
     ) -> Reply<RotateSecretResponse> {
         self.change(&request, Change::RotateSecret).await?;
         Ok(Response::new(RotateSecretResponse {}))
+    }
+
+    async fn raise_auth_revision(
+        &self,
+        request: Request<RaiseAuthRevisionRequest>,
+    ) -> Reply<RaiseAuthRevisionResponse> {
+        let change = self.0.access.tokens.raise_above(request.get_ref().above);
+        self.change(&request, change).await?;
+        Ok(Response::new(RaiseAuthRevisionResponse {}))
     }
 }
 
@@ -127,6 +158,8 @@ impl Auth for AuthService {
         self.enable_feature(context::deadline(request.metadata()))
             .await?;
         let header = self.change(&request, Change::Enable).await?;
+        restores::note_authentication(&self.0.registry, context::deadline(request.metadata()))
+            .await;
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 
@@ -277,19 +310,7 @@ impl Auth for AuthService {
             self.current_policy(&request).await?,
             &request.get_ref().role,
         );
-        let (record, caller) = (policy.record(), Caller::of(request.extensions()));
-        caller.is_about(format_args!("role {name}"));
-        let has_role = |own: &str| {
-            record
-                .users
-                .get(own)
-                .is_some_and(|user| user.roles.contains(name))
-        };
-        check_reader(&policy, &caller.identity, has_role)?;
-        let role = record
-            .roles
-            .get(name)
-            .ok_or_else(|| status::refused(Refusal::RoleNotFound))?;
+        let role = read_role(&policy, Caller::of(request.extensions()), name)?;
         let keyspace = self.keyspace(&request)?;
         let here = role
             .permissions

@@ -163,10 +163,10 @@ impl Cluster for ClusterService {
         if roster.member(id).is_some_and(|it| !self.is_listed(it)) {
             return Err(refused(RuleError::NotFound(id).into()));
         }
-        let removed = self
-            .context
-            .membership
-            .set_state(id, MemberState::Leaving, true, deadline);
+        let removed =
+            self.context
+                .membership
+                .set_state(id, |_| true, MemberState::Leaving, true, deadline);
         removed.await.map_err(refused)?;
         // Wait for the replicas to move, because scripts usually stop the node next.
         let mut rosters = self.context.registry.members.subscribe();

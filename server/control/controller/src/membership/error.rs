@@ -8,6 +8,9 @@ use holdfast_keyspace::{ChangeError, roster::changes::RuleError};
 /// Why a request about members was refused, or must wait.
 #[derive(Debug, thiserror::Error)]
 pub enum MembershipError {
+    /// The change would stop a removal or promote a learner, and the caller may only drain.
+    #[error("member {0} is a learner or is being removed, so only root may change its state")]
+    NeedsRoot(NodeId),
     /// The change breaks a rule of the roster.
     #[error(transparent)]
     Rule(#[from] RuleError),

@@ -14,7 +14,7 @@ fn write_plan(dev: &Dev, rest: &str) {
     fs::write(dev.dir.path().join("plan.toml"), format!("{HEAD}{rest}")).unwrap();
 }
 
-async fn drill(dev: &Dev, flags: &str, code: i32, wanted: &str) -> String {
+pub async fn drill(dev: &Dev, flags: &str, code: i32, wanted: &str) -> String {
     // On a busy machine, a cluster is not always steady.
     let (found, text) = until("a steady cluster", PATIENCE, async || {
         let (found, text) = output(dev.command(&format!("holdfast-jepsen drill {flags}"))).await;

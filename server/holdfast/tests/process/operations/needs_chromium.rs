@@ -491,7 +491,12 @@ async fn keys_open_in_the_users_default_keyspace(browser: &Browser, dev: &Dev) {
         "user add bob:secret --default-keyspace media",
         "role add viewer",
         "--keyspace media role grant-permission viewer read --prefix films/",
+        "--keyspace media role grant-permission viewer write films/new",
         "user grant-role bob viewer",
+        "user add eve:secret",
+        "role add watcher",
+        "role grant-right watcher monitor",
+        "user grant-role eve watcher",
     ] {
         dev.ctl(&format!("--user root:secret {line}")).await;
     }
@@ -505,12 +510,21 @@ async fn keys_open_in_the_users_default_keyspace(browser: &Browser, dev: &Dev) {
     sign_in("ann", "root").await;
     browser.click("Users").await;
     browser.sees("#roles", "read in media: prefix films/").await;
+    browser.sees("#roles", "monitor").await;
     browser.screenshot("roles").await;
     sign_in("root", "bob").await;
     browser.click("Keys").await;
     browser.fill("Begins with", &format!("films/{ENTER}")).await;
     browser.sees("main", "0 folders and 15 keys").await;
     browser.screenshot("default-keyspace").await;
+    browser
+        .evaluate("location.hash = '#/key?key=films/new'")
+        .await;
+    browser.click("Create").await;
+    sign_in("bob", "eve").await;
+    offers(browser, &["Clients", "Incidents", "Events"]).await;
+    browser.click("Clients").await;
+    browser.sees("main", "eve").await;
 }
 
 async fn a_reader_cannot_write(browser: &Browser, dev: &Dev) {
@@ -539,31 +553,37 @@ async fn a_reader_cannot_write(browser: &Browser, dev: &Dev) {
         browser.click(link).await;
     }
     browser.sees("h1", "Keyspace default").await;
-    let denied = "Permission denied. This needs permission to read all keys";
-    browser.sees("#sizes-progress [role=alert]", denied).await;
-    browser.screenshot("denied").await;
-    for (link, title, right) in [
-        ("Clients", "Clients", "the role root"),
-        ("Users", "Users and roles", "the role root"),
-        ("Keys", "Keys", "permission to read all keys below"),
-    ] {
-        browser.click(link).await;
-        browser.sees("h1", title).await;
+    assert_eq!(
+        browser.evaluate("document.querySelector('#sizes')").await,
+        json!(null)
+    );
+    offers(browser, &["Keys"]).await;
+    for (page, right) in [("clients", "the right monitor"), ("users", "the role root")] {
+        browser
+            .evaluate(&format!("location.hash = '#/{page}'"))
+            .await;
         let denied = format!("Permission denied. This needs {right}");
         browser.sees("[role=alert]", &denied).await;
     }
-    browser.fill("Begins with", &format!("con{ENTER}")).await;
-    for button in ["config", "Edit"] {
-        browser.click(button).await;
+    browser.screenshot("denied").await;
+    for link in ["Keys", "con in default", "config"] {
+        browser.click(link).await;
     }
-    browser.fill("Value", "from ann").await;
-    for button in ["Preview", "Save"] {
-        browser.click(button).await;
-    }
-    browser.sees("[role=alert]", "Permission denied").await;
-    assert!(
-        dev.ctl("--user root:secret get config")
-            .await
-            .contains("colour: blue")
+    browser.sees("#editor", "You may only read this key").await;
+    browser.sees("#history", "Version 1").await;
+    assert_eq!(
+        browser
+            .evaluate("document.querySelector('main button')")
+            .await,
+        json!(null)
     );
+}
+
+/// Waits until the menu has exactly these of the entries that depend on the user.
+async fn offers(browser: &Browser, entries: &[&str]) {
+    let shown = "[...document.querySelectorAll('nav a')].map(it => it.textContent)";
+    let limited = "['Keys', 'Clients', 'Users', 'Incidents', 'Events']";
+    let wanted = entries.join(",");
+    let condition = format!("{shown}.filter(it => {limited}.includes(it)).join() == '{wanted}'");
+    browser.wait_for(&condition).await;
 }

@@ -16,8 +16,38 @@ use crate::{
     http::client::Http,
     protocol::requests::{assert_error, fails, get_request, put_request, with_metadata},
     tls::{certs, issue, secure_cluster},
-    users::enable,
+    users::{add_holders, enable},
 };
+
+#[test]
+fn an_owner_compacts_and_saves_only_its_keyspace() {
+    run(async |rng| {
+        let cluster = Cluster::start_of(rng, 1, |config| config.auth.bcrypt_cost = 4).await;
+        let root = cluster
+            .connect(1, |it| it.user("root", "secret").timeout(PATIENCE))
+            .await;
+        root.create_keyspace("orders", Default::default())
+            .await
+            .unwrap();
+        root.keyspace("orders")
+            .unwrap()
+            .put("k", "v")
+            .await
+            .unwrap();
+        add_holders(&root).await;
+        enable(&root).await;
+        let proxy = Proxy::start(&cluster);
+        let owner = proxy.stock_client().user("own", "secret");
+        let owner = owner.connect().await.unwrap();
+        let own = owner.keyspace("orders").unwrap();
+        own.compact(2).await.unwrap();
+        let mut snapshot = own.snapshot().await.unwrap();
+        while snapshot.message().await.unwrap().is_some() {}
+        assert_error(owner.compact(1).await, "permission denied");
+        assert_error(owner.snapshot().await, "permission denied");
+        assert_error(own.accounts().await, "permission denied");
+    });
+}
 
 #[test]
 fn each_token_keeps_its_rights_and_its_retry_ids_through_a_hang() {

@@ -1,16 +1,18 @@
-//! Holdfast's Users service: the default keyspace of a user.
+//! Holdfast's Users service: the default keyspace of a user, and the rights of a role.
 
 use holdfast_access::{Change, Refusal};
 use holdfast_keyspace::{SYSTEM, name, roster::features::USER_KEYSPACES};
 use holdfast_proto::v1::{
-    GetDefaultKeyspaceRequest, GetDefaultKeyspaceResponse, SetDefaultKeyspaceRequest,
-    SetDefaultKeyspaceResponse, users_server::Users,
+    DescribeCallerRequest, DescribeCallerResponse, GetDefaultKeyspaceRequest,
+    GetDefaultKeyspaceResponse, GrantRightRequest, GrantRightResponse, ListRightsRequest,
+    ListRightsResponse, RevokeRightRequest, RevokeRightResponse, RightKind,
+    SetDefaultKeyspaceRequest, SetDefaultKeyspaceResponse, users_server::Users,
 };
 use tonic::{Request, Response, Status};
 
-use super::{AuthService, check_reader};
+use super::{AuthService, check_reader, read_role};
 use crate::{
-    access::Caller,
+    access::{Caller, denied_routes},
     admin::keyspaces,
     status::{self, Reply},
 };
@@ -22,13 +24,8 @@ impl AuthService {
             return Err(status::reserved_keyspace(SYSTEM));
         }
         name::check(keyspace).map_err(keyspaces::invalid)?;
-        if self.0.registry.members.now().has_feature(USER_KEYSPACES) {
-            return Ok(());
-        }
-        Err(Status::failed_precondition(format!(
-            "holdfast: older nodes do not know default keyspaces; upgrade all nodes, and run \
-             `holdfastctl feature enable {USER_KEYSPACES}`"
-        )))
+        let policies = &self.0.access.policies;
+        policies.check_feature(USER_KEYSPACES, "default keyspaces")
     }
 }
 
@@ -65,5 +62,57 @@ impl Users for AuthService {
             user.default_keyspace.clone()
         };
         Ok(Response::new(GetDefaultKeyspaceResponse { keyspace }))
+    }
+
+    async fn grant_right(&self, request: Request<GrantRightRequest>) -> Reply<GrantRightResponse> {
+        let GrantRightRequest { role, right } = request.get_ref().clone();
+        let right = right.unwrap_or_default();
+        if right.kind() == RightKind::Own {
+            // Check only the name, because the keyspace may be created later. This refuses `system` too.
+            name::check(&right.keyspace).map_err(keyspaces::invalid)?;
+        }
+        self.change(&request, Change::GrantRight { role, right })
+            .await?;
+        Ok(Response::new(GrantRightResponse {}))
+    }
+
+    async fn revoke_right(
+        &self,
+        request: Request<RevokeRightRequest>,
+    ) -> Reply<RevokeRightResponse> {
+        let RevokeRightRequest { role, right } = request.get_ref().clone();
+        let right = right.unwrap_or_default();
+        self.change(&request, Change::RevokeRight { role, right })
+            .await?;
+        Ok(Response::new(RevokeRightResponse {}))
+    }
+
+    async fn list_rights(&self, request: Request<ListRightsRequest>) -> Reply<ListRightsResponse> {
+        let policy = self.current_policy(&request).await?;
+        let caller = Caller::of(request.extensions());
+        let role = read_role(&policy, caller, &request.get_ref().role)?;
+        let rights = role.rights.clone();
+        Ok(Response::new(ListRightsResponse { rights }))
+    }
+
+    async fn describe_caller(
+        &self,
+        request: Request<DescribeCallerRequest>,
+    ) -> Reply<DescribeCallerResponse> {
+        let policy = self.0.access.policies.known();
+        let identity = &Caller::of(request.extensions()).identity;
+        let grants = policy.grants(identity).map_err(status::refused)?;
+        let keyspace = self.keyspace(&request)?;
+        let users = &policy.record().users;
+        let user = identity.user().and_then(|name| users.get(&**name));
+        let roles = user.into_iter().flat_map(|user| policy.roles_of(user));
+        let permissions = roles.flat_map(|role| &role.permissions).cloned().collect();
+        Ok(Response::new(DescribeCallerResponse {
+            is_root: grants.is_root(),
+            keyspace: keyspace.to_owned(),
+            permissions,
+            denied_routes: denied_routes(grants, keyspace, self.0.config.etcd.reported()),
+            reads_all_keys: grants.reads_all_keys(),
+        }))
     }
 }

@@ -1,0 +1,35 @@
+//! Reads the password of `--password-file`.
+
+use std::{fs::File, io::Read, path::Path};
+
+use crate::exit::Failure;
+
+/// Far more than any password. A wrong path can name a file without an end.
+const FILE_BYTES_MAX: usize = 4096;
+
+/// Returns the password in a file. An error never shows the file's content.
+pub fn read(path: &Path) -> Result<String, Failure> {
+    let failed = |why: &str| Failure::usage(format!("--password-file {}: {why}", path.display()));
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
+        .map_err(|error| failed(&error.to_string()))?;
+    parse(&bytes).map(str::to_owned).map_err(failed)
+}
+
+/// Removes what editors add: a byte order mark, and line ends. Spaces belong to the password.
+fn parse(bytes: &[u8]) -> Result<&str, &'static str> {
+    if bytes.len() > FILE_BYTES_MAX {
+        return Err("it is too large for a password");
+    }
+    let text = str::from_utf8(bytes).or(Err("it is not UTF-8"))?;
+    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let password = text.trim_end_matches(['\r', '\n']);
+    if password.is_empty() {
+        return Err("it is empty");
+    }
+    if password.contains(['\r', '\n']) {
+        return Err("it has more than one line");
+    }
+    Ok(password)
+}
