@@ -11,7 +11,7 @@ use clap::{Args, Subcommand};
 use futures_util::TryStreamExt;
 use holdfast_backup::{
     Error, Location, Source,
-    archive::{Archive, catalog::Catalog},
+    archive::{Archive, catalog::Catalog, group_of},
     format::Part,
 };
 use holdfast_client::{Bytes, Client, ErrorKind, KeyValue, proto::v1::BackupState};
@@ -117,6 +117,9 @@ pub async fn run(
             ..Default::default()
         });
     }
+    if let Some(warning) = location.warning() {
+        crate::exit::warn(format_args!("warning: {warning}"));
+    }
     until_archived(client, &mut reports).await?;
     let archive = Archive::open(&location, false).await.map_err(failed)?;
     let archive = archive.with_identities(identities);
@@ -130,9 +133,8 @@ pub async fn run(
             Err(Stop::Failure(failure)) => return Err(failure),
         }
     }
-    if args.all {
-        reports.extend(verify_catalog(client, &archive).await?);
-    }
+    let of_catalog = verify_catalog(client, &archive, &reports, args.all).await?;
+    reports.extend(of_catalog.filter(|it| args.all || it.problem.is_some()));
     show(&reports, screen)?;
     let is_good = reports.iter().all(|it| it.problem.is_none());
     Ok(if is_good { Code::Ok } else { Code::AtRisk })
@@ -156,18 +158,36 @@ async fn until_archived(client: &Client, reports: &mut [Report]) -> Result<(), F
     }
 }
 
-/// Compares the users and the settings in the archive with those of the cluster. Returns `None` if the node's version
-/// does not support this.
-async fn verify_catalog(client: &Client, archive: &Archive) -> Result<Option<Report>, Failure> {
+/// Checks that the newest catalog names the verified keyspaces. With `all`, it must also have the users and the settings
+/// of the cluster. Returns `None` if there is nothing to check, or the node's version does not support this.
+async fn verify_catalog(
+    client: &Client,
+    archive: &Archive,
+    reports: &[Report],
+    all: bool,
+) -> Result<Option<Report>, Failure> {
+    let verified = || {
+        reports
+            .iter()
+            .filter(|it| !it.is_empty() && it.problem.is_none())
+    };
+    if !all && verified().next().is_none() {
+        return Ok(None);
+    }
     let catalogs = match client.archive_id().await {
         Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => return Ok(None),
         cluster => archive.catalogs(&cluster?),
     };
     let begun = Instant::now();
     loop {
-        let live = Catalog {
-            keyspaces: Catalog::entries(client.keyspaces().await?.iter()),
-            accounts: client.accounts().await?,
+        let live = if all {
+            Some(Catalog {
+                keyspaces: Catalog::entries(client.keyspaces().await?.iter()),
+                accounts: client.accounts().await?,
+                manifest: None,
+            })
+        } else {
+            None
         };
         let saved = async {
             match catalogs.version_at(u64::MAX).await? {
@@ -176,11 +196,20 @@ async fn verify_catalog(client: &Client, archive: &Archive) -> Result<Option<Rep
             }
         };
         let (problem, may_pass) = match saved.await {
-            Ok(Some(saved)) if saved.is_up_to_date(&live) => (None, false),
-            Ok(Some(_)) => (
+            Ok(Some(saved)) if live.is_some_and(|it| !saved.is_up_to_date(&it)) => (
                 Some("its users or settings differ from the live ones".into()),
                 true,
             ),
+            Ok(Some(saved)) => match verified().find(|it| !it.is_named_in(&saved)) {
+                Some(it) => (
+                    Some(format!(
+                        "its catalog lacks the history of {:?}",
+                        it.keyspace
+                    )),
+                    true,
+                ),
+                None => (None, false),
+            },
             Ok(None) => (Some("its users and settings are missing".into()), true),
             Err(error) => (Some(error.to_string()), false),
         };
@@ -199,6 +228,16 @@ impl Report {
     /// Returns whether the keyspace was never written. Backups start with the first write.
     fn is_empty(&self) -> bool {
         self.live_revision == 1
+    }
+
+    /// Returns whether a restore from this catalog would look for the keyspace's data.
+    fn is_named_in(&self, catalog: &Catalog) -> bool {
+        let group = group_of(&self.state.history);
+        let entry = catalog.keyspaces.get(&self.keyspace);
+        // Older versions name no history, and a leader names none until it has resumed the backup.
+        entry.is_some_and(|it| {
+            it.history.is_empty() || (it.has_data() && (group == 0 || it.may_be_of(group)))
+        })
     }
 
     /// Returns the lowest revision at which the backup counts as up to date.

@@ -1,15 +1,19 @@
-//! The task that writes users, roles and the settings of keyspaces to the archive while this node leads `system`.
+//! The task that writes the catalogs, with the users and the list of keyspaces, to the archive while this node leads `system`.
 //!
 //! The task writes a catalog at its start, after each change, and when the archive's latest catalog is not the one that
 //! it wrote. This replaces a missing or damaged catalog, and a delayed upload of the previous leader.
+//! While keys are written, it raises the revisions in that catalog. An idle cluster writes nothing.
+
+mod draft;
 
 use std::{
     convert::Infallible,
     sync::{Arc, atomic::Ordering},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use holdfast_backup::{
     archive::{
         Archive, Keep,
@@ -22,19 +26,26 @@ use holdfast_consensus::raft::NodeId;
 use holdfast_proto::{
     registry::PolicyRecord,
     v1::{
-        BackupAccounts,
+        BackupAccounts, KeyspaceActivity,
         backup_accounts::{Role, User},
     },
 };
 use tokio::time::sleep;
 
+use self::draft::Draft;
 use super::{
     BackupError, Backups,
     target::{NO_KEY, Opened, Target},
     unless_stalled,
 };
 use crate::limits;
-use holdfast_keyspace::{ChangeError, Registry, SYSTEM, SYSTEM_GROUP, events::Kind};
+use holdfast_keyspace::{SYSTEM, SYSTEM_GROUP, events::Kind};
+
+/// The leaders of all keyspaces, on whichever node they are.
+pub trait Leaders: Send + Sync {
+    /// Returns the state of each keyspace whose leader answers.
+    fn report(&self) -> BoxFuture<'_, Vec<KeyspaceActivity>>;
+}
 
 /// Returns the users and roles to back up. The signing secret is left out, so a backup cannot be used to sign a token.
 pub fn accounts_of(policy: &PolicyRecord) -> BackupAccounts {
@@ -47,16 +58,18 @@ pub fn accounts_of(policy: &PolicyRecord) -> BackupAccounts {
     let roles = policy.roles.iter().map(|(name, role)| Role {
         name: name.clone(),
         permissions: role.permissions.clone(),
+        rights: role.rights.clone(),
     });
     BackupAccounts {
         is_enabled: policy.is_enabled,
+        revision: policy.revision,
         users: users.collect(),
         roles: roles.collect(),
     }
 }
 
 /// Writes catalogs whenever `node` leads `system` and the cluster makes backups.
-pub(super) async fn run(backups: &Backups, node: NodeId) -> Infallible {
+pub(super) async fn run(backups: &Backups, node: NodeId, leaders: &dyn Leaders) -> Infallible {
     let target_if_leader = || {
         let leader = backups.registry.system()?.leadership().borrow().leader;
         // A catalog of a half-restored cluster would only be one more for the next attempt to choose from.
@@ -77,8 +90,7 @@ pub(super) async fn run(backups: &Backups, node: NodeId) -> Infallible {
         let writer = Writer {
             backups,
             target: &target,
-            catalog: Catalog::default(),
-            accounts_revision: 0,
+            leaders,
         };
         tokio::select! {
             _ = writer.run() => {}
@@ -91,14 +103,24 @@ pub(super) async fn run(backups: &Backups, node: NodeId) -> Infallible {
 struct Writer<'a> {
     backups: &'a Backups,
     target: &'a Target,
-    /// The accounts and keyspace settings, as last read from the local replica of `system`.
+    leaders: &'a dyn Leaders,
+}
+
+/// The last catalog that this task has written.
+struct Written {
+    number: u64,
+    time_ms: u64,
     catalog: Catalog,
-    /// The revision of `system` at which the accounts in `catalog` were written.
-    accounts_revision: i64,
+    stored: Bytes,
+}
+
+fn advance_interval(catalog: &Catalog) -> Duration {
+    let by_size = limits::CATALOG_ADVANCE_PAUSE_PER_KEYSPACE * catalog.keyspaces.len() as u32;
+    by_size.max(limits::CATALOG_ADVANCE_EVERY_MIN)
 }
 
 impl Writer<'_> {
-    async fn run(mut self) -> Infallible {
+    async fn run(self) -> Infallible {
         loop {
             let Err(error) = self.attempt().await;
             self.backups.failures.fetch_add(1, Ordering::Relaxed);
@@ -112,17 +134,21 @@ impl Writer<'_> {
         }
     }
 
-    async fn attempt(&mut self) -> Result<Infallible, BackupError> {
+    async fn attempt(&self) -> Result<Infallible, BackupError> {
         let opened = unless_stalled(self.target.open()).await??;
         if self.target.lacks_keys() && unless_stalled(self.is_encrypted(&opened.archive)).await?? {
             return Err(NO_KEY);
         }
         let (history, _) = self.backups.first_history(SYSTEM_GROUP).await?;
         let catalogs = opened.archive.catalogs(cluster_of(&history));
-        loop {
-            let written = self.write(&opened, &catalogs).await?;
-            self.until_outdated(&catalogs, written).await?;
-        }
+        let mut draft = Draft::new(self.backups, cluster_of(&history));
+        let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
+        self.backups.registry.read(deadline).await?;
+        draft.refresh()?;
+        let reports = self.leaders.report().await;
+        draft.learn(&reports);
+        draft.look_up_silent(&reports, &opened.archive).await?;
+        self.follow(draft, &opened, &catalogs).await
     }
 
     /// Returns whether the archive's latest catalog is encrypted, or else the first base backup that is found.
@@ -145,56 +171,54 @@ impl Writer<'_> {
         Ok(false)
     }
 
-    /// Waits until the local catalog changes, or the archive's latest catalog no longer has this number and content.
-    async fn until_outdated(
-        &mut self,
+    /// Keeps the archive's latest catalog equal to the draft.
+    async fn follow(
+        &self,
+        mut draft: Draft<'_>,
+        opened: &Opened,
         catalogs: &Catalogs,
-        (number, stored): (u64, Bytes),
-    ) -> Result<(), BackupError> {
-        let mut checked = Instant::now();
+    ) -> Result<Infallible, BackupError> {
+        let mut last = self.write(&mut draft, opened, catalogs).await?;
+        let (mut asked, mut checked) = (Instant::now(), Instant::now());
         loop {
             sleep(limits::BACKUP_CHANGES_EVERY).await;
-            if self.refresh()? {
-                return Ok(());
+            if asked.elapsed() >= advance_interval(&last.catalog) && draft.may_be_behind() {
+                draft.learn(&self.leaders.report().await);
+                asked = Instant::now();
             }
+            draft.refresh()?;
+            let mut is_outdated = !draft.catalog.only_advances(&last.catalog);
             if checked.elapsed() >= limits::BACKUP_CHECK_EVERY {
-                if !unless_stalled(catalogs.ends_with(number, &stored)).await?? {
-                    return Ok(());
-                }
+                is_outdated |=
+                    !unless_stalled(catalogs.ends_with(last.number, &last.stored)).await??;
                 checked = Instant::now();
+            }
+            if is_outdated {
+                last = self.write(&mut draft, opened, catalogs).await?;
+            } else if draft.catalog != last.catalog {
+                last.catalog.clone_from(&draft.catalog);
+                let put =
+                    catalogs.put(last.number, last.time_ms, &last.catalog, &opened.recipients);
+                last.stored = unless_stalled(put).await??;
             }
         }
     }
 
-    /// Reloads the catalog from the local replica of `system`. Returns whether it has changed.
-    fn refresh(&mut self) -> Result<bool, ChangeError> {
-        let registry = &self.backups.registry;
-        let system = registry.system().ok_or(ChangeError::NotRunning)?;
-        let contents = registry.local(&system)?;
-        let keyspaces = Catalog::entries(contents.keyspaces.values());
-        let before = std::mem::replace(&mut self.catalog.keyspaces, keyspaces);
-        let Some((policy, revision)) = Registry::policy_after(&system, self.accounts_revision)?
-        else {
-            return Ok(before != self.catalog.keyspaces);
-        };
-        (self.catalog.accounts, self.accounts_revision) = (accounts_of(&policy), revision);
-        Ok(true)
-    }
-
-    /// Writes the current catalog and prunes old ones. Returns its number and its stored bytes.
+    /// Adds the current catalog, and prunes old ones.
     async fn write(
-        &mut self,
+        &self,
+        draft: &mut Draft<'_>,
         opened: &Opened,
         catalogs: &Catalogs,
-    ) -> Result<(u64, Bytes), BackupError> {
+    ) -> Result<Written, BackupError> {
         let backups = self.backups;
         let newest = unless_stalled(catalogs.versions_from(0)).await??.pop();
         // This linearizable read follows the archive listing, so the new catalog is at least as new as any stored one.
         let deadline = Instant::now() + limits::REQUEST_TIMEOUT_DEFAULT;
         backups.registry.read(deadline).await?;
-        self.refresh()?;
+        draft.refresh()?;
         let (number, time_ms) = (newest.map_or(1, |it| it.number + 1), time::now_ms());
-        let written = catalogs.write(number, time_ms, &self.catalog, &opened.recipients);
+        let written = catalogs.write(number, time_ms, &draft.catalog, &opened.recipients);
         let stored = unless_stalled(written).await??;
         if backups.catalog_warning.lock().take().is_some() {
             let text = "users and settings are backed up again";
@@ -202,7 +226,8 @@ impl Writer<'_> {
             backups.registry.events.record(Kind::Backup, SYSTEM, text);
         }
         let period = match opened.keep {
-            Keep::Period(period) => period,
+            // The oldest base is up to two intervals older than the period, and a restore from it needs its catalog.
+            Keep::Period(period) => period.saturating_add(self.target.interval().saturating_mul(2)),
             Keep::Bases(count) => {
                 (self.target.interval()).saturating_mul(u32::try_from(count).unwrap_or(u32::MAX))
             }
@@ -211,6 +236,11 @@ impl Writer<'_> {
             backups.failures.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(keyspace = SYSTEM, %error, "old backups were not deleted");
         }
-        Ok((number, stored))
+        Ok(Written {
+            number,
+            time_ms,
+            catalog: draft.catalog.clone(),
+            stored,
+        })
     }
 }

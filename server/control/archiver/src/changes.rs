@@ -53,13 +53,20 @@ pub(super) struct Changes {
     next: Option<Revision>,
     /// The revision of the last exported event.
     reached: i64,
+    users_written_at: i64,
     encoder: Encoder,
     digest: Arc<Digest>,
 }
 
 impl Changes {
     /// Starts an export of the revisions after `pinned`, up to `through`. Each event is also applied to `digest`.
-    pub fn new(pinned: Pinned, through: i64, marks: Vec<Mark>, digest: Arc<Digest>) -> Self {
+    pub fn new(
+        pinned: Pinned,
+        through: i64,
+        marks: Vec<Mark>,
+        users_written_at: i64,
+        digest: Arc<Digest>,
+    ) -> Self {
         let reached = pinned.revision();
         Self {
             pinned,
@@ -70,6 +77,7 @@ impl Changes {
                 sub: 0,
             }),
             reached,
+            users_written_at,
             encoder: Encoder::default(),
             digest,
         }
@@ -78,7 +86,10 @@ impl Changes {
     /// Returns the next encoded chunk, and the rest of the export unless this chunk is the last.
     pub async fn next(mut self) -> Result<(Bytes, Option<Self>), BackupError> {
         if let Some(marks) = self.marks.take() {
-            let bytes = self.encoder.encode(Part::Times(BackupTimes { marks }));
+            let bytes = self.encoder.encode(Part::Times(BackupTimes {
+                marks,
+                users_written_at: self.users_written_at,
+            }));
             return Ok((bytes, Some(self)));
         }
         let Some(next) = self.next.take() else {

@@ -103,8 +103,9 @@ impl Export {
         .await
     }
 
-    /// Makes the export add each exported key to `digest`.
-    pub fn adding_to(self, digest: Arc<Digest>) -> Self {
+    /// Makes the export a base: it adds each key to `digest`, and says which users its catalog must have.
+    pub fn for_archive(mut self, digest: Arc<Digest>, users_written_at: i64) -> Self {
+        self.header.users_written_at = users_written_at;
         let digest = Some(digest);
         Self { digest, ..self }
     }

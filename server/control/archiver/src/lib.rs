@@ -7,7 +7,7 @@
 //!                        ├─ writer ─┬─ export ──▶ base ─────┐     │
 //!                        │          └─ changes ─▶ changes ──┴─▶ archive
 //!                        └─ verify ◀──────────────────────────────┘
-//!   leader of `system` ─── catalog: users and settings ─▶ archive
+//!   leader of `system` ─── catalog: users, settings, histories ─▶ archive
 //!   client ─── restore ──▶ registry, then the log of a new group
 //! ```
 //!
@@ -37,7 +37,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicI64, AtomicU64, Ordering},
     },
     time::{Duration, Instant},
 };
@@ -60,7 +60,7 @@ use tokio::{
 
 pub use holdfast_backup::encryption::Recipients;
 
-pub use self::catalog::accounts_of;
+pub use self::catalog::{Leaders, accounts_of};
 pub use self::for_client::ForEtcd;
 pub use self::restore::{Begun, RestoreError};
 use self::{
@@ -117,6 +117,8 @@ pub struct Backups {
     /// Limits concurrent listings and uploads of changes, so that a hung directory cannot block all threads.
     turns: Semaphore,
     failures: AtomicU64,
+    /// The last result of [`Self::users_written_at`]. It saves decoding the users for each upload.
+    users_written_at: AtomicI64,
     /// Why this node, as the leader of `system`, cannot back up users and settings.
     catalog_warning: Mutex<Option<String>>,
 }
@@ -201,6 +203,7 @@ impl Backups {
             check_turn: Default::default(),
             turns: Semaphore::new(limits::BACKUP_UPLOADS_MAX),
             failures: AtomicU64::new(0),
+            users_written_at: AtomicI64::new(0),
             catalog_warning: Mutex::default(),
         }))
     }
@@ -302,6 +305,30 @@ impl Backups {
         Ok((id, secret.clone()))
     }
 
+    /// Returns the ids in an archive of the clusters from which this one was recovered. Call `first_history` before.
+    fn recovered_from(&self) -> Vec<String> {
+        let (backup_id, _) = self.drawn.get().expect("the backup id was drawn");
+        let roster = self.registry.members.now();
+        let former = roster.former_cluster_ids.iter();
+        former
+            .map(|id| format!("{:016x}", backup_id ^ id))
+            .collect()
+    }
+
+    /// Returns the revision of `system` at which the users last changed, as far as this node knows.
+    fn users_written_at(&self) -> i64 {
+        let known = self.users_written_at.load(Ordering::Relaxed);
+        let policy = self
+            .registry
+            .system()
+            .map(|it| Registry::policy_after(&it, known));
+        let Some(Ok(Some((_, revision)))) = policy else {
+            return known;
+        };
+        self.users_written_at.fetch_max(revision, Ordering::Relaxed);
+        revision
+    }
+
     /// Returns the id of a keyspace's current backup history, and the cluster's secret for digests.
     async fn history_of(&self, group: &Group) -> Result<(String, Bytes), BackupError> {
         let (first, secret) = self.first_history(group.id()).await?;
@@ -323,12 +350,12 @@ impl Backups {
     }
 
     /// Archives the keyspaces that `node` leads, until the future is dropped.
-    pub fn run(self: Arc<Self>, node: NodeId) -> BoxFuture<'static, ()> {
+    pub fn run(self: Arc<Self>, node: NodeId, leaders: Arc<dyn Leaders>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             tokio::select! {
                 _ = self.targets.run(node) => {}
-                _ = catalog::run(&self, node) => {}
-                _ = kept::drop_when_due(&self.registry, node) => {}
+                _ = catalog::run(&self, node, &*leaders) => {}
+                _ = kept::drop_when_due(&self.registry, &self.keyspaces, node) => {}
                 () = self.run_archivers(node) => {}
             }
         })

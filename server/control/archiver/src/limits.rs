@@ -65,3 +65,8 @@ pub const KEPT_SEEN_FOR_MIN: Duration = Duration::from_secs(3_600);
 
 /// Bytes of the text that says from which backup a keyspace was restored. Beyond: the restore is refused.
 pub const RESTORE_ORIGIN_BYTES_MAX: usize = 256;
+
+/// Shortest interval at which the revisions in the newest catalog are raised.
+pub const CATALOG_ADVANCE_EVERY_MIN: Duration = Duration::from_secs(5);
+/// That interval, for each keyspace. So the bytes per second do not grow with the size of the catalog.
+pub const CATALOG_ADVANCE_PAUSE_PER_KEYSPACE: Duration = Duration::from_millis(30);

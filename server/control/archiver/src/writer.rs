@@ -237,7 +237,8 @@ impl Writer {
             bytes: 0,
         };
         let pinned = end.later(object.through)?;
-        let changes = Changes::new(end, object.through, marks, digest.clone());
+        let users_written_at = self.backups.users_written_at();
+        let changes = Changes::new(end, object.through, marks, users_written_at, digest.clone());
         self.upload(&mut object, changes, Changes::next, (&digest, None))
             .await?;
         let mut written = self.written.lock();
@@ -282,7 +283,7 @@ impl Writer {
             }
         }
         let pinned = export.pinned().later(base.through)?;
-        let export = export.adding_to(digest.clone());
+        let export = export.for_archive(digest.clone(), self.backups.users_written_at());
         self.upload(&mut base, export, Export::next, (&digest, expected))
             .await?;
         let mut written = self.written.lock();

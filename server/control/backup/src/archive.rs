@@ -15,7 +15,9 @@
 //! - Pruning deletes only objects before a complete base. A wrong wall clock cannot make it delete more.
 
 pub mod catalog;
+mod clock_steps;
 mod deletion;
+mod in_force;
 mod notes;
 mod outline;
 mod pruning;
@@ -34,8 +36,9 @@ use tokio::io::AsyncWriteExt;
 use self::receipts::Stored;
 pub use self::{
     deletion::Deletion,
+    in_force::InForce,
     notes::{Complete, Verified},
-    outline::{At, Coverage, Outline, cluster_of, group_of},
+    outline::{At, Coverage, Outline, Reach, cluster_of, group_of},
     pruning::{Keep, Now},
     receipts::{Receipt, Receipts},
     replay::Point,
@@ -105,6 +108,24 @@ impl Archive {
         }
     }
 
+    /// Lists the paths of all files, sorted, for tests.
+    pub async fn paths(&self) -> Result<Vec<String>, Error> {
+        let listing = self.store.list(None).map_ok(|it| it.location.to_string());
+        let mut paths: Vec<String> = listing.try_collect().await?;
+        paths.sort();
+        Ok(paths)
+    }
+
+    /// Returns a copy in memory that has only these files, for tests.
+    pub async fn copy_in_memory(&self, paths: &[String]) -> Result<Self, Error> {
+        let copy = Self::in_memory().with_identities(self.identities.clone());
+        for path in paths.iter().map(|it| Path::from(it.as_str())) {
+            let bytes = self.store.get(&path).await?.bytes().await?;
+            copy.store.put(&path, bytes.into()).await?;
+        }
+        Ok(copy)
+    }
+
     /// Sets the private keys for reading encrypted objects.
     pub fn with_identities(self, identities: Identities) -> Self {
         Self { identities, ..self }
@@ -148,6 +169,17 @@ impl Archive {
     }
 }
 
+/// Reads a note (a one-line metadata file). Returns an empty string if it is missing or too long.
+async fn read_note(store: &Arc<dyn ObjectStore>, path: &Path) -> Result<String, Error> {
+    match store.get(path).await {
+        Ok(found) if found.meta.size <= limits::NOTE_BYTES_MAX => {
+            Ok(String::from_utf8_lossy(&found.bytes().await?).into_owned())
+        }
+        Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(String::new()),
+        Err(error) => Err(error.into()),
+    }
+}
+
 impl Object {
     fn is_base(&self) -> bool {
         self.after == 0
@@ -165,14 +197,17 @@ impl Object {
 
     /// Parses an object's file name. Returns `None` for a foreign file.
     fn of(meta: &ObjectMeta) -> Option<Self> {
-        let name = meta.location.filename()?;
+        Self::named(meta.location.filename()?, meta.size)
+    }
+
+    fn named(name: &str, bytes: u64) -> Option<Self> {
         let (through, rest) = name.split_once('-')?;
         let (after, time_ms) = rest.split_once('-').unwrap_or(("0", rest));
         let object = Self {
             after: after.parse().ok()?,
             through: through.parse().ok()?,
             time_ms: time_ms.parse().ok()?,
-            bytes: meta.size,
+            bytes,
         };
         (object.name() == name && object.after < object.through).then_some(object)
     }

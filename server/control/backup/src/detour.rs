@@ -44,6 +44,8 @@ impl History {
                         passed_over,
                     });
                 }
+                // No object is at fault, so no other route can help.
+                Err(error @ Error::Missing(_)) => return Err(error),
                 Err(error) => error,
             };
             let is_named = |object: &Object| matches!(&error, Error::Object { name, .. } if *name == self.name_of(object));

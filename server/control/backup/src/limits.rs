@@ -51,3 +51,6 @@ pub const CATALOGS_MAX: usize = 10_000;
 pub const CATALOGS_MIN: usize = 16;
 /// Size of a file with private keys. At the bound: the rest is not read.
 pub const KEY_FILE_BYTES_MAX: u64 = 1 << 20;
+/// How far the times of consecutive writes may go back, as between two leaders. Beyond: a restore to a time next to
+/// such a write is refused.
+pub const CLOCK_STEP_MS_MAX: u64 = 1_000;

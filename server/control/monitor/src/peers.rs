@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 
 use futures_util::future::{BoxFuture, join_all};
+use holdfast_archiver::Leaders;
 use holdfast_consensus::raft::NodeId;
 use holdfast_detector::State;
 use holdfast_keyspace::events::wall_clock_ms;
 use holdfast_proto::{
     peer::ActivityQuery,
-    v1::{HistoryRequest, Member, NodeActivity, Point},
+    v1::{HistoryRequest, KeyspaceActivity, Member, NodeActivity, Point},
 };
 use parking_lot::Mutex;
 
@@ -123,6 +124,26 @@ impl Monitor {
             ..Default::default()
         };
         remembered.add_points(answer.points);
+    }
+}
+
+impl Leaders for Monitor {
+    fn report(&self) -> BoxFuture<'_, Vec<KeyspaceActivity>> {
+        Box::pin(async move {
+            let (query, sources) = (ActivityQuery::default(), &self.sources);
+            let mut others = sources.reporter.report();
+            others.retain(|it| it.state == State::Alive && it.node != sources.node);
+            let asked = others
+                .iter()
+                .map(|it| sources.peers.activity(it.node, query.clone()));
+            let mut answers = join_all(Vec::from_iter(asked)).await;
+            answers.push(Some(self.own_activity(&query).await));
+            answers
+                .into_iter()
+                .flatten()
+                .flat_map(|it| it.keyspaces)
+                .collect()
+        })
     }
 }
 

@@ -1,36 +1,30 @@
-//! Chooses the history and the point that a restore reads for each keyspace, and the cluster whose users it takes.
-//! It is pure.
+//! Chooses what a restore reads from an archive, and checks that all of it is there. It is pure.
 //!
-//! An archive can hold the histories of several clusters: a lost one, its successor, a rehearsal, a neighbour. One cluster
-//! has several histories of a keyspace after a restore, a drop, or a rollback of its disks.
+//! ```text
+//!   one cluster ─▶ its catalog of the wanted time ─▶ for each keyspace: a history ─▶ a point
+//! ```
+//!
+//! A copy of an archive can lack any object. So the catalog says what must exist. Each other trace, such as a note, a
+//! receipt or a younger history, can only demand more. Whatever is missing goes through [`Choice::lacks`].
 
-use std::collections::{BTreeMap, BTreeSet};
+mod cluster;
+mod history;
+mod manifest;
+
+use std::collections::BTreeSet;
 
 use holdfast_backup::{
-    archive::{At, Coverage, Outline, catalog::Catalog, cluster_of},
+    archive::{At, Coverage, Outline, catalog::Entry},
     time,
 };
+use holdfast_proto::v1::BackupHeader;
 
-use crate::{
-    Error, Live, Request, Users,
-    limits::CLOCK_SKEW_MS_MAX,
-    live::{history_in, is_end_of},
-};
+pub(crate) use self::manifest::{Listing, Manifest};
+use self::{cluster::Clusters, history::Search};
+use crate::{Error, Live, Request, Users, limits::CLOCK_SKEW_MS_MAX};
 
-/// What an archive has for one point in time.
-#[derive(Default)]
-pub(crate) struct Listing {
-    /// The histories of each wanted keyspace.
-    pub histories: BTreeMap<String, Vec<Outline>>,
-    /// For each cluster that has catalogs, the one of that time, or why it cannot be read.
-    pub catalogs: BTreeMap<String, Result<Option<Dated>, String>>,
-}
-
-/// A catalog, and when it was written.
-pub(crate) struct Dated {
-    pub time_ms: u64,
-    pub catalog: Catalog,
-}
+const OF_OLDER_VERSION: &str = "an older version wrote this backup, so it cannot be checked that the archive has every \
+    keyspace, the last writes and the last users";
 
 /// The state of one keyspace that a restore reads.
 pub(crate) struct Chosen<'a> {
@@ -41,34 +35,24 @@ pub(crate) struct Chosen<'a> {
     pub remark: Option<String>,
 }
 
-#[derive(Default)]
 pub(crate) struct Choice<'a> {
+    pub cluster: &'a str,
+    pub manifest: &'a Manifest,
     pub keyspaces: Vec<Chosen<'a>>,
-    /// The keyspaces of the archive that are not restored, each with the reason.
+    /// The keyspaces that had never been written.
+    pub empty: Vec<(&'a str, &'a Entry)>,
+    /// The keyspaces of the cluster that are not restored, each with the reason.
     pub left_out: Vec<(String, String)>,
-    /// The cluster whose users and unwritten keyspaces are restored.
-    pub cluster: Option<&'a str>,
-}
-
-impl Listing {
-    pub fn catalog_of(&self, cluster: &str) -> Option<&Dated> {
-        self.catalogs.get(cluster)?.as_ref().ok()?.as_ref()
-    }
-
-    /// Returns whether the cluster of a history had dropped the keyspace. A catalog from before the history proves
-    /// nothing.
-    fn has_dropped(&self, keyspace: &str, outline: &Outline) -> bool {
-        self.catalog_of(cluster_of(&outline.id)).is_some_and(|it| {
-            it.time_ms > outline.began_ms && !it.catalog.keyspaces.contains_key(keyspace)
-        })
-    }
+    pub warnings: Vec<String>,
+    live: &'a Live,
+    request: &'a Request,
 }
 
 /// Chooses what a restore reads, or refuses.
 pub(crate) fn choose<'a>(
     listing: &'a Listing,
-    live: &Live,
-    request: &Request,
+    live: &'a Live,
+    request: &'a Request,
 ) -> Result<Choice<'a>, Error> {
     if let At::Time(time_ms) = request.at
         && time_ms > live.now_ms + CLOCK_SKEW_MS_MAX
@@ -78,311 +62,289 @@ pub(crate) fn choose<'a>(
             "{at} is in the future; it is now {now}"
         )));
     }
-    let mut choice = Choice::default();
-    for (keyspace, outlines) in &listing.histories {
-        let search = Search {
+    let no_backup = || match &request.keyspace {
+        Some(keyspace) => Error::Refused(request.at.is_missing_in(keyspace)),
+        None => Error::Refused("there is no backup".into()),
+    };
+    let clusters = Clusters {
+        listing,
+        live,
+        request,
+    };
+    let cluster = clusters.choose()?.ok_or_else(no_backup)?;
+    let manifest = &listing[cluster];
+    let mut choice = Choice {
+        cluster,
+        manifest,
+        keyspaces: Vec::new(),
+        empty: Vec::new(),
+        left_out: Vec::new(),
+        warnings: Vec::new(),
+        live,
+        request,
+    };
+    choice.check_catalog()?;
+    if request.users != Users::Only {
+        choice.add_keyspaces()?;
+    }
+    if choice.keyspaces.is_empty() && (request.keyspace.is_some() || manifest.catalog.is_none()) {
+        return Err(no_backup());
+    }
+    Ok(choice)
+}
+
+/// Returns whether a request brings keyspaces or users back to where they came from.
+fn is_in_place(request: &Request) -> bool {
+    let keeps_name = request.name.is_none() || request.name == request.keyspace;
+    request.is_whole() || (keeps_name && request.replace)
+}
+
+impl<'a> Choice<'a> {
+    fn search(&self, keyspace: &'a str) -> Search<'a, 'a> {
+        Search {
             keyspace,
-            outlines,
-            listing,
-            live,
-            request,
-        };
-        let mut leave_out = |why: &str| choice.left_out.push((keyspace.clone(), why.to_owned()));
-        let Some(outline) = search.history()? else {
-            if request.keyspace.is_some() {
-                return Err(Error::Refused(request.at.is_missing_in(keyspace)));
-            }
-            leave_out("it has no backup from that time");
-            continue;
-        };
-        let is_dropped = request.is_whole() && listing.has_dropped(keyspace, outline);
-        if is_dropped && request.skip_dropped {
-            leave_out("it had been dropped");
-            continue;
+            manifest: self.manifest,
+            live: self.live,
+            request: self.request,
         }
-        let (at, remark) = if is_dropped {
-            (
-                At::Latest,
-                Some("it had been dropped; this is its last backup".to_owned()),
-            )
-        } else if request.users == Users::Only {
-            (request.at, None)
-        } else {
-            search.point(outline)?
+    }
+
+    fn needs_users(&self) -> bool {
+        let request = self.request;
+        request.users.are_required() || (request.is_whole() && request.users != Users::No)
+    }
+
+    /// Refuses because something is missing, unless the request accepts that.
+    fn lacks(&mut self, what: &str) -> Result<(), Error> {
+        let what = format!(
+            "the backup of cluster {} is incomplete: {what}",
+            self.cluster
+        );
+        if self.request.allow_incomplete {
+            self.warn(what);
+            return Ok(());
+        }
+        let why = format!(
+            "{what}. If the archive is being copied, wait for the copy; otherwise --allow-incomplete restores what is left"
+        );
+        let is_recent = match self.request.at {
+            At::Latest => true,
+            At::Time(time_ms) => time_ms + CLOCK_SKEW_MS_MAX >= self.live.now_ms,
+            At::Revision(_) => false,
         };
-        choice.keyspaces.push(Chosen {
+        if is_recent && self.live.is_own(self.cluster) {
+            return Err(Error::NotYet(why));
+        }
+        Err(Error::Refused(why))
+    }
+
+    /// Like [`Self::lacks`], for a catalog. One keyspace whose history is known takes only its settings from there.
+    fn lacks_catalog(&mut self, what: &str) -> Result<(), Error> {
+        if let Some(keyspace) = &self.request.keyspace
+            && !self.needs_users()
+            && self.search(keyspace).identified()?.is_some()
+        {
+            self.warn(format!("{what}, so the settings may be of another time"));
+            return Ok(());
+        }
+        self.lacks(what)
+    }
+
+    fn warn(&mut self, warning: String) {
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
+    }
+
+    /// Checks that the catalog is the one that was in force.
+    fn check_catalog(&mut self) -> Result<(), Error> {
+        let manifest = self.manifest;
+        if let Some(doubt) = &manifest.doubt {
+            self.lacks_catalog(doubt)?;
+        }
+        if let Some(error) = &manifest.unreadable {
+            if self.needs_users() {
+                return Err(Error::Refused(format!(
+                    "{error}. If only this catalog is unreadable, `holdfastctl restore` restores the keys with --no-users, \
+                     and earlier users with --users-only and --at"
+                )));
+            }
+            self.warn(format!(
+                "{error}; it cannot be checked that the backup is complete, and the settings come from another \
+                 catalog, or from the base"
+            ));
+        }
+        if manifest.facts().is_none() {
+            if manifest.catalog.is_some() {
+                self.warn(OF_OLDER_VERSION.to_owned());
+            }
+            return Ok(());
+        }
+        let is_unexplained = |(name, outline): &(&String, &Outline)| {
+            manifest.cannot_know(name, outline) && self.live.writer_of(name, &outline.id).is_none()
+        };
+        match manifest.outlines().find(is_unexplained) {
+            Some((name, Outline { id, .. })) if !manifest.is_followed => self.lacks_catalog(
+                &format!("the catalog that names history {id} of keyspace {name:?} is missing"),
+            ),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the catalog against the header of a state that was read.
+    pub fn check_header(&mut self, header: &BackupHeader) -> Result<(), Error> {
+        if self.manifest.catalog.is_none() && self.manifest.unreadable.is_none() {
+            // Each version that writes this field also writes catalogs.
+            if header.was_protected.is_some() {
+                return self.lacks_catalog(
+                    "the catalog with the users and the list of keyspaces is missing",
+                );
+            }
+            self.warn(OF_OLDER_VERSION.to_owned());
+        }
+        if self.needs_users() && self.has_later_users(header) {
+            return self.lacks(
+                "the keys were written after a change of the users whose catalog is missing",
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns whether a state was archived under later users than any catalog has.
+    pub fn has_later_users(&self, header: &BackupHeader) -> bool {
+        let manifest = self.manifest;
+        let is_ahead = manifest
+            .facts()
+            .is_some_and(|it| header.users_written_at > it.users_written_at);
+        // A rollback of the disks sets the users back. A catalog that follows the state is then the right one.
+        is_ahead && !manifest.is_followed && header.time_ms >= manifest.written_ms
+    }
+
+    fn add_keyspaces(&mut self) -> Result<(), Error> {
+        let (manifest, request) = (self.manifest, self.request);
+        let living = manifest.entries().map(|(name, _)| name);
+        let names: BTreeSet<&String> = match &request.keyspace {
+            Some(name) => [name].into(),
+            None => living.chain(manifest.histories.keys()).collect(),
+        };
+        for name in names {
+            self.add_keyspace(name)?;
+        }
+        let is_used = |id: &String| self.keyspaces.iter().any(|it| it.outline.id == *id);
+        match request
+            .history
+            .iter()
+            .find(|id| id.contains('-') && !is_used(id))
+        {
+            Some(id) => Err(Error::Refused(format!(
+                "no keyspace of cluster {} has that state in history {id}; `holdfastctl restore --list` lists the backups",
+                self.cluster
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    fn add_keyspace(&mut self, name: &'a str) -> Result<(), Error> {
+        let search = self.search(name);
+        if let Some(outline) = search.current()? {
+            return self.add_history(name, outline, None);
+        }
+        if matches!(self.request.at, At::Revision(_)) {
+            return Ok(());
+        }
+        match self.manifest.entry(name) {
+            Some(entry) if entry.has_data() => self.lacks_base(name, &entry.history)?,
+            // To ask for a dropped keyspace by its name is the way to undo the drop.
+            _ if self.request.keyspace.is_some() => {
+                if let Some(outline) = search.last(|_| true)? {
+                    let remark = "it had been dropped; this is its last backup";
+                    let remark = (self.request.at == At::Latest).then(|| remark.to_owned());
+                    self.add_history(name, outline, remark)?;
+                }
+            }
+            Some(entry) => self.add_empty(name, entry),
+            None => {
+                let mut outlines = self.manifest.histories_of(name).iter();
+                let why = if outlines.all(|it| it.coverage == Coverage::Absent) {
+                    "it has no backup from that time"
+                } else {
+                    "it had been dropped; --keyspace restores its last backup"
+                };
+                self.left_out.push((name.to_owned(), why.to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    fn add_empty(&mut self, name: &'a str, entry: &'a Entry) {
+        let manifest = self.manifest;
+        let mut outlines = manifest.histories_of(name).iter();
+        if let Some(later) = outlines.find(|it| manifest.names(name, it)) {
+            self.warn(format!(
+                "keyspace {name:?} counts as empty at that time, because its backup begins at {}",
+                time::show(later.began_ms)
+            ));
+        }
+        self.empty.push((name, entry));
+    }
+
+    fn lacks_base(&mut self, name: &str, history: &str) -> Result<(), Error> {
+        self.lacks(&format!(
+            "history {} of keyspace {name:?} has no base for that state; `holdfastctl restore --list` lists the backups",
+            history.escape_debug()
+        ))?;
+        self.left_out
+            .push((name.to_owned(), "its base is missing".to_owned()));
+        Ok(())
+    }
+
+    fn add_history(
+        &mut self,
+        keyspace: &'a str,
+        outline: &'a Outline,
+        remark: Option<String>,
+    ) -> Result<(), Error> {
+        if outline.coverage == Coverage::Pruned {
+            return self.lacks_base(keyspace, &outline.id);
+        }
+        let (at, shortfall) = match self.request.at {
+            At::Latest => self.end_of(keyspace, outline)?,
+            _ => self.search(keyspace).point(outline)?,
+        };
+        let remark = shortfall.or(remark);
+        self.keyspaces.push(Chosen {
             keyspace,
             outline,
             at,
             remark,
         });
-    }
-    let ids = || choice.keyspaces.iter().map(|it| it.outline.id.as_str());
-    let is_unused = |id: &&String| id.contains('-') && !ids().any(|used| used == *id);
-    if let Some(id) = request.history.iter().find(is_unused) {
-        return Err(Error::Refused(format!(
-            "no keyspace has that state in history {id}; `holdfastctl restore --list` lists the backups"
-        )));
-    }
-    choice.cluster = cluster(&ids().map(cluster_of).collect(), listing, live, request)?;
-    Ok(choice)
-}
-
-/// The search for the history of one keyspace.
-struct Search<'a, 'b> {
-    keyspace: &'a str,
-    outlines: &'a [Outline],
-    listing: &'b Listing,
-    live: &'b Live,
-    request: &'b Request,
-}
-
-impl<'a> Search<'a, '_> {
-    /// Returns the one history that can be meant, or `None` if none has the point.
-    fn history(&self) -> Result<Option<&'a Outline>, Error> {
-        let having: Vec<&Outline> = self
-            .named()
-            .filter(|it| it.coverage != Coverage::Absent)
-            .collect();
-        let is_current =
-            |earlier: &&Outline| !having.iter().any(|later| self.follows(later, earlier));
-        let current: Vec<&Outline> = having.iter().copied().filter(is_current).collect();
-        let chosen = match current[..] {
-            [] => return Ok(None),
-            [only] => Some(only),
-            _ => self.own_among(&current),
-        };
-        let is_plain =
-            |chosen: &&Outline| !self.reloads_itself(chosen, &having) && !self.is_strangers(chosen);
-        let chosen = chosen.filter(is_plain).ok_or_else(|| self.ambiguous())?;
-        if chosen.coverage == Coverage::Pruned {
-            return Err(Error::Refused(format!(
-                "history {} of keyspace {:?} no longer has the base for that state; `holdfastctl restore --list` \
-                 lists the backups, and --history chooses an earlier history",
-                chosen.id, self.keyspace
-            )));
-        }
-        Ok(Some(chosen))
+        Ok(())
     }
 
-    /// Returns the histories that `--history` allows. If it names none of this keyspace, it selects a cluster.
-    fn named(&self) -> impl Iterator<Item = &'a Outline> {
-        let ids = &self.request.history;
-        let is_exact = self.outlines.iter().any(|it| ids.contains(&it.id));
-        self.outlines.iter().filter(move |it| match ids.first() {
-            Some(_) if is_exact => ids.contains(&it.id),
-            Some(first) => cluster_of(first) == cluster_of(&it.id),
-            None => true,
-        })
-    }
-
-    /// Returns the backup from which the writer of a history was restored, if that keyspace is still there.
-    fn origin_of(&self, outline: &Outline) -> &str {
-        let writer = self.live.writer_of(self.keyspace, &outline.id);
-        writer.map_or("", |it| &it.record.restored_from)
-    }
-
-    /// Returns whether `later` began with all that `earlier` has.
-    fn continues(&self, later: &Outline, earlier: &Outline) -> bool {
-        is_end_of(self.origin_of(later), &earlier.id, earlier.newest.through)
-    }
-
-    /// Returns whether `later` has taken the place of `earlier`.
-    fn follows(&self, later: &Outline, earlier: &Outline) -> bool {
-        // After a rollback, two histories have different data at one revision.
-        if later.began_ms <= earlier.began_ms || matches!(self.request.at, At::Revision(_)) {
-            return false;
-        }
-        let had_ended = earlier.active_ms <= later.began_ms.saturating_add(CLOCK_SKEW_MS_MAX);
-        let is_related = cluster_of(&later.id) == cluster_of(&earlier.id)
-            || history_in(self.origin_of(later)) == Some(&earlier.id);
-        // A copy of the disks can write to the archive for a moment. The original then still writes its own history.
-        let has_ended = had_ended && !self.is_written_now(earlier);
-        (is_related && has_ended) || self.continues(later, earlier)
-    }
-
-    fn is_written_now(&self, outline: &Outline) -> bool {
-        let keyspace = self.live.keyspaces.get(self.keyspace);
-        keyspace.is_some_and(|it| it.writes(&outline.id))
-    }
-
-    /// Returns this cluster's own history, if none of the others can be meant.
-    fn own_among(&self, current: &[&'a Outline]) -> Option<&'a Outline> {
-        let mut own: Vec<_> = current
-            .iter()
-            .copied()
-            .filter(|it| self.live.is_own(&it.id))
-            .collect();
-        if own.len() > 1 {
-            own.retain(|it| self.is_written_now(it));
-        }
-        let [own] = own[..] else { return None };
-        let cannot_be_meant = |other: &&Outline| match self.request.at {
-            // It is a copy or a rehearsal, and not this cluster's past.
-            At::Latest | At::Time(_) if other.began_ms > own.began_ms => true,
-            At::Time(_) => other.coverage != Coverage::Exact && other.active_ms < own.began_ms,
-            At::Latest | At::Revision(_) => false,
-        };
-        let mut others = current.iter().copied().filter(|it| it.id != own.id);
-        others.all(|it| cannot_be_meant(&it)).then_some(own)
-    }
-
-    /// Returns whether a keyspace would get its own newest backup, while the history before it has another state. That
-    /// changes nothing, so the operator probably means the other.
-    fn reloads_itself(&self, chosen: &Outline, having: &[&Outline]) -> bool {
-        let Request {
-            at,
-            name,
-            replace,
-            users,
-            ..
-        } = self.request;
-        let is_in_place =
-            name.as_deref().is_none_or(|it| it == self.keyspace) && *users != Users::Only;
-        if *at != At::Latest
-            || !is_in_place
-            || self.live.writer_of(self.keyspace, &chosen.id).is_none()
-        {
-            return false;
-        }
-        let earlier = having.iter().filter(|it| it.began_ms < chosen.began_ms);
-        earlier
-            .max_by_key(|it| it.began_ms)
-            .is_some_and(|previous| {
-                let may_be_refreshed = *replace && !self.live.is_own(&previous.id);
-                let acts = *replace || self.request.is_whole();
-                acts && (may_be_refreshed || !self.continues(chosen, previous))
-            })
-    }
-
-    /// Returns whether a history is of an unrelated cluster, while this one has its own data for the keyspace.
-    fn is_strangers(&self, chosen: &Outline) -> bool {
-        let is_related =
-            self.live.is_own(&chosen.id) || self.live.descends_from(cluster_of(&chosen.id));
-        if is_related || !self.request.history.is_empty() {
-            return false;
-        }
-        let own_cluster = self.live.cluster.as_ref();
-        let shares_archive = own_cluster.is_some_and(|it| self.listing.catalogs.contains_key(it));
-        let keyspace = self.live.keyspaces.get(self.keyspace);
-        self.outlines.iter().any(|it| self.live.is_own(&it.id))
-            || (shares_archive && keyspace.is_some_and(|it| it.may_have_data()))
-    }
-
-    fn ambiguous(&self) -> Error {
-        let mut outlines: Vec<_> = self.named().collect();
-        outlines.sort_by_key(|it| it.began_ms);
-        let lines = outlines.iter().map(|it| {
-            let whose = if self.live.is_own(&it.id) {
-                "this"
-            } else {
-                "another"
-            };
-            let (began, ended) = (time::show(it.began_ms), time::show(it.newest.time_ms));
-            format!("\n  {}  {began} to {ended}  ({whose} cluster)", it.id)
-        });
-        Error::Refused(format!(
-            "it is not clear which history of keyspace {:?} is meant; choose one with --history:{}",
-            self.keyspace,
-            lines.collect::<String>()
-        ))
-    }
-
-    /// Returns the point to read from a history, and a remark if that is earlier than the wanted one.
-    fn point(&self, outline: &Outline) -> Result<(At, Option<String>), Error> {
-        let Coverage::Until(known) = outline.coverage else {
-            return Ok((self.request.at, None));
-        };
-        let writer = self.live.writer_of(self.keyspace, &outline.id);
-        let live_revision = writer
-            .filter(|it| it.writes(&outline.id))
-            .and_then(|it| it.revision);
-        // The keyspace has no later write even now.
-        if live_revision.is_some_and(|it| it <= known.revision) {
-            return Ok((At::Revision(known.revision), None));
-        }
-        let shortfall = format!(
-            "complete only up to {} (revision {}), and not up to {}",
-            time::show(known.time_ms),
-            known.revision,
-            time::show(outline.time_ms)
-        );
-        if self.request.allow_earlier {
+    /// Returns the newest point of a history, and a remark if later revisions are missing.
+    fn end_of(&mut self, name: &str, outline: &Outline) -> Result<(At, Option<String>), Error> {
+        let (id, reach) = (&outline.id, outline.reach);
+        let entry = self.manifest.entry(name).filter(|it| it.history == *id);
+        let needed = reach.proven.max(entry.map_or(0, |it| it.revision));
+        if reach.readable < needed {
+            let shortfall = format!(
+                "can be read up to revision {}, but had reached {needed}",
+                reach.readable
+            );
+            self.lacks(&format!("history {id} of keyspace {name:?} {shortfall}"))?;
             return Ok((
-                At::Revision(known.revision),
-                Some(format!("the backup is {shortfall}")),
+                At::Revision(reach.readable),
+                Some(format!("the backup {shortfall}")),
             ));
         }
-        let why = format!(
-            "the backup of keyspace {:?} in history {} is {shortfall}. Writes in between would be missing; \
-             --allow-earlier accepts that",
-            self.keyspace, outline.id
-        );
-        if writer.is_some() && known.revision == outline.newest.through {
-            return Err(Error::NotYet(why));
+        if reach.readable < reach.announced && !self.live.is_own(id) {
+            self.warn(format!(
+                "the last upload of keyspace {name:?}, up to revision {}, is missing; it has not finished, or was not copied",
+                reach.announced
+            ));
         }
-        Err(Error::Refused(why))
+        Ok((At::Latest, None))
     }
-}
-
-/// Chooses the cluster whose catalog is restored. `sources` are the clusters of the chosen histories.
-fn cluster<'a>(
-    sources: &BTreeSet<&'a str>,
-    listing: &'a Listing,
-    live: &Live,
-    request: &Request,
-) -> Result<Option<&'a str>, Error> {
-    let is_other = |cluster: &&str| !live.is_own(cluster);
-    let with_catalogs = || listing.catalogs.keys().map(String::as_str);
-    let others: Vec<&str> = sources.iter().copied().filter(is_other).collect();
-    // An interrupted restore leaves some keyspaces in this cluster's histories, and some only in those of its source.
-    let may_mix = others.len() == 1 && live.descends_from(others[0]);
-    if sources.len() > 1 && !may_mix {
-        let own = live.cluster.iter().map(|it| format!("; this one is {it}"));
-        return Err(Error::Refused(format!(
-            "the keyspaces are from the clusters {sources:?}{}; choose one with --history",
-            own.collect::<String>()
-        )));
-    }
-    let candidates: Vec<&str> = if let Some(named) = request.history.first() {
-        with_catalogs()
-            .filter(|it| *it == cluster_of(named))
-            .collect()
-    } else if !others.is_empty() {
-        others
-    } else if sources.is_empty() {
-        let is_used = |it: &&str| match &listing.catalogs[*it] {
-            Ok(dated) => dated
-                .as_ref()
-                .is_some_and(|it| !is_of_new_cluster(&it.catalog)),
-            Err(_) => true,
-        };
-        with_catalogs().filter(is_used).collect()
-    } else {
-        // An interrupted restore may have loaded all keys but not the users, which only its source has.
-        let may_continue = request.is_whole() && request.at == At::Latest && !request.replace;
-        let wants_users = !live.has_own_users() || request.users.are_required();
-        let is_source =
-            |it: &&str| may_continue && wants_users && is_other(it) && live.descends_from(it);
-        let mut candidates: Vec<&str> = with_catalogs().filter(is_source).collect();
-        if candidates.is_empty() || live.has_own_users() {
-            candidates.extend(sources);
-        }
-        candidates
-    };
-    if candidates.len() > 1 {
-        return Err(Error::Refused(format!(
-            "the clusters {candidates:?} have users or settings here; choose one with --history"
-        )));
-    }
-    Ok(candidates.first().copied())
-}
-
-/// Returns whether a catalog has no users, and only the keyspace `default` without settings.
-fn is_of_new_cluster(catalog: &Catalog) -> bool {
-    let mut keyspaces = catalog.keyspaces.iter();
-    catalog.accounts == Default::default()
-        && keyspaces.all(|(name, it)| name == "default" && it.settings == Default::default())
 }
 
 #[cfg(test)]

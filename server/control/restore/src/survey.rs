@@ -1,18 +1,19 @@
 //! Reads and checks a backup for a plan. It changes nothing, and leaves every choice to `choice.rs`.
 
 mod later_settings;
+mod listing;
 
 use holdfast_backup::{
     Contents, Source,
-    archive::{Archive, At, Outline, cluster_of, group_of},
+    archive::{Archive, At, Outline, catalog::Entry, cluster_of, group_of},
     time,
 };
 use holdfast_proto::v1::{BackupHeader, Keyspace};
 
-use self::later_settings::LaterSettings;
+use self::{later_settings::LaterSettings, listing::list};
 use crate::{
     Backup, Error, Live, Request, Saved, Users,
-    choice::{self, Chosen, Dated, Listing},
+    choice::{self, Chosen, Manifest},
     live, users,
 };
 
@@ -136,47 +137,6 @@ fn kept<'a>(name: &str, live: &'a Live) -> Result<&'a Keyspace, Error> {
     })
 }
 
-/// Lists an archive for a request.
-pub(crate) async fn list(archive: &Archive, request: &Request) -> Result<Listing, Error> {
-    let names = match &request.keyspace {
-        Some(name) => vec![name.clone()],
-        None => archive.keyspaces().await?,
-    };
-    let mut listing = Listing::default();
-    for name in names {
-        let mut outlines = Vec::new();
-        for history in archive.histories(&name).await? {
-            outlines.extend(history.outline(request.at).await?);
-        }
-        listing.histories.insert(name, outlines);
-    }
-    for cluster in archive.clusters_with_catalogs().await? {
-        let of_cluster = listing
-            .histories
-            .values()
-            .flatten()
-            .filter(|it| cluster_of(&it.id) == cluster);
-        let time_ms = match request.at {
-            At::Latest => u64::MAX,
-            At::Time(time_ms) => time_ms,
-            At::Revision(_) => of_cluster.map(|it| it.time_ms).max().unwrap_or(0),
-        };
-        let catalogs = archive.catalogs(&cluster);
-        let dated = match catalogs.version_at(time_ms).await? {
-            None => Ok(None),
-            Some(version) => match catalogs.read(&version).await {
-                Ok(catalog) => Ok(Some(Dated {
-                    time_ms: version.time_ms,
-                    catalog,
-                })),
-                Err(error) => Err(error.to_string()),
-            },
-        };
-        listing.catalogs.insert(cluster, dated);
-    }
-    Ok(listing)
-}
-
 /// Returns the history that a request selects for its one keyspace, and the point to read from it.
 pub async fn history(
     archive: &Archive,
@@ -197,78 +157,59 @@ pub async fn of_archive(
     progress: Progress<'_>,
 ) -> Result<Survey, Error> {
     let listing = list(archive, request).await?;
-    let choice = choice::choose(&listing, live, request)?;
+    let mut choice = choice::choose(&listing, live, request)?;
     let mut reader = Reader {
         archive,
-        listing: &listing,
+        manifest: choice.manifest,
         live,
         later: LaterSettings::new(archive),
         survey: Survey::default(),
     };
-    reader.check_catalog(choice.cluster, request)?;
-    if request.users != Users::Only {
-        for chosen in &choice.keyspaces {
-            let target = request.name.as_deref().unwrap_or(chosen.keyspace);
-            reader.read(chosen, target, &mut *progress).await?;
-        }
+    let mut states = Vec::new();
+    for chosen in std::mem::take(&mut choice.keyspaces) {
+        let target = request.name.as_deref().unwrap_or(chosen.keyspace);
+        let saved = reader.read(&chosen, target, &mut *progress).await?;
+        choice.check_header(&saved.contents.header)?;
+        states.push(saved.contents.clone());
+        reader.survey.backup.keyspaces.push(saved);
+    }
+    for (name, entry) in &choice.empty {
+        reader.add_empty(choice.cluster, name, entry).await?;
     }
     let backup = &mut reader.survey.backup;
-    backup.left_out = choice.left_out;
-    match choice
-        .cluster
-        .and_then(|it| Some((it, listing.catalog_of(it)?)))
-    {
-        Some((cluster, dated)) => {
-            backup.set_accounts(dated.catalog.accounts.clone());
-            if request.is_whole() {
-                reader.add_unwritten(cluster, dated).await?;
-            }
-        }
-        None if choice.keyspaces.is_empty() => {
-            return Err(Error::Refused("there is no backup".into()));
-        }
-        None => {
-            let contents: Vec<_> = backup
-                .keyspaces
-                .iter()
-                .map(|it| it.contents.clone())
-                .collect();
-            backup.set_accounts_of(contents.iter());
-        }
+    match &choice.manifest.catalog {
+        Some(catalog) => backup.set_accounts(catalog.accounts.clone()),
+        None => backup.set_accounts_of(states.iter()),
     }
+    // A catalog that is older than the keys must not hide that they were protected.
+    for state in states
+        .iter()
+        .filter(|it| choice.has_later_users(&it.header))
+    {
+        backup.was_protected = backup.was_protected.max(state.header.was_protected);
+    }
+    backup.cluster = Some(choice.cluster.to_owned());
+    backup.left_out = choice.left_out;
+    backup.warnings.extend(choice.warnings);
     Ok(reader.survey)
 }
 
 struct Reader<'a> {
     archive: &'a Archive,
-    listing: &'a Listing,
+    manifest: &'a Manifest,
     live: &'a Live,
     later: LaterSettings<'a>,
     survey: Survey,
 }
 
 impl Reader<'_> {
-    /// Fails if the restore needs the users of a catalog that cannot be read.
-    fn check_catalog(&mut self, cluster: Option<&str>, request: &Request) -> Result<(), Error> {
-        let Some(Err(error)) = cluster.and_then(|it| self.listing.catalogs.get(it)) else {
-            return Ok(());
-        };
-        if request.users.are_required() || (request.is_whole() && request.users != Users::No) {
-            return Err(Error::Refused(format!(
-                "{error}; --no-users restores the keys alone, and --users-only with --at restores earlier users"
-            )));
-        }
-        let warning = format!("{error}; the settings come from another catalog, or from the base");
-        self.survey.backup.warnings.push(warning);
-        Ok(())
-    }
-
+    /// Reads and checks the state of one keyspace, and adds its source to the survey.
     async fn read(
         &mut self,
         chosen: &Chosen<'_>,
         target: &str,
         progress: Progress<'_>,
-    ) -> Result<(), Error> {
+    ) -> Result<Saved, Error> {
         let (name, id) = (chosen.keyspace, &chosen.outline.id);
         let (cluster, group) = (cluster_of(id), group_of(id));
         let checked = self
@@ -292,12 +233,9 @@ impl Reader<'_> {
                 found.or_in_base(in_base)
             }
         };
-        let then = self
-            .listing
-            .catalog_of(cluster)
-            .and_then(|it| it.catalog.keyspaces.get(name));
+        let then = self.manifest.entry(name);
         let then = then.filter(|it| it.may_be_of(group)).map(|it| &it.settings);
-        self.survey.backup.keyspaces.push(Saved {
+        let saved = Saved {
             target: target.to_owned(),
             source: Some(self.survey.sources.len()),
             history: Some(id.clone()),
@@ -309,49 +247,35 @@ impl Reader<'_> {
             is_kept: false,
             remark: chosen.remark.clone(),
             contents,
-        });
+        };
         self.survey.sources.push(checked.source);
-        Ok(())
+        Ok(saved)
     }
 
-    /// Adds the keyspaces that a catalog has, and that its cluster has never backed up because they were empty.
-    async fn add_unwritten(&mut self, cluster: &str, dated: &Dated) -> Result<(), Error> {
-        for (name, entry) in &dated.catalog.keyspaces {
-            let mut histories = self.listing.histories.get(name).into_iter().flatten();
-            let is_written = histories.any(|it| cluster_of(&it.id) == cluster);
-            if is_written
-                || self
-                    .survey
-                    .backup
-                    .keyspaces
-                    .iter()
-                    .any(|it| it.target == *name)
-            {
-                continue;
-            }
-            let later = self
-                .later
-                .of(cluster, name, entry.group_id, dated.time_ms)
-                .await?;
-            let header = BackupHeader {
-                name: name.clone(),
-                revision: 1,
+    /// Adds a keyspace that had never been written.
+    async fn add_empty(&mut self, cluster: &str, name: &str, entry: &Entry) -> Result<(), Error> {
+        let since_ms = self.manifest.written_ms;
+        let later = self
+            .later
+            .of(cluster, name, entry.group_id, since_ms)
+            .await?;
+        let header = BackupHeader {
+            name: name.to_owned(),
+            revision: 1,
+            ..Default::default()
+        };
+        self.survey.backup.keyspaces.push(Saved {
+            target: name.to_owned(),
+            contents: Contents {
+                header,
                 ..Default::default()
-            };
-            let backup = &mut self.survey.backup;
-            backup.left_out.retain(|(left, _)| left != name);
-            backup.keyspaces.push(Saved {
-                target: name.clone(),
-                contents: Contents {
-                    header,
-                    ..Default::default()
-                },
-                origin: format!("the settings of cluster {cluster}"),
-                settings: entry.settings.clone(),
-                later_settings: later.or_in_base(entry.settings.clone()),
-                ..Saved::default()
-            });
-        }
+            },
+            origin: format!("the settings of cluster {cluster}"),
+            seen: highest(self.archive, name, cluster, self.live).await?,
+            settings: entry.settings.clone(),
+            later_settings: later.or_in_base(entry.settings.clone()),
+            ..Saved::default()
+        });
         Ok(())
     }
 }

@@ -84,7 +84,7 @@ impl Inner {
         tasks.spawn(recorder.run());
         tasks.spawn(self.context.monitor.clone().run());
         let backups = self.context.backups.clone();
-        tasks.spawn(backups.run(self.context.config.node.id));
+        tasks.spawn(backups.run(self.context.config.node.id, self.context.monitor.clone()));
         tasks.spawn(Arc::new(self.controller()).run());
         self.run_groups(opened).await?;
         self.context.monitor.note_groups_started();

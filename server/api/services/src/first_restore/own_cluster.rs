@@ -192,6 +192,7 @@ impl OwnCluster {
             now_ms: time::now_ms(),
             cluster: Some(cluster.map_err(status::registry)?),
             accounts: accounts_of(context.access.policies.known().record()),
+            zones: context.registry.members.zones().into_values().collect(),
             ..Live::default()
         };
         for (name, record) in &contents.keyspaces {
@@ -210,6 +211,8 @@ impl OwnCluster {
     pub async fn add_users(&self, additions: Vec<Addition>) -> Result<(), Refusal> {
         for addition in additions {
             let change = match addition {
+                Addition::Revision { above } => self.0.access.tokens.raise_above(above),
+                Addition::Right { role, right } => Change::GrantRight { role, right },
                 Addition::Role { role } => Change::AddRole { role },
                 Addition::Permission {
                     role,

@@ -1,20 +1,27 @@
-//! The catalogs of an archive. A catalog has the users, the roles and the keyspaces of a cluster, but no keys.
+//! The catalogs of an archive. A catalog is a manifest: it has the users of a cluster, and says which histories must
+//! exist, and how far they must reach.
 //!
 //! ```text
 //!   system/CLUSTER/catalogs/NUMBER-TIME      a snapshot without records
+//!   system/CLUSTER/catalog                   a note with the newest number; a copy in the order of names gets it first
 //! ```
 //!
 //! A cluster writes a complete catalog after each change, numbered one above the highest in the archive. So the last
 //! one written has the highest number, even after a clock or the cluster's disks were set back.
+//!
+//! When only revisions have risen, the newest catalog is written again under its name. So writes to keys add no
+//! catalogs, and displace none. These revisions can be later than the catalog's time, and bind only the newest state.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
-use holdfast_proto::v1::{BackupAccounts, BackupHeader, Keyspace, KeyspaceSettings};
+use holdfast_proto::v1::{
+    BackupAccounts, BackupHeader, BackupManifest, Keyspace, KeyspaceSettings,
+};
 use object_store::{ObjectMeta, ObjectStoreExt, path::Path};
 
-use super::Archive;
+use super::{Archive, cluster_of, read_note};
 use crate::{
     Error,
     encryption::{MAGIC, Recipients},
@@ -32,6 +39,8 @@ pub struct Catalog {
     pub accounts: BackupAccounts,
     /// The keyspaces, by name.
     pub keyspaces: BTreeMap<String, Entry>,
+    /// The cluster and its predecessors. `None` in the catalogs of older versions.
+    pub manifest: Option<BackupManifest>,
 }
 
 /// One keyspace in a catalog.
@@ -41,6 +50,10 @@ pub struct Entry {
     pub group_id: u64,
     /// The keyspace's settings.
     pub settings: KeyspaceSettings,
+    /// The history that the keyspace writes. It is empty in the catalogs of older versions.
+    pub history: String,
+    /// A revision that the history must reach. It is 0 if the keyspace was never written, and in those catalogs.
+    pub revision: i64,
 }
 
 /// One catalog in the archive.
@@ -57,15 +70,22 @@ pub struct Version {
 pub struct Catalogs {
     archive: Archive,
     path: Path,
+    note: Path,
+}
+
+/// Returns the cluster that `Keyspace.restored_from` names, if the keyspace was restored from a history.
+pub fn predecessor_in(restored_from: &str) -> Option<&str> {
+    Some(cluster_of(restored_from.split_once(" of history ")?.1))
 }
 
 impl Catalog {
-    /// Returns the entries for those of the `keyspaces` that backups include.
+    /// Returns the entries for those of the `keyspaces` that backups include, without histories and revisions.
     pub fn entries<'a>(keyspaces: impl Iterator<Item = &'a Keyspace>) -> BTreeMap<String, Entry> {
         let entries = keyspaces.filter(|it| it.is_backed_up()).map(|keyspace| {
             let entry = Entry {
                 group_id: keyspace.group_id,
                 settings: keyspace.settings.clone().unwrap_or_default(),
+                ..Entry::default()
             };
             (keyspace.name.clone(), entry)
         });
@@ -75,15 +95,34 @@ impl Catalog {
     /// Returns whether this catalog has the users, the keyspaces and the settings of the `live` one.
     pub fn is_up_to_date(&self, live: &Self) -> bool {
         let mut pairs = self.keyspaces.values().zip(live.keyspaces.values());
-        self.accounts == live.accounts
+        let mut accounts = self.accounts.clone();
+        // An older node neither archives nor reports the revision of the users.
+        if accounts.revision == 0 || live.accounts.revision == 0 {
+            accounts.revision = live.accounts.revision;
+        }
+        accounts == live.accounts
             && self.keyspaces.keys().eq(live.keyspaces.keys())
             && pairs.all(|(saved, live)| {
                 saved.settings == live.settings && saved.may_be_of(live.group_id)
             })
     }
+
+    /// Returns whether this catalog differs from an earlier one at most in how far its histories reach.
+    pub fn only_advances(&self, earlier: &Self) -> bool {
+        let mut pairs = self.keyspaces.values().zip(earlier.keyspaces.values());
+        self.manifest == earlier.manifest
+            && self.is_up_to_date(earlier)
+            && pairs
+                .all(|(now, then)| now.history == then.history && now.has_data() == then.has_data())
+    }
 }
 
 impl Entry {
+    /// Returns whether the keyspace is known to have been written.
+    pub fn has_data(&self) -> bool {
+        self.revision > 0
+    }
+
     /// Returns whether this can be the entry of a group. A later keyspace of the same name has another group.
     pub fn may_be_of(&self, group_id: u64) -> bool {
         self.group_id == group_id || self.group_id == 0
@@ -123,6 +162,7 @@ impl Archive {
         Catalogs {
             archive: self.clone(),
             path: Path::from_iter([FOLDER, cluster, "catalogs"]),
+            note: Path::from_iter([FOLDER, cluster, "catalog"]),
         }
     }
 
@@ -166,8 +206,30 @@ impl Catalogs {
         Ok(versions.rfind(|version| version.time_ms <= time_ms))
     }
 
-    /// Adds a catalog, and returns its stored bytes.
+    /// Returns the number of a catalog that was written, usually the newest. It is 0 if the note is missing.
+    pub(super) async fn noted_number(&self) -> Result<u64, Error> {
+        let note = read_note(&self.archive.store, &self.note).await?;
+        Ok(note.parse().unwrap_or(0))
+    }
+
+    /// Adds a catalog, notes its number, and returns its stored bytes.
     pub async fn write(
+        &self,
+        number: u64,
+        time_ms: u64,
+        catalog: &Catalog,
+        recipients: &Recipients,
+    ) -> Result<Bytes, Error> {
+        let stored = self.put(number, time_ms, catalog, recipients).await?;
+        self.archive
+            .store
+            .put(&self.note, number.to_string().into())
+            .await?;
+        Ok(stored)
+    }
+
+    /// Stores a catalog in place of any with this number and time, and returns its stored bytes.
+    pub async fn put(
         &self,
         number: u64,
         time_ms: u64,
@@ -178,6 +240,7 @@ impl Catalogs {
         let first = BackupHeader {
             name: FOLDER.to_owned(),
             accounts: Some(catalog.accounts.clone()),
+            manifest: catalog.manifest.clone(),
             ..Default::default()
         };
         let mut pieces = vec![sealer.seal(encoder.encode(Part::Keyspace(first)))];
@@ -186,6 +249,8 @@ impl Catalogs {
                 name: name.clone(),
                 settings: Some(entry.settings.clone()),
                 group_id: entry.group_id,
+                history: entry.history.clone(),
+                revision: entry.revision,
                 ..Default::default()
             };
             pieces.push(sealer.seal(encoder.encode(Part::Keyspace(header))));
@@ -211,31 +276,39 @@ impl Catalogs {
 
     /// Reads and checks a catalog.
     pub async fn read(&self, version: &Version) -> Result<Catalog, Error> {
-        let ObjectMeta { location, size, .. } = &version.meta;
+        let location = &version.meta.location;
         let read = async {
-            if !(1..=limits::FRAME_BYTES_MAX as u64).contains(size) {
+            // The size can have changed since the listing.
+            let found = self.archive.store.get(location).await?;
+            let size = found.meta.size;
+            if !(1..=limits::FRAME_BYTES_MAX as u64).contains(&size) {
                 return Err(Error::damaged(format!("it has {size} bytes")));
             }
-            let bytes = self.archive.store.get_range(location, 0..*size).await?;
+            let bytes = found.bytes().await?;
             let mut parts = format::decode(self.archive.identities.open(stream::iter([Ok(bytes)])));
-            let (mut accounts, mut keyspaces) = (None, BTreeMap::new());
+            let (mut first, mut keyspaces) = (BackupHeader::default(), BTreeMap::new());
             while let Some(part) = parts.try_next().await? {
                 match part {
-                    Part::Keyspace(header) if header.name == FOLDER => accounts = header.accounts,
+                    Part::Keyspace(header) if header.name == FOLDER => first = header,
                     Part::Keyspace(header) => {
                         let entry = Entry {
                             group_id: header.group_id,
                             settings: header.settings.unwrap_or_default(),
+                            history: header.history,
+                            revision: header.revision,
                         };
                         keyspaces.insert(header.name, entry);
                     }
                     _ => return Err(Error::damaged("it is not a catalog")),
                 }
             }
-            let accounts = accounts.ok_or_else(|| Error::damaged("it is not a catalog"))?;
+            let accounts = first
+                .accounts
+                .ok_or_else(|| Error::damaged("it is not a catalog"))?;
             Ok(Catalog {
                 accounts,
                 keyspaces,
+                manifest: first.manifest,
             })
         };
         read.await.map_err(|error| Error::Object {
@@ -290,10 +363,14 @@ mod tests {
         };
         let mut catalog = Catalog::default();
         catalog.accounts.is_enabled = true;
-        let group_id = 3;
-        catalog
-            .keyspaces
-            .insert("orders".into(), Entry { group_id, settings });
+        catalog.manifest.get_or_insert_default().cluster = "c".into();
+        let entry = Entry {
+            group_id: 3,
+            settings,
+            history: "c-3".into(),
+            revision: 9,
+        };
+        catalog.keyspaces.insert("orders".into(), entry);
         catalog
     }
 

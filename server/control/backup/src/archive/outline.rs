@@ -50,6 +50,17 @@ pub enum Coverage {
     Until(Complete),
 }
 
+/// How far a history goes, in revisions.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Reach {
+    /// The end of the base and of the changes that follow it without a gap.
+    pub readable: i64,
+    /// The highest revision that was archived, as any file of the history shows.
+    pub proven: i64,
+    /// The highest revision in a receipt. A crash can leave a receipt whose object never appeared.
+    pub announced: i64,
+}
+
 /// A history that is not empty, as seen for one point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outline {
@@ -59,8 +70,10 @@ pub struct Outline {
     pub began_ms: u64,
     /// When a leader last wrote or checked the history.
     pub active_ms: u64,
-    /// The object with the highest revision.
+    /// The object with the highest revision. All its fields are 0 if only notes or receipts are there.
     pub newest: Object,
+    /// How far it goes. Only an outline for [`At::Latest`] includes the receipts.
+    pub reach: Reach,
     /// What the history has of the point.
     pub coverage: Coverage,
     /// The time of the point. For a revision, it is that of the object that has it.
@@ -111,17 +124,30 @@ impl History {
 
     /// Lists the history for a restore of `at`. Returns `None` if it is empty.
     pub async fn outline(&self, at: At) -> Result<Option<Outline>, Error> {
-        let (complete, bases) = (self.complete().await?, self.bases().await?);
+        // Notes and receipts are read before the objects that they prove, because a leader may be adding more.
+        let (complete, verified) = (self.complete().await?, self.verified().await?);
+        let bases = self.bases().await?;
         let base = bases.iter().rfind(|it| at.includes(it.through, it.time_ms));
         let listed_after = base.or(bases.last()).map_or(0, |it| it.through);
+        let announced = if at == At::Latest || bases.is_empty() {
+            self.receipts_from(listed_after).await?.objects()
+        } else {
+            Vec::new()
+        };
         let changes = self.changes_after(listed_after).await?;
         let all = || bases.iter().chain(&changes);
-        let Some(newest) = all().max_by_key(|it| it.through).cloned() else {
+        let newest = all()
+            .max_by_key(|it| it.through)
+            .cloned()
+            .unwrap_or_default();
+        let times = || all().map(|it| it.time_ms);
+        let checked_ms = complete.time_ms.max(verified.time_ms);
+        let traces = announced.iter().map(|it| it.time_ms).chain([checked_ms]);
+        let first_trace_ms = traces.filter(|it| *it > 0).min();
+        let first_ms = all().next().map(|it| it.time_ms);
+        let Some(began_ms) = self.began_ms().await?.or(first_ms).or(first_trace_ms) else {
             return Ok(None);
         };
-        let times = || all().map(|it| it.time_ms);
-        let began_ms = times().chain(self.began_ms().await?).min().unwrap_or(0);
-        let checked_ms = complete.time_ms.max(self.verified().await?.time_ms);
         let route = base.map(|base| {
             let mut route = [vec![base.clone()], chain(base.through, &changes)].concat();
             // A later base of the same revision proves that nothing was written until then.
@@ -142,11 +168,23 @@ impl History {
             (None, At::Latest | At::Time(_)) if began_ms <= time_ms => Coverage::Pruned,
             (None, _) => Coverage::Absent,
         };
+        // A leader uploads changes only after those before them.
+        let continued = announced.iter().map(|it| it.after);
+        let noted = complete.revision.max(verified.revision);
+        let reach = Reach {
+            readable: route
+                .as_ref()
+                .and_then(|it| it.last())
+                .map_or(0, |it| it.through),
+            proven: continued.fold(newest.through.max(noted), i64::max),
+            announced: announced.iter().map(|it| it.through).max().unwrap_or(0),
+        };
         Ok(Some(Outline {
             id: self.id().to_owned(),
             began_ms,
-            active_ms: times().fold(checked_ms, u64::max),
+            active_ms: times().fold(checked_ms.max(began_ms), u64::max),
             newest,
+            reach,
             coverage,
             time_ms,
         }))

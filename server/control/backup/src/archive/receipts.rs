@@ -9,7 +9,7 @@
 //!
 //! - A receipt is written before its object appears. So an object without one comes from an older version.
 //! - A repeated upload can leave several receipts for one object.
-//! - A restore needs none of these files to read a history.
+//! - A restore needs none of these files to read a history. It uses them to notice that objects are missing.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -86,6 +86,14 @@ impl Receipts {
     /// Returns the receipts of one object.
     pub fn of(&self, object: &Object) -> &[Receipt] {
         self.0.get(&object.name()).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns the objects that have a receipt, without their sizes.
+    pub(super) fn objects(&self) -> Vec<Object> {
+        self.0
+            .keys()
+            .filter_map(|it| Object::named(it, 0))
+            .collect()
     }
 
     /// Returns all receipts, ordered by revision.
@@ -215,13 +223,7 @@ impl History {
 
     /// Reads a note (a one-line metadata file). Returns an empty string if it is missing or too long.
     pub async fn note(&self, name: &str) -> Result<String, Error> {
-        match self.store.get(&self.path.clone().join(name)).await {
-            Ok(found) if found.meta.size <= limits::NOTE_BYTES_MAX => {
-                Ok(String::from_utf8_lossy(&found.bytes().await?).into_owned())
-            }
-            Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(String::new()),
-            Err(error) => Err(error.into()),
-        }
+        super::read_note(&self.store, &self.path.clone().join(name)).await
     }
 
     /// Writes or replaces a note (a one-line metadata file).

@@ -21,11 +21,14 @@ use holdfast_proto::{
     v1::{BackupHeader, BackupRecords},
 };
 
-use super::{At, History, Object, chain};
+use super::{
+    At, History, Object, chain,
+    clock_steps::{Timed, step_back},
+};
 use crate::{
     Error,
     format::{Part, Parts},
-    limits,
+    limits, time,
 };
 
 /// A keyspace at one point in time: a full snapshot (base), plus the changes since.
@@ -34,6 +37,8 @@ pub struct Point {
     base: Object,
     revision: i64,
     time_ms: u64,
+    /// As in [`BackupHeader`], from the last set of changes that was applied.
+    users_written_at: i64,
     /// The last version of each key that changed after the base. `None` for a deleted key.
     changed: BTreeMap<Bytes, Option<KeyValue>>,
     leases: BTreeMap<i64, LeaseRecord>,
@@ -82,6 +87,44 @@ impl History {
             at,
             ends_at_gap,
         })
+    }
+
+    /// Refuses a time that names no single revision. `writes` has the times in the changes that were read after `base`.
+    async fn refuse_clock_step(
+        &self,
+        base: &Object,
+        mut writes: Vec<Timed<i64>>,
+        time_ms: u64,
+    ) -> Result<(), Error> {
+        let timed = |object: &Object| (object.through, object.time_ms);
+        let bases = self.bases().await?;
+        // The last base before that time can have a wrong time itself, so the search begins one base earlier.
+        let before = bases.iter().take_while(|it| it.time_ms <= time_ms).count();
+        let bases = &bases[before.saturating_sub(2)..];
+        let changes = self
+            .changes_after(bases.first().map_or(0, |it| it.through))
+            .await?;
+        let (earlier, mut sightings): (Vec<_>, Vec<_>) =
+            bases.iter().map(timed).partition(|it| *it <= timed(base));
+        writes.extend(changes.iter().map(timed).chain(earlier));
+        writes.sort_unstable();
+        let complete = self.complete().await?;
+        sightings.push((complete.revision, complete.time_ms));
+        let Some([(first, first_ms), (second, second_ms)]) =
+            step_back(&writes, &sightings, time_ms)
+        else {
+            return Ok(());
+        };
+        let last_before = writes.iter().rfind(|it| it.1 <= time_ms);
+        Err(Error::Missing(format!(
+            "a clock went back in keyspace {:?}: revision {first} has the time {}, and then revision {second} has {}. \
+             So it is not clear what {} means; give a revision with --at. The last one known to have an earlier time is {}",
+            self.keyspace_name(),
+            time::show(first_ms),
+            time::show(second_ms),
+            time::show(time_ms),
+            last_before.map_or(base.through, |it| it.0)
+        )))
     }
 
     fn keyspace_name(&self) -> String {
@@ -137,6 +180,7 @@ impl Point {
             history: history.clone(),
             revision: base.through,
             time_ms: base.time_ms,
+            users_written_at: 0,
             base,
             changed: BTreeMap::new(),
             leases: BTreeMap::new(),
@@ -148,11 +192,15 @@ impl Point {
         let mut begun = stream::iter(changes)
             .map(begin)
             .buffered(limits::READS_RUNNING_MAX);
+        let mut writes = Vec::new();
         while let Some((object, (first, rest))) = begun.next().await {
             let Some(Part::Times(times)) = first.transpose()? else {
                 return Err(point.not_as_named(&object));
             };
             let marks = times.marks.iter();
+            if matches!(at, At::Time(_)) {
+                writes.extend(marks.clone().map(|it| (it.revision, it.time_ms)));
+            }
             let mark = match at {
                 At::Revision(last) => {
                     let last = last.min(object.through);
@@ -167,7 +215,13 @@ impl Point {
             if let Some((revision, time_ms)) = mark.filter(|mark| mark.0 > point.revision) {
                 point.apply(&object, rest, revision).await?;
                 point.time_ms = time_ms;
+                point.users_written_at = times.users_written_at;
             }
+        }
+        if let At::Time(time_ms) = at {
+            (point.history)
+                .refuse_clock_step(&point.base, writes, time_ms)
+                .await?;
         }
         match at {
             At::Revision(wanted) if wanted != point.revision => {
@@ -264,6 +318,7 @@ impl Merge {
             Part::Keyspace(header) => Part::Keyspace(BackupHeader {
                 revision: self.point.revision,
                 time_ms: self.point.time_ms,
+                users_written_at: self.point.users_written_at.max(header.users_written_at),
                 ..header
             }),
             Part::Records(BackupRecords { mut keys, leases }) => {

@@ -47,7 +47,11 @@ fn keys_at(revision: i64) -> Vec<KeyValue> {
 }
 
 async fn write(history: &History, after: i64, through: i64) {
-    let time_ms = 100 * through as u64;
+    write_by_clock(history, after, through, |revision| 100 * revision as u64).await;
+}
+
+async fn write_by_clock(history: &History, after: i64, through: i64, clock: impl Fn(i64) -> u64) {
+    let time_ms = clock(through);
     let mut parts = Vec::new();
     if after == 0 {
         parts.push(Part::Keyspace(BackupHeader {
@@ -64,10 +68,13 @@ async fn write(history: &History, after: i64, through: i64) {
     } else {
         let marks = (after + 1..=through).map(|revision| Mark {
             revision,
-            time_ms: 100 * revision as u64,
+            time_ms: clock(revision),
         });
         let marks = marks.collect();
-        parts.push(Part::Times(BackupTimes { marks }));
+        parts.push(Part::Times(BackupTimes {
+            marks,
+            users_written_at: 0,
+        }));
         parts.push(Part::Changes(BackupChanges {
             events: (after + 1..=through).map(event).collect(),
             leases: Vec::new(),

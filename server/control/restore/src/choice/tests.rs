@@ -1,15 +1,17 @@
-//! One test for each kind of archive in which a restore could take the wrong history. Times are in seconds.
+//! One test for each kind of archive from which a restore could take the wrong state. Times are in seconds.
 
-use holdfast_backup::archive::{Complete, Object, group_of};
-use holdfast_proto::v1::Keyspace;
+use holdfast_backup::archive::{Complete, Object, Reach, catalog::Catalog, cluster_of, group_of};
+use holdfast_proto::v1::{BackupManifest, Keyspace};
 
 use super::*;
 use crate::{LiveKeyspace, live::origin};
 
 const LAST_REVISION: i64 = 50;
 
-/// Returns a history of `orders` that was written from `began` to `ended`, as seen for `at`.
-fn outline((id, began, ended): (&str, u64, u64), at: At) -> Outline {
+/// A history of `orders`, and from when to when it was written.
+type Span<'a> = (&'a str, u64, u64);
+
+fn outline((id, began, ended): Span<'_>, at: At) -> Outline {
     let (began_ms, active_ms) = (1000 * began, 1000 * ended);
     let time_ms = if let At::Time(time_ms) = at {
         time_ms
@@ -29,14 +31,56 @@ fn outline((id, began, ended): (&str, u64, u64), at: At) -> Outline {
         time_ms: active_ms,
         ..Object::default()
     };
+    let reach = Reach {
+        readable: LAST_REVISION,
+        ..Reach::default()
+    };
     Outline {
         id: id.to_owned(),
         began_ms,
         active_ms,
         newest,
+        reach,
         coverage,
         time_ms,
     }
+}
+
+/// Returns an archive without catalogs.
+fn listing(histories: &[Span<'_>], at: At) -> Listing {
+    let mut listing = Listing::new();
+    for span in histories {
+        let manifest = listing.entry(cluster_of(span.0).to_owned()).or_default();
+        let outlines = manifest.histories.entry("orders".to_owned()).or_default();
+        outlines.push(outline(*span, at));
+    }
+    listing
+}
+
+/// Adds a catalog, which says that a history of a keyspace has reached a revision.
+fn add_catalog<'a>(
+    listing: &'a mut Listing,
+    written: u64,
+    (keyspace, history, revision): (&str, &str, i64),
+) -> &'a mut Manifest {
+    let entry = Entry {
+        group_id: group_of(history),
+        history: history.to_owned(),
+        revision,
+        ..Entry::default()
+    };
+    let facts = BackupManifest {
+        last_group_id: entry.group_id,
+        ..BackupManifest::default()
+    };
+    let manifest = listing.entry(cluster_of(history).to_owned()).or_default();
+    manifest.catalog = Some(Catalog {
+        keyspaces: [(keyspace.to_owned(), entry)].into(),
+        manifest: Some(facts),
+        ..Catalog::default()
+    });
+    (manifest.written_ms, manifest.newest_ms) = (1000 * written, 1000 * written);
+    manifest
 }
 
 /// Returns a cluster whose keyspace `orders` writes a history, and has writes that this lacks.
@@ -61,7 +105,7 @@ fn writing(history: &str, restored_from: &str) -> Live {
 
 fn new_cluster() -> Live {
     Live {
-        keyspaces: BTreeMap::new(),
+        keyspaces: Default::default(),
         ..writing("new-2", "")
     }
 }
@@ -81,18 +125,21 @@ fn at(seconds: u64) -> Request {
     }
 }
 
-/// Returns the id of the chosen history, `?` if the choice is not clear, or else the refusal.
-fn chosen(histories: &[(&str, u64, u64)], live: &Live, request: Request) -> String {
-    let outlines = histories.iter().map(|it| outline(*it, request.at));
-    let listing = Listing {
-        histories: [("orders".to_owned(), outlines.collect())].into(),
-        ..Listing::default()
-    };
-    match choose(&listing, live, &request) {
-        Ok(choice) => choice.keyspaces[0].outline.id.clone(),
+fn all() -> Request {
+    Request::default()
+}
+
+/// Returns the ids of the chosen histories, `?` if the choice is not clear, or else the refusal.
+fn outcome(listing: &Listing, live: &Live, request: &Request) -> String {
+    match choose(listing, live, request) {
+        Ok(choice) => choice.keyspaces.iter().map(|it| &*it.outline.id).collect(),
         Err(error) if error.to_string().contains("not clear") => "?".to_owned(),
         Err(error) => error.to_string(),
     }
+}
+
+fn chosen(histories: &[Span<'_>], live: &Live, request: Request) -> String {
+    outcome(&listing(histories, request.at), live, &request)
 }
 
 #[test]
@@ -172,37 +219,155 @@ fn the_histories_of_one_cluster_follow_each_other_or_the_restore_asks() {
 
 #[test]
 fn an_earlier_history_does_not_stand_in_for_a_state_that_is_gone() {
-    let (request, live) = (at(250), new_cluster());
-    let mut outlines = [("a-2", 10, 100), ("a-3", 200, 300)].map(|it| outline(it, request.at));
-    outlines[1].coverage = Coverage::Pruned;
-    let listing = Listing {
-        histories: [("orders".to_owned(), outlines.into())].into(),
-        ..Listing::default()
-    };
-    let refusal = choose(&listing, &live, &request).err().unwrap().to_string();
-    assert!(refusal.contains("no longer has the base"), "{refusal}");
+    let mut listing = listing(&[("a-2", 10, 100), ("a-3", 200, 300)], at(250).at);
+    let histories = &mut listing.get_mut("a").unwrap().histories;
+    histories.get_mut("orders").unwrap()[1].coverage = Coverage::Pruned;
+    let refusal = outcome(&listing, &new_cluster(), &at(250));
+    assert!(refusal.contains("has no base"), "{refusal}");
 }
 
 #[test]
 fn only_the_cluster_that_was_restored_from_may_add_keyspaces_and_users() {
-    let listing = Listing {
-        catalogs: ["lost", "own", "third"]
-            .map(|it| (it.to_owned(), Ok(None)))
-            .into(),
-        ..Listing::default()
-    };
     let live = writing("own-3", &origin("lost-2", 7));
-    let of = |sources: &[&'static str]| {
-        let sources = sources.iter().copied().collect();
-        cluster(&sources, &listing, &live, &Request::default())
-            .ok()
-            .flatten()
-    };
-    assert_eq!(of(&["own", "lost"]), Some("lost"));
-    assert_eq!(of(&["own"]), Some("lost"), "the users may still be missing");
-    assert_eq!(of(&["third"]), Some("third"));
-    assert_eq!(
-        [of(&["own", "third"]), of(&["lost", "third"])],
-        [None, None]
+    let (lost, third, own) = (
+        ("lost-2", 10, 100),
+        ("third-2", 10, 100),
+        ("own-3", 200, 300),
     );
+    assert_eq!(chosen(&[lost, own], &live, all()), "lost-2");
+    assert_eq!(chosen(&[third, own], &live, all()), "?");
+    assert_eq!(chosen(&[lost, third], &live, all()), "?");
+}
+
+#[test]
+fn what_a_catalog_demands_must_be_there_unless_a_flag_accepts_less() {
+    let live = new_cluster();
+    let salvage = Request {
+        allow_incomplete: true,
+        ..all()
+    };
+    for (written, history, revision, missing, left) in [
+        (20, "a-3", 51, "had reached 51", "a-3"),
+        (
+            200,
+            "a-4",
+            2,
+            "history a-4 of keyspace \"orders\" has no base",
+            "",
+        ),
+        (5, "a-2", 0, "the catalog that names history a-3", "a-3"),
+    ] {
+        let mut listing = listing(&[("a-3", 10, 100)], At::Latest);
+        add_catalog(&mut listing, written, ("orders", history, revision));
+        for request in [all(), newest()] {
+            let refusal = outcome(&listing, &live, &request);
+            assert!(refusal.contains(missing), "{refusal}");
+        }
+        assert_eq!(outcome(&listing, &live, &salvage), left);
+        assert!(choose(&listing, &live, &salvage).unwrap().warnings[0].contains(missing));
+
+        add_catalog(&mut listing, 20, ("orders", "a-3", LAST_REVISION));
+        assert!(choose(&listing, &live, &all()).unwrap().warnings.is_empty());
+    }
+}
+
+#[test]
+fn the_keys_of_a_dropped_keyspace_come_back_only_on_request() {
+    let (live, request) = (new_cluster(), all());
+    for (living, left_out) in [("orders", 0), ("stock", 1)] {
+        for is_of_older_version in [false, true] {
+            let mut listing = listing(&[("a-2", 10, 100)], At::Latest);
+            let manifest = add_catalog(&mut listing, 200, (living, "a-3", 0));
+            if is_of_older_version {
+                let catalog = manifest.catalog.as_mut().unwrap();
+                catalog.manifest = None;
+                catalog.keyspaces.get_mut(living).unwrap().history.clear();
+            }
+            let choice = choose(&listing, &live, &request).unwrap();
+            assert!(choice.keyspaces.is_empty());
+            assert_eq!(
+                (choice.empty[0].0, choice.left_out.len()),
+                (living, left_out)
+            );
+            assert_eq!(choice.warnings == [OF_OLDER_VERSION], is_of_older_version);
+            assert_eq!(outcome(&listing, &live, &newest()), "a-2");
+        }
+    }
+}
+
+#[test]
+fn keys_do_not_come_back_under_users_that_are_older_than_they_are() {
+    let mut listing = listing(&[("a-2", 10, 100)], At::Latest);
+    let is_accepted = |listing: &Listing, users_written_at| {
+        let header = BackupHeader {
+            time_ms: 100_000,
+            was_protected: Some(false),
+            users_written_at,
+            ..BackupHeader::default()
+        };
+        choose(listing, &new_cluster(), &all())
+            .unwrap()
+            .check_header(&header)
+            .is_ok()
+    };
+    assert!(!is_accepted(&listing, 0), "all catalogs are missing");
+    add_catalog(&mut listing, 20, ("orders", "a-2", 2));
+    assert!(is_accepted(&listing, 0) && !is_accepted(&listing, 7));
+    add_catalog(&mut listing, 200, ("orders", "a-2", 2));
+    assert!(is_accepted(&listing, 7), "the disks were rolled back");
+}
+
+#[test]
+fn the_users_are_those_of_the_cluster_that_lived_at_that_time() {
+    let live = writing("own-3", &origin("lost-2", 7));
+    for (seconds, cluster) in [(50, "lost"), (250, "own")] {
+        let request = Request {
+            at: at(seconds).at,
+            users: Users::Only,
+            ..all()
+        };
+        let mut listing = listing(&[("lost-2", 10, 100), ("own-3", 200, 300)], request.at);
+        let lost = add_catalog(&mut listing, 40, ("orders", "lost-2", 2));
+        lost.histories.insert(
+            "dropped".into(),
+            vec![outline(("lost-3", 20, 30), request.at)],
+        );
+        if seconds > 200 {
+            add_catalog(&mut listing, 200, ("orders", "own-3", 2));
+        }
+        assert_eq!(choose(&listing, &live, &request).unwrap().cluster, cluster);
+    }
+}
+
+#[test]
+fn the_settings_of_a_first_restore_do_not_pass_over_a_successor_in_silence() {
+    let first = |sources: Option<&[&str]>, history: &[&str]| {
+        let names = |ids: &[&str]| Vec::from_iter(ids.iter().map(|it| it.to_string()));
+        let request = Request {
+            at: at(50).at,
+            history: names(history),
+            is_first: true,
+            ..all()
+        };
+        // A fast clock has dated a write of the first cluster after the end of the second.
+        let mut listing = listing(&[("a-2", 10, 900), ("b-3", 200, 300)], request.at);
+        listing.get_mut("b").unwrap().predecessors = sources.map(names);
+        outcome(&listing, &new_cluster(), &request)
+    };
+    for sources in [Some(&["a"][..]), None] {
+        assert!(first(sources, &[]).contains("--history a,b"));
+        assert!(first(sources, &["a"]).contains("--history a,b"));
+        assert_eq!(first(sources, &["a", "b"]), "a-2");
+    }
+    assert_eq!(first(Some(&[]), &[]), "a-2", "b is only a neighbour");
+}
+
+#[test]
+fn a_keyspace_that_was_never_loaded_does_not_hide_its_source() {
+    let mut listing = listing(&[("lost-2", 10, 100)], At::Latest);
+    add_catalog(&mut listing, 200, ("orders", "own-3", 2));
+    let mut live = writing("own-3", &origin("lost-2", 7));
+    assert_eq!(outcome(&listing, &live, &newest()), "?");
+    live.keyspaces.get_mut("orders").unwrap().revision = Some(1);
+    assert_eq!(outcome(&listing, &live, &newest()), "lost-2");
 }

@@ -167,11 +167,7 @@ fn a_second_run_of_restore_all_completes_the_first() {
         let (old, client) = node_with_archive(rng, &archive).await;
         until_archived(&old, put(&client, "a", "1").await).await;
         ctl(&old, "restore --as orders").await;
-        until("orders is archived", PATIENCE, async || {
-            let list = try_ctl(&old, "restore --list --keyspace orders").await?;
-            list["backups"].get(0).map(drop).ok_or(list.to_string())
-        })
-        .await;
+        ctl(&old, "backup verify --all").await;
         drop((client, old));
 
         let (new, client) = node_with_archive(rng, &archive).await;

@@ -127,3 +127,43 @@ async fn a_gap_in_the_changes_does_not_hide_a_deletion() {
         assert_eq!(found.unwrap().len(), 1);
     }
 }
+
+#[tokio::test]
+async fn a_receipt_proves_the_changes_before_its_own() {
+    let (dir, _, history) = archive(&[(0, 5), (5, 9), (9, 12)]).await;
+    let reach = async || {
+        let reach = history.outline(At::Latest).await.unwrap().unwrap().reach;
+        [reach.readable, reach.proven, reach.announced]
+    };
+    assert_eq!(reach().await, [12, 12, 12]);
+    fs::remove_dir_all(dir.path().join("orders/first/changes")).unwrap();
+    assert_eq!(reach().await, [5, 9, 12]);
+    fs::remove_dir_all(dir.path().join("orders/first/bases")).unwrap();
+    assert_eq!(reach().await, [0, 9, 12]);
+}
+
+#[tokio::test]
+async fn one_write_with_a_fast_clock_does_not_cut_a_later_restore_short() {
+    // The wrong time is within an object, or in its name.
+    for wrong in [8, 9] {
+        let (_dir, archive, history) = archive(&[(0, 5)]).await;
+        let clock = |revision| {
+            if revision == wrong {
+                7_200_000
+            } else {
+                100 * revision as u64
+            }
+        };
+        for (after, through) in [(5, 9), (9, 12), (12, 20)] {
+            write_by_clock(&history, after, through, clock).await;
+        }
+        let refusal = restored(&archive, At::Time(1500)).await.unwrap_err();
+        assert!(
+            refusal.contains(&format!("revision {wrong} has")),
+            "{refusal}"
+        );
+        for (at, revision) in [(At::Time(650), 6), (At::Revision(15), 15), (At::Latest, 20)] {
+            assert_eq!(restored(&archive, at).await, Ok(revision));
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The next catalog of a cluster: what `system` says, and how far each keyspace is archived.
+//!
+//! A keyspace's revision in a catalog is one that its leader has archived. So the loss of the cluster leaves an archive
+//! that has it. The exception is a keyspace with data and without a base, which must not be restored as an empty one.
+
+use std::collections::BTreeSet;
+
+use holdfast_backup::archive::{
+    Archive,
+    catalog::{Catalog, Entry, predecessor_in},
+};
+use holdfast_keyspace::{ChangeError, Contents, Registry};
+use holdfast_proto::v1::{BackupManifest, KeyspaceActivity, KeyspaceState};
+
+use super::accounts_of;
+use crate::{BackupError, Backups, unless_stalled};
+
+/// The revision of the first write to a keyspace.
+const FIRST_WRITE: i64 = 2;
+
+pub(super) struct Draft<'a> {
+    backups: &'a Backups,
+    pub catalog: Catalog,
+    /// The revision of `system` that `catalog` shows.
+    read_at: i64,
+}
+
+impl<'a> Draft<'a> {
+    pub fn new(backups: &'a Backups, cluster: &str) -> Self {
+        let manifest = BackupManifest {
+            cluster: cluster.to_owned(),
+            ..BackupManifest::default()
+        };
+        let catalog = Catalog {
+            manifest: Some(manifest),
+            ..Catalog::default()
+        };
+        Self {
+            backups,
+            catalog,
+            read_at: 0,
+        }
+    }
+
+    /// Reads what this node's replicas know.
+    pub fn refresh(&mut self) -> Result<(), ChangeError> {
+        let backups = self.backups;
+        let system = backups.registry.system().ok_or(ChangeError::NotRunning)?;
+        let contents = backups.registry.local(&system)?;
+        if contents.revision != self.read_at {
+            self.read_keyspaces(&contents)?;
+            self.read_at = contents.revision;
+        }
+        let manifest = self.catalog.manifest.get_or_insert_default();
+        if let Some((policy, revision)) =
+            Registry::policy_after(&system, manifest.users_written_at)?
+        {
+            self.catalog.accounts = accounts_of(&policy);
+            manifest.users_written_at = revision;
+        }
+        for (name, entry) in self
+            .catalog
+            .keyspaces
+            .iter_mut()
+            .filter(|it| !it.1.has_data())
+        {
+            let record = contents.keyspaces.get(name);
+            let is_restored = record.is_some_and(|it| it.restored_revision > 0);
+            if is_restored || local_revision(backups, entry) >= Some(FIRST_WRITE) {
+                entry.revision = FIRST_WRITE;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_keyspaces(&mut self, contents: &Contents) -> Result<(), ChangeError> {
+        let manifest = self.catalog.manifest.get_or_insert_default();
+        manifest.last_group_id = contents.next_group() - 1;
+        let mut sources = BTreeSet::from_iter(self.backups.recovered_from());
+        sources.insert(self.backups.registry.restores()?.predecessor);
+        // Older versions record a restore only in its keyspaces.
+        let origins = contents.keyspaces.values().map(|it| &*it.restored_from);
+        sources.extend(origins.filter_map(predecessor_in).map(str::to_owned));
+        sources.retain(|it| !it.is_empty() && *it != manifest.cluster);
+        manifest.predecessors = sources.into_iter().collect();
+        let mut entries = Catalog::entries(contents.keyspaces.values());
+        for (name, entry) in &mut entries {
+            let first = format!("{}-{}", manifest.cluster, entry.group_id);
+            entry.history = self.backups.registry.backup_history(name, &first)?.0;
+            entry.revision = match self.catalog.keyspaces.get(name) {
+                Some(before) if before.history == entry.history => before.revision,
+                // Only a keyspace with data leaves its first history.
+                _ if entry.history != first => FIRST_WRITE,
+                _ => 0,
+            };
+        }
+        self.catalog.keyspaces = entries;
+        Ok(())
+    }
+
+    /// Returns whether some leader may have more to report than the catalog says.
+    pub fn may_be_behind(&self) -> bool {
+        let mut entries = self.catalog.keyspaces.values();
+        entries.any(|entry| local_revision(self.backups, entry) != Some(entry.revision.max(1)))
+    }
+
+    /// Takes the revisions that the leaders have reported.
+    pub fn learn(&mut self, reports: &[KeyspaceActivity]) {
+        for KeyspaceActivity { name, state, .. } in reports {
+            if let (Some(entry), Some(state)) = (self.catalog.keyspaces.get_mut(name), state) {
+                entry.revision = reached(entry, state);
+            }
+        }
+    }
+
+    /// Asks the archive about each keyspace that seems empty only because its leader has not reported.
+    pub async fn look_up_silent(
+        &mut self,
+        reports: &[KeyspaceActivity],
+        archive: &Archive,
+    ) -> Result<(), BackupError> {
+        for (name, entry) in &mut self.catalog.keyspaces {
+            let is_of_leader = |it: &KeyspaceActivity| it.name == *name && it.state.is_some();
+            if !entry.has_data() && !reports.iter().any(is_of_leader) {
+                let history = archive.history(name, &entry.history);
+                let base = unless_stalled(history.bases()).await??.pop();
+                entry.revision = base.map_or(0, |it| it.through);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn local_revision(backups: &Backups, entry: &Entry) -> Option<i64> {
+    let group = backups.keyspaces.by_id(entry.group_id)?;
+    Some(group.read().0.revisions.current)
+}
+
+/// Returns the revision of an entry after a report of its keyspace's leader.
+fn reached(entry: &Entry, state: &KeyspaceState) -> i64 {
+    // A report names no group. This corrects one that came from a dropped keyspace of the same name.
+    if state.revision < FIRST_WRITE {
+        return 0;
+    }
+    let backup = state.backup.as_ref();
+    let of_history = backup.filter(|it| it.history == entry.history);
+    let archived = of_history.map_or(0, |it| it.revision);
+    archived.max(entry.revision).max(FIRST_WRITE)
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::v1::BackupState;
+
+    use super::*;
+
+    #[test]
+    fn a_catalog_demands_only_what_was_archived_but_never_calls_data_empty() {
+        let after = |before, live, history: &str, archived| {
+            let entry = Entry {
+                history: "c-2".into(),
+                revision: before,
+                ..Entry::default()
+            };
+            let backup = BackupState {
+                history: history.into(),
+                revision: archived,
+                ..BackupState::default()
+            };
+            let state = KeyspaceState {
+                revision: live,
+                backup: Some(backup),
+                ..KeyspaceState::default()
+            };
+            reached(&entry, &state)
+        };
+        assert_eq!(after(0, 1, "", 0), 0);
+        assert_eq!(after(0, 9, "", 0), FIRST_WRITE);
+        assert_eq!(after(5, 9, "c-2", 7), 7);
+        assert_eq!(after(5, 9, "c-2", 0), 5);
+        assert_eq!(after(5, 9, "c-2-f", 9), 5);
+    }
+}

@@ -1,0 +1,208 @@
+//! Chooses the one cluster that a restore reads.
+//!
+//! An archive can hold several: a lost one, its successor, a rehearsal, a neighbour. A successor and a rehearsal look
+//! alike, so only a person chooses between two other clusters.
+
+use holdfast_backup::{
+    archive::{At, Coverage, catalog::Catalog, cluster_of},
+    time,
+};
+
+use super::manifest::{Listing, Manifest};
+use crate::{Error, Live, Request, Users, limits::CLOCK_SKEW_MS_MAX};
+
+pub(super) struct Clusters<'a, 'b> {
+    pub listing: &'a Listing,
+    pub live: &'b Live,
+    pub request: &'b Request,
+}
+
+impl<'a> Clusters<'a, '_> {
+    /// Returns the cluster that is meant, or `None` if none has a backup.
+    pub fn choose(&self) -> Result<Option<&'a str>, Error> {
+        let chosen = match self.request.history.first() {
+            Some(named) => self.ids().find(|it| *it == cluster_of(named)),
+            None => self.only_one_meant()?,
+        };
+        if let Some(chosen) = chosen.filter(|_| self.request.is_first) {
+            self.refuse_if_continued(chosen)?;
+        }
+        Ok(chosen)
+    }
+
+    fn ids(&self) -> impl Iterator<Item = &'a str> {
+        self.listing.keys().map(String::as_str)
+    }
+
+    fn own(&self) -> Option<&'a Manifest> {
+        self.listing.get(self.live.cluster.as_ref()?)
+    }
+
+    fn is_predecessor(&self, cluster: &str) -> bool {
+        self.live.descends_from(cluster) || self.own().is_some_and(|it| it.continues(cluster))
+    }
+
+    fn only_one_meant(&self) -> Result<Option<&'a str>, Error> {
+        let mut having: Vec<&str> = self.ids().filter(|it| self.may_have_state(it)).collect();
+        if having.is_empty() && self.request.keyspace.is_none() {
+            having.extend(self.ids().filter(|it| is_configured(&self.listing[*it])));
+        }
+        let own = having.iter().copied().find(|it| self.live.is_own(it));
+        having.retain(|it| !self.live.is_own(it));
+        match (own, &having[..]) {
+            (_, []) => Ok(own),
+            (None, [only]) if !self.is_stranger(only) => Ok(Some(*only)),
+            (Some(own), [source]) if self.completes_restore(own, source) => Ok(Some(*source)),
+            (Some(own), others) if others.iter().all(|it| self.yields(it, own)) => Ok(Some(own)),
+            _ => Err(self.ambiguous()),
+        }
+    }
+
+    /// Returns whether a cluster had the wanted state, even if the archive now lacks it.
+    fn may_have_state(&self, cluster: &str) -> bool {
+        let (manifest, request) = (&self.listing[cluster], self.request);
+        let is_found = manifest
+            .outlines()
+            .any(|(_, it)| it.coverage != Coverage::Absent);
+        if is_found || matches!(request.at, At::Revision(_)) {
+            return is_found;
+        }
+        let is_own = self.live.is_own(cluster);
+        let is_wanted = |name: &String| request.keyspace.as_ref().is_none_or(|it| it == name);
+        // A catalog also demands the data of a keyspace whose restore never finished.
+        let is_unloaded = |name: &String| {
+            is_own
+                && self
+                    .live
+                    .keyspaces
+                    .get(name)
+                    .is_some_and(|it| !it.may_have_data())
+        };
+        let mut written = manifest.entries().filter(|(_, entry)| entry.has_data());
+        if written.any(|(name, _)| is_wanted(name) && !is_unloaded(name)) {
+            return true;
+        }
+        if is_own {
+            return request.users == Users::Only
+                && manifest.catalog.is_some()
+                && self.live.has_own_users();
+        }
+        let has_only_folders = manifest.newest_ms == 0 && request.at == At::Latest;
+        let is_unknown =
+            manifest.doubt.is_some() || manifest.unreadable.is_some() || has_only_folders;
+        is_unknown && request.keyspace.is_none()
+    }
+
+    /// Returns whether a cluster is unrelated, while this one backs up its own data for one of its keyspaces.
+    fn is_stranger(&self, cluster: &str) -> bool {
+        let Some(own) = self.own().filter(|_| !self.is_predecessor(cluster)) else {
+            return false;
+        };
+        self.listing[cluster].histories.keys().any(|name| {
+            let keyspace = self.live.keyspaces.get(name);
+            keyspace.is_some_and(|it| it.may_have_data()) || !own.histories_of(name).is_empty()
+        })
+    }
+
+    /// Returns whether the request adds the keyspaces or users that earlier restores from `source` have left out.
+    fn completes_restore(&self, own: &str, source: &str) -> bool {
+        let (request, live) = (self.request, self.live);
+        let only_adds = request.is_whole() && request.at == At::Latest && !request.replace;
+        // What this cluster has deleted since must not come back.
+        let may_revive_users = request.users.are_required() && live.has_own_users();
+        let mut histories = self.listing[own].outlines();
+        let has_dropped = histories.any(|(name, it)| live.writer_of(name, &it.id).is_none());
+        only_adds && live.descends_from(source) && !may_revive_users && !has_dropped
+    }
+
+    /// Returns whether another cluster cannot be meant, given that this one has the wanted state too.
+    fn yields(&self, other: &str, own: &str) -> bool {
+        let request = self.request;
+        let began_ms = self.listing[own].began_ms();
+        let ended_ms = self.listing[other].active_ms();
+        let is_replaced =
+            self.is_predecessor(other) && ended_ms <= began_ms.saturating_add(CLOCK_SKEW_MS_MAX);
+        match request.at {
+            At::Revision(_) => false,
+            // It is a copy or a rehearsal, and not this cluster's past.
+            _ if self.listing[other].began_ms() > began_ms => true,
+            At::Time(time_ms) => is_replaced || ended_ms < began_ms.min(time_ms),
+            // A cluster gains nothing from its own newest state, so the operator may mean the other.
+            At::Latest => is_replaced && !super::is_in_place(request),
+        }
+    }
+
+    /// The settings of `[restore]` stay in a node's file. After a second loss they still select the first cluster.
+    fn refuse_if_continued(&self, chosen: &str) -> Result<(), Error> {
+        let named = &self.request.history;
+        let mut successors: Vec<&str> = self
+            .ids()
+            .filter(|it| self.may_continue(it, chosen))
+            .collect();
+        if successors.iter().all(|id| named.iter().any(|it| it == id)) {
+            return Ok(());
+        }
+        successors.sort_by_key(|it| std::cmp::Reverse(self.listing[*it].active_ms()));
+        let (newest, all) = (successors[0], successors.join(","));
+        Err(Error::Refused(format!(
+            "the settings select cluster {chosen}, but cluster {newest} may have continued it, so they may be left from \
+             an earlier restore. For the later writes, remove restore.at and give --history {newest}. To do without \
+             them, as after a rehearsal, give --history {chosen},{all}"
+        )))
+    }
+
+    /// Returns whether a cluster names `source` as its predecessor, or has no catalog that could deny it.
+    fn may_continue(&self, cluster: &str, source: &str) -> bool {
+        let (later, earlier) = (&self.listing[cluster], &self.listing[source]);
+        if later.predecessors.is_some() {
+            return later.continues(source);
+        }
+        let has_traces = !later.histories.is_empty() || later.doubt.is_some();
+        // Only clocks can order two clusters of older versions.
+        let is_known_before = match earlier.predecessors {
+            Some(_) => earlier.continues(cluster),
+            None => later.began_ms() <= earlier.began_ms(),
+        };
+        has_traces && !is_known_before
+    }
+
+    fn ambiguous(&self) -> Error {
+        let mut ids: Vec<&str> = self.ids().collect();
+        ids.sort_by_key(|it| self.listing[*it].active_ms());
+        let lines = ids.into_iter().map(|id| {
+            let manifest = &self.listing[id];
+            let whose = if self.live.is_own(id) {
+                "this"
+            } else {
+                "another"
+            };
+            let span = match manifest.began_ms() {
+                u64::MAX => "no keys".to_owned(),
+                began_ms => format!(
+                    "{} to {}",
+                    time::show(began_ms),
+                    time::show(manifest.active_ms())
+                ),
+            };
+            let sources = manifest.predecessors.iter().flatten();
+            let sources = sources.map(|it| format!(", made from {}", it.escape_debug()));
+            format!(
+                "\n  {id}  {span}  ({whose} cluster{})",
+                sources.collect::<String>()
+            )
+        });
+        Error::Refused(format!(
+            "it is not clear which cluster is meant; choose one with --history:{}",
+            lines.collect::<String>()
+        ))
+    }
+}
+
+/// Returns whether a cluster may have had users, or more than the keyspace `default` without settings.
+fn is_configured(manifest: &Manifest) -> bool {
+    let has_users = |it: &Catalog| !it.accounts.users.is_empty() || !it.accounts.roles.is_empty();
+    let mut entries = manifest.entries();
+    manifest.unreadable.is_some()
+        || manifest.catalog.as_ref().is_some_and(has_users)
+        || entries.any(|(name, it)| name != "default" || it.settings != Default::default())
+}
