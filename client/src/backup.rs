@@ -11,8 +11,9 @@ use holdfast_proto::{
     repeat::Content,
     v1::{
         ArchiveIdRequest, ArchiveIdResponse, BackupLocationRequest, BeginRestoreRequest,
-        BeginRestoreResponse, LoadRequest, RaiseRevisionRequest, ReplayRequest, RestoreRequest,
-        RestoreResponse, SetAsideRequest,
+        BeginRestoreResponse, LoadRequest, RaiseRevisionRequest, RecordRestoresRequest,
+        ReplayRequest, RestoreLog, RestoreRequest, RestoreResponse, RestoresRequest,
+        SetAsideRequest,
     },
 };
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue};
@@ -20,7 +21,7 @@ use tonic::{Request, Response, Status, Streaming, metadata::MetadataValue};
 use crate::{
     channel::Channel,
     client::Client,
-    error::{Effect, Error, Result},
+    error::{Effect, Error, ErrorKind, Result},
     rpc::{Class, Confirmed, Rpc},
     verdict::judge,
 };
@@ -114,6 +115,32 @@ impl Client {
     /// Like [`archive_id`](Self::archive_id), with the other facts that the plan of a restore needs.
     pub async fn restore_facts(&self) -> Result<ArchiveIdResponse> {
         self.run(ArchiveIdRequest {}).await
+    }
+
+    /// Returns the records of the cluster's restores.
+    pub async fn restores(&self) -> Result<RestoreLog> {
+        self.run_where_known(RestoresRequest {}).await
+    }
+
+    /// Replaces the records of the cluster's restores. Returns false if they have changed since `log` was read. After a
+    /// lost answer, this call itself may have made that change.
+    pub async fn record_restores(&self, log: RestoreLog) -> Result<bool> {
+        let request = RecordRestoresRequest { log: Some(log) };
+        Ok(self.run_where_known(request).await?.is_written)
+    }
+
+    /// Sends a request that is safe to repeat. During an upgrade, only some nodes may know its method.
+    async fn run_where_known<R: Rpc>(&self, request: R) -> Result<R::Response> {
+        let unsupported = match self.run(request.clone()).await {
+            Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => error,
+            answer => return answer,
+        };
+        for endpoint in self.endpoints() {
+            if let Ok(answer) = self.ask(&endpoint.url, request.clone()).await {
+                return Ok(answer);
+            }
+        }
+        Err(unsupported)
     }
 
     /// Adds records to a restore, or finishes it.

@@ -3,6 +3,7 @@
 
 pub(super) mod accounts;
 pub(super) mod apply;
+mod give_up;
 mod list;
 pub(super) mod options;
 pub(super) mod progress;
@@ -20,10 +21,15 @@ use holdfast_backup::{
     archive::{Archive, At},
     time,
 };
-use holdfast_restore::{Error, Live, Request, Users, limits::CATCH_UP_MAX, survey, undelete::Span};
+use holdfast_restore::{
+    Error, Live, Request, Users,
+    limits::CATCH_UP_MAX,
+    operation::{Operation, Origin, Refusal},
+    undelete::Span,
+};
 
 use self::{
-    apply::{apply, refused},
+    apply::{apply, explained, refused},
     options::{Keys, Options},
     progress::Progress,
     remote::Remote,
@@ -49,12 +55,15 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "LOCATION")]
     from: Option<String>,
     /// A revision, a time such as 2026-03-01T12:00:00Z, or an age such as 15m [default: the newest]
-    #[arg(long, value_parser = point, value_name = "TIME|REVISION")]
-    at: Option<At>,
+    #[arg(long, value_parser = point_and_age, value_name = "TIME|REVISION")]
+    at: Option<(At, Option<u64>)>,
     /// If the archive may lack writes before --at, restore the last state that it has
     #[arg(long, requires = "at")]
     allow_earlier: bool,
-    /// Restore every keyspace in the archive, including dropped ones, and the users
+    /// If the archive has lost objects for good, restore what is left. The plan names what is missing
+    #[arg(long, conflicts_with_all = ["undo", "list", "undelete"])]
+    allow_incomplete: bool,
+    /// Restore every keyspace that the cluster had at that point, and the users
     #[arg(long, conflicts_with = "name")]
     all: bool,
     /// The backup history to restore from, as --list shows it. The part before its first - selects all histories of a
@@ -70,10 +79,14 @@ pub struct RestoreArgs {
     /// With --undelete: give the keys the values that they had at --at, and not their last ones
     #[arg(long, requires = "undelete")]
     old_values: bool,
-    /// Undo a --replace: bring back these keyspaces, which it has kept
-    #[arg(long, value_name = "KEPT,...", value_delimiter = ',')]
+    /// Undo a --replace: give the id that it has printed, or some of the keyspaces that it has kept
+    #[arg(long, value_name = "ID|KEPT,...", value_delimiter = ',')]
     #[arg(conflicts_with_all = ["from", "at", "all", "history", "list", "name", "default_settings", "UserFlags"])]
     undo: Vec<String>,
+    /// End an unfinished restore, which `status` names. What it has restored stays, and a partial load is discarded
+    #[arg(long, value_name = "ID")]
+    #[arg(conflicts_with_all = ["from", "at", "all", "history", "list", "undo", "name", "replace", "dry_run", "UserFlags"])]
+    give_up: Option<u64>,
     /// Only show which revisions and times can be restored
     #[arg(long, conflicts_with_all = ["at", "history", "name", "replace", "UserFlags"])]
     list: bool,
@@ -84,24 +97,35 @@ pub struct RestoreArgs {
 }
 
 fn point(text: &str) -> Result<At, String> {
+    point_and_age(text).map(|(at, _)| at)
+}
+
+/// Also returns the age in milliseconds, if the point is given as one.
+fn point_and_age(text: &str) -> Result<(At, Option<u64>), String> {
     let text = text.trim();
     match (text.parse(), humantime::parse_duration(text)) {
-        (Ok(revision @ 1..), _) => Ok(At::Revision(revision)),
+        (Ok(revision @ 1..), _) => Ok((At::Revision(revision), None)),
         (Err(_), Ok(age)) => {
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            Ok(At::Time(time::now_ms().saturating_sub(age_ms)))
+            Ok((At::Time(time::now_ms().saturating_sub(age_ms)), Some(age_ms)))
         }
-        _ => time::parse(text).map(At::Time).ok_or_else(|| {
+        _ => time::parse(text).map(|time_ms| (At::Time(time_ms), None)).ok_or_else(|| {
             "expected a revision, a time with its zone such as 2026-03-01T12:00:00Z, or an age such as 15m".into()
         }),
     }
 }
 
 pub async fn run(global: &Global, args: RestoreArgs, screen: &mut Screen) -> Result<Code, Failure> {
+    if let Some(id) = args.give_up {
+        return give_up::run(global, id, screen).await;
+    }
+    let (at, age_ms) = args.at.unwrap_or_default();
     let mut request = Request {
-        at: args.at.unwrap_or_default(),
+        at,
+        age_ms,
         history: args.history.clone(),
         allow_earlier: args.allow_earlier,
+        allow_incomplete: args.allow_incomplete,
         ..args.options.request()
     };
     // The histories of all keyspaces decide which cluster's users are meant.
@@ -145,23 +169,20 @@ pub async fn run(global: &Global, args: RestoreArgs, screen: &mut Screen) -> Res
             old_values: args.old_values,
         };
         let plan = async |live: &Live| {
-            holdfast_restore::undelete::plan(&archive, live, &span, &mut progress).await
+            Ok(holdfast_restore::undelete::plan(&archive, live, &span, &mut progress).await?)
         };
-        let (_, plan) = planner.when_archived(plan).await?;
+        let plan = planner.when_archived(plan).await?;
         return undelete::run(&remote.client, plan, args.options.dry_run, screen).await;
     }
-    let read =
-        async |live: &Live| survey::of_archive(&archive, live, &request, &mut progress).await;
-    let (live, survey) = planner.when_archived(read).await?;
-    apply(
-        &remote,
-        survey,
-        &live,
-        &request,
-        args.options.dry_run,
-        screen,
-    )
-    .await
+    let plan = async |live: &Live| {
+        let origin = Origin::Archive {
+            archive: &archive,
+            location: &from,
+        };
+        Operation::plan(&remote, origin, live, &request, &mut progress).await
+    };
+    let operation = planner.when_archived(plan).await?;
+    apply(&remote, operation, args.options.dry_run, screen).await
 }
 
 /// Opens the archive, and returns it with its location.
@@ -173,7 +194,13 @@ async fn open(global: &Global, args: &RestoreArgs) -> Result<(String, Archive), 
     let from = from.ok_or_else(|| {
         Failure::usage("the cluster has no backup.to; say where the backups are with --from")
     })?;
-    let opened = async { Archive::open(&from.parse::<Location>()?, false).await };
+    let location = from
+        .parse::<Location>()
+        .map_err(|it| refused(&from, it.into()))?;
+    if let Some(warning) = location.warning() {
+        crate::exit::warn(format_args!("warning: {warning}"));
+    }
+    let opened = Archive::open(&location, false);
     let archive = opened.await.map_err(|it| refused(&from, it.into()))?;
     Ok((from, archive.with_identities(args.keys.read()?)))
 }
@@ -185,30 +212,15 @@ async fn undo(global: &Global, args: &RestoreArgs, screen: &mut Screen) -> Resul
         ..args.options.request()
     };
     let remote = Remote::connect(global).await?;
-    // The name of a kept keyspace may have only the beginning of its former one.
-    let is_former = |name: &str| {
-        args.undo
-            .iter()
-            .any(|it| it.starts_with(&format!("{name:.32}-")))
+    let live = remote.live(|_| true).await?;
+    let origin = Origin::Kept {
+        names: &args.undo,
+        open: &|name: &str| remote.snapshot(name),
     };
-    let live = remote.live(is_former).await?;
-    let survey = survey::of_kept(
-        &args.undo,
-        &live,
-        |name| remote.snapshot(name),
-        &mut Progress::of_check(),
-    )
-    .await;
-    let survey = survey.map_err(|it| refused("the kept keyspace", it))?;
-    apply(
-        &remote,
-        survey,
-        &live,
-        &request,
-        args.options.dry_run,
-        screen,
-    )
-    .await
+    let planned =
+        Operation::plan(&remote, origin, &live, &request, &mut Progress::of_check()).await;
+    let operation = explained(planned, &remote, "the kept keyspace").await?;
+    apply(&remote, operation, args.options.dry_run, screen).await
 }
 
 struct Planner<'a> {
@@ -221,8 +233,8 @@ impl Planner<'_> {
     /// Reads the cluster, and then the archive. Repeats that for a while if the archive is about to get the wanted time.
     async fn when_archived<T>(
         &self,
-        mut read: impl AsyncFnMut(&Live) -> Result<T, Error>,
-    ) -> Result<(Live, T), Failure> {
+        mut read: impl AsyncFnMut(&Live) -> Result<T, Refusal<holdfast_client::Error>>,
+    ) -> Result<T, Failure> {
         let Request { keyspace, name, .. } = self.request;
         let is_involved = |it: &str| {
             keyspace.as_deref().is_none_or(|one| one == it) || name.as_deref() == Some(it)
@@ -231,8 +243,8 @@ impl Planner<'_> {
         let mut live = self.remote.live(is_involved).await?;
         loop {
             match read(&live).await {
-                Err(Error::NotYet(_)) if Instant::now() < give_up_at => {}
-                read => return Ok((live, read.map_err(|it| refused(self.from, it))?)),
+                Err(Refusal::Plan(Error::NotYet(_))) if Instant::now() < give_up_at => {}
+                read => return explained(read, self.remote, self.from).await,
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             // The revisions stay as they were read. The archive of a busy keyspace would never reach newer ones.

@@ -14,12 +14,16 @@ use holdfast_backup::{
     time,
 };
 use holdfast_client::DEFAULT_KEYSPACE;
-use holdfast_restore::{Request, survey};
+use holdfast_restore::{
+    Request,
+    operation::{Operation, Origin},
+    survey,
+};
 use serde_json::{Value, json};
 
 use self::save::{SaveArgs, create_private, save};
 use super::restore::{
-    apply::{apply, refused},
+    apply::{apply, explained, refused},
     options::{Keys, Options},
     progress::Progress,
     remote::Remote,
@@ -133,7 +137,11 @@ pub async fn run(
             let survey = survey.map_err(|it| refused("the snapshot", it))?;
             let is_target = |name: &str| survey.backup.keyspaces.iter().any(|it| it.target == name);
             let live = remote.live(is_target).await?;
-            apply(&remote, survey, &live, &request, options.dry_run, screen).await
+            let path = &file.to_string_lossy();
+            let origin = Origin::File { survey, path };
+            let planned = Operation::plan(&remote, origin, &live, &request, &mut |_| {}).await;
+            let operation = explained(planned, &remote, "the snapshot").await?;
+            apply(&remote, operation, options.dry_run, screen).await
         }
     }
 }

@@ -10,6 +10,7 @@
 
 mod backups;
 mod endpoints;
+mod restores;
 mod topology;
 
 use std::{
@@ -107,7 +108,7 @@ pub async fn status(
             let nodes: Vec<_> = rows.values().map(endpoints::json).collect();
             let placement = placement.as_ref().map(topology::json);
             screen.json(
-                &json!({ "nodes": nodes, "placement": placement, "membership": notes.json(), "warnings": notes.warnings, "backups": backups.json(), "kept": backups.kept_json() }),
+                &json!({ "nodes": nodes, "placement": placement, "membership": notes.json(), "warnings": notes.warnings, "backups": backups.json(), "kept": backups.kept_json(), "restores": backups.restores.json() }),
             )?;
         }
         _ if args.peers => {
@@ -120,7 +121,7 @@ pub async fn status(
         }
         (Some(placement), _) if !args.raft && !args.hash => {
             topology::show(placement, &rows, &data_bytes, screen)?;
-            [backups.lines(), notes.lines()]
+            [backups.lines(), backups.restores.lines(), notes.lines()]
                 .concat()
                 .iter()
                 .try_for_each(|note| screen.line(note))?;
@@ -158,7 +159,9 @@ fn code(
     let at_risk = placement.is_some_and(|seen| seen.keyspaces.iter().any(|k| !k.risks.is_empty()));
     match reached {
         0 => Code::Unreachable,
-        _ if check && (at_risk || backups.has_problem()) => Code::AtRisk,
+        _ if check && (at_risk || backups.has_problem() || !backups.restores.is_empty()) => {
+            Code::AtRisk
+        }
         n if n == rows.len() => Code::Ok,
         _ => Code::Failed,
     }

@@ -11,9 +11,10 @@
 //!   client never sees a store that is empty, partly restored, or without its users.
 //! - A node without the setting waits too, once it sees the record. So only the attempts change the cluster.
 //! - The record is replicated, so the restore happens once, although the setting stays.
-//! - An attempt goes on where an earlier one has stopped. A cluster that cannot restore waits, and says why.
+//! - An attempt continues the recorded plan of an earlier one. A cluster that cannot restore waits, and says why.
 
 mod own_cluster;
+mod recorder;
 
 use std::{sync::Arc, time::Instant};
 
@@ -29,9 +30,10 @@ use holdfast_detector::State;
 use holdfast_keyspace::{SYSTEM, events::Kind};
 use holdfast_proto::registry::FirstRestoreRecord;
 use holdfast_restore::{
-    Backup, Live, LiveKeyspace, Plan, Request, Users,
-    load::{self, Event},
-    survey::{self, Survey},
+    Live, Request,
+    load::Event,
+    operation::{self, Operation},
+    survey,
 };
 use tokio::time::sleep;
 
@@ -39,9 +41,6 @@ use self::own_cluster::OwnCluster;
 use crate::{context::ServiceContext, limits};
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
-
-const NO_USERS: &str = "authentication was on where this backup was made, but it has no users, so every client could read \
-    its keys. Use a snapshot that was saved with --all, or restore by hand into another new cluster";
 
 const NEWEST_IS_LOST: &str = "only a lost member had etcd's newest state. To take this member's, move its etcd-member-N/ into an \
     empty data directory as member/, and start with --force-new-cluster";
@@ -61,6 +60,11 @@ pub struct FirstRestore {
 enum Origin {
     Backup(Box<RestoreConfig>, Location),
     Etcd(OpenSource),
+}
+
+enum Opened {
+    Archive(Archive),
+    File(Source),
 }
 
 impl FirstRestore {
@@ -91,7 +95,10 @@ impl FirstRestore {
             "" => At::Latest,
             at => At::Time(time::parse(at).ok_or(wrong_time)?),
         };
-        let location = from.parse().map_err(|why| format!("restore.from: {why}"))?;
+        let location: Location = from.parse().map_err(|why| format!("restore.from: {why}"))?;
+        if let Some(warning) = location.warning() {
+            tracing::warn!("restore.from: {warning}");
+        }
         Ok(Some(Self {
             origin: Some(Origin::Backup(Box::new(config.clone()), location)),
             is_followed_by_restart: false,
@@ -99,7 +106,8 @@ impl FirstRestore {
                 at,
                 history: config.history.clone(),
                 allow_earlier: config.allow_earlier,
-                skip_dropped: true,
+                allow_incomplete: config.allow_incomplete,
+
                 default_settings: config.default_settings,
                 lift_zones: config.lift_zones,
                 // Only an earlier attempt can have added users.
@@ -251,43 +259,46 @@ impl FirstRestore {
 
     async fn restore(&self, origin: &Origin, cluster: &OwnCluster) -> Result<(), Failure> {
         let live = cluster.live().await?;
-        let Survey { backup, sources } = match origin {
-            Origin::Backup(config, location) => {
-                let survey = self.survey(config, location, &live).await;
-                survey.map_err(|error| format!("{}: {error}", config.from))?
-            }
-            Origin::Etcd(open) => {
-                let open = open.clone();
-                let source = tokio::task::spawn_blocking(move || open()).await??;
-                self.survey_file(source).await?
-            }
-        };
         // A recovery raises the revision of an empty keyspace too, which then seems to have data.
         let replace = matches!(origin, Origin::Etcd(_)) && cluster.is_recovered();
         let request = Request {
             replace,
             no_undo: replace,
+            is_first: true,
             ..self.request.clone()
         };
-        let mut plan = plan(backup, &live, &request)?;
-        let checked = load::check(&mut plan, cluster).await;
-        checked.map_err(|(keyspace, why)| format!("keyspace {keyspace:?}: {why}"))?;
+        let (opened, from) = match origin {
+            Origin::Backup(config, location) => {
+                let opened = self.open(config, location).await;
+                (
+                    opened.map_err(|error| format!("{}: {error}", config.from))?,
+                    config.from.trim(),
+                )
+            }
+            Origin::Etcd(open) => {
+                let open = open.clone();
+                (
+                    Opened::File(tokio::task::spawn_blocking(move || open()).await??),
+                    "",
+                )
+            }
+        };
+        let planned = plan(opened, from, cluster, &live, &request).await;
+        let mut operation = planned.map_err(|error| match from {
+            "" => error.to_string(),
+            from => format!("{from}: {error}"),
+        })?;
+        let plan = &operation.plan;
         plan.to_string()
             .lines()
             .for_each(|line| tracing::info!("restore: {line}"));
         plan.warnings
             .iter()
             .for_each(|warning| tracing::warn!("restore: {warning}"));
-        load::run(&plan, &sources, cluster, &mut log_progress()).await?;
-        Ok(cluster.add_users(plan.import.additions).await?)
+        Ok(operation.run(cluster, &mut log_progress()).await?)
     }
 
-    async fn survey(
-        &self,
-        config: &RestoreConfig,
-        location: &Location,
-        live: &Live,
-    ) -> Result<Survey, Failure> {
+    async fn open(&self, config: &RestoreConfig, location: &Location) -> Result<Opened, Failure> {
         let identity = Some(&config.identity).filter(|it| !it.as_os_str().is_empty());
         let identities = identity
             .map(|file| Identities::read(file))
@@ -301,7 +312,7 @@ impl FirstRestore {
             let archive = Archive::open(location, false)
                 .await?
                 .with_identities(identities);
-            return Ok(survey::of_archive(&archive, live, &self.request, &mut |_| {}).await?);
+            return Ok(Opened::Archive(archive));
         }
         if self.request.at != At::Latest || !self.request.history.is_empty() {
             return Err(
@@ -309,12 +320,7 @@ impl FirstRestore {
             );
         }
         let source = Source::open(&path, false, identities).await?;
-        self.survey_file(source).await
-    }
-
-    async fn survey_file(&self, source: Source) -> Result<Survey, Failure> {
-        let contents = source.check(|_| {}).await?;
-        Ok(survey::of_file(source, contents, &self.request)?)
+        Ok(Opened::File(source))
     }
 }
 
@@ -335,23 +341,26 @@ fn log_progress() -> impl FnMut(Event<'_>) + Send {
     }
 }
 
-/// Plans one attempt. It leaves out what earlier attempts have loaded, even if the archive has a later state by now.
-fn plan(mut backup: Backup, live: &Live, request: &Request) -> Result<Plan, Failure> {
-    let users = match (&backup.accounts, backup.was_protected) {
-        (Some(_), _) => Users::Also,
-        (None, Some(true)) => return Err(NO_USERS.into()),
-        (None, _) => Users::IfNew,
+/// Plans one attempt with the backup at `from`.
+async fn plan(
+    opened: Opened,
+    from: &str,
+    cluster: &OwnCluster,
+    live: &Live,
+    request: &Request,
+) -> Result<Operation, Failure> {
+    let origin = match opened {
+        Opened::Archive(ref archive) => operation::Origin::Archive {
+            archive,
+            location: from,
+        },
+        Opened::File(source) => {
+            let contents = source.check(|_| {}).await?;
+            let survey = survey::of_file(source, contents, request)?;
+            operation::Origin::File { survey, path: from }
+        }
     };
-    let is_loaded =
-        |it: &LiveKeyspace| it.revision != Some(1) && !it.record.restored_from.is_empty();
-    backup
-        .keyspaces
-        .retain(|it| request.replace || !live.keyspaces.get(&it.target).is_some_and(is_loaded));
-    let request = Request {
-        users,
-        ..request.clone()
-    };
-    Ok(holdfast_restore::decide(&backup, live, &request)?)
+    Ok(Operation::plan(cluster, origin, live, request, &mut |_| {}).await?)
 }
 
 /// Rewrites a refusal of `holdfastctl restore` as one line for the log of a node.
@@ -360,6 +369,7 @@ fn with_flags_of_start(refusal: &str) -> String {
         "history",
         "identity",
         "allow-earlier",
+        "allow-incomplete",
         "default-settings",
         "lift-zones",
     ];
@@ -383,47 +393,5 @@ fn waiting_text(problem: &str) -> String {
         _ => format!(
             "the cluster serves when it has restored its backup (restore.from) or etcd's directory, which fails: {problem}"
         ),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use holdfast_restore::Saved;
-
-    use super::*;
-
-    #[test]
-    fn a_later_attempt_keeps_what_is_loaded_although_the_archive_has_grown() {
-        let saved = |target: &str| Saved {
-            target: target.into(),
-            source: Some(0),
-            origin: "revision 9".into(),
-            ..Saved::default()
-        };
-        let backup = Backup {
-            keyspaces: vec![saved("loaded"), saved("unfinished")],
-            ..Backup::default()
-        };
-        let mut live = Live::default();
-        for (name, revision) in [("loaded", None), ("unfinished", Some(1))] {
-            let keyspace = live.keyspaces.entry(name.into()).or_default();
-            keyspace.revision = revision;
-            keyspace.record.restored_from = "revision 5".into();
-        }
-        let steps = plan(backup, &live, &Request::default()).unwrap().steps;
-        assert_eq!(
-            Vec::from_iter(steps.iter().map(|it| &it.saved.target)),
-            ["unfinished"]
-        );
-    }
-
-    #[test]
-    fn the_keys_of_a_protected_cluster_do_not_come_back_without_its_users() {
-        let backup = Backup {
-            was_protected: Some(true),
-            ..Backup::default()
-        };
-        let refusal = plan(backup, &Live::default(), &Request::default());
-        assert_eq!(refusal.unwrap_err().to_string(), NO_USERS);
     }
 }

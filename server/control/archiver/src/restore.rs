@@ -10,6 +10,7 @@
 //! - A keyspace that has data can keep serving during the load: see `replacement.rs`.
 
 mod error;
+mod recorded;
 mod rules;
 
 use std::{sync::Arc, time::Instant};
@@ -96,6 +97,7 @@ impl Backups {
         let may_stage = request.stage && registry.members.now().has_feature(features::REPLACE);
         loop {
             let contents = registry.read(deadline).await?;
+            self.check_unfinished(request)?;
             let present = contents.keyspaces.get(name);
             check_as_planned(name, request, present)?;
             let replaced = match present {
@@ -163,12 +165,14 @@ impl Backups {
             let staged = staged.ok_or_else(|| overtaken(name))?;
             let is_altered =
                 settings(request, Some(present)) != staged.settings.clone().unwrap_or_default();
-            if is_altered || check_as_planned(name, request, Some(present)).is_err() {
+            let has_changed = is_altered || check_as_planned(name, request, Some(present)).is_err();
+            let ended = self.check_unfinished(request).err();
+            if let Some(refusal) = ended.or(has_changed.then(|| changed_meanwhile(name))) {
                 // The loaded copy may be in zones that the new settings forbid.
                 if !begin.check_only {
                     self.registry.drop_keyspace(&staged.name, deadline).await?;
                 }
-                return Err(changed_meanwhile(name));
+                return Err(refusal);
             }
             let replaced = self.replaced(present, begin.replace, deadline).await?;
             let clock = Clock::now();

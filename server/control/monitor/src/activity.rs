@@ -139,6 +139,7 @@ impl Monitor {
             let usage = self.disk_usage().await;
             (activity.data_bytes, activity.free_bytes) = (usage.data_bytes(), usage.free_bytes);
             activity.keyspaces = self.own_keyspaces(&window, &usage);
+            activity.loading_keyspaces = self.sources.backups.loading_keyspaces(self.sources.node);
         }
         activity
     }
@@ -204,6 +205,7 @@ impl Monitor {
         ActivityResponse {
             nodes,
             keyspaces: sums.into_values().collect(),
+            restores: self.sources.backups.unfinished_restores(),
         }
     }
 }

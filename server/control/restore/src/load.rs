@@ -11,7 +11,8 @@ use std::fmt::Display;
 use futures_util::{StreamExt, TryStreamExt, future::BoxFuture, stream::FuturesUnordered};
 use holdfast_backup::{Source, format::Part, limits::CHUNK_BYTES};
 use holdfast_proto::v1::{
-    BackupRecords, BeginRestoreResponse, LoadRequest, RestoreRequest, RestoreResponse,
+    BackupRecords, BeginRestoreResponse, LoadRequest, PlannedKeyspace, RestoreRequest,
+    RestoreResponse,
 };
 use prost::Message;
 use tokio::task::JoinHandle;
@@ -56,7 +57,7 @@ pub enum Event<'a> {
 #[error("{0}")]
 pub struct Unfinished(String);
 
-fn stopped(why: impl Display) -> Unfinished {
+pub(crate) fn stopped(why: impl Display) -> Unfinished {
     Unfinished(why.to_string())
 }
 
@@ -69,19 +70,48 @@ fn only_checked(mut request: RestoreRequest) -> RestoreRequest {
     request
 }
 
-/// Returns whether a keyspace that exists has data. Unlike a read, this also works while it does not serve.
-pub async fn has_data<C: Cluster>(cluster: &C, keyspace: &str) -> Result<bool, C::Error> {
+/// Returns the origin of the empty keyspace that `Backups.SetAside` leaves. Mirrors of other versions compare this text.
+pub fn set_aside_origin(revision: i64) -> String {
+    format!("a mirror that starts again after revision {revision}")
+}
+
+/// Returns a request that only asks what a replacement would do.
+fn probe(planned: Option<PlannedKeyspace>) -> RestoreRequest {
     let mut request = only_checked(RestoreRequest::default());
     let begin = request.begin.get_or_insert_default();
     (begin.backup_revision, begin.replace) = (1, true);
-    Ok(cluster.restore(keyspace, request).await?.deletes_data)
+    begin.settings = planned.clone().and_then(|it| it.settings);
+    RestoreRequest { planned, ..request }
 }
 
-/// Asks the cluster whether it would accept each step, and adds its warnings. An error comes with its keyspace.
+/// Returns whether a keyspace that exists has data. Unlike a read, this also works while it does not serve.
+pub async fn has_data<C: Cluster>(cluster: &C, keyspace: &str) -> Result<bool, C::Error> {
+    Ok(cluster.restore(keyspace, probe(None)).await?.deletes_data)
+}
+
+/// Fails if a keyspace was replaced or altered since it was seen.
+pub(crate) async fn check_unchanged<C: Cluster>(
+    cluster: &C,
+    keyspace: &str,
+    seen: PlannedKeyspace,
+) -> Result<(), C::Error> {
+    cluster.restore(keyspace, probe(Some(seen))).await.map(drop)
+}
+
+/// Asks the cluster whether it would accept each step, and adds its warnings. A step that it cannot place takes its
+/// fallbacks. An error comes with its keyspace.
 pub async fn check<C: Cluster>(plan: &mut Plan, cluster: &C) -> Result<(), (String, C::Error)> {
-    for Step { saved, request, .. } in &plan.steps {
-        let name = &saved.target;
-        let answer = cluster.restore(name, only_checked(request.clone())).await;
+    for step in &mut plan.steps {
+        let name = step.saved.target.clone();
+        let answer = loop {
+            match cluster
+                .restore(&name, only_checked(step.request.clone()))
+                .await
+            {
+                Err(refusal) if step.fall_back(&refusal.to_string()) => {}
+                answer => break answer,
+            }
+        };
         if answer.map_err(|error| (name.clone(), error))?.deletes_data {
             plan.warnings.push(format!(
                 "the present data of {name:?} is deleted when the load begins, because the feature `replace` is not enabled"

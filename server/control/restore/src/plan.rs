@@ -1,15 +1,21 @@
 //! Decides all that a restore does to the cluster. It is pure.
 
-use holdfast_backup::archive::At;
+use std::collections::VecDeque;
+
 use holdfast_proto::v1::{BeginRestoreRequest, KeyspaceSettings, PlannedKeyspace, RestoreRequest};
 
 use crate::{
-    Backup, Change, Error, Import, Live, LiveKeyspace, Request, Saved, Users, settings, users,
+    Backup, Change, Error, Import, Live, LiveKeyspace, Request, Saved, Users, overrides, settings,
+    users,
 };
 
 /// All that a restore will do. `Display` gives its text.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
+    /// The unfinished restore that this run continues: its id, and when it began.
+    pub continues: Option<(u64, u64)>,
+    /// The ids of the unfinished restores that this one gives up.
+    pub gives_up: Vec<u64>,
     /// The keyspaces that are restored.
     pub steps: Vec<Step>,
     /// The keyspaces that an earlier run has restored, each with its origin.
@@ -33,10 +39,39 @@ pub struct Step {
     pub replaced: Option<Replaced>,
     /// The settings that change.
     pub changes: Vec<Change>,
+    /// The settings to try next if the cluster cannot place the keyspace.
+    pub fallbacks: VecDeque<KeyspaceSettings>,
     /// The request that begins the restore.
     pub request: RestoreRequest,
     /// Whether clients may renew the restored leases.
     pub keep_leases: bool,
+}
+
+impl Step {
+    /// Returns the name under which the present data is kept, if it is.
+    pub fn kept_as(&self) -> Option<&str> {
+        self.replaced.as_ref()?.kept_as.as_deref()
+    }
+
+    /// Returns each setting that does not get the value that it has in the backup.
+    pub fn differences(&self) -> Vec<Change> {
+        let settings = self.request.begin.clone().and_then(|it| it.settings);
+        settings::changes(&self.saved.settings, &settings.unwrap_or_default())
+    }
+
+    /// Takes the next fallback if `refusal` says that the keyspace cannot be placed. Returns whether it did.
+    pub(crate) fn fall_back(&mut self, refusal: &str) -> bool {
+        if !refusal.contains(overrides::ADVICE) {
+            return false;
+        }
+        let Some(next) = self.fallbacks.pop_front() else {
+            return false;
+        };
+        let present = self.request.planned.clone().and_then(|it| it.settings);
+        self.changes = settings::changes(&present.unwrap_or_default(), &next);
+        self.request.begin.get_or_insert_default().settings = Some(next);
+        true
+    }
 }
 
 /// The data that a restore replaces.
@@ -59,11 +94,15 @@ pub fn decide(backup: &Backup, live: &Live, request: &Request) -> Result<Plan, E
     };
     if request.users != Users::Only {
         plan.left_out.clone_from(&backup.left_out);
-        let may_resume = request.is_whole() && !request.replace;
+        let may_skip = request.is_whole() && !request.replace;
         for saved in &backup.keyspaces {
             let (name, present) = (saved.target.clone(), live.keyspaces.get(&saved.target));
             match present {
-                Some(it) if may_resume && is_restored(saved, it, live, request) => {
+                Some(it)
+                    if may_skip
+                        && it.may_have_data()
+                        && it.record.restored_from == saved.origin =>
+                {
                     plan.already_restored
                         .push((name, it.record.restored_from.clone()));
                 }
@@ -71,7 +110,9 @@ pub fn decide(backup: &Backup, live: &Live, request: &Request) -> Result<Plan, E
                     plan.left_out
                         .push((name, "the backup has only its settings".into()));
                 }
-                Some(it) if saved.source.is_none() && has_settings_of(saved, it) => {}
+                Some(it) if saved.source.is_none() && has_settings_of(saved, it) => {
+                    warnings.extend(settings::not_restored(saved, it));
+                }
                 _ => plan.steps.push(step(saved, present, live, request)?),
             }
         }
@@ -83,18 +124,6 @@ pub fn decide(backup: &Backup, live: &Live, request: &Request) -> Result<Plan, E
         );
     }
     Ok(Plan { warnings, ..plan })
-}
-
-/// Returns whether an interrupted run of the same command has restored a keyspace.
-fn is_restored(saved: &Saved, present: &LiveKeyspace, live: &Live, request: &Request) -> bool {
-    let origin = &present.record.restored_from;
-    // A restored keyspace starts a history of its own, which a second run then finds.
-    let history = saved
-        .history
-        .as_deref()
-        .filter(|_| request.at == At::Latest);
-    let is_own_newest = history.is_some_and(|it| live.writer_of(&saved.target, it).is_some());
-    present.may_have_data() && !origin.is_empty() && (*origin == saved.origin || is_own_newest)
 }
 
 /// Returns whether an empty keyspace needs nothing from a backup that has only its settings.
@@ -138,6 +167,7 @@ fn step(
             &present.map(LiveKeyspace::settings).unwrap_or_default(),
             &settings,
         ),
+        fallbacks: overrides::fallbacks(&settings, saved, live, request),
         keep_leases: request.keep_leases,
         request: RestoreRequest {
             begin: Some(BeginRestoreRequest {
@@ -158,6 +188,7 @@ fn step(
                 settings: present.and_then(|it| it.record.settings.clone()),
             }),
             keep_replaced,
+            restore_id: 0,
         },
     })
 }

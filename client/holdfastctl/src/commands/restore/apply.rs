@@ -4,14 +4,13 @@ use std::{fmt::Display, io};
 
 use holdfast_backup::{archive::cluster_of, time};
 use holdfast_restore::{
-    Error, Live, Plan, Request, Step,
-    load::{self, Event},
-    survey::Survey,
+    Addition, Error, Step,
+    load::Event,
+    operation::{Operation, Refusal},
 };
 use serde_json::{Value, json};
 
 use super::{
-    accounts,
     progress::Progress,
     remote::{self, Remote},
 };
@@ -32,6 +31,22 @@ pub fn refused(from: &str, error: Error) -> Failure {
     }
 }
 
+/// Like [`refused`], for a refusal that may be the cluster's.
+pub async fn explained<T>(
+    planned: Result<T, Refusal<holdfast_client::Error>>,
+    remote: &Remote,
+    from: &str,
+) -> Result<T, Failure> {
+    match planned {
+        Ok(planned) => Ok(planned),
+        Err(Refusal::Plan(error)) => Err(refused(from, error)),
+        Err(Refusal::Keyspace(name, error)) => {
+            Err(remote::explain(&remote.client, &name, error).await)
+        }
+        Err(Refusal::Records(error)) => Err(error.into()),
+    }
+}
+
 /// Prints a plan. With JSON, standard output is kept for the one document at the end.
 pub fn show(plan: &impl Display, screen: &mut Screen) -> Result<(), Failure> {
     for line in plan.to_string().lines() {
@@ -46,24 +61,21 @@ pub fn show(plan: &impl Display, screen: &mut Screen) -> Result<(), Failure> {
 
 pub async fn apply(
     remote: &Remote,
-    survey: Survey,
-    live: &Live,
-    request: &Request,
+    mut operation: Operation,
     is_dry_run: bool,
     screen: &mut Screen,
 ) -> Result<Code, Failure> {
-    let plan = holdfast_restore::decide(&survey.backup, live, request);
-    let mut plan = plan.map_err(|it| refused("the backup", it))?;
-    if let Err((keyspace, error)) = load::check(&mut plan, remote).await {
-        return Err(remote::explain(&remote.client, &keyspace, error).await);
-    }
-    show(&plan, screen)?;
-    for warning in &plan.warnings {
+    show(&operation.plan, screen)?;
+    for warning in &operation.plan.warnings {
         warn(format_args!("warning: {warning}"));
     }
     let mut report = Report::default();
     if is_dry_run {
-        return report.finish(&plan, "this was a dry run; nothing was changed", screen);
+        return report.finish(
+            &operation,
+            "this was a dry run; nothing was changed",
+            screen,
+        );
     }
     let mut progress = Progress::default();
     let mut on_event = |event: Event<'_>| match event {
@@ -76,18 +88,11 @@ pub async fn apply(
         }),
         Event::Restored { step, revision } => report.add(step, revision, screen),
     };
-    if let Err(failure) = load::run(&plan, &survey.sources, remote, &mut on_event).await {
+    if let Err(failure) = operation.run(remote, &mut on_event).await {
         warn(failure);
-        return report.stop("the restore is unfinished; run it again", &plan);
+        return Err(interrupted(&operation));
     }
-    if let Err(failure) = accounts::add(&remote.client, &plan.import.additions).await {
-        warn(failure);
-        return report.stop(
-            "the users and roles are incomplete; run the command again with --users-only",
-            &plan,
-        );
-    }
-    let imported = plan.import.accounts.as_ref().map(|it| {
+    let imported = operation.plan.import.accounts.as_ref().map(|it| {
         let state = if it.is_enabled {
             "; authentication is on"
         } else {
@@ -100,19 +105,14 @@ pub async fn apply(
         )
     });
     let mut last_lines = Vec::from_iter(imported);
-    last_lines.extend(
-        report
-            .undo()
-            .map(|it| format!("to undo this within a day, run: {it}")),
-    );
-    report.finish(&plan, &last_lines.join("\n"), screen)
+    last_lines.extend(undo(&operation).map(|it| format!("to undo this within a day, run: {it}")));
+    report.finish(&operation, &last_lines.join("\n"), screen)
 }
 
 /// What a restore has done so far.
 #[derive(Default)]
 struct Report {
     restored: Vec<Value>,
-    kept: Vec<String>,
 }
 
 impl Report {
@@ -120,7 +120,6 @@ impl Report {
         let mut restored = json_of(step);
         restored["revision"] = revision.into();
         self.restored.push(restored);
-        self.kept.extend(kept_as(step).map(str::to_owned));
         if screen.format != Format::Json {
             let (name, contents) = (&step.saved.target, &step.saved.contents);
             let time = backup_time(step)
@@ -135,28 +134,13 @@ impl Report {
         }
     }
 
-    fn undo(&self) -> Option<String> {
-        let command = format!("holdfastctl restore --undo {}", self.kept.join(","));
-        (!self.kept.is_empty()).then_some(command)
-    }
-
-    fn stop(&self, why: &str, plan: &Plan) -> Result<Code, Failure> {
-        if plan
-            .import
-            .additions
-            .contains(&holdfast_restore::Addition::Enable)
-        {
-            warn(
-                "warning: authentication is still off, so every client can read and change the restored keys",
-            );
-        }
-        if let Some(undo) = self.undo() {
-            warn(format_args!("to undo the finished part, run: {undo}"));
-        }
-        Err(Failure::Stopped(Code::EffectUnknown, why.to_owned()))
-    }
-
-    fn finish(self, plan: &Plan, text: &str, screen: &mut Screen) -> Result<Code, Failure> {
+    fn finish(
+        self,
+        operation: &Operation,
+        text: &str,
+        screen: &mut Screen,
+    ) -> Result<Code, Failure> {
+        let plan = &operation.plan;
         show(&text, screen)?;
         if screen.format != Format::Json {
             return Ok(Code::Ok);
@@ -170,7 +154,8 @@ impl Report {
             },
             "already_restored": names(&plan.already_restored),
             "left_out": names(&plan.left_out),
-            "undo": self.undo(),
+            "restore_id": operation.id(),
+            "undo": undo(operation),
             "keyspaces": self.restored,
         });
         if let Some(accounts) = &plan.import.accounts {
@@ -182,8 +167,34 @@ impl Report {
     }
 }
 
-fn kept_as(step: &Step) -> Option<&str> {
-    step.replaced.as_ref()?.kept_as.as_deref()
+fn undo(operation: &Operation) -> Option<String> {
+    Some(format!("holdfastctl restore --undo {}", operation.undo()?))
+}
+
+/// Says what an operator can do with a restore that has stopped.
+fn interrupted(operation: &Operation) -> Failure {
+    let additions = &operation.plan.import.additions;
+    if additions.contains(&Addition::Enable) {
+        warn(
+            "warning: authentication is still off, so every client can read and change the restored keys",
+        );
+    }
+    if let Some(undo) = undo(operation) {
+        warn(format_args!("to undo the finished part, run: {undo}"));
+    }
+    match operation.id() {
+        Some(id) => warn(format_args!(
+            "to end it here, run: holdfastctl restore --give-up {id}"
+        )),
+        None if !additions.is_empty() => {
+            warn("if all keyspaces are restored, --users-only adds the users")
+        }
+        None => {}
+    }
+    Failure::Stopped(
+        Code::EffectUnknown,
+        "the restore is unfinished; run it again".to_owned(),
+    )
 }
 
 fn backup_time(step: &Step) -> Option<String> {
@@ -193,6 +204,9 @@ fn backup_time(step: &Step) -> Option<String> {
 
 fn json_of(step: &Step) -> Value {
     let (saved, contents) = (&step.saved, &step.saved.contents);
+    let differences = step.differences().into_iter();
+    let differences =
+        differences.map(|it| json!({ "name": it.name, "backup": it.from, "restored": it.to }));
     let changes = step.changes.iter();
     let changes = changes.map(|it| json!({ "name": it.name, "from": it.from, "to": it.to }));
     json!({
@@ -206,7 +220,8 @@ fn json_of(step: &Step) -> Value {
         "backup_time": backup_time(step),
         "note": saved.remark,
         "replaced_revision": step.replaced.as_ref().and_then(|it| it.revision),
-        "kept_as": kept_as(step),
+        "kept_as": step.kept_as(),
+        "differs_from_backup": differences.collect::<Value>(),
         "settings": changes.collect::<Value>(),
     })
 }

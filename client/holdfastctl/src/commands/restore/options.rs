@@ -38,16 +38,18 @@ pub struct Options {
     /// Delete the replaced data at once
     #[arg(long)]
     no_undo: bool,
-    /// Let clients renew the restored leases [default: keep-alives fail, and the leases expire]
+    /// Let clients renew the restored leases [default: keep-alives fail, and the leases expire]. With --undelete: also write
+    /// keys under leases that still live
     #[arg(long)]
     keep_leases: bool,
     /// Continue N revisions above the backup [default: above every revision that a client can have seen]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     revision_bump: Option<i64>,
-    /// Ignore the keyspace's settings in the backup, such as its home zone. A limit on its zones stays
+    /// Reset those settings of a keyspace that the nodes cannot satisfy, such as a home zone that is gone. A limit on its
+    /// zones stays
     #[arg(long)]
     default_settings: bool,
-    /// Let the data go to zones that the setting --zones of its keyspace excludes
+    /// Lift the limit on the zones of a keyspace, if it cannot be restored within them
     #[arg(long)]
     lift_zones: bool,
     #[command(flatten)]

@@ -6,12 +6,16 @@ use futures_util::{StreamExt, TryStreamExt, future::BoxFuture, stream};
 use holdfast_backup::{Source, time};
 use holdfast_client::{
     Client, Error, ErrorKind,
-    proto::v1::{ArchiveIdResponse, Keyspace, LoadRequest, RestoreRequest, RestoreResponse},
+    proto::v1::{
+        ArchiveIdResponse, Keyspace, KeyspaceSettings, LoadRequest, RestoreLog, RestoreRequest,
+        RestoreResponse,
+    },
 };
 use holdfast_restore::{
-    Live, LiveKeyspace,
+    Addition, Live, LiveKeyspace,
     limits::REQUEST_TIME_MAX,
     load::{self, Cluster},
+    operation::Recorder,
 };
 
 use super::accounts;
@@ -45,6 +49,49 @@ impl Cluster for Remote {
     fn load(&self, keyspace: &str, request: LoadRequest) -> BoxFuture<'static, Result<(), Error>> {
         let client = self.client.keyspace(keyspace);
         Box::pin(async move { client?.load(request).await })
+    }
+}
+
+impl Recorder for Remote {
+    fn restores(&self) -> BoxFuture<'_, Result<Option<RestoreLog>, Error>> {
+        Box::pin(async move {
+            match self.client.restores().await {
+                Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => Ok(None),
+                log => log.map(Some),
+            }
+        })
+    }
+
+    fn record(&self, log: RestoreLog) -> BoxFuture<'_, Result<bool, Error>> {
+        Box::pin(self.client.record_restores(log))
+    }
+
+    fn drop_keyspace(&self, name: String) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.client
+                .drop_keyspace(&name, &name, true)
+                .await
+                .map(drop)
+        })
+    }
+
+    fn create_keyspace(
+        &self,
+        name: String,
+        settings: KeyspaceSettings,
+    ) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.client.create_keyspace(&name, settings.clone()).await?;
+            // A create fills in the survival goal. The next restore would take that for an operator's choice.
+            self.client
+                .alter_keyspace(&name, settings, &["survive"])
+                .await?;
+            Ok(())
+        })
+    }
+
+    fn import(&self, additions: Vec<Addition>) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move { accounts::add(&self.client, &additions).await })
     }
 }
 
@@ -93,11 +140,14 @@ impl Remote {
             )
         };
         let keyspaces = stream::iter(self.client.keyspaces().await?).map(keyspace);
+        let nodes = self.client.nodes().await?;
         let mut live = Live {
             now_ms: time::now_ms(),
             cluster: Some(self.facts.id.clone()).filter(|it| !it.is_empty()),
             keyspaces: keyspaces.buffered(PROBES_RUNNING_MAX).collect().await,
             accounts: accounts::of_cluster(&self.client).await?,
+            zones: nodes.into_iter().map(|it| it.zone).collect(),
+            lacks_rights: !self.facts.can_grant_rights,
             has_always_been_open: self.facts.has_always_been_open,
             can_keep_replaced: self.facts.can_keep_replaced,
         };

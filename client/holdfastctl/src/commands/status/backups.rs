@@ -9,6 +9,7 @@ use holdfast_client::{
 };
 use serde_json::{Value, json};
 
+use super::restores::Restores;
 use crate::{commands::naming, output};
 
 /// The longest time by which a hanging node can delay `status`.
@@ -22,6 +23,7 @@ pub(super) struct Backups {
     states: Vec<(String, Option<BackupState>)>,
     /// The keyspaces that restores have replaced.
     kept: Vec<KeyspaceActivity>,
+    pub restores: Restores,
 }
 
 fn problem(state: &BackupState) -> Option<&str> {
@@ -46,6 +48,7 @@ impl Backups {
     }
 
     fn of(activity: ActivityResponse) -> Self {
+        let restores = Restores::of(&activity);
         let has_backups = activity.nodes.iter().any(|node| node.writes_backups);
         let (kept, others): (Vec<_>, _) = activity
             .keyspaces
@@ -61,6 +64,7 @@ impl Backups {
         Self {
             states: states.collect(),
             kept,
+            restores,
         }
     }
 
@@ -152,7 +156,7 @@ mod tests {
         ];
         let mut backups = Backups {
             states,
-            kept: Vec::new(),
+            ..Backups::default()
         };
         assert!(!backups.has_problem());
         backups.states.push(("old".into(), Some(state(1, true))));

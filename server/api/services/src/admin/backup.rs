@@ -1,6 +1,7 @@
 //! The Backups service, and the stream of `Maintenance.Snapshot`. `holdfast_archiver` does the work.
 
 mod replay;
+pub(crate) mod restores;
 mod set_aside;
 
 use std::{sync::Arc, time::Instant};
@@ -16,11 +17,13 @@ use holdfast_proto::{
     v1::{
         ArchiveIdRequest, ArchiveIdResponse, BackupAccounts, BackupAccountsRequest,
         BackupLocationRequest, BackupLocationResponse, BeginRestoreRequest, BeginRestoreResponse,
-        LoadRequest, LoadResponse, RaiseRevisionRequest, RaiseRevisionResponse, ReplayRequest,
-        ReplayResponse, RestoreRequest, RestoreResponse, SetAsideRequest, SetAsideResponse,
+        LoadRequest, LoadResponse, RaiseRevisionRequest, RaiseRevisionResponse,
+        RecordRestoresRequest, RecordRestoresResponse, ReplayRequest, ReplayResponse, RestoreLog,
+        RestoreRequest, RestoreResponse, RestoresRequest, SetAsideRequest, SetAsideResponse,
         backups_server::Backups,
     },
 };
+use holdfast_rpcs::{Rpc, declared};
 use tonic::{Request, Response, Status, codegen::BoxStream};
 
 use super::keyspaces::{self, KeyspacesService};
@@ -149,32 +152,46 @@ async fn accounts_for<T: Sync>(
     } else {
         policies.newest_or_known().await?;
     }
-    // The access check used a possibly stale policy. The caller must be root in the policy version whose password
-    // hashes it receives.
+    // The access check used a possibly stale policy. The caller must have its right in the policy version whose
+    // password hashes it receives.
     let (policy, caller) = (policies.known(), Caller::of(request.extensions()));
     policy
-        .check_root(&caller.identity)
+        .check_right(&caller.identity, declared(Rpc::BackupsAccounts).rights, "")
         .map_err(status::refused)?;
     Ok(accounts_of(policy.record()))
 }
 
-/// Answers `Maintenance.Snapshot`.
+/// Answers `Maintenance.Snapshot`. The stream ends if the caller loses its right to what the snapshot has.
 pub(crate) async fn snapshot(
-    context: &ServiceContext,
+    context: &Arc<ServiceContext>,
     request: Request<SnapshotRequest>,
 ) -> Result<Response<BoxStream<SnapshotResponse>>, Status> {
     let group = context.group(&request).await?;
     let deadline = context::deadline(request.metadata());
     settle(&group, needs_quorum(&request), deadline).await?;
     let wants_own_format = request.metadata().contains_key(SNAPSHOT_FORMAT);
-    let for_etcd = match context.config.etcd.snapshot_format {
-        SnapshotFormat::Etcd if !wants_own_format => Some(ForEtcd {
-            accounts: accounts_for(context, &request).await?,
-            dir: context.data.path().to_owned(),
-            reserve_bytes: context.config.storage.reserve_bytes,
-        }),
-        _ => None,
+    let is_for_etcd =
+        matches!(context.config.etcd.snapshot_format, SnapshotFormat::Etcd) && !wants_own_format;
+    let check = {
+        let (context, keyspace) = (context.clone(), group.keyspace().to_owned());
+        let caller = Caller::of(request.extensions()).clone();
+        move |rpc| {
+            let policy = context.access.policies.known();
+            let checked = policy.check_right(&caller.identity, declared(rpc).rights, &keyspace);
+            checked.map_err(status::refused)
+        }
     };
+    // The owner of a keyspace gets it without the users.
+    let (accounts, needed) = if is_for_etcd && check(Rpc::BackupsAccounts).is_ok() {
+        (accounts_for(context, &request).await?, Rpc::BackupsAccounts)
+    } else {
+        (BackupAccounts::default(), Rpc::MaintenanceSnapshot)
+    };
+    let for_etcd = is_for_etcd.then(|| ForEtcd {
+        accounts,
+        dir: context.data.path().to_owned(),
+        reserve_bytes: context.config.storage.reserve_bytes,
+    });
     let snapshot = context.backups.snapshot(&group, for_etcd).await;
     let (revision, pieces) = snapshot.map_err(not_saved)?;
     let header = Some(context.header(revision, group.leadership().borrow().term));
@@ -185,7 +202,8 @@ pub(crate) async fn snapshot(
         blob,
         version: version.clone(),
     });
-    Ok(Response::new(responses.map_err(not_saved).fuse().boxed()))
+    let responses = responses.map(move |piece| check(needed).and(piece.map_err(not_saved)));
+    Ok(Response::new(responses.fuse().boxed()))
 }
 
 #[tonic::async_trait]
@@ -215,6 +233,24 @@ impl Backups for BackupsService {
         answer.map(Response::new)
     }
 
+    async fn restores(&self, request: Request<RestoresRequest>) -> Reply<RestoreLog> {
+        let log = restores::read(&self.0.registry, context::deadline(request.metadata())).await;
+        log.map(Response::new).map_err(status::registry)
+    }
+
+    async fn record_restores(
+        &self,
+        request: Request<RecordRestoresRequest>,
+    ) -> Reply<RecordRestoresResponse> {
+        let deadline = context::deadline(request.metadata());
+        let log = request.into_inner().log;
+        let log = log.ok_or_else(|| keyspaces::invalid("log: it is missing"))?;
+        let written = self.0.registry.write_restores(&log, deadline).await;
+        Ok(Response::new(RecordRestoresResponse {
+            is_written: written.map_err(status::registry)?,
+        }))
+    }
+
     async fn raise_revision(
         &self,
         request: Request<RaiseRevisionRequest>,
@@ -240,6 +276,7 @@ impl Backups for BackupsService {
             id: id.map_err(status::registry)?,
             keyspace: keyspace.to_owned(),
             can_keep_replaced: self.0.backups.can_keep_replaced(),
+            can_grant_rights: self.0.registry.members.now().has_feature(features::RIGHTS),
             has_always_been_open: !self.0.registry.members.now().has_feature(features::AUTH),
         }))
     }

@@ -124,6 +124,7 @@ pub(super) fn place(
         Err(_) if may_vote.len() < 3 && settings.zones.is_empty() => may_vote,
         // Some nodes may be down, but the replaced keyspace has just answered, so its voters have a quorum.
         Err(_) if may_keep_voters => present.voters,
+        // A plan recognizes this refusal by the words `or pass --default-settings`.
         Err(unmet) => {
             return Err(refused(format!(
                 "{unmet}; create the keyspace with other settings first, or pass --default-settings{}",

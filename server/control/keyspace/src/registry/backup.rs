@@ -5,6 +5,7 @@
 //!   backup/secret         32 random bytes        the key of the digests in the archive
 //!   backup/history/NAME   id of a history        a keyspace's current backup history, if it is not the first
 //!   backup/first-restore  FirstRestoreRecord     the restore with which the cluster began
+//!   backup/restores       RestoreLog             the request and the plan of each recent restore
 //! ```
 
 use std::time::Instant;
@@ -15,7 +16,7 @@ use holdfast_proto::{
     command::{Command, answer::Result as Outcome, command::Op},
     etcdserverpb::response_op::Response,
     registry::{BackupSettingsRecord, FirstRestoreRecord},
-    v1::Keyspace,
+    v1::{Keyspace, RestoreLog},
 };
 use prost::Message;
 
@@ -25,6 +26,7 @@ use crate::replacement::{self, Switch};
 const SETTINGS: &str = "backup/settings";
 const SECRET: &str = "backup/secret";
 const FIRST_RESTORE: &str = "backup/first-restore";
+const RESTORES: &str = "backup/restores";
 const HISTORIES: &str = "backup/history/";
 
 impl Registry {
@@ -70,6 +72,22 @@ impl Registry {
         deadline: Instant,
     ) -> Result<bool, ChangeError> {
         self.write_record(FIRST_RESTORE, record.encode_to_vec(), read_at, deadline)
+            .await
+    }
+
+    /// Returns the records of restores in the local replica.
+    pub fn restores(&self) -> Result<RestoreLog, ChangeError> {
+        let (log, version) = self.decoded_record(RESTORES)?;
+        Ok(RestoreLog { version, ..log })
+    }
+
+    /// Writes the records of restores unless they have changed since `log` was read. Returns whether it did.
+    pub async fn write_restores(
+        &self,
+        log: &RestoreLog,
+        deadline: Instant,
+    ) -> Result<bool, ChangeError> {
+        self.write_record(RESTORES, log.encode_to_vec(), log.version, deadline)
             .await
     }
 

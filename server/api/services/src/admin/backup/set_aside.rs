@@ -14,6 +14,7 @@ use holdfast_keyspace::{
 use holdfast_proto::v1::{
     BeginRestoreRequest, Keyspace, RestoreRequest, SetAsideRequest, SetAsideResponse,
 };
+use holdfast_restore::load::set_aside_origin;
 use tonic::{Request, Status};
 
 use super::{KeyspacesService, restore, until_over};
@@ -102,7 +103,7 @@ fn staged_after(revision: i64) -> RestoreRequest {
             replace: true,
             ..Default::default()
         }),
-        origin: format!("a mirror that starts again after revision {revision}"),
+        origin: set_aside_origin(revision),
         stage: true,
         keep_replaced: true,
         ..Default::default()

@@ -1,0 +1,32 @@
+//! Reads and writes the records of restores.
+
+use std::time::Instant;
+
+use holdfast_keyspace::{ChangeError, Registry};
+use holdfast_proto::v1::RestoreLog;
+use holdfast_restore::operation::end_with_authentication;
+
+/// Reads the records linearizably.
+pub(crate) async fn read(
+    registry: &Registry,
+    deadline: Instant,
+) -> Result<RestoreLog, ChangeError> {
+    registry.read(deadline).await?;
+    registry.restores()
+}
+
+/// Ends each restore whose last step was to switch authentication on. Its program may have no user to do that with.
+pub(crate) async fn note_authentication(registry: &Registry, deadline: Instant) {
+    let ended = async {
+        loop {
+            let mut log = read(registry, deadline).await?;
+            if !end_with_authentication(&mut log) || registry.write_restores(&log, deadline).await?
+            {
+                return Ok::<_, ChangeError>(());
+            }
+        }
+    };
+    if let Err(error) = ended.await {
+        tracing::warn!(%error, "a restore may stay recorded as unfinished; if so, repeat it as root");
+    }
+}
