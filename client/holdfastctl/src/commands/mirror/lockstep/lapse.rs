@@ -12,6 +12,7 @@
 use std::{collections::BTreeSet, io, time::Duration};
 
 use holdfast_client::{Client, ErrorKind, Event, EventType};
+use holdfast_restore::load::set_aside_origin;
 
 use super::{
     Lockstep, START_AGAIN,
@@ -72,19 +73,35 @@ impl Lockstep<'_> {
             }
         };
         self.leases = Leases::new(self.source.clone(), self.destination.clone());
-        let kept = patient.keyspace(&name)?;
-        let sealed_at = current_revision(&kept).await?;
-        if before_lease_ends(&kept, reached, sealed_at).await? != reached {
-            return Err(stop(format!(
-                "foreign write: another client wrote to the destination while the mirror replaced it. Within a day, \
-                 `holdfastctl restore --undo {name}` brings it back with that write"
-            )));
-        }
         warn(format_args!(
             "leases have expired in the destination; copying all keys again. The old copy stays for a day as the \
              keyspace {name}"
         ));
         Ok(())
+    }
+
+    /// Stops if the empty destination stands for a copy that a client wrote to while it was set aside. It reads only the
+    /// cluster's records, so a mirror that restarts stops too.
+    pub(super) async fn check_old_copy(&self, destination: &str) -> Result<(), Failure> {
+        let keyspaces = self.destination.keyspaces().await?;
+        let Some(empty) = keyspaces.iter().find(|it| it.name == destination) else {
+            return Ok(());
+        };
+        let reached = empty.restored_revision - 1;
+        let copies = keyspaces.iter().filter(|it| it.kept_from == destination);
+        let newest = copies.max_by_key(|it| it.group_id).map(|it| &it.name);
+        let Some(name) = newest.filter(|_| empty.restored_from == set_aside_origin(reached)) else {
+            return Ok(());
+        };
+        let kept = self.destination.keyspace(name)?;
+        let sealed_at = current_revision(&kept).await?;
+        if sealed_at <= reached || before_lease_ends(&kept, reached, sealed_at).await? == reached {
+            return Ok(());
+        }
+        Err(stop(format!(
+            "foreign write: another client wrote to the destination while the mirror replaced it. \
+             `holdfastctl restore --undo {name}` brings it back with that write. To discard the write, drop {name}"
+        )))
     }
 }
 

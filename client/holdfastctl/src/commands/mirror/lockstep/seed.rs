@@ -38,6 +38,7 @@ impl Lockstep<'_> {
         {
             return Ok(None);
         }
+        self.check_old_copy(remote.selected()).await?;
         self.revision = self.mark_source().await?;
         let mut loader = Loader::begin(remote.client, self.revision).await?;
         let mut pages = Pages::all(&self.source, self.revision);

@@ -1,5 +1,8 @@
 //! Leases end in the destination while no mirror renews them. Most tests revoke them, which makes the same revisions.
 
+use holdfast_client::proto::v1::{BeginRestoreRequest, RestoreRequest};
+use holdfast_restore::load::set_aside_origin;
+
 use super::{Move, between_two_clusters};
 
 impl Move<'_> {
@@ -95,5 +98,38 @@ fn a_keyspace_at_another_revision_is_not_set_aside() {
         let refusal = refusal.unwrap_err().to_string();
         assert!(refusal.contains("at another revision"), "{refusal}");
         assert_eq!(stores.output("dst get a"), "a\n2\n");
+    });
+}
+
+#[test]
+fn a_put_that_only_the_old_copy_has_stops_each_later_mirror() {
+    between_two_clusters(|stores| {
+        stores.output("src put a 1");
+        stores.exits(0, "--once");
+        let (destination, reached) = (stores.client(&stores.to), stores.revision("dst"));
+        stores.output("dst put mine 1");
+        let kept = stores
+            .runtime
+            .block_on(destination.set_aside(reached + 1))
+            .unwrap();
+        // The empty keyspace becomes as if the put had arrived between the check of the revision and the seal.
+        stores.output("dst keyspace drop default --confirm default --force");
+        let empty = RestoreRequest {
+            begin: Some(BeginRestoreRequest {
+                backup_revision: reached,
+                revision_bump: 1,
+                ..Default::default()
+            }),
+            origin: set_aside_origin(reached),
+            ..Default::default()
+        };
+        stores.runtime.block_on(destination.restore(empty)).unwrap();
+        let ran = stores.exits(1, "--once");
+        assert!(
+            ran.stderr.contains(&format!("restore --undo {kept}")),
+            "{ran:?}"
+        );
+        stores.output(&format!("dst restore --undo {kept}"));
+        assert_eq!(stores.output("dst get mine"), "mine\n1\n");
     });
 }
