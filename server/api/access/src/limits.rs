@@ -7,6 +7,8 @@ pub const POLICY_BYTES_MAX: usize = 1 << 20;
 /// The names of deleted users in that record: about 4,000. At the bound: further names are not kept, and a certificate
 /// that only looks like a node's no longer joins.
 pub const DELETED_USERS_BYTES_MAX: usize = 64 << 10;
+/// The auth revision that a restore asks for. A token has it as a number in JSON. At the bound: refused.
+pub const RAISED_REVISION_MAX: u64 = 100_000_000_000_000;
 /// Length of the name of a user or a role. At the bound: refused.
 pub const NAME_BYTES_MAX: usize = 512;
 /// Length of a password. bcrypt reads no more. At the bound: refused.

@@ -22,7 +22,7 @@ use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use quick_cache::sync::Cache;
 use serde::{Deserialize, Serialize};
 
-use crate::{Identity, Policy, limits};
+use crate::{Change, Identity, Policy, limits};
 
 /// The error for a token key file that cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -79,6 +79,14 @@ impl Tokens {
             life_seconds,
             verified: Cache::new(limits::TOKENS_REMEMBERED_MAX),
         })
+    }
+
+    /// Returns the change after which no token of another cluster is valid, if that has at most this auth revision.
+    pub fn raise_above(&self, above: u64) -> Change {
+        Change::RaiseRevision {
+            above,
+            ends_tokens: self.keys.is_some(),
+        }
     }
 
     fn with_keys<T>(&self, policy: &Policy, work: impl FnOnce(&Keys) -> T) -> T {
@@ -225,7 +233,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::{Change, policy::tests::enabled};
+    use crate::policy::tests::enabled;
 
     fn at(seconds: u64) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)

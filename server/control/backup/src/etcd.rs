@@ -6,6 +6,7 @@
 //! | `lease` | id (8) | id, time to live, remaining time |
 //! | `authUsers`, `authRoles` | name | `User`, `Role` |
 //! | `auth` | `authEnabled` | 1 or 0 |
+//! | `auth` | `authRevision` | a number (8) |
 //! | `meta` | `finishedCompactRev`, `scheduledCompactRev` | a revision |
 //!
 //! The bucket `key` is ordered by revision. A walk finds the last version of each key, for as many keys as fit in its
@@ -43,6 +44,8 @@ const INDEX_ENTRY_BYTES: usize = 80;
 pub struct Accounts {
     /// Whether authentication was on.
     pub is_enabled: bool,
+    /// The auth revision, which each token names.
+    pub revision: u64,
     /// The users, with their password hashes.
     pub users: Vec<User>,
     /// The roles, with their permissions.
@@ -54,6 +57,10 @@ impl Accounts {
         let mut accounts = Self::default();
         database.walk_bucket("auth", |entry| {
             accounts.is_enabled |= entry.key == "authEnabled" && entry.value[..] == [1];
+            if entry.key == "authRevision" {
+                let bytes = entry.value[..].try_into().map_err(Error::damaged)?;
+                accounts.revision = u64::from_be_bytes(bytes);
+            }
             Ok(())
         })?;
         database.walk_bucket("authUsers", |entry| {

@@ -199,13 +199,7 @@ impl Store {
         })
     }
 
-    fn permits(
-        &self,
-        accounts: &Accounts,
-        auth_revision: u64,
-        caller: &Caller,
-        op: &Op,
-    ) -> Result<bool, Error> {
+    fn permits(&self, accounts: &Accounts, caller: &Caller, op: &Op) -> Result<bool, Error> {
         let mut needs = Needs::of([op]);
         for lease in needs.leases {
             for key in
@@ -216,7 +210,8 @@ impl Store {
         }
         // etcd refuses a token from before the last change of the users.
         let may = |access, span| {
-            caller.auth_revision >= auth_revision && permits(accounts, &caller.user, access, span)
+            caller.auth_revision >= accounts.revision
+                && permits(accounts, &caller.user, access, span)
         };
         let may_read = needs.read.iter().all(|span| may(Type::Read, span));
         let may_write = needs.written.iter().all(|span| may(Type::Write, span));
@@ -283,10 +278,9 @@ pub(crate) fn replay(
         return Ok(Some("a transaction that reads a past revision"));
     }
     let accounts = database.accounts();
-    let auth_revision = counter(database, "auth", "authRevision")?;
     let mut store = Store::load(database, &needs)?;
     for (caller, op) in writes {
-        if accounts.is_enabled && !store.permits(accounts, auth_revision, &caller, &op)? {
+        if accounts.is_enabled && !store.permits(accounts, &caller, &op)? {
             return Ok(Some("a write for which its user may lack the permission"));
         }
         store.apply(op)?;

@@ -1,6 +1,6 @@
 //! Decides which users, roles and permissions a restore adds. It is pure.
 //!
-//! A restore only adds. An existing user keeps its password, and an existing role its permissions.
+//! A restore only adds. An existing user keeps its password, and an existing role its permissions and rights.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use holdfast_proto::{
     authpb::{Permission, permission::Type},
     etcdserverpb::KeyspacePermission,
     v1::{
-        BackupAccounts,
+        BackupAccounts, Right,
         backup_accounts::{Role, User},
     },
 };
@@ -21,6 +21,10 @@ use crate::{Backup, Error, Live, Request, Users, live::ROOT};
 #[derive(Clone, Debug, PartialEq)]
 #[allow(missing_docs, reason = "each is named like its call")]
 pub enum Addition {
+    /// Raises the auth revision. It comes first, so that no older token is valid for an added user or right.
+    Revision {
+        above: u64,
+    },
     Role {
         role: String,
     },
@@ -28,6 +32,10 @@ pub enum Addition {
         role: String,
         keyspace: String,
         permission: Permission,
+    },
+    Right {
+        role: String,
+        right: Right,
     },
     /// The hash is empty for a user without a password.
     User {
@@ -65,9 +73,22 @@ pub(crate) fn decide(
     let mut import = Import::default();
     if let Some(accounts) = wanted(backup, live, request, warnings)? {
         import.additions = additions(accounts, &live.accounts, warnings);
+        if !import.additions.is_empty() {
+            // The saved cluster may have issued tokens after this backup, and an older backup has no revision. The clock
+            // is above all these revisions, because users change less than once a millisecond.
+            let above = accounts.revision.max(live.now_ms);
+            import.additions.insert(0, Addition::Revision { above });
+        }
+        let is_right = |it: &Addition| matches!(it, Addition::Right { .. });
+        if live.lacks_rights && import.additions.iter().any(is_right) {
+            let why = "roles in this backup have rights, which need a feature; upgrade all nodes and run \
+                       `holdfastctl feature enable rights`, or pass --no-users";
+            return Err(Error::Refused(why.into()));
+        }
         import.accounts = Some(accounts.clone());
         let is_widened = |user: &&User| {
-            gains(user, &import.additions) && !is_half_imported(user, accounts, live)
+            gains(user, &import.additions)
+                && !is_half_imported(user, accounts, &backup.imported_users, live)
         };
         let widened: Vec<&str> = live
             .accounts
@@ -78,7 +99,7 @@ pub(crate) fn decide(
             .collect();
         if !widened.is_empty() && !request.grant_existing {
             return Err(Error::Refused(format!(
-                "the existing users {widened:?} would gain roles or permissions that they have in the backup. \
+                "the existing users {widened:?} would gain roles, rights or permissions that they have in the backup. \
                  --grant-existing allows that, and --dry-run then lists them; --no-users leaves all users out"
             )));
         }
@@ -135,16 +156,20 @@ fn wanted<'a>(
 fn gains(user: &User, additions: &[Addition]) -> bool {
     let is_gain = |addition: &Addition| match addition {
         Addition::Grant { user: name, .. } => *name == user.name,
-        Addition::Permission { role, .. } => user.roles.contains(role),
+        Addition::Permission { role, .. } | Addition::Right { role, .. } => {
+            user.roles.contains(role)
+        }
         _ => false,
     };
     !user.roles.iter().any(|it| it == ROOT) && additions.iter().any(is_gain)
 }
 
 /// Returns whether an interrupted import has created a user. Hashes are salted, so an equal one is a copy.
-fn is_half_imported(user: &User, saved: &BackupAccounts, live: &Live) -> bool {
+fn is_half_imported(user: &User, saved: &BackupAccounts, recorded: &[String], live: &Live) -> bool {
     let is_same = |it: &User| it.name == user.name && it.password_hash == user.password_hash;
-    live.has_always_been_open && saved.is_enabled && saved.users.iter().any(is_same)
+    // An older version leaves no record. A cluster that has always been open has no right to protect.
+    let may_be_unrecorded = live.has_always_been_open && saved.is_enabled;
+    (recorded.contains(&user.name) || may_be_unrecorded) && saved.users.iter().any(is_same)
 }
 
 fn additions(
@@ -159,14 +184,28 @@ fn additions(
         .collect();
     let users: BTreeMap<&str, &User> = live.users.iter().map(|it| (&*it.name, it)).collect();
     let mut additions = Vec::new();
-    for Role { name, permissions } in &saved.roles {
+    for Role {
+        name,
+        permissions,
+        rights,
+    } in &saved.roles
+    {
         let role = || name.clone();
         let present = *roles.entry(name).or_insert_with(|| {
             additions.push(Addition::Role { role: role() });
             &[]
         });
-        let held = rights(present);
-        for (range, access) in rights(present.iter().chain(permissions)) {
+        let existing = live.roles.iter().find(|it| it.name == *name);
+        for right in rights {
+            if !existing.is_some_and(|it| it.rights.contains(right)) {
+                additions.push(Addition::Right {
+                    role: role(),
+                    right: right.clone(),
+                });
+            }
+        }
+        let held = merged(present);
+        for (range, access) in merged(present.iter().chain(permissions)) {
             if held.get(&range) != Some(&access) {
                 let (keyspace, key, range_end) = range;
                 let permission = Permission {
@@ -232,12 +271,12 @@ fn additions(
 }
 
 /// The permissions of a role: the access type for each keyspace, start key and range end.
-type Rights = BTreeMap<(String, Bytes, Bytes), Type>;
+type Ranges = BTreeMap<(String, Bytes, Bytes), Type>;
 
 /// Merges the permissions that cover the same range. etcd can store several of them and allows what any of them allows,
 /// but a grant replaces the permission for its range.
-fn rights<'a>(permissions: impl IntoIterator<Item = &'a KeyspacePermission>) -> Rights {
-    let mut rights = Rights::new();
+fn merged<'a>(permissions: impl IntoIterator<Item = &'a KeyspacePermission>) -> Ranges {
+    let mut ranges = Ranges::new();
     for KeyspacePermission { keyspace, perm } in permissions {
         let Some(perm) = perm else { continue };
         let (mut key, end) = (perm.key.clone(), perm.range_end.clone());
@@ -251,12 +290,12 @@ fn rights<'a>(permissions: impl IntoIterator<Item = &'a KeyspacePermission>) -> 
         let (true, Ok(access)) = (has_keys, Type::try_from(perm.perm_type)) else {
             continue;
         };
-        let held = rights.entry((keyspace.clone(), key, end)).or_insert(access);
+        let held = ranges.entry((keyspace.clone(), key, end)).or_insert(access);
         if *held != access {
             *held = Type::Readwrite;
         }
     }
-    rights
+    ranges
 }
 
 /// Converts the users and roles of an etcd snapshot. Their permissions are granted in `keyspace`.
@@ -279,9 +318,11 @@ pub(crate) fn of_etcd(etcd: &Accounts, keyspace: &str) -> BackupAccounts {
     let roles = etcd.roles.iter().map(|role| Role {
         name: text(&role.name),
         permissions: role.key_permission.iter().map(in_keyspace).collect(),
+        rights: Vec::new(),
     });
     BackupAccounts {
         is_enabled: etcd.is_enabled,
+        revision: etcd.revision,
         users: users.collect(),
         roles: roles.collect(),
     }
@@ -308,56 +349,83 @@ mod tests {
         let cards = Role {
             name: "cards".into(),
             permissions: keys.iter().map(permission).collect(),
+            rights: Vec::new(),
         };
         BackupAccounts {
             is_enabled: true,
+            revision: 7,
             users: vec![ann],
             roles: vec![cards],
         }
     }
 
+    fn added(saved: BackupAccounts, live: &Live, grant_existing: bool) -> Option<Vec<Addition>> {
+        let backup = Backup {
+            accounts: Some(saved),
+            ..Backup::default()
+        };
+        let request = Request {
+            users: Users::Only,
+            grant_existing,
+            ..Request::default()
+        };
+        let import = decide(&backup, live, &request, &mut Vec::new());
+        Some(import.ok()?.additions)
+    }
+
+    fn cluster(accounts: BackupAccounts) -> Live {
+        Live {
+            accounts,
+            ..Live::default()
+        }
+    }
+
+    fn with_right() -> BackupAccounts {
+        let mut saved = accounts(&[], &[]);
+        saved.roles[0].rights.push(Right::BACKUP);
+        saved
+    }
+
     #[test]
     fn an_existing_user_gains_nothing_without_the_flag() {
-        let added = |saved, present, grant_existing| {
-            let backup = Backup {
-                accounts: Some(saved),
-                ..Backup::default()
-            };
+        for (saved, roles, is_gain) in [
+            (accounts(&[ROOT], &[]), &[][..], true),
+            (accounts(&[], &["a"]), &["cards"], true),
+            (accounts(&[], &["a"]), &[], false),
+            (with_right(), &["cards"], true),
+            (with_right(), &[], false),
+            (accounts(&["cards"], &[]), &[ROOT], false),
+        ] {
+            let live = cluster(accounts(roles, &[]));
+            let with_flag = added(saved.clone(), &live, true).unwrap();
+            assert!(matches!(with_flag[..], [Addition::Revision { .. }, _]));
+            assert_eq!(added(saved, &live, false), (!is_gain).then_some(with_flag));
+        }
+    }
+
+    #[test]
+    fn rights_need_their_feature() {
+        let live = Live {
+            lacks_rights: true,
+            ..Live::default()
+        };
+        assert_eq!(added(with_right(), &live, true), None);
+        assert!(added(accounts(&[], &[]), &live, true).is_some());
+    }
+
+    #[test]
+    fn the_revision_passes_the_backup_and_the_clock_if_anything_is_added() {
+        for (now_ms, above) in [(1, 7), (900, 900)] {
             let live = Live {
-                accounts: present,
+                now_ms,
                 ..Live::default()
             };
-            let request = Request {
-                users: Users::Only,
-                grant_existing,
-                ..Request::default()
-            };
-            Some(
-                decide(&backup, &live, &request, &mut Vec::new())
-                    .ok()?
-                    .additions
-                    .len(),
-            )
-        };
+            let additions = added(with_right(), &live, false).unwrap();
+            assert_eq!(additions[0], Addition::Revision { above });
+        }
         assert_eq!(
-            added(accounts(&[ROOT], &[]), accounts(&[], &[]), false),
-            None
-        );
-        assert_eq!(
-            added(accounts(&[ROOT], &[]), accounts(&[], &[]), true),
-            Some(1)
-        );
-        assert_eq!(
-            added(accounts(&[], &["a"]), accounts(&["cards"], &[]), false),
-            None
-        );
-        assert_eq!(
-            added(accounts(&[], &["a"]), accounts(&[], &[]), false),
-            Some(1)
-        );
-        assert_eq!(
-            added(accounts(&["cards"], &[]), accounts(&[ROOT], &[]), false),
-            Some(1)
+            added(with_right(), &cluster(with_right()), false),
+            Some(vec![])
         );
     }
 
@@ -386,6 +454,6 @@ mod tests {
             ("app", "apq", Type::Readwrite),
         ];
         let expected = expected.map(|(key, end, it)| (("shop".into(), key.into(), end.into()), it));
-        assert_eq!(rights(&of_etcd), Rights::from(expected));
+        assert_eq!(merged(&of_etcd), Ranges::from(expected));
     }
 }

@@ -75,14 +75,33 @@ pub async fn of_cluster(client: &Client) -> holdfast_client::Result<BackupAccoun
     }
     for name in client.role_list().await? {
         let permissions = client.role_get(&name).await?;
-        accounts.roles.push(Role { name, permissions });
+        accounts.roles.push(Role {
+            name,
+            permissions,
+            rights: Vec::new(),
+        });
     }
     Ok(accounts)
+}
+
+async fn raise_revision(client: &Client, above: u64) -> holdfast_client::Result<()> {
+    match client.auth_raise_revision(above).await {
+        Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => {
+            warn(
+                "warning: the auth revision stays, because the node runs an older version; if auth.token has the key of \
+                 the saved cluster, replace it, or revoked tokens can work again",
+            );
+            Ok(())
+        }
+        raised => raised,
+    }
 }
 
 pub async fn add(client: &Client, additions: &[Addition]) -> holdfast_client::Result<()> {
     for addition in additions {
         match addition {
+            Addition::Revision { above } => raise_revision(client, *above).await,
+            Addition::Right { role, right } => client.role_grant_right(role, right.clone()).await,
             Addition::Role { role } => client.role_add(role).await,
             Addition::Permission {
                 role,

@@ -199,6 +199,7 @@ fn a_role_keeps_only_its_permissions_in_the_saved_keyspace() {
     };
     let accounts = BackupAccounts {
         is_enabled: true,
+        revision: 17,
         users: vec![backup_accounts::User {
             name: "ann".to_owned(),
             roles: vec!["z".to_owned(), "a".to_owned()],
@@ -211,6 +212,7 @@ fn a_role_keeps_only_its_permissions_in_the_saved_keyspace() {
                 permission("other", "secret"),
                 permission("shop", "x"),
             ],
+            rights: Vec::new(),
         }],
     };
     let (header, records) = random_keyspace(&mut StdRng::seed_from_u64(1), 1);
@@ -219,6 +221,7 @@ fn a_role_keeps_only_its_permissions_in_the_saved_keyspace() {
         .unwrap()
         .accounts;
     assert!(read.is_enabled);
+    assert_eq!(read.revision, 17);
     assert_eq!(read.users[0].roles, ["a", "z"]);
     assert!(read.users[0].options.unwrap().no_password);
     let keys = read.roles[0].key_permission.iter().map(|it| &it.key);

@@ -98,12 +98,20 @@ impl EtcdWriter {
     /// Returns all buckets, in the order of their names.
     fn steps(&mut self, accounts: &BackupAccounts) -> io::Result<Steps> {
         let BackupHeader { name, revision, .. } = &self.contents.header;
+        // etcd refuses the tokens of lower revisions. An older node does not tell its revision, but the time is above it.
+        let auth_revision = match accounts.revision {
+            0 => self.contents.header.time_ms.max(1),
+            known => known,
+        };
         let auth = [
             (
                 "authEnabled".into(),
                 vec![u8::from(accounts.is_enabled)].into(),
             ),
-            ("authRevision".into(), 1_u64.to_be_bytes().to_vec().into()),
+            (
+                "authRevision".into(),
+                auth_revision.to_be_bytes().to_vec().into(),
+            ),
         ];
         let before_keys = bucket("alarm", [])
             .chain(bucket("auth", auth))

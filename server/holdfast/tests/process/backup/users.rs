@@ -40,6 +40,7 @@ async fn protect(cluster: &Cluster) {
         "role add cards",
         "role grant-permission cards read card/ --prefix",
         "--keyspace orders role grant-permission cards write a",
+        "role grant-right cards monitor",
         "user grant-role ann cards",
         "auth enable",
     ] {
@@ -57,7 +58,10 @@ async fn settings(root: &Client) -> Vec<(String, Option<KeyspaceSettings>)> {
 async fn assert_same(old: &Cluster, new: &Cluster) {
     let (before, after) = (sign_in(old, "root").await, sign_in(new, "root").await);
     let accounts = after.accounts().await.unwrap();
-    assert_eq!(accounts, before.accounts().await.unwrap());
+    let mut saved = before.accounts().await.unwrap();
+    assert!(accounts.revision > saved.revision);
+    saved.revision = accounts.revision;
+    assert_eq!(accounts, saved);
     assert!(accounts.is_enabled && accounts.users.len() == 3);
     assert_eq!(settings(&after).await, settings(&before).await);
     let ann = sign_in(new, "ann").await;
