@@ -41,7 +41,9 @@ use holdfast_planted::planted;
 use holdfast_wal::DroppedGroups;
 
 use super::{Deletion, Keyspaces, SYSTEM, SYSTEM_GROUP, events::Events, placement_spec};
-use crate::{placement_decisions, roster::Members, switches::Switches};
+use crate::{
+    placement_decisions, replacement::confined_copies, roster::Members, switches::Switches,
+};
 
 /// Reads and changes the cluster's records through this node's replica of `system`.
 pub struct Registry {
@@ -213,7 +215,8 @@ impl Registry {
         }
     }
 
-    /// Applies `alter` to the record of a keyspace and writes it. Retries after a concurrent change.
+    /// Applies `alter` to the record of a keyspace and writes it. Its kept copies get a new limit on its zones in the
+    /// same transaction. Retries after a concurrent change.
     pub async fn alter(
         &self,
         name: &str,
@@ -225,7 +228,12 @@ impl Registry {
             let found = contents.keyspaces.get(name).cloned();
             let mut keyspace = found.ok_or_else(|| ChangeError::Unknown(name.to_owned()))?;
             alter(&contents, &mut keyspace)?;
-            let change = records::alter(&keyspace, contents.revision);
+            let mut change = records::alter(&keyspace, contents.revision);
+            for copy in confined_copies(&contents, &keyspace) {
+                let of_copy = records::alter(&copy, contents.revision);
+                change.compare.extend(of_copy.compare);
+                change.success.extend(of_copy.success);
+            }
             if self.changed(change, deadline).await? {
                 return self.describe(name, deadline).await;
             }

@@ -59,6 +59,26 @@ pub fn kept(replaced: &Keyspace, until_ms: u64) -> Keyspace {
     }
 }
 
+/// Returns new records for the kept copies of a keyspace whose zones are `altered`. A limit also covers these copies.
+pub(crate) fn confined_copies(contents: &Contents, altered: &Keyspace) -> Vec<Keyspace> {
+    let settings_of = |keyspace: &Keyspace| keyspace.settings.clone().unwrap_or_default();
+    let limit = settings_of(altered);
+    let before = contents.keyspaces.get(&altered.name).map(settings_of);
+    if before.is_some_and(|it| it.zones == limit.zones) {
+        return Vec::new();
+    }
+    let mut confined = Vec::new();
+    for copy in contents.keyspaces.values() {
+        if copy.kept_from == altered.name && !settings_of(copy).is_within(&limit) {
+            confined.push(Keyspace {
+                settings: Some(settings_of(copy).confined_to(&limit)),
+                ..copy.clone()
+            });
+        }
+    }
+    confined
+}
+
 /// Converts a keyspace's record into the assignment that a node needs to run its group.
 pub(crate) fn assignment(keyspace: &Keyspace) -> Assignment {
     Assignment {

@@ -9,10 +9,36 @@ use crate::{Error, Live, LiveKeyspace, Request, Saved};
 pub struct Change {
     /// The name of the setting.
     pub name: &'static str,
-    /// Its present value.
+    /// Its present value, or that in the backup.
     pub from: String,
     /// Its value after the restore.
     pub to: String,
+}
+
+impl Change {
+    /// Describes a difference from the backup.
+    pub(crate) fn as_difference(&self) -> String {
+        format!(
+            "{} is {}, and {} in the backup's settings",
+            self.name, self.to, self.from
+        )
+    }
+}
+
+/// Returns a warning for each setting of the backup that an unchanged keyspace lacks.
+pub(crate) fn not_restored(saved: &Saved, present: &LiveKeyspace) -> Vec<String> {
+    let warning = |it: &Change| format!("keyspace {:?}: {}", saved.target, it.as_difference());
+    changes(&saved.settings, &present.settings())
+        .iter()
+        .map(warning)
+        .collect()
+}
+
+/// Returns the settings that the target of a restore has and keeps.
+pub(crate) fn own(saved: &Saved, live: &Live) -> Option<KeyspaceSettings> {
+    let present = live.keyspaces.get(&saved.target)?.settings();
+    // An undo also undoes what the restore did to the settings.
+    (present != KeyspaceSettings::default() && !saved.is_kept).then_some(present)
 }
 
 /// Returns the settings of a restored keyspace, or refuses to lift a limit on its zones.
@@ -22,51 +48,25 @@ pub(crate) fn decide(
     request: &Request,
 ) -> Result<KeyspaceSettings, Error> {
     let of = |name: &str| live.keyspaces.get(name).map(LiveKeyspace::settings);
-    // An undo also undoes what the restore did to the settings.
-    let own = of(&saved.target).filter(|it| *it != KeyspaceSettings::default() && !saved.is_kept);
-    let mut settings = match &own {
-        Some(own) => own.clone(),
-        None if request.default_settings => KeyspaceSettings::default(),
-        None => saved.settings.clone(),
-    };
-    if request.lift_zones {
-        return Ok(settings);
-    }
+    let own = own(saved, live);
+    let mut settings = own.clone().unwrap_or_else(|| saved.settings.clone());
     // A limit also covers data from before it was set, and a copy under another name.
     let present = [of(&saved.contents.header.name), of(&saved.target)];
     let limits = saved.later_settings.iter().chain(present.iter().flatten());
     let limits: Vec<_> = limits.filter(|it| !it.zones.is_empty()).collect();
     if let Some(newest) = limits.last()
         && own.is_none()
-        && !is_within(&settings, newest)
     {
-        settings = confined(settings, newest);
+        settings = settings.confined_to(newest);
     }
-    match limits.iter().find(|limit| !is_within(&settings, limit)) {
+    match limits.iter().find(|limit| !settings.is_within(limit)) {
         None => Ok(settings),
+        Some(_) if request.lift_zones => Ok(settings),
         Some(limit) => Err(Error::Refused(format!(
             "the data of keyspace {:?} is limited to the zones {:?}, but {:?} would not be. Give it that limit first, \
              or pass --lift-zones",
             saved.contents.header.name, limit.zones, saved.target
         ))),
-    }
-}
-
-fn is_within(settings: &KeyspaceSettings, limit: &KeyspaceSettings) -> bool {
-    !settings.zones.is_empty() && settings.zones.iter().all(|it| limit.zones.contains(it))
-}
-
-/// Returns the settings with the zones of `limit`, and with a placement that these zones can have.
-fn confined(mut settings: KeyspaceSettings, limit: &KeyspaceSettings) -> KeyspaceSettings {
-    settings.failover.retain(|zone| limit.zones.contains(zone));
-    if !limit.zones.contains(&settings.home) {
-        settings.home.clear();
-    }
-    KeyspaceSettings {
-        zones: limit.zones.clone(),
-        survive: limit.survive,
-        replicas: limit.replicas,
-        ..settings
     }
 }
 
@@ -174,6 +174,32 @@ mod tests {
     }
 
     #[test]
+    fn a_keyspace_that_was_never_written_names_the_settings_that_it_does_not_get() {
+        let saved = Saved {
+            target: "copy".into(),
+            settings: limited("a"),
+            ..Saved::default()
+        };
+        let backup = crate::Backup {
+            keyspaces: vec![saved],
+            was_protected: Some(false),
+            ..Default::default()
+        };
+        let warnings = |zones| {
+            let mut live = Live::default();
+            let keyspace = live.keyspaces.entry("copy".into()).or_default();
+            keyspace.revision = Some(1);
+            keyspace.record.settings = Some(limited(zones));
+            crate::decide(&backup, &live, &Request::default())
+                .unwrap()
+                .warnings
+                .concat()
+        };
+        assert_eq!(warnings("a"), "");
+        assert!(warnings("").contains("zones is none, and a in the backup"));
+    }
+
+    #[test]
     fn a_later_limit_on_zones_holds_unless_a_flag_lifts_it() {
         let defaults = Request {
             default_settings: true,
@@ -189,6 +215,6 @@ mod tests {
         assert_eq!(zones("a,b", Some(""), Request::default()), None);
         assert_eq!(zones("a,b", Some("a,c"), Request::default()), None);
         assert_eq!(zones("a,b", Some("a,c"), lifted.clone()).unwrap(), "a,c");
-        assert_eq!(zones("a,b", None, lifted).unwrap(), "");
+        assert_eq!(zones("a,b", None, lifted).unwrap(), "a,b");
     }
 }

@@ -43,6 +43,9 @@ pub struct Undeletion {
     /// The keys to write if they are still missing, in the order of their creation. An owner is then back before what
     /// it owns.
     pub keys: Vec<KeyValue>,
+    /// The keys that are left out because they had a lease, unless [`Request::keep_leases`] asks for them. Such a key
+    /// may be a released lock, which would block all others for as long as its former holder lives.
+    pub leased: Vec<KeyValue>,
 }
 
 /// Finds the deletions of a span. Refuses unless the archive has all of it.
@@ -118,14 +121,18 @@ pub async fn plan(
         }
     }
     keys.sort_by_key(|kv| kv.create_revision);
+    let created_since = (missing - keys.len()) as u64;
+    let may_write = |kv: &KeyValue| kv.lease == 0 || span.request.keep_leases;
+    let (keys, leased) = keys.into_iter().partition(may_write);
     Ok(Undeletion {
         keyspace,
         history: outline.id,
         revisions: [after, through],
         first_revision,
         deleted,
-        created_since: (missing - keys.len()) as u64,
+        created_since,
         keys,
+        leased,
     })
 }
 
@@ -171,6 +178,15 @@ impl fmt::Display for Undeletion {
             "  writes    {} of them, if they are still missing and their leases live",
             self.keys.len()
         )?;
+        if let Some(first) = self.leased.first() {
+            writeln!(
+                f,
+                "  note      {} are left out, such as '{}', because they had a lease and may be released locks; \
+                 --keep-leases writes those whose leases live",
+                self.leased.len(),
+                first.key.escape_ascii()
+            )?;
+        }
         if *created_since > 0 {
             writeln!(
                 f,

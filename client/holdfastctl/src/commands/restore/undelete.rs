@@ -27,7 +27,7 @@ pub async fn run(
     apply::show(&plan, screen)?;
     if is_dry_run {
         if screen.format == Format::Json {
-            screen.json(&json!({ "plan": { "history": plan.history, "deleted": plan.deleted, "keys": plan.keys.len() } }))?;
+            screen.json(&json!({ "plan": { "history": plan.history, "deleted": plan.deleted, "keys": plan.keys.len(), "leased": plan.leased.len() } }))?;
         }
         return Ok(Code::Ok);
     }
@@ -36,7 +36,9 @@ pub async fn run(
         live_leases: HashMap::from([(0, true)]),
         written: 0,
         expired: 0,
+        withheld: 0,
     };
+    writer.count_leased(&plan.leased).await?;
     if let Err(failure) = writer.put_missing(std::mem::take(&mut plan.keys)).await {
         warn(failure);
         warn("some keys may still be missing; run the command again");
@@ -52,9 +54,22 @@ struct Writer<'a> {
     written: u64,
     /// The number of keys that were skipped because their lease has ended.
     expired: u64,
+    /// The number of keys that were skipped although their lease lives.
+    withheld: u64,
 }
 
 impl Writer<'_> {
+    async fn count_leased(&mut self, keys: &[KeyValue]) -> Result<(), Failure> {
+        for kv in keys {
+            if self.is_live(kv.lease).await? {
+                self.withheld += 1;
+            } else {
+                self.expired += 1;
+            }
+        }
+        Ok(())
+    }
+
     async fn put_missing(&mut self, keys: Vec<KeyValue>) -> Result<(), Failure> {
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for kv in keys {
@@ -116,8 +131,9 @@ impl Writer<'_> {
 
     fn report(&self, plan: &Undeletion, screen: &mut Screen) -> Result<(), Failure> {
         let (revision, deleted) = (plan.first_revision, plan.deleted);
-        let (written, expired) = (self.written, self.expired);
-        let written_since = deleted.saturating_sub(written + expired + plan.created_since);
+        let (written, expired, withheld) = (self.written, self.expired, self.withheld);
+        let written_since =
+            deleted.saturating_sub(written + expired + withheld + plan.created_since);
         if screen.format == Format::Json {
             return screen.json(&json!({
                 "deleted_at_revision": revision,
@@ -125,12 +141,13 @@ impl Writer<'_> {
                 "put_back": written,
                 "written_since": written_since,
                 "lease_ended": expired,
+                "lease_lives": withheld,
                 "created_since": plan.created_since,
             }));
         }
         screen.line(format!(
             "of {deleted} deleted keys, {written} are back, {written_since} were written since, \
-             {expired} had a lease that has ended"
+             {expired} had a lease that has ended, {withheld} are left out because their lease lives"
         ))
     }
 }

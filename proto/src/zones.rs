@@ -1,0 +1,31 @@
+//! The limit on the zones of a keyspace, as restores and the registry apply it to copies of its data.
+
+use crate::v1::KeyspaceSettings;
+
+impl KeyspaceSettings {
+    /// Returns whether these settings keep the data in the zones that `limit` allows.
+    pub fn is_within(&self, limit: &Self) -> bool {
+        if limit.zones.is_empty() {
+            return true;
+        }
+        !self.zones.is_empty() && self.zones.iter().all(|it| limit.zones.contains(it))
+    }
+
+    /// Returns settings within the zones of `limit`, with a placement that these zones can have.
+    #[must_use]
+    pub fn confined_to(mut self, limit: &Self) -> Self {
+        if self.is_within(limit) {
+            return self;
+        }
+        self.failover.retain(|zone| limit.zones.contains(zone));
+        if !limit.zones.contains(&self.home) {
+            self.home.clear();
+        }
+        Self {
+            zones: limit.zones.clone(),
+            survive: limit.survive,
+            replicas: limit.replicas,
+            ..self
+        }
+    }
+}
