@@ -78,6 +78,9 @@ pub async fn force_if_due(config: &Config) -> anyhow::Result<()> {
     for outcome in &plan.outcomes {
         tracing::warn!(keyspace = outcome.keyspace, "{}", outcome.loss);
     }
+    if let Some(note) = note_on_features(&plan) {
+        tracing::warn!("{note}");
+    }
     let removed = plan.lost_members.join(", ");
     let unfinished = "the recovery is unfinished; start with --force-new-cluster again";
     let cluster_id = plan.run().await.context(unfinished)?;
@@ -129,10 +132,23 @@ fn describe(plan: &Plan) -> std::io::Result<()> {
             "No survivor may lead, so these become active full nodes: {names}"
         )?;
     }
+    if let Some(note) = note_on_features(plan) {
+        writeln!(out, "{note}")?;
+    }
     if let Some(access) = &plan.outdated_access {
         describe_access(&mut out, access)?;
     }
     out.flush()
+}
+
+fn note_on_features(plan: &Plan) -> Option<String> {
+    if plan.new_features.is_empty() {
+        return None;
+    }
+    Some(format!(
+        "The recovery enables these features, so you cannot go back to a program without them: {}",
+        plan.new_features.join(", ")
+    ))
 }
 
 /// A lost change can be one that took a right away. Only the operator knows, so this shows what will hold.

@@ -71,6 +71,8 @@ pub struct Plan {
     pub lost_members: Vec<String>,
     /// The names of the survivors that become active full nodes, because no other survivor could lead.
     pub promoted_members: Vec<String>,
+    /// The features that the recovery needs, and that were not enabled.
+    pub new_features: Vec<String>,
     /// The possible data loss of each keyspace.
     pub outcomes: Vec<Outcome>,
     /// Who has access after the recovery, if later changes of users may be lost.
@@ -194,8 +196,18 @@ impl Plan {
                 }) => {
                     let (replayed, safe) = Replay::run(survivor, group, &replica)?;
                     let (voter, kept) = (survivor.node.node_id, replayed.revisions().current);
-                    let continues_at = Clock::now().above_lost(kept, 0, SKIPPED_REVISIONS);
-                    let mut commands = skip_to(continues_at);
+                    // A restore loads at revision 1. After a jump, the keyspace would serve a part of its keys.
+                    let (loss, mut commands) = if kept == 1 && keyspace.restored_revision > 0 {
+                        (Loss::UnfinishedRestore, Vec::new())
+                    } else {
+                        let continues_at = Clock::now().above_lost(kept, 0, SKIPPED_REVISIONS);
+                        let loss = Loss::After {
+                            safe,
+                            kept,
+                            continues_at,
+                        };
+                        (loss, skip_to(continues_at))
+                    };
                     let removals =
                         leases::remove_checkpoints(&replayed.state).map_err(survivor.failed())?;
                     commands.extend(removals.into_iter().map(command));
@@ -209,11 +221,7 @@ impl Plan {
                     keyspace.learners = holders(&survivors, group)
                         .filter(|id| *id != voter)
                         .collect();
-                    Loss::After {
-                        safe,
-                        kept,
-                        continues_at,
-                    }
+                    loss
                 }
             };
             records.settle(&keyspace, loss, &former.founders)?;
@@ -252,6 +260,7 @@ impl Plan {
             former_cluster_id: former.cluster_id,
             lost_members,
             promoted_members,
+            new_features: new_members::missing_features(&former),
             outcomes,
             outdated_access,
         })

@@ -47,6 +47,14 @@ pub(crate) fn former(
         })
 }
 
+/// Returns the features that a recovery must enable: it changes the members, and makes revisions jump. Any other
+/// feature stays as it is, so that the previous version can still run the cluster.
+pub(crate) fn missing_features(former: &Roster) -> Vec<String> {
+    let needed = [features::MEMBERS, features::RESTORE].into_iter();
+    let missing = needed.filter(|name| !former.has_feature(name));
+    missing.map(str::to_owned).collect()
+}
+
 /// The members of the recovered cluster.
 pub struct Recovered {
     /// The first roster of the recovered cluster.
@@ -66,11 +74,7 @@ pub fn recovered(former: &Roster, survivors: &BTreeMap<NodeId, u64>, cluster_id:
         cluster_id,
         version: former.version + 1,
         next_id: former.next_id + SKIPPED_IDS,
-        features: if former.has_feature(features::AUTH) {
-            features::known()
-        } else {
-            features::names()
-        },
+        features: [former.features.clone(), missing_features(former)].concat(),
         has_changed: true,
         former_cluster_ids: [&former.former_cluster_ids[..], &[former.cluster_id]].concat(),
         ..former.clone()
@@ -104,5 +108,28 @@ pub fn recovered(former: &Roster, survivors: &BTreeMap<NodeId, u64>, cluster_id:
         roster,
         lost,
         promoted,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recovery_enables_only_the_features_that_it_needs() {
+        for (before, after) in [
+            ("", "members restore"),
+            (
+                "members restore replace auth",
+                "members restore replace auth",
+            ),
+        ] {
+            let former = Roster {
+                features: before.split_whitespace().map(Into::into).collect(),
+                ..Roster::default()
+            };
+            let roster = recovered(&former, &BTreeMap::new(), 1).roster;
+            assert_eq!(roster.features.join(" "), after);
+        }
     }
 }

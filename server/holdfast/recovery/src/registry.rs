@@ -34,6 +34,8 @@ pub enum Loss {
         /// The revision after the recovery.
         continues_at: i64,
     },
+    /// The survivors have only a part of a restore, so the keyspace does not serve.
+    UnfinishedRestore,
     /// All data is lost, because no survivor has a replica.
     Everything,
     /// The system keyspace may lack its latest records.
@@ -51,6 +53,10 @@ impl fmt::Display for Loss {
             } => write!(
                 f,
                 "revisions after {safe} may be lost; the longest log ends at {kept}; it continues at {continues_at}"
+            ),
+            Self::UnfinishedRestore => write!(
+                f,
+                "the survivors have only a part of its restore, and no later write; it serves when you restore it again"
             ),
             Self::Everything => write!(
                 f,
@@ -186,7 +192,9 @@ impl<'a> Records<'a> {
     ) -> Result<(), RecoveryError> {
         match loss {
             Loss::Everything => self.add(Op::Txn(self.read(founders)?.abandon_keyspace(keyspace))),
-            Loss::After { .. } => self.add(Op::Txn(Contents::default().recover_keyspace(keyspace))),
+            Loss::After { .. } | Loss::UnfinishedRestore => {
+                self.add(Op::Txn(Contents::default().recover_keyspace(keyspace)))
+            }
             Loss::Nothing | Loss::LatestSettings => Ok(()),
         }
     }

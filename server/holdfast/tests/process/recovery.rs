@@ -11,7 +11,7 @@ use std::{
 
 use holdfast_client::{
     Password,
-    proto::v1::{GroupsResponse, KeyspaceSettings, MemberRole},
+    proto::v1::{BeginRestoreRequest, GroupsResponse, KeyspaceSettings, LoadRequest, MemberRole},
 };
 use holdfast_server::config::Role;
 use holdfast_testing::wait::holds_in;
@@ -291,5 +291,41 @@ fn the_plan_names_a_deleted_user_that_returns() {
             plan.contains("system: nothing is lost") && !plan.contains("bob"),
             "{plan}"
         );
+    });
+}
+
+#[test]
+fn a_half_loaded_keyspace_still_waits_for_its_restore() {
+    run(async |rng| {
+        let mut cluster = Cluster::start(rng).await;
+        let begin = BeginRestoreRequest {
+            backup_revision: 5,
+            ..Default::default()
+        };
+        let load = async |cluster: &Cluster, finish| {
+            let client = cluster.client(1).await.keyspace("orders").unwrap();
+            let group_id = client.begin_restore(begin.clone()).await.unwrap().group_id;
+            let request = LoadRequest {
+                group_id,
+                finish,
+                ..Default::default()
+            };
+            client.load(request).await.unwrap();
+            client
+        };
+        load(&cluster, false).await;
+        cluster.groups += 1;
+        cluster.kill_all();
+        let (is_done, plan) = recover(&cluster, &[1], &CONFIRM);
+        assert!(
+            is_done && plan.contains("orders: the survivors have only a part"),
+            "{plan}"
+        );
+        assert!(!plan.contains("features"), "{plan}");
+
+        cluster.node_mut(1).start();
+        cluster.leader_among(&[1]).await;
+        // A keyspace that serves would refuse this restore, which replaces no data.
+        load(&cluster, true).await.put("a", "1").await.unwrap();
     });
 }
