@@ -9,11 +9,12 @@
 //!
 //! - All input is checked before the first file is written.
 //! - No file is replaced, except `ctl` and the revocation list. `--renew` also replaces certificates, their keys and
-//!   `install`, and can add the revocation list to the settings.
+//!   `install`, and can add the revocation list to the settings. For `--restore-from`, see `restore.rs`.
 //! - Only the owner can read the files. No node's folder has the key of the CA.
 //! - The files `holdfast.toml` are the only record of the nodes. So `--add` and `--renew` follow the operator's edits.
 
 mod machine;
+mod restore;
 mod revocation;
 mod texts;
 
@@ -48,15 +49,16 @@ pub struct InitArgs {
     /// The directory to create. Its name becomes the name of the cluster
     dir: PathBuf,
     /// The nodes. HOST is the IP address or DNS name at which others reach one. ROLE is full, arbiter or reader
-    #[arg(value_name = "ZONE=HOST[=ROLE]", required_unless_present = "renew")]
+    #[arg(value_name = "ZONE=HOST[=ROLE]", required_unless_present_any = ["renew", "restore_from"])]
     nodes: Vec<Machine>,
     /// Domain whose subdomains select a keyspace, such as kv.example.com. The certificates cover them
-    #[arg(long, value_parser = machine::domain, conflicts_with_all = ["add", "renew"])]
+    #[arg(long, value_parser = machine::domain, requires = "nodes", conflicts_with_all = ["add", "renew"])]
     domain: Option<String>,
     /// Back up continuously to a directory that all nodes share, or to s3://BUCKET/PREFIX
-    #[arg(long, value_name = "LOCATION", conflicts_with_all = ["add", "renew"])]
+    #[arg(long, value_name = "LOCATION", requires = "nodes", conflicts_with_all = ["add", "renew"])]
     backup_to: Option<String>,
-    /// Restore this archive or snapshot before the cluster serves. Each node must be able to read it
+    /// Restore this archive or snapshot before the cluster serves. Each node must be able to read it. An existing DIR
+    /// keeps its CA and its settings, and its nodes unless you give others
     #[arg(long, value_name = "LOCATION", conflicts_with_all = ["add", "renew"])]
     restore_from: Option<String>,
     /// Add these nodes to an existing DIR. They get the settings of its first node, and join the running cluster
@@ -101,11 +103,28 @@ struct Node {
 
 /// Runs the command, and returns the text for standard output.
 pub fn run(args: &InitArgs, warnings: &mut Vec<String>) -> Result<String> {
+    for (flag, location) in [
+        ("backup-to", &args.backup_to),
+        ("restore-from", &args.restore_from),
+    ] {
+        if location.as_ref().is_some_and(|it| it.trim().is_empty()) {
+            return Err(refused(format!(
+                "--{flag} is empty; give a directory or s3://BUCKET/PREFIX"
+            )));
+        }
+    }
     let dir = &args.dir;
     let (nodes, files) = if args.renew {
         (renew(dir, warnings)?, "new certificates")
     } else if args.add {
         (add(dir, &args.nodes)?, "settings and certificates")
+    } else if let Some(from) = &args.restore_from
+        && (args.nodes.is_empty() || dir.join("ca").exists())
+    {
+        (
+            restore::prepare(args, from, warnings)?,
+            "settings to restore an empty node",
+        )
     } else {
         let nodes = found(args)?;
         warnings.extend(nodes.iter().flat_map(|node| node.config.warnings()));
@@ -135,43 +154,19 @@ fn found(args: &InitArgs) -> Result<Vec<Node>> {
             "the first argument is the directory, and its name `{name}` is that of the cluster: it {why}"
         )));
     }
-    for (flag, location) in [
-        ("backup-to", &args.backup_to),
-        ("restore-from", &args.restore_from),
-    ] {
-        if location.as_ref().is_some_and(|it| it.trim().is_empty()) {
-            return Err(refused(format!(
-                "--{flag} is empty; give a directory or s3://BUCKET/PREFIX"
-            )));
-        }
-    }
     check_hosts(&args.nodes, args.domain.as_slice(), &[])?;
-    let machines: Vec<(u64, &Machine)> = (1..).zip(&args.nodes).collect();
-    let full = args.nodes.iter().filter(|it| it.role == Role::Full);
-    let endpoints: Vec<String> = full.map(Machine::client_url).collect();
-    if endpoints.is_empty() {
-        return Err(refused("a cluster needs a node with the role full"));
-    }
-    let cluster = texts::Cluster {
-        name: &name,
-        node: texts::node_section(args.domain.as_deref()),
-        other_sections: &texts::other_sections(
-            args.backup_to.as_deref(),
-            args.restore_from.as_deref(),
-        ),
-    };
-    let plan = |&(number, machine): &(u64, &Machine)| {
-        let settings = if machine.role == Role::Reader {
-            cluster.joiner(number, machine, &endpoints)
-        } else {
-            cluster.founder(number, machine, &machines)
-        };
-        Node::new(number, settings)
-    };
-    let nodes = machines.iter().map(plan).collect::<Result<Vec<_>>>()?;
+    let other_sections =
+        texts::other_sections(args.backup_to.as_deref(), args.restore_from.as_deref());
+    let nodes = plan_nodes(&args.nodes, |_| {
+        Ok(texts::Cluster {
+            name: &name,
+            node: texts::node_section(args.domain.as_deref()),
+            other_sections: &other_sections,
+        })
+    })?;
     if dir.symlink_metadata().is_ok() {
         let remedy = if dir.join("ca").exists() {
-            "use --add or --renew, or choose another directory"
+            "use --add, --renew or --restore-from, or choose another directory"
         } else {
             "give a directory that does not exist yet"
         };
@@ -188,6 +183,28 @@ fn found(args: &InitArgs) -> Result<Vec<Node>> {
         nodes.iter().try_for_each(|node| node.write(dir, &ca))
     })?;
     Ok(nodes)
+}
+
+/// Returns the nodes of a new cluster. `shared` gives the settings that are not derived from a machine.
+fn plan_nodes<'a>(
+    machines: &[Machine],
+    shared: impl Fn(&Machine) -> Result<texts::Cluster<'a>>,
+) -> Result<Vec<Node>> {
+    let full = machines.iter().filter(|it| it.role == Role::Full);
+    let endpoints: Vec<String> = full.map(Machine::client_url).collect();
+    if endpoints.is_empty() {
+        return Err(refused("a cluster needs a node with the role full"));
+    }
+    let machines: Vec<(u64, &Machine)> = (1..).zip(machines).collect();
+    let plan = |&(number, machine): &(u64, &Machine)| {
+        let settings = if machine.role == Role::Reader {
+            shared(machine)?.joiner(number, machine, &endpoints)
+        } else {
+            shared(machine)?.founder(number, machine, &machines)
+        };
+        Node::new(number, settings)
+    };
+    machines.iter().map(plan).collect()
 }
 
 /// Creates the folders of nodes that join the cluster.
@@ -228,6 +245,7 @@ fn add(dir: &Path, machines: &[Machine]) -> Result<Vec<Node>> {
 /// Issues all certificates again, for the hosts that the settings have now.
 fn renew(dir: &Path, warnings: &mut Vec<String>) -> Result<Vec<Node>> {
     let (ca, nodes) = open(dir)?;
+    revocation::refresh_list(dir, &ca)?;
     for node in nodes.values() {
         let folder = dir.join(&node.name);
         if ca.has_revoked()? {
@@ -404,7 +422,8 @@ impl Node {
             .mode(0o700)
             .create(&certs);
         created.map_err(at(&certs))?;
-        let list = revocation::reads_list(&self.config.tls).then(|| ca.write_list());
+        let list =
+            revocation::reads_list(&self.config.tls).then(|| revocation::shared_list(dir, ca));
         for (from, name) in [
             (list.transpose()?, authority::LIST_FILE),
             (issued.ca, "ca.pem"),

@@ -3,9 +3,13 @@
 //! An older `init` wrote settings without it. They get it only after the first revocation, because the node must
 //! restart for that. The script `install` accepts exactly this change on a node that has data.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use holdfast_server::config::{Config, TlsConfig};
+use holdfast_tls::{
+    FileError,
+    authority::{Authority, LIST_FILE},
+};
 
 /// Where the script `install` puts the list.
 const INSTALLED: &str = "/etc/holdfast/certs/revoked.crl";
@@ -30,6 +34,24 @@ fn list_settings(tls: &TlsConfig) -> [(&'static str, &Path, bool); 2] {
 pub fn reads_list(tls: &TlsConfig) -> bool {
     let mut ports = list_settings(tls).into_iter();
     ports.any(|(_, path, _)| path == Path::new(INSTALLED))
+}
+
+/// Returns the path of the list that all nodes get. Each signature differs, and `status` warns about nodes whose files
+/// differ. So this signs only a missing list.
+pub fn shared_list(dir: &Path, ca: &Authority) -> Result<PathBuf, FileError> {
+    let path = dir.join("ca").join(LIST_FILE);
+    if path.exists() {
+        return Ok(path);
+    }
+    ca.write_list()
+}
+
+/// Makes an existing list again from the CA's records, in case it is damaged or outdated. All nodes must then get it.
+pub fn refresh_list(dir: &Path, ca: &Authority) -> Result<(), FileError> {
+    if dir.join("ca").join(LIST_FILE).exists() {
+        ca.write_list()?;
+    }
+    Ok(())
 }
 
 /// Returns the text of the settings with the list on each port that checks certificates. An error says what the

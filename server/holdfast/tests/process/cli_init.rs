@@ -261,3 +261,64 @@ fn the_kill_for_drills_also_stops_the_unit_on_the_same_machine() {
         "10.0.0.2: systemctl kill --signal=SIGKILL --kill-who=main holdfast\n10.0.0.2: systemctl stop holdfast\n"
     );
 }
+
+#[test]
+fn a_restore_keeps_the_ca_and_the_edits_but_not_the_time_of_an_earlier_restore() {
+    let _shared = MACHINE.read();
+    let desk = Desk::new();
+    desk.refuses("prod --restore-from /mnt/b", "no ca/ca-key.pem");
+    desk.init(&format!("{THREE} --restore-from /mnt/a"));
+    desk.init("prod --add c=10.0.0.4");
+    let file = desk.path("node-1/holdfast.toml");
+    let edits =
+        "at = '2026-03-01T12:00:00Z'\nidentity = '/key'\n[limits]\ntxn_ops_max = 77 # Mine\n";
+    fs::write(&file, fs::read_to_string(&file).unwrap() + edits).unwrap();
+    let ca = fs::read(desk.path("ca/ca.pem")).unwrap();
+    desk.refuses("prod --restore-from b", "absolute path");
+    desk.refuses("prod --restore-from /mnt/b --backup-to /mnt/c", "ZONE=HOST");
+
+    let warnings = desk.init("prod --restore-from /mnt/b");
+    assert!(warnings.contains("restore.at is removed"), "{warnings}");
+    assert_eq!(desk.node("node-4").0.restore.from, "/mnt/b");
+    let restore = desk.node("node-1").0.restore;
+    assert_eq!([restore.from, restore.at], ["/mnt/b", ""]);
+    assert_eq!(restore.identity, Path::new("/key"));
+
+    fs::remove_dir_all(desk.path("node-3")).unwrap();
+    desk.refuses("prod --restore-from /mnt/b", "give all nodes");
+    desk.init("prod a=10.1.0.1 b=10.1.0.2 c=10.1.0.3 --restore-from /mnt/b --backup-to /mnt/c");
+    let (config, certificate) = desk.node("node-3");
+    assert_eq!(
+        [config.restore.from, config.backup.to],
+        ["/mnt/b", "/mnt/c"]
+    );
+    assert_eq!(config.limits.txn_ops_max, 77);
+    assert!(certificate.is_for_host("10.1.0.3") && !desk.path("node-4").exists());
+    assert_eq!(fs::read(desk.path("node-3/certs/ca.pem")).unwrap(), ca);
+    assert!(desk.files()[&desk.path("former-1/node-1/holdfast.toml")].contains("# Mine"));
+}
+
+#[test]
+fn all_nodes_get_the_same_revocation_list() {
+    let _shared = MACHINE.read();
+    let desk = Desk::new();
+    let check = |args: &str, nodes: u32| {
+        desk.init(args);
+        let list = fs::read_to_string(desk.path("ca/revoked.crl")).unwrap();
+        assert!(list.contains("X509 CRL"), "{args}: {list}");
+        for number in 1..=nodes {
+            let copy = desk.path(&format!("node-{number}/certs/revoked.crl"));
+            assert_eq!(fs::read_to_string(copy).unwrap(), list, "{args}");
+        }
+    };
+    check(THREE, 3);
+    check("prod --add c=10.0.0.4", 4);
+    for (args, nodes) in [
+        ("prod --renew", 4),
+        ("prod --restore-from /mnt/a", 4),
+        ("prod a=10.1.0.1 b=10.1.0.2 --restore-from /mnt/a", 2),
+    ] {
+        fs::write(desk.path("ca/revoked.crl"), "damaged").unwrap();
+        check(args, nodes);
+    }
+}

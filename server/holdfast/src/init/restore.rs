@@ -1,0 +1,149 @@
+//! `init DIR --restore-from` for an existing DIR: prepares the nodes of a lost cluster to start from its backup.
+//!
+//! The CA stays, so the certificates of all clients stay valid, and so do its revocations.
+
+use std::{fs, path::Path};
+
+use toml::{Table, Value};
+
+use super::{
+    InitArgs, Node, Result, at, check_hosts, extend_cluster_file, fill_new_directory, open,
+    plan_nodes, refused, revocation, texts, write_ctl,
+};
+
+/// Gives `restore.from` to the nodes of the directory, or to the nodes on the command line, which then replace them.
+pub fn prepare(args: &InitArgs, from: &str, warnings: &mut Vec<String>) -> Result<Vec<Node>> {
+    let dir = &args.dir;
+    let (ca, existing) = open(dir)?;
+    let mut former = Vec::new();
+    for (number, node) in existing {
+        let (settings, removed) = with_source(&node.settings, from).map_err(refused)?;
+        for key in removed {
+            warnings.push(format!(
+                "{}: restore.{key} is removed, because it was for an earlier restore",
+                node.name
+            ));
+        }
+        former.push(Node::new(number, settings)?);
+    }
+    if args.nodes.is_empty() {
+        check_founders(&former)?;
+        revocation::refresh_list(dir, &ca)?;
+        for node in &former {
+            let folder = dir.join(&node.name);
+            node.save_settings(&folder)?;
+            // The folder must have the newest revocation list, and a certificate that is not on it.
+            node.certify(dir, &ca)?;
+        }
+        return Ok(former);
+    }
+    let nodes = successors(args, &former[0])?;
+    warnings.extend(nodes[0].config.warnings());
+    revocation::refresh_list(dir, &ca)?;
+    let kept_in = set_aside(dir, &former)?;
+    warnings.push(format!(
+        "all nodes get the settings of {}; the former folders and cluster.toml are now in {}",
+        former[0].name,
+        dir.join(kept_in).display()
+    ));
+    nodes.iter().try_for_each(|node| node.write(dir, &ca))?;
+    write_ctl(dir, &nodes)?;
+    extend_cluster_file(dir, &[], &nodes)?;
+    Ok(nodes)
+}
+
+/// Refuses nodes that cannot found a cluster again, because each founder must start once.
+fn check_founders(nodes: &[Node]) -> Result<()> {
+    let founders = Vec::from_iter(nodes.iter().flat_map(|it| &it.config.cluster.members));
+    let has_folder = |id| nodes.iter().any(|it| it.config.node.id == id);
+    if founders.is_empty() || !founders.iter().all(|it| has_folder(it.id)) {
+        return Err(refused(
+            "the folder of a node that founded this cluster is missing; give all nodes of the new cluster as ZONE=HOST",
+        ));
+    }
+    Ok(())
+}
+
+/// Returns the nodes on the command line. They get the settings of `first`, except where a flag gives others.
+fn successors(args: &InitArgs, first: &Node) -> Result<Vec<Node>> {
+    let mut settings: Table = first.settings.parse().map_err(refused)?;
+    let mut domains = first.config.node.keyspace_domains.clone();
+    if let Some(domain) = &args.domain {
+        domains = vec![domain.clone()];
+        section(&mut settings, "node").insert("keyspace_domains".into(), domains.clone().into());
+    }
+    if let Some(to) = &args.backup_to {
+        section(&mut settings, "backup").insert("to".into(), to.trim().into());
+    }
+    check_hosts(&args.nodes, &domains, &[])?;
+    let settings = settings.to_string();
+    let other_sections = texts::other_sections_of(&settings).map_err(refused)?;
+    plan_nodes(&args.nodes, |machine| {
+        Ok(texts::Cluster {
+            name: &first.config.cluster.name,
+            node: texts::node_section_of(&settings, &first.config, machine).map_err(refused)?,
+            other_sections: &other_sections,
+        })
+    })
+}
+
+/// Moves the files that describe the former nodes into a new folder, and returns its name.
+fn set_aside(dir: &Path, nodes: &[Node]) -> Result<String> {
+    let mut number = 1;
+    while dir.join(format!("former-{number}")).exists() {
+        number += 1;
+    }
+    let folder = format!("former-{number}");
+    // The files move afterwards, so that a failure deletes none of them.
+    fill_new_directory(&dir.join(&folder), || Ok(()))?;
+    for name in nodes
+        .iter()
+        .map(|it| it.name.as_str())
+        .chain(["cluster.toml"])
+    {
+        let path = dir.join(name);
+        if path.exists() {
+            fs::rename(&path, dir.join(&folder).join(name)).map_err(at(&path))?;
+        }
+    }
+    Ok(folder)
+}
+
+fn section<'a>(settings: &'a mut Table, name: &str) -> &'a mut Table {
+    let section = settings.entry(name).or_insert(Value::Table(Table::new()));
+    section
+        .as_table_mut()
+        .expect("the settings were checked when they were read")
+}
+
+/// Returns the text of the settings with this `restore.from`, and the keys of `[restore]` that it no longer has. Only
+/// the file of the private key stays, because an earlier time or override would restore something else.
+fn with_source(
+    text: &str,
+    from: &str,
+) -> std::result::Result<(String, Vec<String>), toml::de::Error> {
+    let mut settings: Table = text.parse()?;
+    let restore = section(&mut settings, "restore");
+    let stays = |key: &str| ["from", "identity"].contains(&key);
+    let removed = restore.keys().filter(|key| !stays(key)).cloned().collect();
+    restore.retain(|key, _| stays(key));
+    restore.insert("from".into(), from.trim().into());
+
+    // The text is edited line by line, so that the operator's comments stay.
+    let mut others = String::new();
+    let mut is_in_restore = false;
+    for line in text.split_inclusive('\n') {
+        if line.trim_start().starts_with('[') {
+            is_in_restore = line.trim_start().starts_with("[restore]");
+        }
+        if !is_in_restore {
+            others += line;
+        }
+    }
+    let edited = format!("{}\n\n[restore]\n{restore}", others.trim_end());
+    // TOML has other ways to write a section.
+    if !edited.parse::<Table>().is_ok_and(|it| it == settings) {
+        return Ok((settings.to_string(), removed));
+    }
+    Ok((edited, removed))
+}
