@@ -161,7 +161,11 @@ impl Targets {
         let own = settings::of_node(0, config);
         Recipients::parse(&own.encrypt_to)?;
         if let Some(place) = own.place.as_ref().filter(|place| !place.to.is_empty()) {
-            place.to.parse::<Location>()?.check()?;
+            let location: Location = place.to.parse()?;
+            location.check()?;
+            if let Some(warning) = location.warning() {
+                tracing::warn!("backup.to: {warning}");
+            }
         }
         let targets = Self {
             registry,

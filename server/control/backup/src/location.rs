@@ -7,6 +7,9 @@
 //!
 //! Credentials come from `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Without them, the S3 library would ask the
 //! metadata service of the machine. That is allowed only with `credentials=role`.
+//!
+//! With keys, three of AWS's variables count only with `variables=all`. A node may have them for another purpose, and
+//! they would move its archive.
 
 mod s3;
 
@@ -22,6 +25,10 @@ use object_store::{
 
 use self::s3::S3Store;
 use crate::{Error, limits};
+
+const S3_ENDPOINT: &str = "AWS_ENDPOINT_URL_S3";
+const DEFAULT_REGION: &str = "AWS_DEFAULT_REGION";
+const VIRTUAL_HOSTED: &str = "AWS_VIRTUAL_HOSTED_STYLE_REQUEST";
 
 /// The directory or S3 bucket that holds an archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,6 +48,16 @@ struct Bucket {
     region: Option<String>,
     uses_role: bool,
     omits_checksum: bool,
+    reads_all_variables: bool,
+}
+
+/// Where the requests for a bucket go.
+#[derive(Debug, PartialEq)]
+struct Address {
+    endpoint: Option<String>,
+    region: Option<String>,
+    /// The name of the bucket is in the host, and not in the path.
+    is_virtual_hosted: bool,
 }
 
 fn refused(why: impl Into<String>) -> Error {
@@ -73,6 +90,14 @@ impl Location {
         match &self.0 {
             Place::Directory(_) => Ok(()),
             Place::S3(bucket) => bucket.builder(environment).map(drop),
+        }
+    }
+
+    /// Returns a warning if this process has variables that name another destination, and that do not count.
+    pub fn warning(&self) -> Option<String> {
+        match &self.0 {
+            Place::Directory(_) => None,
+            Place::S3(bucket) => bucket.warning(environment),
         }
     }
 
@@ -123,15 +148,63 @@ impl Bucket {
                 Some(("endpoint", url)) => bucket.endpoint = Some(url.to_owned()),
                 Some(("region", region)) => bucket.region = Some(region.to_owned()),
                 Some(("credentials", "role")) => bucket.uses_role = true,
+                Some(("variables", "all")) => bucket.reads_all_variables = true,
                 Some(("checksum", "off")) => bucket.omits_checksum = true,
                 _ => {
                     return Err(refused(
-                        "the options after ? are endpoint=URL, region=NAME, credentials=role and checksum=off",
+                        "the options after ? are endpoint=URL, region=NAME, credentials=role, variables=all and checksum=off",
                     ));
                 }
             }
         }
         Ok(bucket)
+    }
+
+    /// Returns the address that the options and all variables give. An option comes first.
+    fn full_address(&self, variable: impl Fn(&str) -> Option<String>) -> Address {
+        let first_of = |names: [&str; 2]| names.into_iter().find_map(&variable);
+        // These are the words that the S3 library accepts.
+        let is_true = |value: String| {
+            ["1", "true", "on", "yes", "y"].contains(&value.to_lowercase().as_str())
+        };
+        Address {
+            endpoint: self
+                .endpoint
+                .clone()
+                .or_else(|| first_of([S3_ENDPOINT, "AWS_ENDPOINT_URL"])),
+            region: self
+                .region
+                .clone()
+                .or_else(|| first_of(["AWS_REGION", DEFAULT_REGION])),
+            is_virtual_hosted: variable(VIRTUAL_HOSTED).is_some_and(is_true),
+        }
+    }
+
+    /// Returns the address that is used.
+    fn address(&self, variable: impl Fn(&str) -> Option<String>) -> Address {
+        if self.uses_role || self.reads_all_variables {
+            return self.full_address(variable);
+        }
+        let ignored = [S3_ENDPOINT, DEFAULT_REGION, VIRTUAL_HOSTED];
+        self.full_address(|name| variable(name).filter(|_| !ignored.contains(&name)))
+    }
+
+    fn warning(&self, variable: impl Fn(&str) -> Option<String>) -> Option<String> {
+        let used = self.address(&variable);
+        let full = self.full_address(&variable);
+        let mut ignored = Vec::new();
+        ignored.extend((used.endpoint != full.endpoint).then_some(S3_ENDPOINT));
+        ignored.extend((used.region != full.region).then_some(DEFAULT_REGION));
+        ignored
+            .extend((used.is_virtual_hosted != full.is_virtual_hosted).then_some(VIRTUAL_HOSTED));
+        if ignored.is_empty() {
+            return None;
+        }
+        Some(format!(
+            "the bucket {} is used without {}; the option variables=all after its ? changes that",
+            self.name,
+            ignored.join(" and ")
+        ))
     }
 
     fn builder(&self, variable: impl Fn(&str) -> Option<String>) -> Result<AmazonS3Builder, Error> {
@@ -152,19 +225,20 @@ impl Bucket {
                  credentials=role to use the role of this machine or pod",
             ));
         };
-        let endpoint = self.endpoint.clone();
-        if let Some(url) = endpoint.or_else(|| variable("AWS_ENDPOINT_URL")) {
+        let address = self.address(&variable);
+        if address.is_virtual_hosted {
+            builder = builder.with_virtual_hosted_style_request(true);
+        }
+        if let Some(url) = &address.endpoint {
             let is_plain = url.starts_with("http://");
             // The S3 library panics on an invalid URL, so check the URL first.
-            let is_url = reqwest::Url::parse(&url).is_ok() && !url.contains(char::is_whitespace);
+            let is_url = reqwest::Url::parse(url).is_ok() && !url.contains(char::is_whitespace);
             if !is_url || !(is_plain || url.starts_with("https://")) {
                 return Err(refused(
                     "the endpoint must be a URL with http:// or https://",
                 ));
             }
             builder = builder.with_endpoint(url).with_allow_http(is_plain);
-        }
-        if let Some(url) = &self.endpoint {
             // The library prefers `S3Endpoint`, which it may have read from `AWS_ENDPOINT_URL_S3` when a role is used.
             builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, url);
         }
@@ -173,7 +247,7 @@ impl Bucket {
         if algorithm.is_none() && !self.omits_checksum {
             builder = builder.with_checksum_algorithm(Checksum::SHA256);
         }
-        if let Some(region) = self.region.clone().or_else(|| variable("AWS_REGION")) {
+        if let Some(region) = address.region {
             if region.is_empty()
                 || !region
                     .chars()
@@ -207,6 +281,45 @@ mod tests {
             "s3://b/../x",
         ] {
             assert_eq!(parse(bad), None, "{bad}");
+        }
+    }
+
+    /// This test creates only builders, so it sends no request.
+    #[test]
+    fn keys_follow_the_variables_of_a_role_only_on_request() {
+        let variable = |name: &str| {
+            let value = match name {
+                "AWS_ACCESS_KEY_ID" | "AWS_SECRET_ACCESS_KEY" => "dummy",
+                "AWS_ENDPOINT_URL" => "http://127.0.0.1:1",
+                S3_ENDPOINT => "http://127.0.0.1:2",
+                DEFAULT_REGION => "far",
+                VIRTUAL_HOSTED => "True",
+                _ => return None,
+            };
+            Some(value.to_owned())
+        };
+        let keys = [
+            AmazonS3ConfigKey::S3Endpoint,
+            AmazonS3ConfigKey::Region,
+            AmazonS3ConfigKey::VirtualHostedStyleRequest,
+        ];
+        for (options, expected, warned) in [
+            ("", "http://127.0.0.1:1,,false", 3),
+            ("region=near", "http://127.0.0.1:1,near,false", 2),
+            ("variables=all", "http://127.0.0.1:2,far,true", 0),
+            ("credentials=role", "http://127.0.0.1:2,far,true", 0),
+            (
+                "variables=all&region=near",
+                "http://127.0.0.1:2,near,true",
+                0,
+            ),
+        ] {
+            let bucket = Bucket::parse(&format!("b?{options}")).unwrap();
+            let builder = bucket.builder(variable).unwrap();
+            let values = keys.map(|key| builder.get_config_value(&key).unwrap_or_default());
+            assert_eq!(values.join(","), expected, "{options}");
+            let warning = bucket.warning(variable).unwrap_or_default();
+            assert_eq!(warning.matches("AWS_").count(), warned, "{warning}");
         }
     }
 
