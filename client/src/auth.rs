@@ -68,7 +68,9 @@ impl Client {
     /// Raises the auth revision above that of another cluster, so that none of its tokens becomes valid here. All tokens
     /// that the operator's key has signed become invalid. etcd does not support this.
     pub async fn auth_raise_revision(&self, above: u64) -> Result<()> {
-        self.run(RaiseAuthRevisionRequest { above }).await.map(drop)
+        self.run_where_known(RaiseAuthRevisionRequest { above })
+            .await
+            .map(drop)
     }
 
     /// Signs in and returns an auth token, for requests that do not go through this library.

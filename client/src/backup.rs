@@ -130,7 +130,7 @@ impl Client {
     }
 
     /// Sends a request that is safe to repeat. During an upgrade, only some nodes may know its method.
-    async fn run_where_known<R: Rpc>(&self, request: R) -> Result<R::Response> {
+    pub(crate) async fn run_where_known<R: Rpc>(&self, request: R) -> Result<R::Response> {
         let unsupported = match self.run(request.clone()).await {
             Err(error) if matches!(error.kind(), ErrorKind::Unsupported(_)) => error,
             answer => return answer,

@@ -149,8 +149,12 @@ rpc!(etcd::MemberPromoteRequest => etcd::MemberPromoteResponse, ClusterClient.me
 rpc!(etcd::AuthEnableRequest => etcd::AuthEnableResponse, AuthClient.auth_enable, AuthEnable);
 rpc!(etcd::AuthDisableRequest => etcd::AuthDisableResponse, AuthClient.auth_disable, AuthDisable);
 rpc!(v1::RotateSecretRequest => v1::RotateSecretResponse, TokensClient.rotate_secret, TokensRotateSecret);
+rpc!(v1::RaiseAuthRevisionRequest => v1::RaiseAuthRevisionResponse, TokensClient.raise_auth_revision, TokensRaiseAuthRevision);
 rpc!(v1::SetDefaultKeyspaceRequest => v1::SetDefaultKeyspaceResponse, UsersClient.set_default_keyspace, UsersSetDefaultKeyspace);
 rpc!(v1::GetDefaultKeyspaceRequest => v1::GetDefaultKeyspaceResponse, UsersClient.get_default_keyspace, UsersGetDefaultKeyspace);
+rpc!(v1::GrantRightRequest => v1::GrantRightResponse, UsersClient.grant_right, UsersGrantRight);
+rpc!(v1::RevokeRightRequest => v1::RevokeRightResponse, UsersClient.revoke_right, UsersRevokeRight);
+rpc!(v1::ListRightsRequest => v1::ListRightsResponse, UsersClient.list_rights, UsersListRights);
 rpc!(etcd::AuthStatusRequest => etcd::AuthStatusResponse, AuthClient.auth_status, AuthStatus);
 rpc!(etcd::AuthenticateRequest => etcd::AuthenticateResponse, AuthClient.authenticate, Authenticate);
 rpc!(etcd::AuthUserAddRequest => etcd::AuthUserAddResponse, AuthClient.user_add, AuthUserAdd);
@@ -213,6 +217,8 @@ rpc!(v1::ArchiveIdRequest => v1::ArchiveIdResponse, BackupsClient.archive_id, Ba
 rpc!(LoadRequest => LoadResponse, BackupsClient.load, BackupsLoad);
 rpc!(v1::ReplayRequest => v1::ReplayResponse, BackupsClient.replay, BackupsReplay);
 rpc!(v1::SetAsideRequest => v1::SetAsideResponse, BackupsClient.set_aside, BackupsSetAside);
+rpc!(v1::RestoresRequest => v1::RestoreLog, BackupsClient.restores, BackupsRestores);
+rpc!(v1::RecordRestoresRequest => v1::RecordRestoresResponse, BackupsClient.record_restores, BackupsRecordRestores);
 rpc!(BackupLocationRequest => BackupLocationResponse, BackupsClient.location, BackupsLocation);
 
 /// Returns `Class::Read` for a transaction without writes, and `Class::Write` otherwise.

@@ -26,7 +26,10 @@ pub mod framing;
 pub mod gathering;
 pub mod metadata;
 pub mod repeat;
+mod restores;
+mod rights;
 pub mod roster;
+mod zones;
 
 /// Users, roles and permissions of the etcd v3 API.
 pub mod authpb {

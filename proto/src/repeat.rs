@@ -82,6 +82,7 @@ impl Rpc {
             | AuthDisable
             | AuthUserGrantRole
             | AuthRoleGrantPermission
+            | UsersGrantRight
             | UsersSetDefaultKeyspace => Class::Once,
 
             AuthUserAdd
@@ -91,6 +92,7 @@ impl Rpc {
             | AuthRoleAdd
             | AuthRoleDelete
             | AuthRoleRevokePermission
+            | UsersRevokeRight
             | ClusterMemberAdd
             | ClusterMemberRemove
             | ClusterMemberUpdate
@@ -113,6 +115,7 @@ impl Rpc {
 
             BackupsRaiseRevision
             | BackupsLoad
+            | BackupsRecordRestores
             | BackupsReplay
             | MembershipAddMember
             | MembershipDrainMember
@@ -121,6 +124,7 @@ impl Rpc {
             | MembershipEnableFeature
             | MonitorRecordDrill
             | DrillsAnnounce
+            | TokensRaiseAuthRevision
             | TokensRotateSecret => Class::Idempotent,
 
             KvRange
@@ -149,6 +153,7 @@ impl Rpc {
             | BackupsAccounts
             | BackupsArchiveId
             | BackupsLocation
+            | BackupsRestores
             | KeyspacesList
             | KeyspacesDescribe
             | KeyspacesHistory
@@ -170,6 +175,8 @@ impl Rpc {
             | ReportsListKeys
             | RolloutsListSwitches
             | UsersGetDefaultKeyspace
+            | UsersListRights
+            | UsersDescribeCaller
             | HealthCheck
             | HealthWatch
             | ServerReflectionInfo => Class::Read,

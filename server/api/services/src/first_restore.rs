@@ -30,7 +30,7 @@ use holdfast_detector::State;
 use holdfast_keyspace::{SYSTEM, events::Kind};
 use holdfast_proto::registry::FirstRestoreRecord;
 use holdfast_restore::{
-    Live, Request,
+    Live, Plan, Request,
     load::Event,
     operation::{self, Operation},
     survey,
@@ -288,13 +288,7 @@ impl FirstRestore {
             "" => error.to_string(),
             from => format!("{from}: {error}"),
         })?;
-        let plan = &operation.plan;
-        plan.to_string()
-            .lines()
-            .for_each(|line| tracing::info!("restore: {line}"));
-        plan.warnings
-            .iter()
-            .for_each(|warning| tracing::warn!("restore: {warning}"));
+        log_plan(&operation.plan);
         Ok(operation.run(cluster, &mut log_progress()).await?)
     }
 
@@ -321,6 +315,17 @@ impl FirstRestore {
         }
         let source = Source::open(&path, false, identities).await?;
         Ok(Opened::File(source))
+    }
+}
+
+/// Numbers the lines, because the log would otherwise suppress those of similar keyspaces as repeats. The warnings come
+/// first, because it also limits the number of different lines.
+fn log_plan(plan: &Plan) {
+    for (item, warning) in (1_u64..).zip(&plan.warnings) {
+        tracing::warn!(item, "restore: {warning}");
+    }
+    for (item, line) in (1_u64..).zip(plan.to_string().lines()) {
+        tracing::info!(item, "restore: {line}");
     }
 }
 

@@ -18,9 +18,11 @@ section! {
         identity: PathBuf = PathBuf::new(), File, "restore-identity", "none";
         /// Restore the last state before restore.at if the archive does not cover that time.
         allow_earlier: bool = false, Switch, "restore-allow-earlier";
-        /// Ignore the settings of the keyspaces in the backup, such as their home zones.
+        /// Restore what is left of an archive that has lost objects for good. Never set it while the archive is copied.
+        allow_incomplete: bool = false, Switch, "restore-allow-incomplete";
+        /// Reset those settings of a keyspace that the nodes cannot satisfy, such as a home zone that is gone.
         default_settings: bool = false, Switch, "restore-default-settings";
-        /// Let the restore put a keyspace into zones that its setting zones excludes.
+        /// Lift the limit on the zones of a keyspace, if it cannot be restored within them.
         lift_zones: bool = false, Switch, "restore-lift-zones";
     }
 }

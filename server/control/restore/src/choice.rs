@@ -26,6 +26,9 @@ use crate::{Error, Live, Request, Users, limits::CLOCK_SKEW_MS_MAX};
 const OF_OLDER_VERSION: &str = "an older version wrote this backup, so it cannot be checked that the archive has every \
     keyspace, the last writes and the last users";
 
+const USERS_IN_DOUBT: &str = "the users changed around that time, and the archive got the change only later. So the \
+    restored users can be older than the keys; check them, and whether authentication is on";
+
 /// The state of one keyspace that a restore reads.
 pub(crate) struct Chosen<'a> {
     pub keyspace: &'a str,
@@ -84,6 +87,7 @@ pub(crate) fn choose<'a>(
         request,
     };
     choice.check_catalog()?;
+    choice.check_former_restore()?;
     if request.users != Users::Only {
         choice.add_keyspaces()?;
     }
@@ -150,6 +154,13 @@ impl<'a> Choice<'a> {
         self.lacks(what)
     }
 
+    /// Like [`Self::lacks`], for a catalog that may have the last settings of a keyspace.
+    pub fn lacks_last_settings(&mut self, keyspace: &str, number: u64) -> Result<(), Error> {
+        self.lacks(&format!(
+            "catalog {number} is missing, and may limit the zones of keyspace {keyspace:?}"
+        ))
+    }
+
     fn warn(&mut self, warning: String) {
         if !self.warnings.contains(&warning) {
             self.warnings.push(warning);
@@ -191,6 +202,18 @@ impl<'a> Choice<'a> {
         }
     }
 
+    /// Checks that a lost cluster had finished its own restore. In a living one, the record of that restore decides.
+    fn check_former_restore(&mut self) -> Result<(), Error> {
+        let facts = self.manifest.facts().filter(|it| !it.unrestored.is_empty());
+        match facts {
+            Some(facts) if self.request.is_whole() && !self.live.is_own(self.cluster) => self.lacks(&format!(
+                "that cluster had not finished its own restore of {:?}, so use the backup that it was made from",
+                facts.unrestored
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Checks the catalog against the header of a state that was read.
     pub fn check_header(&mut self, header: &BackupHeader) -> Result<(), Error> {
         if self.manifest.catalog.is_none() && self.manifest.unreadable.is_none() {
@@ -207,17 +230,26 @@ impl<'a> Choice<'a> {
                 "the keys were written after a change of the users whose catalog is missing",
             );
         }
+        // Keys and catalogs are uploaded late during an outage, so the change can be on either side of the wanted time.
+        if self.needs_users() && self.is_ahead_of_catalog(header) {
+            self.warn(USERS_IN_DOUBT.to_owned());
+        }
         Ok(())
     }
 
     /// Returns whether a state was archived under later users than any catalog has.
     pub fn has_later_users(&self, header: &BackupHeader) -> bool {
+        self.is_ahead_of_catalog(header) && !self.manifest.is_followed
+    }
+
+    /// Returns whether a state was archived under later users than the chosen catalog has.
+    fn is_ahead_of_catalog(&self, header: &BackupHeader) -> bool {
         let manifest = self.manifest;
         let is_ahead = manifest
             .facts()
             .is_some_and(|it| header.users_written_at > it.users_written_at);
         // A rollback of the disks sets the users back. A catalog that follows the state is then the right one.
-        is_ahead && !manifest.is_followed && header.time_ms >= manifest.written_ms
+        is_ahead && header.time_ms >= manifest.written_ms
     }
 
     fn add_keyspaces(&mut self) -> Result<(), Error> {

@@ -1,7 +1,7 @@
 //! Plans a restore, and runs the plan. `holdfastctl` and a new cluster with `restore.from` both use this crate.
 //!
 //! ```text
-//!   archive ─▶ Listing ─▶ choose ─▶ read and check ─┐
+//!   archive ─▶ catalog ─▶ choose ─▶ read and check ─┐
 //!   snapshot file, or kept keyspace ─▶ check ───────┴─▶ Backup ─▶ decide ─▶ Plan ─▶ show ─▶ load
 //!                            ▲                                      ▲
 //!                            └───── Request (the flags), Live (the cluster)
@@ -13,13 +13,17 @@
 //! - A plan reaches exactly what was asked for. Otherwise the restore is refused, and nothing has changed.
 //! - A plan lifts no limit on zones and gives no right to an existing user, unless a flag asks for just that.
 //! - The cluster refuses a step if its keyspace has changed since the plan was made.
+//! - [`operation`] runs all of this, and records it in the cluster. So a repeat continues the same plan.
 
 mod choice;
 mod error;
 pub mod limits;
 mod live;
 pub mod load;
+pub mod operation;
+mod overrides;
 mod plan;
+mod record;
 mod request;
 mod saved;
 mod settings;

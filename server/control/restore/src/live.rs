@@ -1,8 +1,8 @@
 //! What a plan knows about the cluster into which it restores.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use holdfast_backup::archive::{cluster_of, group_of};
+use holdfast_backup::archive::{catalog::predecessor_in, cluster_of, group_of};
 use holdfast_proto::v1::{BackupAccounts, Keyspace, KeyspaceSettings};
 
 pub(crate) const ROOT: &str = "root";
@@ -16,6 +16,12 @@ pub struct Live {
     pub cluster: Option<String>,
     /// All keyspaces, by name.
     pub keyspaces: BTreeMap<String, LiveKeyspace>,
+    /// The zones that have a member.
+    pub zones: BTreeSet<String>,
+    /// How many members may vote, if that is known.
+    pub voters: Option<usize>,
+    /// Whether roles cannot have rights, because that feature is not enabled.
+    pub lacks_rights: bool,
     /// The users and roles.
     pub accounts: BackupAccounts,
     /// Whether authentication has never been on.
@@ -65,7 +71,7 @@ impl Live {
     /// Returns whether some keyspace was restored from a history of this cluster.
     pub(crate) fn descends_from(&self, cluster: &str) -> bool {
         let mut origins = self.keyspaces.values().map(|it| &it.record.restored_from);
-        origins.any(|origin| history_in(origin).map(cluster_of) == Some(cluster))
+        origins.any(|origin| predecessor_in(origin) == Some(cluster))
     }
 
     /// Returns whether authentication is on, with users besides `root`.
@@ -77,11 +83,6 @@ impl Live {
 /// Returns the text that a keyspace records when it is restored from an archive.
 pub(crate) fn origin(history: &str, revision: i64) -> String {
     format!("revision {revision} of history {history}")
-}
-
-/// Returns the history that an [`origin`] names.
-pub(crate) fn history_in(origin: &str) -> Option<&str> {
-    Some(origin.split_once(" of history ")?.1)
 }
 
 /// Returns whether an [`origin`] is the last revision of a history. Older versions recorded no number for that.

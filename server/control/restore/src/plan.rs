@@ -149,6 +149,7 @@ fn step(
         )));
     }
     let settings = settings::decide(saved, live, request)?;
+    let settings = overrides::first_choice(settings, saved, live, request);
     let keep_replaced = request.replace && !request.no_undo && live.can_keep_replaced;
     let replaced = present
         .filter(|it| request.replace && it.may_have_data())

@@ -11,12 +11,16 @@ pub struct Request {
     pub name: Option<String>,
     /// The point to restore from an archive.
     pub at: At,
+    /// The age from which `at` was computed, if it was given as one.
+    pub age_ms: Option<u64>,
+    /// A new cluster runs this restore before it serves.
+    pub is_first: bool,
     /// Ids of histories or of a cluster.
     pub history: Vec<String>,
     /// An earlier state may stand in for a time that the archive does not cover.
     pub allow_earlier: bool,
-    /// Keyspaces that had been dropped by then are left out.
-    pub skip_dropped: bool,
+    /// What is left may be restored from an archive that lacks objects.
+    pub allow_incomplete: bool,
     /// A keyspace that has data may be replaced.
     pub replace: bool,
     /// The replaced keyspace is not kept.
@@ -25,9 +29,9 @@ pub struct Request {
     pub keep_leases: bool,
     /// How far above the backup the revisions continue. 0 lets the cluster choose.
     pub revision_bump: i64,
-    /// The settings in the backup are ignored, except for a limit on zones.
+    /// Settings that the nodes cannot satisfy may be reset, except for a limit on zones.
     pub default_settings: bool,
-    /// The data may go to zones that its setting `zones` excludes.
+    /// The data may go to zones that its setting `zones` excludes, if it cannot be restored otherwise.
     pub lift_zones: bool,
     /// Whether the users are restored.
     pub users: Users,

@@ -6,12 +6,16 @@ use holdfast_proto::v1::{BackupAccounts, KeyspaceSettings};
 /// The contents of a backup, whatever its kind.
 #[derive(Clone, Debug, Default)]
 pub struct Backup {
+    /// The cluster that wrote it, if it is an archive.
+    pub cluster: Option<String>,
     /// The keyspaces to restore.
     pub keyspaces: Vec<Saved>,
     /// The keyspaces of an archive that are not restored, each with the reason.
     pub left_out: Vec<(String, String)>,
     /// The users and roles, if it has any.
     pub accounts: Option<BackupAccounts>,
+    /// The users that an earlier run of this restore may have created.
+    pub imported_users: Vec<String>,
     /// Whether authentication was on. Backups of older versions do not record that.
     pub was_protected: Option<bool>,
     /// Whether it is a snapshot of etcd, whose users are added only on request.

@@ -176,6 +176,9 @@ pub async fn of_archive(
     for (name, entry) in &choice.empty {
         reader.add_empty(choice.cluster, name, entry).await?;
     }
+    for (keyspace, number) in &reader.later.missing {
+        choice.lacks_last_settings(keyspace, *number)?;
+    }
     let backup = &mut reader.survey.backup;
     match &choice.manifest.catalog {
         Some(catalog) => backup.set_accounts(catalog.accounts.clone()),

@@ -9,6 +9,16 @@ use crate::{Addition, Plan, Replaced, Step};
 
 impl Display for Plan {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
+        if let Some((id, began_ms)) = self.continues {
+            writeln!(
+                f,
+                "this continues restore {id}, as it was planned at {}",
+                time::show(began_ms)
+            )?;
+        }
+        for id in &self.gives_up {
+            writeln!(f, "the unfinished restore {id} is given up")?;
+        }
         for step in &self.steps {
             write!(f, "{step}")?;
         }
@@ -70,6 +80,9 @@ impl Display for Step {
                 None => writeln!(f, "  keeps     nothing: the present data is deleted")?,
             }
         }
+        for difference in self.differences() {
+            writeln!(f, "  differs   {}", difference.as_difference())?;
+        }
         for change in &self.changes {
             writeln!(
                 f,
@@ -111,6 +124,10 @@ impl Step {
 impl Display for Addition {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
         match self {
+            Self::Revision { .. } => write!(f, "the auth revision jumps, which ends each JWT"),
+            Self::Right { role, right } => {
+                write!(f, "role {role:?} gains the right {:?}", right.to_string())
+            }
             Self::Role { role } => write!(f, "role {role:?} is added"),
             Self::Permission {
                 role,

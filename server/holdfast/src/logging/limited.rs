@@ -20,8 +20,8 @@ use super::repeats::Repeats;
 
 /// Fields that identify the subject of a line. Lines that differ in one of them are not repeats. Lines that differ only
 /// in other numbers (a term, a time, an index) are repeats.
-const SUBJECTS: [&str; 10] = [
-    "group", "peer", "to", "from", "node", "member", "path", "file", "thread", "server",
+const SUBJECTS: [&str; 11] = [
+    "group", "peer", "to", "from", "node", "member", "path", "file", "thread", "server", "item",
 ];
 
 /// Passes an event on, or suppresses and counts it.

@@ -36,6 +36,7 @@ const NOT_DRAWN: &[(&str, &[&str])] = &[
     ]),
     ("they act before a cluster serves; the random sequences of restores test them", &[
         "restore-from", "restore-at", "restore-history", "restore-identity", "restore-allow-earlier",
+        "restore-allow-incomplete",
         "restore-default-settings", "restore-lift-zones",
     ]),
     ("the start as etcd sets them", &["etcd-version", "etcd-snapshot-format"]),

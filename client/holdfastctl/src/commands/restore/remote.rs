@@ -7,8 +7,8 @@ use holdfast_backup::{Source, time};
 use holdfast_client::{
     Client, Error, ErrorKind,
     proto::v1::{
-        ArchiveIdResponse, Keyspace, KeyspaceSettings, LoadRequest, RestoreLog, RestoreRequest,
-        RestoreResponse,
+        ArchiveIdResponse, Keyspace, KeyspaceSettings, LoadRequest, MemberRole, RestoreLog,
+        RestoreRequest, RestoreResponse,
     },
 };
 use holdfast_restore::{
@@ -141,11 +141,13 @@ impl Remote {
         };
         let keyspaces = stream::iter(self.client.keyspaces().await?).map(keyspace);
         let nodes = self.client.nodes().await?;
+        let voters = nodes.iter().filter(|it| it.role() != MemberRole::Reader);
         let mut live = Live {
             now_ms: time::now_ms(),
             cluster: Some(self.facts.id.clone()).filter(|it| !it.is_empty()),
             keyspaces: keyspaces.buffered(PROBES_RUNNING_MAX).collect().await,
             accounts: accounts::of_cluster(&self.client).await?,
+            voters: Some(voters.count()),
             zones: nodes.into_iter().map(|it| it.zone).collect(),
             lacks_rights: !self.facts.can_grant_rights,
             has_always_been_open: self.facts.has_always_been_open,

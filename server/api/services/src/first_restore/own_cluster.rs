@@ -188,10 +188,12 @@ impl OwnCluster {
     pub async fn live(&self) -> Result<Live, Refusal> {
         let (context, contents) = (&self.0, self.catch_up().await?);
         let cluster = context.backups.archive_id(super::deadline()).await;
+        let roster = context.registry.members.now();
         let mut live = Live {
             now_ms: time::now_ms(),
             cluster: Some(cluster.map_err(status::registry)?),
             accounts: accounts_of(context.access.policies.known().record()),
+            voters: Some(roster.nodes().filter(|it| !it.is_reader()).count()),
             zones: context.registry.members.zones().into_values().collect(),
             ..Live::default()
         };

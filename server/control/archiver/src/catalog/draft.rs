@@ -9,8 +9,10 @@ use holdfast_backup::archive::{
     Archive,
     catalog::{Catalog, Entry, predecessor_in},
 };
-use holdfast_keyspace::{ChangeError, Contents, Registry};
-use holdfast_proto::v1::{BackupManifest, KeyspaceActivity, KeyspaceState};
+use holdfast_keyspace::{ChangeError, Contents, Registry, SYSTEM};
+use holdfast_proto::v1::{
+    BackupAccounts, BackupManifest, KeyspaceActivity, KeyspaceState, RestoreLog,
+};
 
 use super::accounts_of;
 use crate::{BackupError, Backups, unless_stalled};
@@ -47,16 +49,16 @@ impl<'a> Draft<'a> {
         let backups = self.backups;
         let system = backups.registry.system().ok_or(ChangeError::NotRunning)?;
         let contents = backups.registry.local(&system)?;
-        if contents.revision != self.read_at {
-            self.read_keyspaces(&contents)?;
-            self.read_at = contents.revision;
-        }
         let manifest = self.catalog.manifest.get_or_insert_default();
         if let Some((policy, revision)) =
             Registry::policy_after(&system, manifest.users_written_at)?
         {
             self.catalog.accounts = accounts_of(&policy);
             manifest.users_written_at = revision;
+        }
+        if contents.revision != self.read_at {
+            self.read_keyspaces(&contents)?;
+            self.read_at = contents.revision;
         }
         for (name, entry) in self
             .catalog
@@ -76,8 +78,11 @@ impl<'a> Draft<'a> {
     fn read_keyspaces(&mut self, contents: &Contents) -> Result<(), ChangeError> {
         let manifest = self.catalog.manifest.get_or_insert_default();
         manifest.last_group_id = contents.next_group() - 1;
+        let restores = self.backups.registry.restores()?;
+        let origin_of = |name: &str| Some(&*contents.keyspaces.get(name)?.restored_from);
+        manifest.unrestored = unrestored(&restores, origin_of, &self.catalog.accounts);
         let mut sources = BTreeSet::from_iter(self.backups.recovered_from());
-        sources.insert(self.backups.registry.restores()?.predecessor);
+        sources.insert(restores.predecessor);
         // Older versions record a restore only in its keyspaces.
         let origins = contents.keyspaces.values().map(|it| &*it.restored_from);
         sources.extend(origins.filter_map(predecessor_in).map(str::to_owned));
@@ -131,6 +136,29 @@ impl<'a> Draft<'a> {
     }
 }
 
+/// Returns what the cluster lacks because a restore is unfinished. A keyspace that waits for its replacement is whole.
+fn unrestored<'a>(
+    restores: &RestoreLog,
+    origin_of: impl Fn(&str) -> Option<&'a str>,
+    accounts: &BackupAccounts,
+) -> Vec<String> {
+    let users: BTreeSet<_> = accounts.users.iter().map(|it| &it.name).collect();
+    let mut names = BTreeSet::new();
+    for restore in restores.unfinished() {
+        for step in restore.steps.iter().filter(|it| it.kept_as.is_empty()) {
+            if origin_of(&step.target) != Some(step.origin.as_str()) {
+                names.insert(step.target.as_str());
+            }
+        }
+        let lacks_user = restore.new_users.iter().any(|it| !users.contains(it));
+        let is_still_open = restore.was_protected() && !accounts.is_enabled;
+        if lacks_user || is_still_open && !restore.new_users.is_empty() {
+            names.insert(SYSTEM);
+        }
+    }
+    names.into_iter().map(str::to_owned).collect()
+}
+
 fn local_revision(backups: &Backups, entry: &Entry) -> Option<i64> {
     let group = backups.keyspaces.by_id(entry.group_id)?;
     Some(group.read().0.revisions.current)
@@ -150,9 +178,43 @@ fn reached(entry: &Entry, state: &KeyspaceState) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_proto::v1::BackupState;
+    use holdfast_proto::v1::{
+        BackupState, RestoreRecord,
+        backup_accounts::User,
+        restore_record::{State, Step},
+    };
 
     use super::*;
+
+    #[test]
+    fn a_catalog_names_what_an_unfinished_restore_has_not_brought_yet() {
+        let steps = [("loaded", ""), ("missing", ""), ("serving", "kept")];
+        let steps = steps.map(|(target, kept_as)| Step {
+            target: target.into(),
+            kept_as: kept_as.into(),
+            origin: "backup".into(),
+            ..Step::default()
+        });
+        let mut log = RestoreLog::default();
+        log.restores.push(RestoreRecord {
+            steps: steps.into(),
+            new_users: vec!["root".into()],
+            was_protected: Some(true),
+            ..RestoreRecord::default()
+        });
+        let origin_of = |name: &str| (name == "loaded").then_some("backup");
+        let mut accounts = BackupAccounts::default();
+        assert_eq!(unrestored(&log, origin_of, &accounts), ["missing", SYSTEM]);
+        accounts.users.push(User {
+            name: "root".into(),
+            ..User::default()
+        });
+        assert_eq!(unrestored(&log, origin_of, &accounts), ["missing", SYSTEM]);
+        accounts.is_enabled = true;
+        assert_eq!(unrestored(&log, origin_of, &accounts), ["missing"]);
+        log.restores[0].set_state(State::GivenUp);
+        assert!(unrestored(&log, origin_of, &accounts).is_empty());
+    }
 
     #[test]
     fn a_catalog_demands_only_what_was_archived_but_never_calls_data_empty() {

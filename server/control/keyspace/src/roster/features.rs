@@ -22,6 +22,8 @@ pub const REVISION_TIMES: &str = "revision-times";
 pub const UNDO: &str = "undo";
 /// The feature that allows storing large values apart from their keys, which raises the format of each data directory.
 pub const VALUE_FILES: &str = holdfast_proto::roster::VALUE_FILES_FEATURE;
+/// The feature that allows rights of roles. An older node would drop them with its next change of a user or a role.
+pub const RIGHTS: &str = "rights";
 
 /// The cluster has used authentication. The first `auth enable` sets it, so it is not in [`ALL`].
 ///
@@ -45,6 +47,7 @@ pub const ALL: &[(&str, &str)] = &[
     (REVISION_TIMES, "the log has the time of each revision"),
     (UNDO, "a restore keeps the keyspace that it replaces"),
     (VALUE_FILES, "large values are stored apart from their keys"),
+    (RIGHTS, "a role can have rights below root"),
 ];
 
 /// The state machine version of the last release without the feature `restore`.

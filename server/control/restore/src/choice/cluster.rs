@@ -9,7 +9,7 @@ use holdfast_backup::{
 };
 
 use super::manifest::{Listing, Manifest};
-use crate::{Error, Live, Request, Users, limits::CLOCK_SKEW_MS_MAX};
+use crate::{Error, Live, Request, Users, limits::CLOCK_SKEW_MS_MAX, live::ROOT};
 
 pub(super) struct Clusters<'a, 'b> {
     pub listing: &'a Listing,
@@ -109,10 +109,22 @@ impl<'a> Clusters<'a, '_> {
         let (request, live) = (self.request, self.live);
         let only_adds = request.is_whole() && request.at == At::Latest && !request.replace;
         // What this cluster has deleted since must not come back.
-        let may_revive_users = request.users.are_required() && live.has_own_users();
+        let may_revive_users = if live.has_own_users() {
+            request.users.are_required()
+        } else {
+            request.users != Users::No && self.has_other_users_than(source)
+        };
         let mut histories = self.listing[own].outlines();
         let has_dropped = histories.any(|(name, it)| live.writer_of(name, &it.id).is_none());
         only_adds && live.descends_from(source) && !may_revive_users && !has_dropped
+    }
+
+    /// Returns whether this cluster has users besides `root`, and they or the roles differ from the last ones of `source`.
+    fn has_other_users_than(&self, source: &str) -> bool {
+        let own = &self.live.accounts;
+        let saved = self.listing[source].catalog.as_ref().map(|it| &it.accounts);
+        own.users.iter().any(|it| it.name != ROOT)
+            && saved.is_some_and(|it| it.users != own.users || it.roles != own.roles)
     }
 
     /// Returns whether another cluster cannot be meant, given that this one has the wanted state too.

@@ -3,7 +3,7 @@
 //! One cluster has several histories of a name after a restore, a drop, or a rollback of its disks.
 
 use holdfast_backup::{
-    archive::{At, Coverage, Outline, group_of},
+    archive::{At, Complete, Coverage, Outline, group_of},
     time,
 };
 
@@ -113,9 +113,22 @@ impl<'a> Search<'a, '_> {
         ))
     }
 
+    /// Returns what a history has of the wanted point. A note that a fast clock has dated in the future proves nothing.
+    fn coverage(&self, outline: &Outline) -> Coverage {
+        let rests_on_note = outline.coverage == Coverage::Exact
+            && matches!(self.request.at, At::Time(time_ms) if outline.newest.time_ms < time_ms);
+        if rests_on_note && outline.active_ms > self.live.now_ms + CLOCK_SKEW_MS_MAX {
+            return Coverage::Until(Complete {
+                revision: outline.reach.readable,
+                time_ms: outline.newest.time_ms,
+            });
+        }
+        outline.coverage
+    }
+
     /// Returns the point to read from a history, and a remark if that is earlier than the wanted one.
     pub fn point(&self, outline: &Outline) -> Result<(At, Option<String>), Error> {
-        let Coverage::Until(known) = outline.coverage else {
+        let Coverage::Until(known) = self.coverage(outline) else {
             return Ok((self.request.at, None));
         };
         let writer = self.live.writer_of(self.keyspace, &outline.id);

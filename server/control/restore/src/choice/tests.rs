@@ -1,7 +1,7 @@
 //! One test for each kind of archive from which a restore could take the wrong state. Times are in seconds.
 
 use holdfast_backup::archive::{Complete, Object, Reach, catalog::Catalog, cluster_of, group_of};
-use holdfast_proto::v1::{BackupManifest, Keyspace};
+use holdfast_proto::v1::{BackupManifest, Keyspace, backup_accounts::User};
 
 use super::*;
 use crate::{LiveKeyspace, live::origin};
@@ -318,6 +318,27 @@ fn keys_do_not_come_back_under_users_that_are_older_than_they_are() {
 }
 
 #[test]
+fn a_time_before_the_late_upload_of_a_change_of_users_gets_a_warning() {
+    let request = Request {
+        at: at(50).at,
+        ..all()
+    };
+    let mut listing = listing(&[("a-2", 10, 100)], request.at);
+    add_catalog(&mut listing, 20, ("orders", "a-2", 2)).is_followed = true;
+    let live = new_cluster();
+    for (users_written_at, expected) in [(0, &[][..]), (7, &[USERS_IN_DOUBT])] {
+        let header = BackupHeader {
+            time_ms: 49_000,
+            users_written_at,
+            ..BackupHeader::default()
+        };
+        let mut choice = choose(&listing, &live, &request).unwrap();
+        choice.check_header(&header).unwrap();
+        assert_eq!(choice.warnings, expected);
+    }
+}
+
+#[test]
 fn the_users_are_those_of_the_cluster_that_lived_at_that_time() {
     let live = writing("own-3", &origin("lost-2", 7));
     for (seconds, cluster) in [(50, "lost"), (250, "own")] {
@@ -370,4 +391,44 @@ fn a_keyspace_that_was_never_loaded_does_not_hide_its_source() {
     assert_eq!(outcome(&listing, &live, &newest()), "?");
     live.keyspaces.get_mut("orders").unwrap().revision = Some(1);
     assert_eq!(outcome(&listing, &live, &newest()), "lost-2");
+}
+
+#[test]
+fn a_cluster_that_was_lost_during_its_restore_does_not_count_as_whole() {
+    let mut listing = listing(&[("lost-2", 10, 100)], At::Latest);
+    let catalog = &mut add_catalog(&mut listing, 50, ("orders", "lost-2", 2)).catalog;
+    let facts = catalog.as_mut().unwrap().manifest.as_mut().unwrap();
+    facts.unrestored = vec!["stock".into()];
+    assert!(outcome(&listing, &new_cluster(), &all()).contains(r#"restore of ["stock"]"#));
+    assert_eq!(outcome(&listing, &new_cluster(), &newest()), "lost-2");
+}
+
+#[test]
+fn a_note_from_the_future_does_not_prove_a_time() {
+    let (request, live) = (at(200), writing("a-2", ""));
+    let noted_at = |active_ms| {
+        let mut listing = listing(&[("a-2", 10, 100)], request.at);
+        let histories = &mut listing.get_mut("a").unwrap().histories;
+        let outline = &mut histories.get_mut("orders").unwrap()[0];
+        (outline.coverage, outline.active_ms) = (Coverage::Exact, active_ms);
+        outcome(&listing, &live, &request)
+    };
+    assert_eq!(noted_at(live.now_ms), "a-2");
+    assert!(noted_at(2 * live.now_ms).contains("complete only up to"));
+}
+
+#[test]
+fn a_successor_without_authentication_does_not_get_a_revoked_role_back() {
+    let mut listing = listing(&[("a-2", 10, 100), ("b-3", 200, 300)], At::Latest);
+    let mut live = writing("b-3", &origin("a-2", LAST_REVISION));
+    live.accounts.users.push(User {
+        name: "ann".into(),
+        roles: vec!["root".into()],
+        ..User::default()
+    });
+    let manifest = add_catalog(&mut listing, 50, ("orders", "a-2", LAST_REVISION));
+    manifest.catalog.as_mut().unwrap().accounts = live.accounts.clone();
+    assert_eq!(outcome(&listing, &live, &all()), "a-2");
+    live.accounts.users[0].roles.clear();
+    assert_eq!(outcome(&listing, &live, &all()), "?");
 }

@@ -14,6 +14,8 @@ use holdfast_proto::v1::KeyspaceSettings;
 /// The catalogs of each cluster, the newest first. Each is read at most once.
 pub(super) struct LaterSettings<'a> {
     archive: &'a Archive,
+    /// The keyspaces whose last settings may be in a missing catalog, each with its number.
+    pub missing: Vec<(String, u64)>,
     clusters: BTreeMap<String, Vec<(Version, Option<Catalog>)>>,
 }
 
@@ -36,6 +38,7 @@ impl<'a> LaterSettings<'a> {
     pub fn new(archive: &'a Archive) -> Self {
         Self {
             archive,
+            missing: Vec::new(),
             clusters: BTreeMap::new(),
         }
     }
@@ -55,6 +58,7 @@ impl<'a> LaterSettings<'a> {
                 .insert(cluster.to_owned(), versions.map(|it| (it, None)).collect());
         }
         let mut found = Found::default();
+        let (mut next_number, mut gap) = (0, None);
         for (version, catalog) in self.clusters.get_mut(cluster).into_iter().flatten() {
             if catalog.is_none() {
                 *catalog = Some(match catalogs.read(version).await {
@@ -63,9 +67,13 @@ impl<'a> LaterSettings<'a> {
                     read => read.unwrap_or_default(),
                 });
             }
+            let gap_after = (version.number + 1 < next_number).then_some(version.number + 1);
+            (next_number, gap) = (version.number, gap_after.or(gap));
             match catalog.as_ref().and_then(|it| it.keyspaces.get(name)) {
                 Some(entry) if entry.may_be_of(group) => {
                     found.of_group = Some(entry.settings.clone());
+                    // The group had ended before any later gap.
+                    gap = gap_after;
                     break;
                 }
                 Some(entry) if entry.group_id > group => {
@@ -79,6 +87,44 @@ impl<'a> LaterSettings<'a> {
                 break;
             }
         }
+        self.missing
+            .extend(gap.map(|number| (name.to_owned(), number)));
         Ok(found)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_backup::encryption::Recipients;
+
+    use super::*;
+
+    /// Catalogs 1 and 2 have the keyspace, and the later ones do not. Returns the missing one that matters.
+    async fn missing_among(numbers: &[u64]) -> Option<u64> {
+        let archive = Archive::in_memory();
+        let (catalogs, plain) = (archive.catalogs("a"), Recipients::default());
+        for &number in numbers {
+            let mut catalog = Catalog::default();
+            if number <= 2 {
+                catalog
+                    .keyspaces
+                    .entry("orders".into())
+                    .or_default()
+                    .group_id = 3;
+            }
+            catalogs
+                .write(number, number, &catalog, &plain)
+                .await
+                .unwrap();
+        }
+        let mut later = LaterSettings::new(&archive);
+        later.of("a", "orders", 3, 0).await.unwrap();
+        later.missing.pop().map(|it| it.1)
+    }
+
+    #[tokio::test]
+    async fn a_missing_catalog_matters_if_it_can_have_the_last_settings() {
+        assert_eq!(missing_among(&[1, 3, 4]).await, Some(2));
+        assert_eq!(missing_among(&[2, 3, 5]).await, None);
     }
 }

@@ -2,54 +2,70 @@
 
 #![allow(clippy::unwrap_used, reason = "all of this program is a test")]
 
+mod calls;
 mod cluster;
+mod keys;
 mod model;
 mod simulated;
+mod writer;
 
-use std::ops::Range;
+use std::{collections::BTreeMap, ops::Range};
 
 use self::{
-    model::{Tally, play},
+    calls::Call,
+    model::{play, tally::Tally},
     simulated::{Simulated, Without},
 };
 
 async fn assert_all_hold(seeds: Range<u64>) {
     let (mut sum, mut faults) = (Tally::default(), Vec::new());
+    let mut kills = BTreeMap::<Call, usize>::new();
     for seed in seeds.clone() {
-        let tally = play(&mut Simulated::new(seed, None), seed).await;
-        let tally = tally
-            .map_err(|fault| faults.push(fault))
-            .unwrap_or_default();
-        sum.restored += tally.restored;
-        sum.refused += tally.refused;
-        sum.undone += tally.undone;
-        sum.undeleted += tally.undeleted;
+        let mut system = Simulated::new(seed, None);
+        match play(&mut system, seed).await {
+            Ok(tally) => sum.add_sequence(&tally),
+            Err(fault) => faults.push(fault),
+        }
+        for call in system.killed_after {
+            *kills.entry(call).or_default() += 1;
+        }
     }
-    println!("{sum:?}");
+    println!("{sum:?}\nkilled after {kills:?}");
     faults.sort_by_key(String::len);
-    let shortest = faults
-        .iter()
-        .take(3)
-        .cloned()
-        .collect::<Vec<_>>()
-        .join("\n");
+    for fault in &faults {
+        println!("{}", fault.lines().next().unwrap());
+    }
     assert!(
         faults.is_empty(),
-        "{} have failed:\n{shortest}",
-        faults.len()
+        "{} have failed. The shortest is {}",
+        faults.len(),
+        faults[0]
     );
-    // The rules would also hold if nearly nothing were restored.
-    let rarest = sum
-        .restored
-        .min(sum.refused)
-        .min(sum.undone)
-        .min(sum.undeleted);
-    assert!(rarest > seeds.count() / 20, "{sum:?}");
+    sum.assert_has_each_kind();
+    let wanted = seeds.count() / 50;
+    for call in [
+        Call::Record,
+        Call::Begin,
+        Call::Load,
+        Call::Finish,
+        Call::Switch,
+        Call::Import,
+        Call::End,
+    ] {
+        let count = kills.get(&call).copied().unwrap_or(0);
+        assert!(
+            count >= wanted,
+            "too few restores were killed after {call:?}"
+        );
+    }
 }
 
+/// `HOLDFAST_TEST_RESTORES=FIRST..END` selects the seeds.
 #[tokio::test]
 async fn each_restore_gives_what_its_plan_names_or_changes_nothing() {
-    assert_all_hold(0..200).await;
+    let seeds = std::env::var("HOLDFAST_TEST_RESTORES").unwrap_or_else(|_| "0..150".into());
+    let (first, end) = seeds.split_once("..").expect("FIRST..END");
+    assert_all_hold(first.parse().unwrap()..end.parse().unwrap()).await;
 }
 
 #[tokio::test]
@@ -61,6 +77,9 @@ async fn the_model_notices_each_safeguard_that_is_taken_out() {
         (Without::LimitOnZones, "a limit on zones was lifted"),
         (Without::LimitOnRoles, "an existing user has gained a role"),
         (Without::WayBack, "replaced data was not kept"),
+        (Without::Manifest, "a keyspace was left out"),
+        (Without::Record, "the status shows no unfinished restore"),
+        (Without::Successors, "passed over the writes of a successor"),
     ];
     'faults: for (without, fault) in faults {
         for seed in 0..500 {

@@ -1,21 +1,30 @@
-//! Simulated clusters around an archive in memory. The archive's format, the plan and the load are the real ones.
+//! Simulated clusters around an archive in memory. The archive's format, the plan, the record and the load are the real
+//! ones.
+
+use std::sync::Arc;
 
 use futures_util::stream;
 use holdfast_backup::{
     Source,
     archive::{Archive, cluster_of},
 };
-use holdfast_proto::v1::backup_accounts::{Role, User};
 use holdfast_restore::{
-    Addition, Live, LiveKeyspace, Plan, Request, Users, decide, load,
-    survey::{self, Survey},
+    Live, LiveKeyspace, Request, Users,
+    operation::{Operation, Origin},
     undelete::{self, Span},
 };
+use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
-    cluster::{Cluster, Shared},
-    model::system::{Change, State, Step, Store, System, Told, roles_of_users},
+    calls::{Call, Program},
+    cluster::Cluster,
+    keys::Keys,
+    model::system::{
+        Change, Command, LACKS_CATALOG, Outcome, Run, State, Step, Stopped, Store, System, Told,
+        ZONES, roles_of_users,
+    },
+    writer::{Writer, snapshot},
 };
 
 /// A safeguard that a test takes out, to show that the model notices.
@@ -31,12 +40,22 @@ pub enum Without {
     WayBack,
     /// A write gets the time of its upload.
     TimesInLog,
+    /// A copy that lacks something is restored as far as it goes.
+    Manifest,
+    /// A restore is not recorded in the cluster.
+    Record,
+    /// `--restore-from` takes a cluster that has a successor.
+    Successors,
 }
 
 pub struct Simulated {
+    /// The last call of each interrupted restore.
+    pub killed_after: Vec<Call>,
     archive: Archive,
+    copy: Archive,
+    keys: Keys,
     store: Store,
-    clusters: Vec<Shared>,
+    clusters: Vec<Arc<Mutex<Cluster>>>,
     now_ms: u64,
     rng: StdRng,
     without: Option<Without>,
@@ -45,23 +64,25 @@ pub struct Simulated {
 impl Simulated {
     pub fn new(seed: u64, without: Option<Without>) -> Self {
         Self {
+            killed_after: Vec::new(),
             archive: Archive::in_memory(),
+            copy: Archive::in_memory(),
+            keys: Keys::default(),
             store: Store::Working,
             clusters: Vec::new(),
-            now_ms: 1_000_000,
+            now_ms: 10_000_000,
             rng: StdRng::seed_from_u64(!seed),
             without,
         }
     }
 
-    fn start(&mut self, mut cluster: Cluster) {
+    fn add(&mut self, mut cluster: Cluster) {
         cluster.id = format!("{:016x}", self.rng.random::<u64>());
-        self.clusters
-            .push(Shared(parking_lot::Mutex::new(cluster).into()));
+        self.clusters.push(Arc::new(Mutex::new(cluster)));
     }
 
     fn live(&self, cluster: usize) -> Live {
-        let cluster = self.clusters[cluster].0.lock();
+        let cluster = self.clusters[cluster].lock();
         let keyspaces = cluster.groups.iter().map(|(name, group)| {
             let keyspace = LiveKeyspace {
                 record: group.record.clone(),
@@ -77,14 +98,26 @@ impl Simulated {
             accounts: cluster.accounts.clone(),
             has_always_been_open: true,
             can_keep_replaced: true,
+            zones: ZONES.map(Into::into).into(),
+            ..Live::default()
         }
     }
 
-    fn readable_archive(&self) -> Result<&Archive, String> {
-        match self.store {
-            Store::Down => Err("the store is down".into()),
-            Store::Working | Store::Full => Ok(&self.archive),
+    fn archive_for(&self, command: &Command) -> Result<Archive, String> {
+        if self.store == Store::Down {
+            return Err("the store is down".into());
         }
+        let archive = if command.reads_copy {
+            &self.copy
+        } else {
+            &self.archive
+        };
+        let keys = if command.lacks_old_keys {
+            &self.keys.newest
+        } else {
+            &self.keys.all
+        };
+        Ok(archive.clone().with_identities(keys.clone()))
     }
 
     async fn weakened(&self, mut request: Request) -> Request {
@@ -92,6 +125,8 @@ impl Simulated {
             Some(Without::Coverage) => request.allow_earlier = true,
             Some(Without::LimitOnZones) => request.lift_zones = true,
             Some(Without::LimitOnRoles) => request.grant_existing = true,
+            Some(Without::Manifest) => request.allow_incomplete = true,
+            Some(Without::Successors) => request.is_first = false,
             Some(Without::WayBack) => request.no_undo = true,
             Some(Without::ChoiceOfHistory) if request.history.is_empty() => {
                 let (name, mut ends) =
@@ -109,51 +144,77 @@ impl Simulated {
         request
     }
 
-    async fn run(&self, cluster: usize, survey: Survey, request: &Request) -> Result<Told, String> {
-        let plan =
-            decide(&survey.backup, &self.live(cluster), request).map_err(|it| it.to_string())?;
-        let cluster = &self.clusters[cluster];
-        load::run(&plan, &survey.sources, cluster, &mut |_| {})
+    async fn plan(
+        &self,
+        program: &Program,
+        live: &Live,
+        command: &Command,
+    ) -> Result<Operation, String> {
+        let planned = if let Some(argument) = &command.undo {
+            let open = &|name: &str| {
+                let bytes = snapshot(program.cluster.lock().group(name), live.now_ms, 0);
+                Source::streamed(move || stream::iter([Ok(bytes.clone())]))
+            };
+            let names = &Vec::from_iter(argument.split(',').map(str::to_owned));
+            let request = Request {
+                replace: true,
+                users: Users::No,
+                ..Request::default()
+            };
+            Operation::plan(
+                program,
+                Origin::Kept { names, open },
+                live,
+                &request,
+                &mut |_| {},
+            )
             .await
-            .unwrap();
-        for addition in &plan.import.additions {
-            match addition {
-                Addition::Role { role } => add_role(&mut cluster.0.lock(), role),
-                Addition::User { user, .. } => drop(add_user(&mut cluster.0.lock(), user)),
-                Addition::Grant { user, role } => add_user(&mut cluster.0.lock(), user)
-                    .roles
-                    .push(role.clone()),
-                other => panic!("no user of the model has that: {other}"),
-            }
+        } else {
+            let origin = Origin::Archive {
+                archive: &self.archive_for(command)?,
+                location: "memory",
+            };
+            let request = self.weakened(command.request.clone()).await;
+            Operation::plan(program, origin, live, &request, &mut |_| {}).await
+        };
+        planned.map_err(|it| it.to_string())
+    }
+
+    async fn run(&mut self, cluster: usize, command: &Command, run: Run) -> Outcome {
+        self.now_ms += 1;
+        let calls = match run {
+            Run::StopAt(calls) => calls,
+            Run::Dry | Run::Whole => usize::MAX,
+        };
+        let program = Program {
+            cluster: self.clusters[cluster].clone(),
+            has_records: self.without != Some(Without::Record),
+            life: Mutex::new(Ok(calls)),
+        };
+        let planned = self.plan(&program, &self.live(cluster), command).await;
+        let mut operation = planned.map_err(Stopped::Refused)?;
+        if run == Run::Dry {
+            return Ok(told(operation));
         }
-        Ok(told(plan))
+        let ended = operation.run(&program, &mut |_| {}).await;
+        if let Err(call) = program.life.into_inner() {
+            self.killed_after.push(call);
+            return Err(Stopped::Interrupted);
+        }
+        ended.expect("only an interruption stops a checked plan");
+        Ok(told(operation))
     }
 }
 
-fn add_role(cluster: &mut Cluster, name: &str) {
-    let roles = &mut cluster.accounts.roles;
-    if !roles.iter().any(|it| it.name == name) {
-        roles.push(Role {
-            name: name.to_owned(),
-            ..Role::default()
-        });
-    }
-}
-
-/// Adds a user if it is missing, and returns it.
-fn add_user<'a>(cluster: &'a mut Cluster, name: &str) -> &'a mut User {
-    let users = &mut cluster.accounts.users;
-    if !users.iter().any(|it| it.name == name) {
-        users.push(User {
-            name: name.to_owned(),
-            ..User::default()
-        });
-    }
-    users.iter_mut().find(|it| it.name == name).unwrap()
-}
-
-fn told(plan: Plan) -> Told {
+fn told(operation: Operation) -> Told {
+    let (undo, plan) = (operation.undo(), operation.plan);
     let steps = plan.steps.into_iter().map(|step| Step {
+        lacks_catalog: plan.warnings.iter().any(|it| it.contains(LACKS_CATALOG)),
+        differences: step
+            .differences()
+            .iter()
+            .map(|it| it.name.to_owned())
+            .collect(),
         target: step.saved.target,
         source: step.saved.contents.header.name,
         history: step.saved.history,
@@ -168,6 +229,7 @@ fn told(plan: Plan) -> Told {
             .collect(),
     });
     Told {
+        undo,
         steps: steps.collect(),
         already_restored: plan.already_restored.into_iter().map(|it| it.0).collect(),
         users: plan
@@ -180,25 +242,40 @@ fn told(plan: Plan) -> Told {
 }
 
 impl System for Simulated {
-    async fn found(&mut self) {
+    async fn prepare(&mut self) {
         let mut cluster = Cluster::default();
         cluster.create("default");
-        self.start(cluster);
+        self.add(cluster);
+    }
+
+    async fn start(&mut self, _: usize) {}
+
+    async fn start_from(
+        &mut self,
+        cluster: usize,
+        command: &Command,
+        run: Run,
+    ) -> Result<(), Stopped> {
+        let mut command = command.clone();
+        command.request.grant_existing = true;
+        self.run(cluster, &command, run).await.map(drop)
     }
 
     async fn start_copy(&mut self, of: usize, _: bool) {
-        let mut copy = self.clusters[of].0.lock().clone();
-        copy.catalog = Default::default();
+        let mut copy = self.clusters[of].lock().clone();
+        copy.written = Default::default();
+        copy.recovered_from = copy.id.clone();
         for group in copy.groups.values_mut() {
             group.archived = None;
         }
-        self.start(copy);
+        self.add(copy);
     }
 
     async fn lose(&mut self, _: usize) {}
 
     async fn change(&mut self, cluster: usize, change: Change) {
-        let (cluster, now_ms) = (&mut *self.clusters[cluster].0.lock(), self.now_ms);
+        let cluster = &mut *self.clusters[cluster].lock();
+        let now_ms = self.now_ms.saturating_add_signed(cluster.clock_offset_ms);
         match change {
             Change::Put(name, key, value) => cluster
                 .group(&name)
@@ -213,12 +290,12 @@ impl System for Simulated {
             }
             Change::Drop(name) => drop(cluster.groups.remove(&name)),
             Change::Grant(user, role) => {
-                add_role(cluster, &role);
-                add_user(cluster, &user).roles.push(role);
+                cluster.add_role(&role);
+                cluster.change_user(&user).roles.push(role);
             }
-            Change::Revoke(user, role) => add_user(cluster, &user).roles.retain(|it| *it != role),
+            Change::Revoke(user, role) => cluster.change_user(&user).roles.retain(|it| *it != role),
             // A new leader writes the catalog again.
-            Change::Restart => cluster.catalog.1 = None,
+            Change::Restart => cluster.written.catalog = None,
         }
     }
 
@@ -226,14 +303,47 @@ impl System for Simulated {
         self.store = store;
     }
 
-    async fn until_archived(&mut self, cluster: usize) {
-        let mut writer = std::mem::take(&mut *self.clusters[cluster].0.lock());
+    async fn set_clock(&mut self, cluster: usize, offset_ms: i64) {
+        self.clusters[cluster].lock().clock_offset_ms = offset_ms;
+    }
+
+    async fn change_key(&mut self) {
+        self.keys.change();
+        for cluster in &self.clusters {
+            for group in cluster.lock().groups.values_mut() {
+                group.has_old_key = true;
+            }
+        }
+    }
+
+    async fn archive(&self) -> Archive {
+        self.archive.clone().with_identities(self.keys.all.clone())
+    }
+
+    async fn copy_archive(&mut self, files: &[String]) -> Archive {
+        self.copy = self.archive.copy_in_memory(files).await.unwrap();
+        self.copy.clone().with_identities(self.keys.all.clone())
+    }
+
+    async fn until_archived(&mut self, number: usize) -> u64 {
+        let mut cluster = std::mem::take(&mut *self.clusters[number].lock());
         if self.without == Some(Without::TimesInLog) {
-            let unarchived = writer.groups.values_mut().flat_map(|it| &mut it.unarchived);
+            let unarchived = cluster
+                .groups
+                .values_mut()
+                .flat_map(|it| &mut it.unarchived);
             unarchived.for_each(|(mark, _)| mark.time_ms = self.now_ms);
         }
-        writer.archive(&self.archive, self.now_ms).await;
-        *self.clusters[cluster].0.lock() = writer;
+        let writer = Writer {
+            archive: &self.archive,
+            recipients: &self.keys.public,
+            now_ms: self.now_ms.saturating_add_signed(cluster.clock_offset_ms),
+            is_thorough: self.rng.random(),
+        };
+        writer.write(&mut cluster).await;
+        let catalog = cluster.written.number;
+        *self.clusters[number].lock() = cluster;
+        catalog
     }
 
     async fn quiet_time_ms(&mut self) -> u64 {
@@ -244,7 +354,7 @@ impl System for Simulated {
     }
 
     async fn look(&mut self, cluster: usize) -> State {
-        let cluster = self.clusters[cluster].0.lock();
+        let cluster = self.clusters[cluster].lock();
         let mut state = State {
             id: cluster.id.clone(),
             users: roles_of_users(&cluster.accounts),
@@ -261,54 +371,43 @@ impl System for Simulated {
         state
     }
 
-    async fn restore(&mut self, cluster: usize, request: &Request) -> Result<Told, String> {
-        let (request, live) = (self.weakened(request.clone()).await, self.live(cluster));
-        let survey =
-            survey::of_archive(self.readable_archive()?, &live, &request, &mut |_| {}).await;
-        self.run(cluster, survey.map_err(|it| it.to_string())?, &request)
-            .await
+    async fn shows_unfinished_restore(&mut self, cluster: usize) -> bool {
+        self.clusters[cluster].lock().restores.unfinished().count() > 0
     }
 
-    async fn undo(&mut self, cluster: usize, kept: &[String]) -> Result<Told, String> {
-        let open = |name: &str| {
-            let pieces = self.clusters[cluster]
-                .0
-                .lock()
-                .group(name)
-                .snapshot(self.now_ms);
-            Source::streamed(move || stream::iter(pieces.clone().into_iter().map(Ok)))
-        };
-        let survey = survey::of_kept(kept, &self.live(cluster), open, &mut |_| {}).await;
-        let request = Request {
-            replace: true,
-            users: Users::No,
-            ..Request::default()
-        };
-        self.run(cluster, survey.map_err(|it| it.to_string())?, &request)
-            .await
+    async fn restore(&mut self, cluster: usize, command: &Command, run: Run) -> Outcome {
+        let outcome = self.run(cluster, command, run).await;
+        // The backups of a half-restored cluster go on.
+        if matches!(outcome, Err(Stopped::Interrupted))
+            && self.store == Store::Working
+            && self.rng.random()
+        {
+            self.until_archived(cluster).await;
+        }
+        outcome
     }
 
     async fn undelete(
         &mut self,
         cluster: usize,
-        request: &Request,
+        command: &Command,
         old_values: bool,
     ) -> Result<(), String> {
         let span = Span {
-            request,
+            request: &command.request,
             prefix: b"",
             until: Default::default(),
             old_values,
         };
         let plan = undelete::plan(
-            self.readable_archive()?,
+            &self.archive_for(command)?,
             &self.live(cluster),
             &span,
             &mut |_| {},
         )
         .await;
         let plan = plan.map_err(|it| it.to_string())?;
-        let mut cluster = self.clusters[cluster].0.lock();
+        let mut cluster = self.clusters[cluster].lock();
         let group = cluster.group(&plan.keyspace);
         let missing = plan
             .keys

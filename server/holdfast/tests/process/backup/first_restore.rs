@@ -99,6 +99,24 @@ fn no_client_is_served_before_the_data_and_the_users_are_in() {
 }
 
 #[test]
+fn the_log_has_the_plan_of_each_of_many_similar_keyspaces() {
+    run(async |rng| {
+        let old = Cluster::start_of(rng, 1, |_| {}).await;
+        for number in 1..=4 {
+            try_ctl(&old, &format!("keyspace create shop-{number}"))
+                .await
+                .unwrap();
+        }
+        ctl(&old, "snapshot save all --all").await;
+        let file = old.dir().join("all").display().to_string();
+        let new = Cluster::start_of(rng, 1, |it| it.restore.from.clone_from(&file)).await;
+        new.until_logged(1, 0, &["keyspace restored"]).await;
+        let log = new.node(1).log();
+        assert_eq!(log.matches("  reaches ").count(), 5, "{log}");
+    });
+}
+
+#[test]
 fn a_snapshot_starts_a_cluster_but_never_replaces_the_data_of_one() {
     run(async |rng| {
         let mut cluster = Cluster::start_of(rng, 1, |_| {}).await;

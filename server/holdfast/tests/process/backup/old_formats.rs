@@ -1,11 +1,13 @@
 //! Recorded snapshots, archives and a data directory of the commits d88dfa2, 8d4d06a8 and 32f224f2 can still be read completely.
-//! `testdata/record-backups` recorded them.
+//! `testdata/record-backups` recorded them. Earlier releases had no backups.
 //!
 //! Each has two keyspaces with the same keys.
 
 use std::{fs, path::Path, process::Command};
 
 use holdfast_client::{Client, ErrorKind};
+use holdfast_testing::wait::holds_in;
+use tonic_health::pb::health_check_response::ServingStatus;
 
 use super::tool::{ctl, keys, put, warnings};
 use crate::harness::{Cluster, PATIENCE, run, until};
@@ -96,36 +98,79 @@ async fn assert_rights_of_ann(cluster: &Cluster) {
     assert!(matches!(refusal.kind(), ErrorKind::Denied(_)), "{refusal}");
 }
 
-/// Restores each backup of a recording into a new cluster, and checks it.
-fn backups_are_restored_whole(recording: &Recording) {
-    let backups = [
-        ("snapshot restore", "plain.backup", recording.plain_at),
-        (
-            "snapshot restore",
-            "encrypted.backup",
-            recording.encrypted_at,
-        ),
-        ("restore --all --from", "plain-archive", recording.plain_at),
-        (
-            "restore --all --from",
-            "encrypted-archive",
-            recording.encrypted_at,
-        ),
-    ];
+/// Returns the name of each backup in a recording, with the revision of `restored` before its last three writes.
+fn backups_of(recording: &Recording) -> [(&'static str, i64); 4] {
+    [
+        ("plain.backup", recording.plain_at),
+        ("encrypted.backup", recording.encrypted_at),
+        ("plain-archive", recording.plain_at),
+        ("encrypted-archive", recording.encrypted_at),
+    ]
+}
+
+/// Checks the users of a restored cluster, and returns a client with all rights.
+async fn assert_users(cluster: &Cluster, recording: &Recording) -> Client {
+    if !recording.has_users_in_backups {
+        return cluster.client(1).await;
+    }
+    assert_rights_of_ann(cluster).await;
+    sign_in(cluster, "root").await
+}
+
+/// Checks that a restore has said what an older backup lacks.
+fn assert_warnings(said: &str, name: &str, recording: &Recording) {
+    let lacks_users = said.contains("older version has no users");
+    assert_eq!(
+        lacks_users, !recording.has_users_in_backups,
+        "{name}: {said}"
+    );
+    let lacks_manifest = said.contains("cannot be checked");
+    assert_eq!(lacks_manifest, name.ends_with("-archive"), "{name}: {said}");
+}
+
+/// Starts a new cluster from each backup of a recording, and checks it.
+fn backups_start_a_cluster(recording: &Recording) {
     run(async |rng| {
-        for (command, name, restored_at) in backups {
+        for (name, restored_at) in backups_of(recording) {
+            let mut cluster = Cluster::new(rng, 1, |_| {});
+            unpack(&cluster, recording, &["backup.key", name]);
+            let dir = cluster.dir().to_owned();
+            let node = cluster.node_mut(1);
+            node.config.restore.from = dir.join(name).display().to_string();
+            node.config.restore.identity = dir.join("backup.key");
+            node.start();
+            until("the restored node serves", PATIENCE, async || {
+                let health = node.health("").await;
+                holds_in(matches!(health, Ok(ServingStatus::Serving)), health)
+            })
+            .await;
+            assert_whole(&assert_users(&cluster, recording).await, restored_at).await;
+            assert_warnings(&cluster.node(1).log(), name, recording);
+        }
+    });
+}
+
+/// Restores each backup of a recording into a new cluster with `holdfastctl`, and checks it.
+fn backups_are_restored_whole(recording: &Recording) {
+    run(async |rng| {
+        for (name, restored_at) in backups_of(recording) {
             let cluster = Cluster::start_of(rng, 1, |_| {}).await;
             unpack(&cluster, recording, &["backup.key", name]);
-            let said = warnings(&cluster, &format!("{command} {name} --identity backup.key")).await;
-            let (client, user) = if recording.has_users_in_backups {
-                assert_rights_of_ann(&cluster).await;
-                (sign_in(&cluster, "root").await, " --user root:secret")
+            let command = if name.ends_with("-archive") {
+                "restore --all --from"
             } else {
-                assert!(said.contains("older version has no users"), "{said}");
-                (cluster.client(1).await, "")
+                "snapshot restore"
             };
+            let said = warnings(&cluster, &format!("{command} {name} --identity backup.key")).await;
+            assert_warnings(&said, name, recording);
+            let client = assert_users(&cluster, recording).await;
             assert_whole(&client, restored_at).await;
             if name.ends_with("-archive") {
+                let user = if recording.has_users_in_backups {
+                    " --user root:secret"
+                } else {
+                    ""
+                };
                 let at = restored_at + 1;
                 let line =
                     format!("restore --keyspace restored --at {at} --as earlier --from {name}");
@@ -150,6 +195,11 @@ fn the_snapshots_and_archives_of_8d4d06a8_are_restored_with_their_users() {
 #[test]
 fn the_snapshots_and_archives_of_32f224f2_are_restored_with_their_users() {
     backups_are_restored_whole(&OF_32F224F2);
+}
+
+#[test]
+fn the_snapshots_and_archives_of_32f224f2_start_a_cluster() {
+    backups_start_a_cluster(&OF_32F224F2);
 }
 
 #[test]
@@ -195,4 +245,15 @@ fn directory_opens_whole(recording: &Recording) {
         ctl(&cluster, &format!("{restore} --at {plain_at}")).await;
         assert_eq!(listed(&root, "copy", 0).await, first);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_snapshots_and_archives_of_earlier_releases_start_a_cluster() {
+        backups_start_a_cluster(&D88DFA2);
+        backups_start_a_cluster(&OF_8D4D06A8);
+    }
 }

@@ -13,8 +13,8 @@ pub const S3_KEYS: [(&str, &str); 2] = [
     ("AWS_SECRET_ACCESS_KEY", "test-secret"),
 ];
 
-/// Runs `holdfastctl` with the arguments in `line`, in the cluster's directory.
-async fn output_of(cluster: &Cluster, line: &str) -> std::process::Output {
+/// Returns `holdfastctl` with the arguments in `line`, in the cluster's directory.
+pub fn command_of(cluster: &Cluster, line: &str) -> Command {
     let endpoints: Vec<_> = cluster.nodes.iter().map(|it| it.client_url()).collect();
     let mut command = Command::new(program("holdfastctl"));
     command
@@ -25,7 +25,11 @@ async fn output_of(cluster: &Cluster, line: &str) -> std::process::Output {
         .envs(S3_KEYS)
         .env("HOLDFAST_ENDPOINTS", endpoints.join(","))
         .kill_on_drop(true);
-    command.output().await.unwrap()
+    command
+}
+
+async fn output_of(cluster: &Cluster, line: &str) -> std::process::Output {
+    command_of(cluster, line).output().await.unwrap()
 }
 
 /// Runs a command that must succeed, and returns its standard error.

@@ -1,13 +1,19 @@
-//! The rules of a restore. The judge knows the state of each cluster at each moment, and nothing of the archive.
+//! The rules of a restore. The judge knows the state of each cluster at each moment. Of the archive, it knows only what
+//! the catalogs in a partial copy promise.
 
-use std::collections::BTreeSet;
+mod cluster;
+
+use std::rc::Rc;
 
 use holdfast_backup::archive::{At, cluster_of, group_of};
 use holdfast_restore::{Request, Users};
 
-use super::system::{Keys, Keyspace, Settings, State, Step, Store, Told};
+use super::{
+    copies::Partial,
+    system::{Keys, Keyspace, Settings, State, Step, Store, Told},
+};
 
-type Verdict = Result<(), String>;
+pub type Verdict = Result<(), String>;
 
 /// The state of all clusters between two moves.
 pub struct Moment {
@@ -18,13 +24,22 @@ pub struct Moment {
 /// The state of a cluster. A lost one keeps its last state.
 #[derive(Clone, Default)]
 pub struct Seen {
-    pub state: State,
+    pub state: Rc<State>,
     pub is_alive: bool,
     pub has_backups: bool,
     /// Whether the archive is known to have this state.
     pub is_archived: bool,
     /// Whether it has ever compacted a revision that the archive may have lacked.
     pub may_have_gap: bool,
+    /// The number of the catalog of its last archived state.
+    pub catalog: u64,
+    /// The number of the key for which it encrypts.
+    pub key: usize,
+    pub has_stepped_clock: bool,
+    /// The lost cluster of which it has last restored all keyspaces.
+    pub predecessor: Option<usize>,
+    /// Whether it has restored anything, or was recovered.
+    pub may_be_successor: bool,
 }
 
 impl Moment {
@@ -39,7 +54,7 @@ impl Moment {
     }
 }
 
-fn require(holds: bool, fault: &str) -> Verdict {
+pub fn require(holds: bool, fault: &str) -> Verdict {
     holds.then_some(()).ok_or_else(|| fault.to_owned())
 }
 
@@ -59,6 +74,10 @@ pub struct Judge<'a> {
     pub now: &'a [Seen],
     pub cluster: usize,
     pub store: Store,
+    /// The copy that the command reads instead of the archive.
+    pub copy: Option<&'a Partial>,
+    /// The number of the oldest key that the operator has.
+    pub oldest_key: usize,
 }
 
 impl Judge<'_> {
@@ -74,6 +93,16 @@ impl Judge<'_> {
         self.now.iter().position(|it| it.state.id == cluster_of(id))
     }
 
+    /// Returns whether a copy may lack the times that show a step of the clock.
+    fn hides_clock_step(&self, cluster: usize, at: At) -> bool {
+        let seen = &self.now[cluster];
+        matches!(at, At::Time(_))
+            && seen.has_stepped_clock
+            && self
+                .copy
+                .is_some_and(|it| it.lacks_files_of(&seen.state.id))
+    }
+
     pub fn refusal(&self, after: &State) -> Verdict {
         require_state(
             self.before(),
@@ -82,13 +111,12 @@ impl Judge<'_> {
         )
     }
 
-    pub fn restore(
-        &self,
-        request: &Request,
-        told: &Result<Told, String>,
-        after: &State,
-    ) -> Verdict {
-        let Ok(told) = told else {
+    pub fn restore(&self, request: &Request, told: Option<&Told>, after: &State) -> Verdict {
+        let Some(told) = told else {
+            require(
+                !self.must_bring_back(request),
+                "the healthy backup of a lost cluster was refused",
+            )?;
             require(!self.must_work(request), "a plain restore was refused")?;
             return self.refusal(after);
         };
@@ -109,7 +137,11 @@ impl Judge<'_> {
             )?;
             self.apply(step, keys, request, after, &mut expected)?;
         }
-        self.check_is_complete(request, told)?;
+        require(
+            request.keyspace.is_none() || told.steps.len() == 1,
+            "nothing was restored",
+        )?;
+        self.check_catalog(request, told, after)?;
         self.check_users(request, told, after)?;
         expected.users.clone_from(&after.users);
         require_state(&expected, after, "the cluster differs from the plan")
@@ -125,12 +157,10 @@ impl Judge<'_> {
             ..Request::default()
         };
         let mut expected = self.before().clone();
-        for (name, step) in kept.iter().zip(&told.steps) {
+        for name in kept {
             let (former_name, keys, settings) = &self.before().kept[name];
-            require(
-                step.target == *former_name,
-                "an undo has gone to another keyspace",
-            )?;
+            let step = told.steps.iter().find(|it| it.target == *former_name);
+            let step = step.ok_or("an undo has gone to another keyspace")?;
             self.apply(step, keys.clone(), &request, after, &mut expected)?;
             let now = &expected.keyspaces[former_name].settings;
             let is_back = now.owner == settings.owner && now.is_limited >= settings.is_limited;
@@ -183,7 +213,50 @@ impl Judge<'_> {
         let is_allowed = request.replace
             && request.users != Users::Also
             && (request.name.is_none() || request.lift_zones);
-        is_same && is_clear && is_proven && is_allowed
+        let is_readable = self.copy.is_none()
+            && moment
+                .clusters
+                .get(self.cluster)
+                .is_some_and(|it| it.key >= self.oldest_key);
+        is_same && is_clear && is_proven && is_allowed && is_readable && !seen.has_stepped_clock
+    }
+
+    /// Returns whether a new cluster asks for the newest state of a lost one, which the archive has.
+    fn must_bring_back(&self, request: &Request) -> bool {
+        let has_written = |it: &usize| *it != self.cluster && self.now[*it].has_backups;
+        let others = Vec::from_iter((0..self.now.len()).filter(has_written));
+        let source = match (request.history.first(), &others[..]) {
+            (Some(id), _) => self.cluster_with(id).unwrap(),
+            (None, [only]) => *only,
+            (None, _) => return false,
+        };
+        let (lost, before) = (&self.now[source], self.before());
+        let is_new = before.users.is_empty()
+            && before
+                .keyspaces
+                .values()
+                .all(|it| !it.has_data() && !it.has_settings)
+            && self
+                .moments
+                .iter()
+                .rev()
+                .nth(2)
+                .is_none_or(|it| it.clusters.len() <= self.cluster);
+        let is_plain =
+            request.keyspace.is_none() && request.at == At::Latest && request.users == Users::IfNew;
+        let is_healthy = !lost.is_alive
+            && lost.is_archived
+            && lost.state.keyspaces.values().any(Keyspace::has_data);
+        let is_readable =
+            self.store != Store::Down && self.copy.is_none() && lost.key >= self.oldest_key;
+        // Only a catalog that can be read shows that another cluster is no successor.
+        let may_follow =
+            |it: &Seen| it.may_be_successor || !it.is_archived || it.key < self.oldest_key;
+        let may_wait = request.is_first
+            && others
+                .iter()
+                .any(|it| *it != source && may_follow(&self.now[*it]));
+        is_new && is_plain && is_healthy && is_readable && !may_wait
     }
 
     /// Checks that a step reads what was asked for. Returns the keys that its source had at its revision.
@@ -242,12 +315,25 @@ impl Judge<'_> {
                 .filter_map(|it| it.archived(cluster, &step.source))
                 .any(|it| request.at == At::Latest || request.at == At::Revision(it.revision)),
         };
-        let mut others = (0..self.now.len()).filter(|it| *it != source);
+        let is_visible = |it: &usize| {
+            self.copy
+                .is_none_or(|copy| !copy.lacks_files_of(&self.now[*it].state.id))
+        };
+        let mut others = (0..self.now.len())
+            .filter(|it| *it != source)
+            .filter(is_visible);
         let is_clear = source == self.cluster || !others.any(can_be_meant);
         require(
             is_clear,
             "the restore has guessed among the histories of several clusters",
         )
+    }
+
+    /// Returns the group and the revision that the newest catalog in the copy names for a written keyspace.
+    fn promised(&self, source: usize, keyspace: &str) -> Option<(u64, i64)> {
+        let (_, catalog) = self.copy?.catalogs.get(&self.now[source].state.id)?;
+        let entry = catalog.keyspaces.get(keyspace)?;
+        (entry.revision > 0).then_some((entry.group_id, entry.revision))
     }
 
     fn check_point(
@@ -260,6 +346,7 @@ impl Judge<'_> {
         let point_of = |it: &Keyspace| (it.group, it.revision);
         let is_reached = match (request.at, self.moment(request.at)) {
             (At::Revision(revision), _) => step.revision == revision,
+            (_, None) if self.copy.is_some() => self.promised(source, &step.source) <= Some(point),
             (_, None) => {
                 let archived = self
                     .moments
@@ -267,13 +354,12 @@ impl Judge<'_> {
                     .filter_map(|it| it.archived(source, &step.source));
                 archived.map(point_of).max() <= Some(point)
             }
+            (at, _) if self.hides_clock_step(source, at) => true,
             (_, Some(moment)) => {
                 let then = moment.keyspace(source, &step.source).map(point_of);
                 match &step.note {
                     None => then == Some(point),
-                    Some(note) if note.contains("dropped") => {
-                        request.keyspace.is_none() && then.is_none_or(|it| it.0 != point.0)
-                    }
+                    Some(note) if note.contains("dropped") => then.is_none_or(|it| it.0 != point.0),
                     Some(_) => request.allow_earlier && then.is_none_or(|it| point <= it),
                 }
             }
@@ -296,29 +382,32 @@ impl Judge<'_> {
             let keyspace = moment
                 .keyspace(source, &step.source)
                 .filter(|it| it.group == group)?;
-            Some((
-                moment.clusters[source].is_archived,
-                keyspace.settings.clone(),
-            ))
+            Some((self.has_catalog(moment, source), keyspace.settings.clone()))
         };
         // The archive may or may not have a change since the last state that it is known to have.
         let mut latest = self.moments.iter().rev().filter_map(of_group);
         let last = latest.find(|(is_archived, it)| *is_archived || !it.is_limited);
         let was_limited = last.is_some_and(|(_, it)| it.is_limited);
-        require(
-            settings.is_limited || !was_limited || request.lift_zones,
-            "a limit on zones was lifted",
-        )?;
-
         let present = self.before().keyspaces.get(&step.target);
         let has_own = present.is_some_and(|it| it.has_settings);
-        match self.moment(request.at).and_then(of_group) {
-            Some((true, then)) if !has_own && !request.default_settings => require(
-                settings.owner == then.owner,
-                "the settings are of another time",
-            ),
-            _ => Ok(()),
+        // The nodes can satisfy all settings. So a flag has nothing to override, except for those of the target.
+        require(
+            settings.is_limited || !was_limited || (request.lift_zones && has_own),
+            "a limit on zones was lifted",
+        )?;
+        let Some((true, then)) = self.moment(request.at).and_then(of_group) else {
+            return Ok(());
+        };
+        // The keys of one keyspace can be restored without a catalog.
+        let is_warned = step.lacks_catalog && request.keyspace.is_some() && self.copy.is_some();
+        if settings.owner == then.owner || is_warned || self.hides_clock_step(source, request.at) {
+            return Ok(());
         }
+        require(has_own, "the settings are not those of that time")?;
+        require(
+            step.differences.iter().any(|it| it == "owner"),
+            "the plan does not name a setting that differs from the backup's",
+        )
     }
 
     /// Makes in `expected` the changes that a step names, and checks that the request allows them.
@@ -384,59 +473,5 @@ impl Judge<'_> {
         };
         expected.keyspaces.insert(step.target.clone(), keyspace);
         Ok(())
-    }
-
-    /// A restore of all keyspaces leaves out none that the archive has for its moment.
-    fn check_is_complete(&self, request: &Request, told: &Told) -> Verdict {
-        if request.keyspace.is_some() {
-            return require(told.steps.len() == 1, "nothing was restored");
-        }
-        let source = told
-            .steps
-            .iter()
-            .find_map(|it| self.cluster_with(it.history.as_ref()?));
-        let (Some(moment), Some(source)) = (self.moment(request.at), source) else {
-            return Ok(());
-        };
-        let is_restored = |name: &String| {
-            told.already_restored.contains(name) || told.steps.iter().any(|it| it.target == *name)
-        };
-        let names = moment
-            .clusters
-            .get(source)
-            .into_iter()
-            .flat_map(|it| it.state.keyspaces.keys());
-        let mut wanted = names.filter(|name| moment.archived(source, name).is_some());
-        require(wanted.all(is_restored), "a keyspace was left out")
-    }
-
-    fn check_users(&self, request: &Request, told: &Told, after: &State) -> Verdict {
-        let (before, mut lines) = (&self.before().users, BTreeSet::new());
-        for (user, roles) in &after.users {
-            let held = before.get(user).cloned().unwrap_or_else(|| {
-                lines.insert(format!("user {user:?} is added"));
-                BTreeSet::new()
-            });
-            for role in roles.difference(&held) {
-                let may_gain =
-                    request.grant_existing || !before.contains_key(user) || held.contains("root");
-                require(may_gain, "an existing user has gained a role")?;
-                lines.insert(format!("user {user:?} gains the role {role:?}"));
-            }
-        }
-        let is_kept = |(user, roles): (_, &BTreeSet<_>)| {
-            after.users.get(user).is_some_and(|it| roles.is_subset(it))
-        };
-        require(before.iter().all(is_kept), "a user has lost a role")?;
-        require(
-            lines.is_empty() || request.users != Users::No,
-            "--no-users was ignored",
-        )?;
-        let named = told
-            .users
-            .iter()
-            .filter(|it| it.starts_with("user "))
-            .cloned();
-        require(lines == named.collect(), "the users differ from the plan")
     }
 }

@@ -2,29 +2,28 @@
 //!
 //! The tests of this crate play it against simulated clusters, and the process tests against real ones.
 
+mod commands;
+mod copies;
 mod judge;
+mod losses;
 mod moves;
 pub mod system;
+pub mod tally;
 
-use holdfast_backup::archive::At;
-use holdfast_restore::Request;
+use std::rc::Rc;
+
 use rand::{RngExt, SeedableRng, rngs::StdRng, seq::IndexedRandom};
 
 use self::{
-    judge::{Judge, Moment, Seen},
-    system::{Change, Store, System},
+    copies::Partial,
+    judge::{Moment, Seen, Verdict},
+    system::{Change, State, Store, System},
+    tally::{Kind, Tally},
 };
 
 const MOVES: usize = 40;
-
-/// How the restores of a sequence have ended.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Tally {
-    pub restored: usize,
-    pub refused: usize,
-    pub undone: usize,
-    pub undeleted: usize,
-}
+/// Each is longer than the pause between two moves. A shorter step leaves the times in order, so nothing can notice it.
+const CLOCK_STEPS_MS: [i64; 4] = [-7_200_000, -600_000, 600_000, 7_200_000];
 
 /// Plays the sequence of a seed. An error names the broken rule, and the moves that led to it.
 pub async fn play(system: &mut impl System, seed: u64) -> Result<Tally, String> {
@@ -32,11 +31,17 @@ pub async fn play(system: &mut impl System, seed: u64) -> Result<Tally, String> 
         system,
         rng: StdRng::seed_from_u64(seed),
         store: Store::Working,
+        key: 0,
+        copy: None,
         clusters: Vec::new(),
         moments: Vec::new(),
         diary: Vec::new(),
         tally: Tally::default(),
     };
+    // Encryption is most of the cost of a sequence, so only some have it.
+    if player.rng.random_bool(0.15) {
+        player.change_key().await;
+    }
     player.found().await;
     let put = Change::Put("default".into(), "a".into(), "first".into());
     player.change(0, put).await;
@@ -54,6 +59,9 @@ struct Player<'a, S> {
     system: &'a mut S,
     rng: StdRng,
     store: Store,
+    /// The number of the present key of the backups. It is 0 without encryption.
+    key: usize,
+    copy: Option<Partial>,
     /// The last known state of each cluster that was ever started.
     clusters: Vec<Seen>,
     moments: Vec<Moment>,
@@ -62,16 +70,20 @@ struct Player<'a, S> {
 }
 
 impl<S: System> Player<'_, S> {
-    async fn make_move(&mut self) -> Result<(), String> {
+    async fn make_move(&mut self) -> Verdict {
         let alive = (0..self.clusters.len()).filter(|it| self.clusters[*it].is_alive);
         let alive: Vec<usize> = alive.collect();
         let cluster = *alive.choose(&mut self.rng).unwrap();
         match self.rng.random_range(0..100) {
-            0..56 => {
-                let change = moves::change(&mut self.rng, &self.clusters[cluster].state);
-                self.change(cluster, change).await;
+            0..8 if self.key > 0 => self.change_key().await,
+            8 if self.rng.random_bool(0.1) => self.change_key().await,
+            0..52 => self.change_anything(cluster).await,
+            52..54 => self.step_clock(cluster).await,
+            54..56 => self.lose_and_restore(cluster).await?,
+            56..76 => {
+                let request = moves::request(&mut self.rng, &self.moments, cluster);
+                self.restore(cluster, request).await?;
             }
-            56..76 => self.restore(cluster).await?,
             76..80 => self.undelete(cluster).await?,
             80..83 => self.undo_any(cluster).await?,
             83..90 if self.store == Store::Working => {
@@ -80,14 +92,14 @@ impl<S: System> Player<'_, S> {
                     .unwrap();
                 self.set_store(store).await;
             }
-            90..93 if alive.len() == 1 => self.found().await,
-            93..95 => {
+            90..92 if alive.len() == 1 => drop(self.found().await),
+            92 => {
                 self.lose(cluster).await;
                 if alive.len() == 1 {
                     self.found().await;
                 }
             }
-            95..97 => self.rehearse(cluster).await,
+            93 => self.rehearse(cluster).await,
             _ => self.set_store(Store::Working).await,
         }
         if self.rng.random_bool(0.6) {
@@ -96,11 +108,11 @@ impl<S: System> Player<'_, S> {
         Ok(())
     }
 
-    /// Reads a cluster again, and records the moment.
-    async fn look_at(&mut self, cluster: usize) {
-        let (state, seen) = (self.system.look(cluster).await, &mut self.clusters[cluster]);
-        seen.is_archived &= seen.state == state;
-        seen.state = state;
+    /// Records the state of a cluster after a move.
+    async fn saw(&mut self, cluster: usize, state: State) {
+        let seen = &mut self.clusters[cluster];
+        seen.is_archived &= *seen.state == state;
+        seen.state = Rc::new(state);
         self.record_moment().await;
     }
 
@@ -113,22 +125,30 @@ impl<S: System> Player<'_, S> {
         });
     }
 
-    async fn add_cluster(&mut self, has_backups: bool) -> usize {
-        self.clusters.push(Seen {
+    fn living(&self, state: State, has_backups: bool) -> Seen {
+        Seen {
+            state: Rc::new(state),
             has_backups,
             is_alive: true,
+            key: self.key,
             ..Seen::default()
-        });
-        let cluster = self.clusters.len() - 1;
-        self.look_at(cluster).await;
-        let id = &self.clusters[cluster].state.id;
-        self.diary.push(format!("{cluster}: starts as {id}"));
+        }
+    }
+
+    async fn add_cluster(&mut self, has_backups: bool) -> usize {
+        let cluster = self.clusters.len();
+        let state = self.system.look(cluster).await;
+        self.diary
+            .push(format!("{cluster}: starts as {}", state.id));
+        self.clusters.push(self.living(state, has_backups));
+        self.record_moment().await;
         cluster
     }
 
-    async fn found(&mut self) {
-        self.system.found().await;
-        self.add_cluster(true).await;
+    async fn found(&mut self) -> usize {
+        self.system.prepare().await;
+        self.system.start(self.clusters.len()).await;
+        self.add_cluster(true).await
     }
 
     async fn lose(&mut self, cluster: usize) {
@@ -144,6 +164,7 @@ impl<S: System> Player<'_, S> {
             .push(format!("{original}: is copied; backups: {has_backups}"));
         self.system.start_copy(original, has_backups).await;
         let copy = self.add_cluster(has_backups).await;
+        self.clusters[copy].may_be_successor = true;
         let put = Change::Put("default".into(), "a".into(), "rehearsal".into());
         self.change(copy, put).await;
         self.let_backups_catch_up().await;
@@ -155,7 +176,49 @@ impl<S: System> Player<'_, S> {
         let seen = &mut self.clusters[cluster];
         seen.may_have_gap |= matches!(change, Change::Compact(_)) && !seen.is_archived;
         self.system.change(cluster, change).await;
-        self.look_at(cluster).await;
+        let state = self.system.look(cluster).await;
+        self.saw(cluster, state).await;
+    }
+
+    async fn change_anything(&mut self, cluster: usize) {
+        let change = moves::change(&mut self.rng, &self.clusters[cluster].state);
+        self.change(cluster, change).await;
+    }
+
+    /// Makes three changes of one keyspace, or of the users. The clock is wrong for the second.
+    async fn step_clock(&mut self, cluster: usize) {
+        self.set_store(Store::Working).await;
+        let name = moves::keyspace_of(&mut self.rng, &self.clusters[cluster].state);
+        let is_of_users = self.rng.random_bool(0.3);
+        for offset_ms in [0, *CLOCK_STEPS_MS.choose(&mut self.rng).unwrap(), 0] {
+            self.diary
+                .push(format!("{cluster}: its clock is off by {offset_ms} ms"));
+            self.system.set_clock(cluster, offset_ms).await;
+            let change = if is_of_users {
+                moves::change_of_users(&mut self.rng, &self.clusters[cluster].state)
+            } else {
+                moves::put(&mut self.rng, name.clone())
+            };
+            self.change(cluster, change).await;
+            if offset_ms == 0 || self.rng.random() {
+                self.let_backups_catch_up().await;
+            }
+        }
+        self.clusters[cluster].has_stepped_clock = true;
+        self.tally.count(Kind::ClockStepped);
+    }
+
+    async fn change_key(&mut self) {
+        self.key += 1;
+        self.diary.push(format!("the backups get key {}", self.key));
+        self.system.change_key().await;
+        for cluster in 0..self.clusters.len() {
+            let seen = &mut self.clusters[cluster];
+            if seen.is_alive {
+                (seen.key, seen.is_archived) = (self.key, false);
+                self.change(cluster, Change::Restart).await;
+            }
+        }
     }
 
     async fn set_store(&mut self, store: Store) {
@@ -172,92 +235,11 @@ impl<S: System> Player<'_, S> {
         }
         for (cluster, seen) in self.clusters.iter_mut().enumerate() {
             if seen.is_alive && seen.has_backups {
-                self.system.until_archived(cluster).await;
+                seen.catalog = self.system.until_archived(cluster).await;
                 seen.is_archived = true;
             }
         }
         self.diary.push("the backups have caught up".into());
         self.record_moment().await;
-    }
-
-    fn judge(&self, cluster: usize) -> Judge<'_> {
-        Judge {
-            moments: &self.moments,
-            now: &self.clusters,
-            cluster,
-            store: self.store,
-        }
-    }
-
-    async fn restore(&mut self, cluster: usize) -> Result<(), String> {
-        let request = moves::request(&mut self.rng, &self.moments, cluster);
-        let told = self.system.restore(cluster, &request).await;
-        let flags = system::flags(&request);
-        self.diary
-            .push(format!("{cluster}: restore {flags}: {told:?}"));
-        let after = self.system.look(cluster).await;
-        self.judge(cluster).restore(&request, &told, &after)?;
-        self.look_at(cluster).await;
-        let Ok(told) = told else {
-            self.tally.refused += 1;
-            return Ok(());
-        };
-        self.tally.restored += told.steps.len();
-        let kept: Vec<String> = told.steps.into_iter().filter_map(|it| it.kept_as).collect();
-        if !kept.is_empty() && self.rng.random() {
-            self.undo(cluster, &kept).await?;
-        }
-        Ok(())
-    }
-
-    async fn undo_any(&mut self, cluster: usize) -> Result<(), String> {
-        let kept = Vec::from_iter(self.clusters[cluster].state.kept.keys().cloned());
-        match kept.choose(&mut self.rng) {
-            Some(name) => self.undo(cluster, std::slice::from_ref(name)).await,
-            None => Ok(()),
-        }
-    }
-
-    async fn undo(&mut self, cluster: usize, kept: &[String]) -> Result<(), String> {
-        let told = self.system.undo(cluster, kept).await;
-        self.diary
-            .push(format!("{cluster}: undo {kept:?}: {told:?}"));
-        let told = told.map_err(|why| format!("a restore cannot be undone: {why}"))?;
-        let after = self.system.look(cluster).await;
-        self.judge(cluster).undo(kept, &told, &after)?;
-        self.tally.undone += 1;
-        self.look_at(cluster).await;
-        Ok(())
-    }
-
-    async fn undelete(&mut self, cluster: usize) -> Result<(), String> {
-        let state = &self.clusters[cluster].state;
-        let name = moves::keyspace_of(&mut self.rng, state);
-        let group = state.keyspaces[&name].group;
-        let has_group = |it: &&Moment| {
-            it.keyspace(cluster, &name)
-                .is_some_and(|it| it.group == group)
-        };
-        let moments: Vec<&Moment> = self.moments.iter().filter(has_group).collect();
-        let time_ms = moments.choose(&mut self.rng).unwrap().time_ms;
-        let request = Request {
-            keyspace: Some(name.clone()),
-            at: At::Time(time_ms),
-            ..Request::default()
-        };
-        let old_values = self.rng.random();
-        let done = self.system.undelete(cluster, &request, old_values).await;
-        self.diary.push(format!(
-            "{cluster}: undelete {name} at {time_ms}; old values: {old_values}: {done:?}"
-        ));
-        let after = self.system.look(cluster).await;
-        let judge = self.judge(cluster);
-        match done {
-            Ok(()) => judge.undeletion(&name, time_ms, old_values, &after)?,
-            Err(_) => judge.refusal(&after)?,
-        }
-        self.tally.undeleted += usize::from(done.is_ok());
-        self.look_at(cluster).await;
-        Ok(())
     }
 }

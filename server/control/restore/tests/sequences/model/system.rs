@@ -1,39 +1,91 @@
 //! What the model can do to clusters, and what it can see of them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
-use holdfast_backup::{archive::At, time};
+use holdfast_backup::{
+    archive::{Archive, At},
+    time,
+};
 use holdfast_proto::v1::{BackupAccounts, KeyspaceSettings};
 use holdfast_restore::{Request, Users};
 
 /// The one limit on zones that the model sets.
 pub const ZONES: [&str; 3] = ["zone-a", "zone-b", "zone-c"];
 
+/// The end of the warning for [`Step::lacks_catalog`].
+pub const LACKS_CATALOG: &str = "is missing, so the settings may be of another time";
+
 pub type Keys = BTreeMap<String, String>;
 
 /// Clusters that share one archive. They are numbered in the order of their start.
 pub trait System {
-    async fn found(&mut self);
+    /// Adds a cluster whose nodes have never run.
+    async fn prepare(&mut self);
+    /// Starts that cluster without a restore.
+    async fn start(&mut self, cluster: usize);
+    /// Starts it with `--restore-from`, and waits until it serves. After an error, its nodes are down.
+    async fn start_from(
+        &mut self,
+        cluster: usize,
+        command: &Command,
+        run: Run,
+    ) -> Result<(), Stopped>;
     /// Starts a new cluster that is recovered from a copy of a disk.
     async fn start_copy(&mut self, of: usize, has_backups: bool);
     async fn lose(&mut self, cluster: usize);
     async fn change(&mut self, cluster: usize, change: Change);
     async fn set_store(&mut self, store: Store);
-    /// Returns when the archive has the keys, the settings and the users of a cluster.
-    async fn until_archived(&mut self, cluster: usize);
+    /// Sets the distance of a cluster's clocks from the true time.
+    async fn set_clock(&mut self, cluster: usize, offset_ms: i64);
+    /// Makes a new key of the backups. A cluster gets it at its next start.
+    async fn change_key(&mut self);
+    /// Returns the archive, with all keys.
+    async fn archive(&self) -> Archive;
+    /// Makes the copy for [`Command::reads_copy`] from some files of the archive. Returns it with all keys.
+    async fn copy_archive(&mut self, files: &[String]) -> Archive;
+    /// Waits until the archive has the keys, the settings and the users of a cluster. Returns the catalog's number.
+    async fn until_archived(&mut self, cluster: usize) -> u64;
     /// Returns a time that is clearly after the last move, and clearly before the next.
     async fn quiet_time_ms(&mut self) -> u64;
     async fn look(&mut self, cluster: usize) -> State;
-    /// Returns the plan that was run, or the refusal.
-    async fn restore(&mut self, cluster: usize, request: &Request) -> Result<Told, String>;
-    async fn undo(&mut self, cluster: usize, kept: &[String]) -> Result<Told, String>;
+    async fn shows_unfinished_restore(&mut self, cluster: usize) -> bool;
+    async fn restore(&mut self, cluster: usize, command: &Command, run: Run) -> Outcome;
     async fn undelete(
         &mut self,
         cluster: usize,
-        request: &Request,
+        command: &Command,
         old_values: bool,
     ) -> Result<(), String>;
 }
+
+/// A restore, with the archive and the keys that its operator has.
+#[derive(Clone, Default)]
+pub struct Command {
+    pub request: Request,
+    /// The argument of `--undo`. With it, the other fields do not count.
+    pub undo: Option<String>,
+    pub reads_copy: bool,
+    pub lacks_old_keys: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Run {
+    Dry,
+    Whole,
+    /// The program is killed when it has made this many steps of its plan, unless it is done before.
+    StopAt(usize),
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Stopped {
+    Refused(String),
+    Interrupted,
+}
+
+pub type Outcome = Result<Told, Stopped>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Store {
@@ -77,6 +129,8 @@ pub struct Keyspace {
     pub settings: Settings,
     /// Whether any setting is set, also one that the model does not follow.
     pub has_settings: bool,
+    /// The backup from which it was restored, if any.
+    pub origin: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -93,9 +147,11 @@ pub struct Told {
     pub already_restored: Vec<String>,
     /// The lines about users and roles.
     pub users: Vec<String>,
+    /// The argument of `--undo` that the command has printed.
+    pub undo: Option<String>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Step {
     pub target: String,
     /// The keyspace in the backup.
@@ -107,9 +163,61 @@ pub struct Step {
     pub kept_as: Option<String>,
     /// The new value of each setting that changes.
     pub settings: BTreeMap<String, String>,
+    /// The names of the settings that differ from those in the backup.
+    pub differences: Vec<String>,
+    /// Whether the plan warns that the catalog with its settings is missing.
+    pub lacks_catalog: bool,
+}
+
+impl Told {
+    pub fn restores(&self, keyspace: &str) -> bool {
+        self.steps.iter().any(|it| it.target == keyspace)
+    }
+
+    pub fn history(&self) -> Option<&str> {
+        self.steps.iter().find_map(|it| it.history.as_deref())
+    }
+
+    /// Returns a bound for the calls of the plan: those for its record, for each keyspace, and for the users.
+    pub fn calls_max(&self) -> usize {
+        4 + 7 * self.steps.len() + self.users.len()
+    }
+}
+
+impl fmt::Display for Command {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let copy = if self.reads_copy {
+            ", from the copy"
+        } else {
+            ""
+        };
+        let keys = if self.lacks_old_keys {
+            ", without old keys"
+        } else {
+            ""
+        };
+        match &self.undo {
+            Some(argument) => write!(f, "--undo {argument}"),
+            None => write!(f, "{}{copy}{keys}", flags(&self.request)),
+        }
+    }
 }
 
 impl State {
+    /// Returns the lines of a plan that adds all users, with their roles.
+    pub fn lines_of_users(&self) -> BTreeSet<String> {
+        let mut lines = BTreeSet::new();
+        for (user, roles) in &self.users {
+            lines.insert(format!("user {user:?} is added"));
+            lines.extend(
+                roles
+                    .iter()
+                    .map(|role| format!("user {user:?} gains the role {role:?}")),
+            );
+        }
+        lines
+    }
+
     /// Adds a keyspace by its record in the registry.
     pub fn add(&mut self, record: &holdfast_proto::v1::Keyspace, revision: i64, keys: Keys) {
         let (name, settings) = (
@@ -129,6 +237,7 @@ impl State {
             keys,
             settings,
             has_settings,
+            origin: record.restored_from.clone(),
         };
         self.keyspaces.insert(name, keyspace);
     }
@@ -170,6 +279,7 @@ pub fn roles_of_users(accounts: &BackupAccounts) -> BTreeMap<String, BTreeSet<St
 pub fn flags(request: &Request) -> String {
     let mut flags = vec![match &request.keyspace {
         Some(name) => format!("--keyspace {name}"),
+        None if request.users == Users::Only => "--users-only".to_owned(),
         None => "--all".to_owned(),
     }];
     flags.extend(request.name.iter().map(|it| format!("--as {it}")));

@@ -1,0 +1,64 @@
+//! Copies of the archive that lack some of its files.
+
+use std::collections::BTreeMap;
+
+use holdfast_backup::archive::catalog::Catalog;
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+
+use super::system::System;
+
+/// What the judge knows of a copy.
+pub struct Partial {
+    pub lacking: Vec<String>,
+    /// The newest catalog that it has of each cluster, with its number.
+    pub catalogs: BTreeMap<String, (u64, Catalog)>,
+}
+
+impl Partial {
+    /// Makes a copy. It has a seed of its own, because the number of files of real clusters depends on timing.
+    pub async fn make(system: &mut impl System, seed: u64) -> Option<Self> {
+        let mut files = system.archive().await.paths().await.unwrap();
+        files.sort();
+        let lacking = lacking(&mut StdRng::seed_from_u64(seed), &files);
+        if lacking.is_empty() {
+            return None;
+        }
+        files.retain(|file| !lacking.contains(file));
+        let copy = system.copy_archive(&files).await;
+        let mut catalogs = BTreeMap::new();
+        for cluster in copy.clusters_with_catalogs().await.unwrap() {
+            let all = copy.catalogs(&cluster);
+            if let Some(newest) = all.versions_from(0).await.unwrap().pop() {
+                let catalog = all.read(&newest).await.unwrap();
+                catalogs.insert(cluster, (newest.number, catalog));
+            }
+        }
+        Some(Self { lacking, catalogs })
+    }
+
+    /// Returns the number of the newest catalog of a cluster, or 0.
+    pub fn number_of(&self, cluster: &str) -> u64 {
+        self.catalogs.get(cluster).map_or(0, |it| it.0)
+    }
+
+    pub fn lacks_files_of(&self, cluster: &str) -> bool {
+        self.lacking.iter().any(|file| file.contains(cluster))
+    }
+}
+
+/// Draws a subset of the sorted `files`. Each subset is possible, and those that accidents leave are likely.
+fn lacking(rng: &mut StdRng, files: &[String]) -> Vec<String> {
+    let one = &files[rng.random_range(0..files.len())];
+    let depth = rng.random_range(1..=3);
+    let is_in_folder = |file: &str| file.split('/').take(depth).eq(one.split('/').take(depth));
+    let (shape, share) = (rng.random_range(0..6), rng.random::<f64>().powi(3));
+    let is_lacking = |file: &&String| match shape {
+        0 => *file == one,
+        1 => is_in_folder(file),
+        // A copy in the order of the names has stopped.
+        2 => *file >= one,
+        3 => *file >= one && is_in_folder(file),
+        _ => rng.random_bool(share),
+    };
+    files.iter().filter(is_lacking).cloned().collect()
+}

@@ -1,0 +1,69 @@
+//! Counts what has happened in sequences. The rules would also hold if no fault came and nothing were restored.
+
+use std::collections::BTreeMap;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    Restored,
+    Refused,
+    Undone,
+    Undeleted,
+    RestoredFromPartialCopy,
+    PartialCopyRefused,
+    ClockStepped,
+    RestoredByTimeAfterClockStep,
+    /// An interruption has left a restore unfinished, and a repeat has finished it.
+    Continued,
+    /// Another request has met an unfinished restore.
+    Corrected,
+    FirstRestoreInterrupted,
+    RestoredWithoutOldKey,
+    /// A cluster was restored from one that had itself been restored after a loss.
+    RestoredAfterTwoLosses,
+}
+
+const KINDS: [Kind; 13] = [
+    Kind::Restored,
+    Kind::Refused,
+    Kind::Undone,
+    Kind::Undeleted,
+    Kind::RestoredFromPartialCopy,
+    Kind::PartialCopyRefused,
+    Kind::ClockStepped,
+    Kind::RestoredByTimeAfterClockStep,
+    Kind::Continued,
+    Kind::Corrected,
+    Kind::FirstRestoreInterrupted,
+    Kind::RestoredWithoutOldKey,
+    Kind::RestoredAfterTwoLosses,
+];
+
+/// Each kind must happen at least once in this many sequences.
+const SEQUENCES_PER_KIND: usize = 50;
+
+#[derive(Debug, Default)]
+pub struct Tally {
+    sequences: usize,
+    counts: BTreeMap<Kind, usize>,
+}
+
+impl Tally {
+    pub fn count(&mut self, kind: Kind) {
+        *self.counts.entry(kind).or_default() += 1;
+    }
+
+    pub fn add_sequence(&mut self, sequence: &Self) {
+        self.sequences += 1;
+        for (kind, count) in &sequence.counts {
+            *self.counts.entry(*kind).or_default() += count;
+        }
+    }
+
+    pub fn assert_has_each_kind(&self) {
+        for kind in KINDS {
+            let count = self.counts.get(&kind).copied().unwrap_or(0);
+            let wanted = self.sequences / SEQUENCES_PER_KIND;
+            assert!(count >= wanted, "{kind:?} is too rare: {self:?}");
+        }
+    }
+}
