@@ -112,19 +112,25 @@ impl<'a> Clusters<'a, '_> {
         let may_revive_users = if live.has_own_users() {
             request.users.are_required()
         } else {
-            request.users != Users::No && self.has_other_users_than(source)
+            request.users != Users::No && self.has_changed_users_of(source)
         };
         let mut histories = self.listing[own].outlines();
         let has_dropped = histories.any(|(name, it)| live.writer_of(name, &it.id).is_none());
         only_adds && live.descends_from(source) && !may_revive_users && !has_dropped
     }
 
-    /// Returns whether this cluster has users besides `root`, and they or the roles differ from the last ones of `source`.
-    fn has_other_users_than(&self, source: &str) -> bool {
-        let own = &self.live.accounts;
-        let saved = self.listing[source].catalog.as_ref().map(|it| &it.accounts);
+    /// Returns whether this cluster may have taken the users of `source`, and changed them since.
+    fn has_changed_users_of(&self, source: &str) -> bool {
+        let Some(catalog) = &self.listing[source].catalog else {
+            return false;
+        };
+        let (saved, own) = (&catalog.accounts, &self.live.accounts);
+        // A finished import would have switched authentication on.
+        if saved.is_enabled && self.live.has_always_been_open {
+            return false;
+        }
         own.users.iter().any(|it| it.name != ROOT)
-            && saved.is_some_and(|it| it.users != own.users || it.roles != own.roles)
+            && (saved.users != own.users || saved.roles != own.roles)
     }
 
     /// Returns whether another cluster cannot be meant, given that this one has the wanted state too.
