@@ -232,6 +232,12 @@ impl<'a> Choice<'a> {
         }
         // Keys and catalogs are uploaded late during an outage, so the change can be on either side of the wanted time.
         if self.needs_users() && self.is_ahead_of_catalog(header) {
+            let is_open =
+                (self.manifest.catalog.as_ref()).is_some_and(|it| !it.accounts.is_enabled);
+            // A new cluster would serve the keys to everybody before a person has read the warning.
+            if self.request.is_first && is_open {
+                return self.lacks(USERS_IN_DOUBT);
+            }
             self.warn(USERS_IN_DOUBT.to_owned());
         }
         Ok(())

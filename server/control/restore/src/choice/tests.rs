@@ -335,6 +335,13 @@ fn a_time_before_the_late_upload_of_a_change_of_users_gets_a_warning() {
         let mut choice = choose(&listing, &live, &request).unwrap();
         choice.check_header(&header).unwrap();
         assert_eq!(choice.warnings, expected);
+
+        let unattended = Request {
+            is_first: true,
+            ..request.clone()
+        };
+        let mut choice = choose(&listing, &live, &unattended).unwrap();
+        assert_eq!(choice.check_header(&header).is_ok(), expected.is_empty());
     }
 }
 
