@@ -152,6 +152,8 @@ pub const LSM_SEPARATE_VALUE_BYTES_MIN: usize = 512;
 pub const LSM_GARBAGE_ONE_IN: u64 = 4;
 /// The mark of a key that has left its lease counts as this many records of garbage.
 pub const LSM_DETACHMENT_WEIGHT: u64 = 4;
+/// A deleted key that follows another one counts as this many records of garbage.
+pub const LSM_DELETED_NEIGHBOUR_WEIGHT: u64 = 8;
 /// Replaces [`LSM_GARBAGE_ONE_IN`] below [`LSM_LOW_SPACE_BYTES`].
 pub const LSM_GARBAGE_ONE_IN_AT_LOW_SPACE: u64 = 32;
 /// Pause between two surveys of the garbage, for each record of the tree. A survey needs about a hundredth of that.
@@ -174,6 +176,8 @@ pub const SLED_READERS_WAIT_MAX: Duration = Duration::from_secs(2);
 pub const SLED_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Bytes of changes that sled may buffer. At the bound: the writer waits until sled has written them.
 pub const SLED_UNFLUSHED_BYTES_MAX: u64 = 4 * MIB;
+/// Least bytes that enter sled's cache before it is emptied, which costs about 20,000 look-ups.
+pub const SLED_SWEEP_INTERVAL_BYTES_MIN: u64 = 16 * MIB;
 /// Bytes of changes in one frame of sled's journal, unless one change is larger. At the bound: a new frame starts.
 pub const SLED_FRAME_BYTES: usize = 256 * KIB as usize;
 /// Bytes of the largest frame. Escaping can double a key. A larger frame is refused when appended, and counts as damage

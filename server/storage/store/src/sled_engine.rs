@@ -16,6 +16,7 @@ mod changes;
 mod database;
 mod directory;
 mod estimate;
+mod eviction;
 mod files;
 mod journal;
 mod records;
@@ -48,7 +49,7 @@ use crate::engine::{Batch, Engine, EngineError, OpenEngine, Prefix, Scan};
 /// Opens sled databases with these options.
 #[derive(Clone, Debug)]
 pub struct Sled {
-    /// Size of sled's page cache. sled exceeds it while a batch is applied, and a rewrite has a second cache.
+    /// Bytes that may enter sled's page cache before it is emptied. A rewrite has a second cache.
     pub cache_bytes: u64,
 }
 

@@ -169,7 +169,7 @@ fn an_older_program_refuses_a_database_that_was_not_closed() {
     database.apply(&[put("a", "1")]).unwrap();
     database.sync().unwrap();
     let killed = power_cut_tests::after_kill(dir.path());
-    let error = call(killed.path(), || open_sled(killed.path(), CACHE_BYTES)).unwrap_err();
+    let error = call(killed.path(), || open_sled(killed.path())).unwrap_err();
     assert!(!error.is_damage(), "{error}");
     assert_eq!(contents(&open(killed.path()).unwrap()), contents(&database));
 }

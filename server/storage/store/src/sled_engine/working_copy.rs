@@ -1,4 +1,4 @@
-//! One sled database in a temporary directory. All calls of sled are here.
+//! One sled database in a temporary directory. All calls of sled start here.
 //!
 //! - **sled's atomic batch is not used.** It takes a process-wide lock, so every read would wait, for seconds if the
 //!   batch is a whole table. Records are inserted one by one, concurrently with readers.
@@ -22,6 +22,7 @@ use holdfast_host::file_id;
 
 use super::{
     changes,
+    eviction::{self, Eviction},
     files::{self, Temporary, at, damaged},
 };
 use crate::{
@@ -49,29 +50,37 @@ pub(super) struct WorkingCopy {
     /// A second handle of the data file, to notice its loss. sled does not expose its own handle.
     file: File,
     unflushed_bytes: AtomicU64,
+    eviction: Eviction,
     /// Dropped last, because sled writes while it closes.
     dir: Temporary,
 }
 
 impl WorkingCopy {
     pub(super) fn open(dir: Temporary, cache_bytes: u64) -> Result<Self, EngineError> {
-        let db = call(&dir.0, || open_sled(&dir.0, cache_bytes))?;
+        let db = call(&dir.0, || open_sled(&dir.0))?;
         let data = dir.0.join(DATA);
         Ok(WorkingCopy {
             db,
             file: File::open(&data).map_err(at(&data))?,
             unflushed_bytes: AtomicU64::new(0),
+            eviction: Eviction::new(cache_bytes),
             dir,
         })
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        Ok(call(&self.dir.0, || self.db.get(key))?.map(to_bytes))
+        call(&self.dir.0, || {
+            let value = self.db.get(key)?;
+            let bytes = value.as_ref().map_or(0, |value| value.len());
+            self.eviction.count_page(&self.db, bytes as u64)?;
+            Ok(value.map(to_bytes))
+        })
     }
 
     pub(super) fn scan<'a>(self: &Arc<Self>, keys: impl RangeBounds<&'a [u8]>) -> Scan {
         Scan {
             range: Some(self.db.range(keys)),
+            has_begun: false,
             copy: self.clone(),
         }
     }
@@ -100,7 +109,7 @@ impl WorkingCopy {
             self.unflushed_bytes.store(0, Ordering::Relaxed);
             self.db.flush()?;
         }
-        Ok(())
+        self.eviction.count_page(&self.db, bytes)
     }
 
     /// Returns the numbers of the last batch of the redo file that was begun, and of the last that was done.
@@ -151,6 +160,7 @@ impl WorkingCopy {
 pub(super) struct Scan {
     /// `None` after the last record or the first error.
     range: Option<sled::Iter>,
+    has_begun: bool,
     copy: Arc<WorkingCopy>,
 }
 
@@ -159,7 +169,23 @@ impl Iterator for Scan {
 
     fn next(&mut self) -> Option<Self::Item> {
         let range = self.range.as_mut()?;
-        let record = call(&self.copy.dir.0, || range.next().transpose()).transpose();
+        let WorkingCopy {
+            db, eviction, dir, ..
+        } = &*self.copy;
+        let has_begun = std::mem::replace(&mut self.has_begun, true);
+        let record = call(&dir.0, || {
+            let record = range.next().transpose()?;
+            let bytes = record
+                .as_ref()
+                .map_or(0, |(key, value)| key.len() + value.len());
+            if has_begun {
+                eviction.count(db, bytes as u64)?;
+            } else {
+                eviction.count_page(db, bytes as u64)?;
+            }
+            Ok(record)
+        });
+        let record = record.transpose();
         if !matches!(record, Some(Ok(_))) {
             self.range = None;
         }
@@ -167,10 +193,10 @@ impl Iterator for Scan {
     }
 }
 
-pub(super) fn open_sled(dir: &Path, cache_bytes: u64) -> sled::Result<sled::Db> {
+pub(super) fn open_sled(dir: &Path) -> sled::Result<sled::Db> {
     sled::Config::new()
         .path(dir)
-        .cache_capacity(cache_bytes)
+        .cache_capacity(eviction::CAPACITY_BYTES)
         .segment_size(SEGMENT_BYTES)
         .mode(sled::Mode::LowSpace)
         .flush_every_ms(None)
