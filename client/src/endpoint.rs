@@ -25,11 +25,11 @@ use crate::{
 /// The timeout for each round trip of a connection handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The HTTP/2 flow-control window of a stream. It lets large responses arrive without waiting for window updates.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+pub(crate) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// HTTP/2 flow-control window of a connection.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// The HTTP/2 flow-control window of a watch. It bounds the data that is buffered while the watch is not read.
-const WATCH_WINDOW_BYTES: u32 = 256 << 10;
+pub(crate) const WATCH_WINDOW_BYTES: u32 = 256 << 10;
 /// The HTTP/2 flow-control window of a connection for watches. The stream windows already bound the memory. This one is
 /// far above their sum, because the `h2` crate derives from it how many small unread frames it accepts before it closes
 /// the connection.
@@ -71,6 +71,8 @@ pub(crate) struct Transport {
     pub(crate) connections_per_endpoint: usize,
     /// The HTTP/2 flow-control window of each of those connections.
     pub(crate) window_bytes: u32,
+    /// The window of each call on them.
+    pub(crate) stream_window_bytes: u32,
     pub(crate) keepalive_interval: Duration,
     pub(crate) keepalive_timeout: Duration,
     /// The HTTP/2 `:authority` header of requests. `None` uses the endpoint's address.
@@ -300,7 +302,7 @@ fn configure(
         .map_err(|e| invalid(url, &e.to_string()))?
         .connect_timeout(CONNECT_TIMEOUT * round_trips)
         .tcp_nodelay(true)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_stream_window_size(transport.stream_window_bytes)
         .initial_connection_window_size(transport.window_bytes);
     let endpoint = match &transport.user_agent {
         None => endpoint,

@@ -27,7 +27,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryFutureExt, stream::FuturesUnordered};
 use holdfast_proto::metadata::{CLIENT_ID, KEYSPACE, OUTCOME, TOKEN, outcome};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, timeout},
+};
 use tonic::{
     Status,
     body::Body,
@@ -35,7 +38,7 @@ use tonic::{
     metadata::{MetadataMap, MetadataValue},
 };
 
-use self::exchange::{Relayed, send};
+use self::exchange::{ALL_READ_AHEAD_BYTES_MAX, Relayed, send};
 pub use self::{
     exchange::{ending_in_status, read_ahead},
     lasting::Lasting,
@@ -83,6 +86,8 @@ pub struct Relay {
     core: Arc<Core>,
     /// The key is the token and the keyspace.
     callers: Mutex<HashMap<[Option<HeaderValue>; 2], Caller>>,
+    /// One permit for each byte that the calls may still read ahead.
+    read_ahead: Arc<Semaphore>,
 }
 
 struct Caller {
@@ -96,6 +101,7 @@ impl Relay {
         Self {
             core: Arc::new(core),
             callers: Mutex::default(),
+            read_ahead: Arc::new(Semaphore::new(ALL_READ_AHEAD_BYTES_MAX)),
         }
     }
 
@@ -116,6 +122,7 @@ impl Relay {
             head: Arc::new((path, headers)),
             body,
             class,
+            read_ahead: self.read_ahead.clone(),
         };
         let answer = self.core.run(request, &scope, limits).await;
         let response = answer.map_err(|error| status_of(&error))?;

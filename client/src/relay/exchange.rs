@@ -6,6 +6,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{
     Code, Status,
     body::Body,
@@ -23,6 +24,10 @@ use crate::{
 
 /// How much of a response is read before the caller gets any of it. Until then, the call can go to another node.
 const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
+/// The same for all responses of a relay, until they are sent. At the bound: a response is passed on as it arrives.
+pub(super) const ALL_READ_AHEAD_BYTES_MAX: usize = 32 << 20;
+/// The start of each response is not charged, so a short one is always read to its end.
+const FREE_BYTES_MAX: usize = 16 << 10;
 
 /// A request of another client.
 #[derive(Clone)]
@@ -33,6 +38,7 @@ pub(super) struct Relayed {
     pub(super) body: Bytes,
     pub(super) class: Class,
     pub(super) has_retry_id: bool,
+    pub(super) read_ahead: Arc<Semaphore>,
 }
 
 impl Rpc for Relayed {
@@ -59,7 +65,8 @@ impl Rpc for Relayed {
         headers.extend(of_attempt.into_headers());
         let body = Body::new(Full::new(relayed.body));
         let response = send(channel, grpc_request(path, headers, body)).await?;
-        Ok(tonic::Response::new(read_ahead(response).await?))
+        let response = read_ahead_within(response, relayed.read_ahead).await?;
+        Ok(tonic::Response::new(response))
     }
 }
 
@@ -97,6 +104,26 @@ fn check(headers: &HeaderMap) -> Result<(), Status> {
 
 /// Reads a response to its end, and fails if it ends with an error. Of a large response, it reads only the start.
 pub async fn read_ahead(response: Response<Body>) -> Result<Response<Body>, Status> {
+    read_ahead_within(response, Arc::new(Semaphore::new(READ_AHEAD_BYTES_MAX))).await
+}
+
+/// Bytes that count against a budget until the caller's connection drops them.
+struct Charged {
+    data: Bytes,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl AsRef<[u8]> for Charged {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+/// Like [`read_ahead`], but also stops when `budget` is used up.
+async fn read_ahead_within(
+    response: Response<Body>,
+    budget: Arc<Semaphore>,
+) -> Result<Response<Body>, Status> {
     let (head, mut body) = response.into_parts();
     let (mut frames, mut bytes) = (Vec::new(), 0);
     while bytes < READ_AHEAD_BYTES_MAX {
@@ -105,8 +132,17 @@ pub async fn read_ahead(response: Response<Body>) -> Result<Response<Body>, Stat
             break;
         };
         frame.trailers_ref().map_or(Ok(()), check)?;
-        bytes += frame.data_ref().map_or(0, Bytes::len);
-        frames.push(Ok(frame));
+        let length = frame.data_ref().map_or(0, Bytes::len);
+        bytes += length;
+        if bytes <= FREE_BYTES_MAX {
+            frames.push(Ok(frame));
+        } else if let Ok(_permit) = budget.clone().try_acquire_many_owned(length as u32) {
+            let charged = |data| Bytes::from_owner(Charged { data, _permit });
+            frames.push(Ok(frame.map_data(charged)));
+        } else {
+            frames.push(Ok(frame));
+            break;
+        }
     }
     let frames = stream::iter(frames).chain(BodyStream::new(ending_in_status(body)));
     let body = Body::new(StreamBody::new(frames));

@@ -4,6 +4,7 @@ mod budgets;
 mod failover;
 mod host_names;
 mod locks;
+mod memory;
 mod security;
 mod succession;
 
