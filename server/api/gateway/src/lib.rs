@@ -13,6 +13,7 @@ mod budget;
 pub mod limits;
 mod reply;
 mod requests;
+mod reservation;
 mod responses;
 mod routes;
 #[cfg(test)]
@@ -38,6 +39,7 @@ pub use self::{
     budget::{Budget, Owner, Share},
     reply::{JSON, TEXT, whole},
     requests::Bounds,
+    reservation::Reservation,
     responses::error,
     routes::{only_reports, route_of, rpc_of},
     unsent::{Outflow, Unsent},
@@ -130,7 +132,10 @@ impl Gateway {
             responses::unary(messages, method.output()).await
         };
         copy_metadata(&answer.headers, response.headers_mut());
-        response
+        match answer.extensions.get::<Reservation>() {
+            Some(memory) => response.map(|json| memory.clone().cover_body(json)),
+            None => response,
+        }
     }
 }
 

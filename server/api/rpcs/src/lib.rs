@@ -118,7 +118,7 @@ impl When {
 pub enum Answer {
     /// It needs no share of the budget.
     Small,
-    /// It can be large, unless the request is a range or a transaction that reads few keys.
+    /// It can be large.
     Large,
     /// It can be large, and its next message can take long. So it is passed on before its first message.
     Stream,

@@ -18,13 +18,13 @@
 //!   all these replicas have failed.
 //! - The forwarded request carries the time that remains until the client's deadline.
 
+mod answers;
 mod body;
 pub(crate) mod connections;
 pub(crate) mod degraded;
 pub(crate) mod no_replica;
 mod own_calls;
 mod repeat;
-mod size;
 
 use std::{
     cmp::Reverse,
@@ -59,7 +59,7 @@ use super::{
     context::{ServiceContext, wants_leader},
     status,
 };
-use crate::etcd::kv::read_shape::ReadShape;
+use crate::etcd::kv::{large_reads::paced, read_shape::ReadShape};
 use crate::limits;
 
 /// Returns the method of a path, if the port forwards its calls when the keyspace has no local replica. Most other
@@ -227,7 +227,7 @@ impl ServiceContext {
         deadline: Option<Instant>,
     ) -> Result<Response<Body>, Status> {
         let kind = Kind::of(rpc, &frame);
-        let can_be_large = size::can_be_large(rpc, kind, &frame);
+        let can_be_large = kind != Kind::Write && declared(rpc).forwarding.answer != Answer::Small;
         let Some((place, _room)) = self.forwarder.enter(frame.len(), can_be_large) else {
             return Err(status::group(&GroupError::Overloaded));
         };
@@ -244,11 +244,11 @@ impl ServiceContext {
         let mut outcome_unknown = false;
         loop {
             for node in self.candidates(elsewhere.keyspace(), kind) {
-                let call = place.route(call(rpc, &headers, &frame, deadline));
+                let call = || place.route(call(rpc, &headers, &frame, deadline));
                 let answered = tokio::select! {
                     // Prefer a response that has already arrived, even if the node is now suspected.
                     biased;
-                    answered = self.ask(node, rpc, call) => answered,
+                    answered = self.ask_within_budget(node, (rpc, kind), elsewhere.keyspace(), call) => answered,
                     () = self.given_up(node, may_repeat) => Err(TransportError::Lost {
                         to: node,
                         why: "it is suspected of having failed".into(),
@@ -268,7 +268,7 @@ impl ServiceContext {
                                 _place: place,
                             })
                         };
-                        return Ok(answer.map(body));
+                        return Ok(paced(answer.map(body)));
                     }
                     Err(TransportError::Lost { .. }) if !may_repeat => return Err(unknown()),
                     Err(TransportError::Lost { .. }) if kind == Kind::Write => {

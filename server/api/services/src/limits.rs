@@ -96,28 +96,29 @@ pub const HTTP2_DRAIN_BYTES_MAX: usize = 16 * KIB as usize;
 pub const READS_WORKING_MAX: usize = 16;
 /// Large reads that wait in the queue. At the bound: refused at once.
 pub const READS_FOR_A_PLACE_MAX: usize = 16 * 1024;
-/// Large reads that release their concurrency permit while they wait for memory. At the bound: further reads keep their
-/// permits while they wait.
-pub const READS_FOR_MEMORY_MAX: usize = 64;
+/// Requests that wait for the memory of their answers. At the bound: refused at once.
+pub const READS_FOR_MEMORY_MAX: usize = 4096;
 /// Reads that are tried at a time beside the large reads, to find out whether they are small. At the bound: wait in a
 /// queue of their own.
 pub const READ_TRIALS_MAX: usize = 4;
-/// Records that a read may scan while it is tried as a small read. At the bound, or at [`READ_FREE_BYTES_MAX`]: it
+/// Records that a read may scan while it is tried as a small read. At the bound, or at [`READ_MEDIUM_BYTES_MAX`]: it
 /// starts again as a large read.
 pub const READ_TRIAL_RECORDS_MAX: usize = 16 * 1024;
 /// Records that a large read scans between two checks for cancellation.
 pub const WALK_RECORDS_MAX: usize = 256;
-/// Keys in a read that runs directly on the request's task, without memory accounting. A read of more keys is handled
-/// as a large read.
+/// Keys in a read that runs directly on the request's task. A read of more keys is handled as a large read.
 pub const SMALL_READ_KEYS_MAX: usize = 8;
 /// Bytes of each response that do not count against the memory budget for reads, so that small responses never wait.
-pub const READ_FREE_BYTES_MAX: usize = MIB as usize;
+pub const READ_FREE_BYTES_MAX: usize = 2 * holdfast_mvcc::SHORT_ANSWER_BYTES_MAX;
+/// Bytes of memory of a medium response, which may use a part of the budget that larger ones must leave.
+pub const READ_MEDIUM_BYTES_MAX: usize = MIB as usize;
 /// Minimum bytes that a large read reserves from the memory budget at a time.
-pub const READ_STEP_BYTES: usize = MIB as usize;
+pub const READ_STEP_BYTES: usize = 64 * KIB as usize;
 /// Bytes of a large response that are passed to the connection at a time.
 pub const RESPONSE_SLICE_BYTES: usize = 64 * KIB as usize;
-/// Bytes of the keys and values of a `Range` that is answered from memory. At the bound: read and sent in chunks.
-pub const RANGE_WHOLE_BYTES_MAX: usize = 8 * MIB as usize;
+/// A `Range` is answered from memory up to the budget for answers divided by this number. At the bound: read and sent
+/// in chunks.
+pub const RANGE_WHOLE_FRACTION: usize = 32;
 /// Bytes after which a chunk of a large `Range` or of a `RangeStream` ends. Even with one more value of the default
 /// maximum size, a chunk stays below the 4 MiB that gRPC clients accept by default.
 pub const LISTING_CHUNK_BYTES: usize = 256 * KIB as usize;
@@ -137,11 +138,13 @@ pub const PASSED_READS_MAX: usize = PASSED_REQUESTS_MAX / 4 * 3;
 pub const PASSED_WIDE_READS_MAX: usize =
     (PEER_CONNECTION_WINDOW_BYTES / PEER_STREAM_WINDOW_BYTES) as usize / 4 * 3;
 const _: () = assert!(
-    PASSED_READS_MAX * NARROW_WINDOW_BYTES as usize <= PEER_CONNECTION_WINDOW_BYTES as usize
+    PASSED_REQUESTS_MAX * NARROW_WINDOW_BYTES as usize <= PEER_CONNECTION_WINDOW_BYTES as usize
 );
 /// Bytes of a forwarded response that a node reads before it answers its client. If the replica fails within them,
 /// another one is asked. At the bound: the rest is passed on as it arrives.
 pub const PASSED_READ_AHEAD_BYTES: usize = 8 * 1024;
+/// Bytes of a long forwarded response that the small window of the peer and the connection of the client buffer.
+pub const PASSED_BUFFERED_BYTES: usize = 512 * KIB as usize;
 /// Retry ids that a node tries for one forwarded write, while the keyspace has forgotten each. At the bound: the write is
 /// sent once without an id.
 pub const PASSED_REGISTRATIONS_MAX: usize = 3;

@@ -40,7 +40,7 @@ const _: () = {
 
     // A small part of each response is exempt from the memory budget for reads. Together, these parts stay small.
     assert!(8 * READS_WORKING_MAX * READ_FREE_BYTES_MAX <= MEMORY_BYTES_MIN as usize);
-    assert!(RESPONSE_SLICE_BYTES <= READ_FREE_BYTES_MAX);
+    assert!(RESPONSE_SLICE_BYTES <= READ_MEDIUM_BYTES_MAX);
 
     // The log's queue has capacity for the largest append message.
     assert!(APPEND_BYTES_MAX + request <= LOG_QUEUE_BYTES_MAX as u64);

@@ -41,6 +41,7 @@ mod retry_ids;
 mod staleness;
 mod sync_notices;
 mod versions;
+mod write_budget;
 
 #[cfg(test)]
 mod tests;
@@ -71,6 +72,7 @@ pub use self::{
     retry_ids::{RetryId, RetryIds},
     staleness::TooStale,
     versions::{MemberVersions, Raising},
+    write_budget::WriteBudget,
 };
 use holdfast_detector::Suspicions;
 use holdfast_store::state::View;
@@ -139,6 +141,8 @@ impl GroupError {
 pub struct Proposed {
     /// The result of applying the command. It is the same on every replica.
     pub answer: Answer,
+    /// Takes the place of `answer`, if the caller has allowed that ([`Group::propose_for_client`]).
+    pub long: Option<Box<crate::raft::LongAnswer>>,
     /// The Raft term of the log entry that holds the command.
     pub term: u64,
 }
@@ -178,6 +182,8 @@ pub struct Group {
     writes: AtomicU64,
     raising: Raising,
     admission: Arc<Admission>,
+    /// Set when the group is added to the node's [`WriteBudget`].
+    write_share: std::sync::OnceLock<write_budget::WriteShare>,
     quota: Quota,
     own_retry_ids: RetryIds,
     /// The last term whose leader could not bind a command to its term, because it runs an older version.
@@ -205,7 +211,7 @@ crate::thread_safe! {
         keyspace, node_id, raft, log, transport, suspicions, elector, writes, raising, admission,
         quota, leases, read_confirmation, index_batcher, read_batcher, confirmation, freshness, leader_silence_max,
         proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed, own_retry_ids,
-        old_leader_term, copies
+        old_leader_term, copies, write_share
     }
 }
 
@@ -263,6 +269,7 @@ impl Group {
                 writes: AtomicU64::new(0),
                 raising,
                 admission,
+                write_share: Default::default(),
                 quota: Quota::default(),
                 leases: leases::Leases::default(),
                 read_confirmation,

@@ -95,7 +95,7 @@ pub use self::{
     reconcile::purge_applied,
     snapshot_rate::SnapshotRate,
     snapshot_receiver::{ReceiveError, restore_state},
-    state_machine::{Pin, VersionCache},
+    state_machine::{LongAnswer, Pin, SharedState, VersionCache},
     status::{KnownLeader, Status},
     transport::{PeerTransport, TransportError},
     type_config::{GroupId, NodeId, Voter},
@@ -107,7 +107,7 @@ pub(crate) use self::{
     lease_observer::LeaseEvent,
     propose::ProposeError,
     read_index::{ReadClaim, ReadIndexAck},
-    state_machine::{Published, SharedState},
+    state_machine::{Published, TAKES_LONG_ANSWER},
     sync_time::SyncTime,
 };
 use holdfast_host::{StallMonitor, disk_space::DiskSpace};

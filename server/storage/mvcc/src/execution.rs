@@ -10,6 +10,8 @@
 //!
 //! No write leaves an execution before it is complete, so a refused operation has no effect.
 
+pub(crate) mod answers;
+
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -23,11 +25,12 @@ use holdfast_proto::{
 };
 
 use crate::{
-    ReadError, Reader, Revisions, StateError, Unknown, Write, attachment, compare,
+    Reader, Revisions, StateError, Unknown, Write, attachment, compare,
     deferred::{Deferred, Deletion, Keys},
     error::{Fail, Refusal},
     key::{self, Revision, Span},
     lease, live,
+    load::{self, Room},
     pending::Pending,
     range,
     record::{self, Counters, Version},
@@ -53,9 +56,13 @@ pub(crate) struct Execution<'a, R> {
     changes: u64,
     /// The time that the revision index gets.
     time_ms: u64,
-    /// An answer that is larger than this is not used, so it may stay incomplete.
-    answer_bytes_max: usize,
+    room: Room,
+    /// False if the state may be a past one, whose leases are not known.
+    checks_leases: bool,
 }
+
+/// The counters of a key if it exists, and the key with its value if that was asked for.
+type Previous = (Option<Counters>, Option<KeyValue>);
 
 /// The branches that a transaction takes, decided before it runs.
 struct Path {
@@ -74,7 +81,8 @@ impl<'a, R: Reader> Execution<'a, R> {
             writes: Vec::new(),
             changes: 0,
             time_ms: 0,
-            answer_bytes_max: usize::MAX,
+            room: Room::UNLIMITED,
+            checks_leases: true,
         }
     }
 
@@ -83,12 +91,14 @@ impl<'a, R: Reader> Execution<'a, R> {
         Self { time_ms, ..self }
     }
 
-    /// Lets an answer stay incomplete once it is larger than `answer_bytes_max`.
-    pub fn answering_up_to(self, answer_bytes_max: usize) -> Self {
-        Self {
-            answer_bytes_max,
-            ..self
-        }
+    /// Loads no further keys into the answer once it exceeds `room`.
+    pub fn answering_within(self, room: Room) -> Self {
+        Self { room, ..self }
+    }
+
+    /// Returns whether the answer may lack keys.
+    pub fn is_cut(&self) -> bool {
+        self.room.is_cut()
     }
 
     /// Returns the revision after the operations so far: one higher than at the start if any key has changed.
@@ -114,16 +124,12 @@ impl<'a, R: Reader> Execution<'a, R> {
         let mut buffer = record::buffer(&request.key, request.value.len());
         let version_key = key::version_in(&mut buffer, &request.key, revision);
         let prefix = key::prefix_of(&version_key);
-        // Most puts need only the counters of the previous version, not its value.
-        let (before, previous) = if request.prev_kv || request.ignore_value {
-            let previous = self.version(prefix)?;
-            (
-                previous.as_ref().map(|previous| previous.counters),
-                previous,
-            )
-        } else {
-            (self.counters(prefix)?, None)
-        };
+        let returns_previous = request.prev_kv && !self.is_cut();
+        let (before, previous) = self.previous(
+            &request.key,
+            prefix,
+            returns_previous || request.ignore_value,
+        )?;
         if (request.ignore_value || request.ignore_lease) && before.is_none() {
             return Err(Refusal::KeyNotFound.into());
         }
@@ -143,9 +149,8 @@ impl<'a, R: Reader> Execution<'a, R> {
             },
         };
         let (record, version) = version.encode_in(&mut buffer);
-        let prev_kv = previous
-            .filter(|_| request.prev_kv)
-            .map(|previous| previous.into_key_value(request.key.clone()));
+        let prev_kv = previous.filter(|_| returns_previous);
+        self.count_answered(prev_kv.as_slice());
         let entry =
             record::index_entry_in(&mut buffer, revision, self.time_ms, false, &request.key);
         let lease = version.counters.lease;
@@ -171,9 +176,14 @@ impl<'a, R: Reader> Execution<'a, R> {
         let mut response = DeleteRangeResponse::default();
         let changes_before = self.changes;
         if let Some(span) = Span::new(&request.key, &request.range_end) {
-            if !span.single || request.prev_kv {
-                response.prev_kvs = self.delete_span(span, request.prev_kv)?;
-            } else if let Some(counters) = self.counters(&span.start)? {
+            let returns_previous = request.prev_kv && !self.is_cut();
+            if !span.single {
+                response.prev_kvs = self.delete_span(span, returns_previous)?;
+            } else if let (Some(counters), previous) =
+                self.previous(&request.key, &span.start, returns_previous)?
+            {
+                self.count_answered(previous.as_slice());
+                response.prev_kvs.extend(previous);
                 self.delete_key(&request.key, counters.lease);
             }
         }
@@ -192,17 +202,19 @@ impl<'a, R: Reader> Execution<'a, R> {
     /// Deletes the live keys of a span. Returns their last versions if `prev_kv` is set.
     fn delete_span(&mut self, span: Span, prev_kv: bool) -> Result<Vec<KeyValue>, Fail<R::Error>> {
         let (mut count, mut keys, mut previous) = (0, Vec::new(), Vec::new());
-        let (pending, mut answer_bytes) = (self.pending.as_ref(), 0);
+        let pending = self.pending.as_ref();
         live::walk(self.reader, &span, self.begin.current, pending, |live| {
             count += 1;
-            let (key, mut version) = live.without_value()?;
+            let (key, version) = live.without_value()?;
             if self.deferred.is_none() {
                 keys.push((key.clone(), version.counters.lease));
             }
-            if prev_kv && answer_bytes <= self.answer_bytes_max {
-                version.value = live.value(self.reader)?.unwrap_or_default();
-                answer_bytes += key.len() + version.value.len();
-                previous.push(version.into_key_value(key));
+            if prev_kv
+                && !self.room.is_cut()
+                && let Some(kv) = load::key_value(self.reader, key, version, Some(&live))?
+            {
+                self.room.take(load::payload_bytes(&kv));
+                previous.push(kv);
             }
             Ok(ControlFlow::Continue(()))
         })?;
@@ -342,7 +354,7 @@ impl<'a, R: Reader> Execution<'a, R> {
 
     fn check_lease(&self, request: &PutRequest) -> Result<(), Fail<R::Error>> {
         let lease = request.lease;
-        if lease != 0 && lease::lease(self.reader, lease)?.is_none() {
+        if lease != 0 && self.checks_leases && lease::lease(self.reader, lease)?.is_none() {
             return Err(Refusal::LeaseNotFound { lease }.into());
         }
         Ok(())
@@ -380,16 +392,22 @@ impl<'a, R: Reader> Execution<'a, R> {
         })
     }
 
-    fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Fail<R::Error>> {
+    fn range(&mut self, request: &RangeRequest) -> Result<RangeResponse, Fail<R::Error>> {
         let now = self.now();
         let at = range::resolve(request.revision, now, self.begin)?;
-        if self.answer_bytes_max == 0 {
+        if self.is_cut() {
             return Ok(RangeResponse::default());
         }
         let pending = self.pending.as_ref().filter(|_| at > self.begin.current);
         // After a crash, the store can hold a part of this command's own writes. Read only earlier revisions.
         let at = at.min(self.begin.current);
-        range::select(self.reader, request, at, now, pending)
+        let response = range::select(self.reader, request, at, now, pending, self.room)?;
+        self.count_answered(&response.kvs);
+        Ok(response)
+    }
+
+    fn count_answered(&mut self, kvs: &[KeyValue]) {
+        self.room.take(kvs.iter().map(load::payload_bytes).sum());
     }
 
     fn next_revision(&self) -> Revision {
@@ -403,12 +421,27 @@ impl<'a, R: Reader> Execution<'a, R> {
         self.pending.as_ref()?.get(prefix)
     }
 
-    /// Returns the current version of a key, including the earlier writes of this transaction.
-    fn version(&self, prefix: &[u8]) -> Result<Option<Version>, Fail<R::Error>> {
-        match self.pending(prefix) {
-            Some(now) => Ok(now.clone()),
-            None => Ok(live::get(self.reader, prefix, self.begin.current)?),
+    /// Returns the current version of a key, including the earlier writes of this transaction. Most writes need only its
+    /// counters.
+    fn previous(
+        &self,
+        user_key: &Bytes,
+        prefix: &[u8],
+        with_value: bool,
+    ) -> Result<Previous, Fail<R::Error>> {
+        if !with_value {
+            return Ok((self.counters(prefix)?, None));
         }
+        let version = match self.pending(prefix) {
+            Some(now) => now.clone(),
+            None => live::get(self.reader, prefix, self.begin.current)?,
+        };
+        let Some(version) = version else {
+            return Ok((None, None));
+        };
+        let counters = version.counters;
+        let kv = load::key_value(self.reader, user_key.clone(), version, None)?;
+        Ok((Some(counters), kv))
     }
 
     /// Returns the counters of a key's current version, including the earlier writes of this transaction.
@@ -443,31 +476,4 @@ fn branch(request: &TxnRequest, succeeded: bool) -> &[RequestOp] {
     } else {
         &request.failure
     }
-}
-
-/// Returns whether all branches of a transaction contain only range reads, so that it needs no Raft proposal.
-pub fn is_read_only(request: &TxnRequest) -> bool {
-    request
-        .success
-        .iter()
-        .chain(&request.failure)
-        .all(|op| match &op.request {
-            Some(Request::RequestRange(_)) => true,
-            Some(Request::RequestTxn(request)) => is_read_only(request),
-            _ => false,
-        })
-}
-
-/// Answers a transaction that [`is_read_only`] from the state at `revisions`.
-///
-/// The rules of [`crate::range`] for concurrent `apply` and garbage collection also apply here.
-pub fn read_txn<R: Reader>(
-    reader: &R,
-    revisions: Revisions,
-    request: &TxnRequest,
-) -> Result<TxnResponse, ReadError<R::Error>> {
-    if !is_read_only(request) {
-        return Err(ReadError::NotReadOnly);
-    }
-    Ok(Execution::new(reader, revisions, None).txn(request)?)
 }

@@ -55,6 +55,7 @@ mod hash;
 mod key;
 mod lease;
 mod live;
+mod load;
 mod machine;
 pub mod memory;
 mod meta;
@@ -78,7 +79,10 @@ pub use attachment::{is_detachment, is_small_lease, lease_is_within, lease_keys}
 pub use census::{Sample, estimate_sizes, prefix_span, sizes};
 pub use deferred::Deferred;
 pub use error::{Corrupt, ReadError, StateError};
-pub use execution::{TXN_LEVELS_MAX, is_read_only, read_txn};
+pub use execution::{
+    TXN_LEVELS_MAX,
+    answers::{answer_at, is_read_only, read_txn},
+};
 pub use folder::list_folder;
 pub use gc::{GcCursor, GcStep, collect_garbage};
 pub use hash::hash;
@@ -88,10 +92,10 @@ pub use key::{
 pub use lease::{
     LEASE_TTL_SECONDS_MAX, LEASE_TTL_SECONDS_MIN, Lease, lease, lease_written, leases, leases_span,
 };
-pub use machine::{Applied, Asker, StateMachine};
+pub use machine::{Applied, Asker, SHORT_ANSWER_BYTES_MAX, StateMachine};
 pub use meta::{RESTORED_REVISION_MAX, REVISIONS, Revisions};
 pub use past_revisions::{Change, PastRevisions};
-pub use range::{Listing, measure_range, range};
+pub use range::{Listing, range};
 pub use reader::{Reader, gaps::Gaps, key_counts::KeyCounts};
 pub use record::{Counters, Newest, head, version_written, whole_bytes};
 pub use retained::{retained_bytes, snapshot_versions, unversioned};

@@ -17,16 +17,18 @@
 //! For a single key, a reader may have the newest version in a cache ([`Reader::remembered`]). Then the value is one
 //! point look-up, and the counters need no read.
 
+mod skipper;
+
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
+use self::skipper::Skipper;
 use crate::{
     Reader,
     error::{Corrupt, StateError},
     key::{self, Revision, Span},
     pending::Pending,
-    reader::gaps::GapFinder,
     record::{self, Counters, Version},
 };
 
@@ -89,11 +91,11 @@ impl Live<'_> {
         Ok((key::user_key(&prefix), version))
     }
 
-    /// Returns about the size of the value, without reading it.
-    pub fn value_bytes(&self) -> usize {
+    /// Returns the size of the value, without reading it.
+    pub fn value_bytes(&self) -> Result<usize, Corrupt> {
         match *self {
-            Live::Stored { key, record, .. } => record::whole_bytes(key, record),
-            Live::Pending { version, .. } => version.value.len(),
+            Live::Stored { key, record, .. } => record::value_bytes(key, record),
+            Live::Pending { version, .. } => Ok(version.value.len()),
         }
     }
 
@@ -233,43 +235,14 @@ fn walk_stored<R: Reader>(
     at: i64,
     mut each: impl FnMut(&Bytes, usize, Revision, &Bytes) -> Walk<R::Error>,
 ) -> Walk<R::Error> {
-    let gaps = match reader.gaps() {
-        Some(gaps) => gaps.within(reader, span, at)?,
-        None => Vec::new(),
-    };
-    let mut finder = GapFinder::new(reader.gaps(), at);
-    let mut start = &span.start;
-    for gap in &gaps {
-        if walk_between(reader, start, &gap.start, at, &mut finder, &mut each)?.is_break() {
-            return Ok(ControlFlow::Break(()));
-        }
-        finder.known_gap(gap);
-        start = &gap.end;
-    }
-    let flow = walk_between(reader, start, &span.end, at, &mut finder, &mut each)?;
-    finder.end_run();
-    Ok(flow)
-}
-
-/// Scans a part of a span that has no cached run of deleted keys, and calls `each` for every existing key.
-fn walk_between<R: Reader>(
-    reader: &R,
-    start: &[u8],
-    end: &[u8],
-    at: i64,
-    finder: &mut GapFinder<'_>,
-    each: &mut impl FnMut(&Bytes, usize, Revision, &Bytes) -> Walk<R::Error>,
-) -> Walk<R::Error> {
-    if start >= end {
-        return Ok(ControlFlow::Continue(()));
-    }
-    let mut start = start.to_vec();
+    let mut skipper = Skipper::new(reader, &span.start, at);
+    let skipped = skipper.skip_from(&span.start)?;
+    let mut seek = skipped.or_else(|| Some(span.start.clone()));
     // The prefix of the last key whose visible version was found. Its older versions are skipped.
     let mut decided = Vec::new();
-    loop {
+    while let Some(start) = seek.take().filter(|start| *start < span.end) {
         let mut steps = 0;
-        let mut seek = None;
-        for item in reader.scan_heads(&start, end) {
+        for item in reader.scan_heads(&start, &span.end) {
             let (key, record) = item.map_err(StateError::Read)?;
             let (length, revision) = key::split_version(&key)?;
             let same = key[..length] == decided[..];
@@ -277,9 +250,9 @@ fn walk_between<R: Reader>(
                 steps += 1 + record.len() / STEP_BYTES;
                 if steps > STEPS_MAX {
                     seek = Some(if same {
-                        key::prefix_end(&decided)
+                        key::prefix_end(&decided).into()
                     } else {
-                        key::visible_at(&key[..length], at)
+                        key::visible_at(&key[..length], at).into()
                     });
                     break;
                 }
@@ -289,17 +262,19 @@ fn walk_between<R: Reader>(
             decided.clear();
             decided.extend_from_slice(&key[..length]);
             if record::is_tombstone(&key, &record)? {
-                finder.deleted_key(&decided);
+                seek = skipper.deleted_key(&decided)?;
+                if seek.is_some() {
+                    break;
+                }
                 continue;
             }
-            finder.end_run();
+            skipper.existing_key(&decided);
             if each(&key, length, revision, &record)?.is_break() {
+                skipper.finish(&decided);
                 return Ok(ControlFlow::Break(()));
             }
         }
-        match seek {
-            Some(next) => start = next,
-            None => return Ok(ControlFlow::Continue(())),
-        }
     }
+    skipper.finish(&span.end);
+    Ok(ControlFlow::Continue(()))
 }

@@ -11,32 +11,41 @@ use holdfast_proto::{
     },
     mvccpb::Event,
 };
+use prost::Message;
 
 use crate::{
     Deferred, Reader, Revisions, StateError, Write,
     error::{Fail, Refusal},
     execution::Execution,
-    lease, meta, record, restore,
+    lease,
+    load::Room,
+    meta, record, restore,
     retry::{ANSWER_BYTES_MAX, Admission, Limits, RetryTable},
     version::{self, REGISTRATION, Unknown},
 };
+
+/// The longest answer that [`Asker::Short`] gets, unless it comes from the retry table.
+pub const SHORT_ANSWER_BYTES_MAX: usize = 16 * 1024;
 
 /// The result of applying a command: its answer and the records to write.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
     /// The answer for the client, which is the same on every replica. Its headers hold only the revision.
     pub answer: Answer,
+    /// The command has succeeded, but its answer is longer than the [`Asker`] takes, and may lack keys.
+    pub is_cut: bool,
     /// The records that the caller must make readable, in order and with the applied position, before the next `apply`.
     pub writes: Vec<Write>,
 }
 
-/// Who gets the answer to a command from this replica.
+/// Who gets the answer to a command from this replica. The command writes the same records for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asker {
-    /// A caller waits for it.
+    /// A caller waits for the whole answer.
     Waiting,
-    /// No caller waits on this replica, so the full answer is built only if the retry table stores it. The command
-    /// writes the same records in both cases.
+    /// A caller waits for a short answer. It reads a longer one later, with [`crate::answer_at`].
+    Short,
+    /// No caller waits on this replica, so the answer is built only if the retry table stores it.
     Absent,
 }
 
@@ -116,7 +125,18 @@ impl StateMachine {
         self.evaluate(reader, index, command, Asker::Waiting, None)
     }
 
-    /// Like [`Self::apply`], with the same records in the same order. The records of range deletions
+    /// Like [`Self::apply`], but builds only as much of the answer as `asker` takes.
+    pub fn apply_for<R: Reader>(
+        &mut self,
+        reader: &R,
+        index: u64,
+        command: &Command,
+        asker: Asker,
+    ) -> Result<Applied, StateError<R::Error>> {
+        self.evaluate(reader, index, command, asker, None)
+    }
+
+    /// Like [`Self::apply_for`], with the same records in the same order. The records of range deletions
     /// and revocations are not held in memory: the caller takes them from [`Deferred`] and writes them first.
     pub fn apply_in_steps<R: Reader>(
         &mut self,
@@ -151,10 +171,12 @@ impl StateMachine {
             Admission::Known(answer) => return Ok(Applied::unchanged(answer)),
             Admission::Refused(refusal) => return Ok(Applied::unchanged(refused(refusal))),
         };
-        let answer_bytes_max = match (asker, remembered) {
-            (Asker::Waiting, _) => usize::MAX,
-            (Asker::Absent, Some(_)) => ANSWER_BYTES_MAX,
-            (Asker::Absent, None) => 0,
+        let room = match (asker, remembered) {
+            (Asker::Waiting, _) => Room::UNLIMITED,
+            // Every replica must know whether the retry table keeps the answer.
+            (_, Some(_)) => Room(Some(ANSWER_BYTES_MAX)),
+            (Asker::Short, None) => Room(Some(SHORT_ANSWER_BYTES_MAX)),
+            (Asker::Absent, None) => Room(None),
         };
         let (mut applied, revisions) = match &command.op {
             Some(op) if self.is_sealed && version::changes_data(op) => {
@@ -164,7 +186,7 @@ impl StateMachine {
             Some(Op::SetSettings(settings)) => (self.set(*settings), self.revisions),
             Some(Op::Restore(request)) if request.seal => (self.seal(), self.revisions),
             Some(Op::Restore(request)) => self.restore(index, request),
-            _ => match self.execute(reader, index, command, answer_bytes_max, deferred) {
+            _ => match self.execute(reader, index, command, room, deferred) {
                 Ok(done) => done,
                 Err(Fail::Refused(refusal)) => {
                     (Applied::unchanged(refused(refusal)), self.revisions)
@@ -179,11 +201,13 @@ impl StateMachine {
             self.retries.remember(
                 index,
                 (client_id, seq),
-                &applied.answer,
+                (!applied.is_cut).then_some(&applied.answer),
                 revisions.current,
                 &mut applied.writes,
             );
         }
+        applied.is_cut |=
+            asker == Asker::Short && applied.answer.encoded_len() > SHORT_ANSWER_BYTES_MAX;
         self.revisions = revisions;
         Ok(applied)
     }
@@ -243,7 +267,7 @@ impl StateMachine {
         reader: &R,
         index: u64,
         command: &Command,
-        answer_bytes_max: usize,
+        room: Room,
         deferred: Option<&mut Deferred>,
     ) -> Result<(Applied, Revisions), Fail<R::Error>> {
         if self.is_restoring() {
@@ -251,7 +275,7 @@ impl StateMachine {
         }
         let mut execution = Execution::new(reader, self.revisions, deferred)
             .at(command.time_ms)
-            .answering_up_to(answer_bytes_max);
+            .answering_within(room);
         let outcome = match &command.op {
             Some(Op::Put(request)) => Outcome::Put(execution.put(request)?),
             Some(Op::DeleteRange(request)) => {
@@ -295,7 +319,9 @@ impl StateMachine {
             current: execution.now(),
             ..self.revisions
         };
-        Ok((Applied::of(outcome, execution.finish()), revisions))
+        let is_cut = execution.is_cut();
+        let applied = Applied::of(outcome, execution.finish());
+        Ok((Applied { is_cut, ..applied }, revisions))
     }
 
     /// Advances the compact revision. Garbage collection removes the compacted versions later.
@@ -339,12 +365,16 @@ impl Applied {
         let answer = Answer {
             result: Some(outcome),
         };
-        Applied { answer, writes }
+        Applied {
+            writes,
+            ..Self::unchanged(answer)
+        }
     }
 
     fn unchanged(answer: Answer) -> Self {
         Applied {
             answer,
+            is_cut: false,
             writes: Vec::new(),
         }
     }

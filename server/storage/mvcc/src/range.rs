@@ -19,6 +19,7 @@ use crate::{
     error::{Fail, Refusal},
     key::Span,
     live,
+    load::{self, Room},
     pending::Pending,
 };
 
@@ -36,38 +37,14 @@ pub fn range<R: Reader>(
     request: &RangeRequest,
 ) -> Result<RangeResponse, ReadError<R::Error>> {
     let at = resolve(request.revision, revisions.current, revisions)?;
-    Ok(select(reader, request, at, revisions.current, None)?)
-}
-
-/// Passes the size of each key that a request could return at `revisions.current` to `each`, as [`Reader::keep`] would
-/// get it. It reads no large value.
-pub fn measure_range<R: Reader>(
-    reader: &R,
-    revisions: Revisions,
-    request: &RangeRequest,
-    mut each: impl FnMut(usize),
-) -> Result<(), ReadError<R::Error>> {
-    let Some(span) = Span::new(&request.key, &request.range_end) else {
-        return Ok(());
-    };
-    let mut left = Some(request.limit)
-        .filter(|limit| *limit > 0)
-        .unwrap_or(i64::MAX);
-    let walked = live::walk(reader, &span, revisions.current, None, |live| {
-        let value_bytes = if request.keys_only {
-            0
-        } else {
-            live.value_bytes()
-        };
-        each(size_of::<KeyValue>() + live.prefix().len() + value_bytes);
-        left -= 1;
-        Ok(if left > 0 {
-            ControlFlow::Continue(())
-        } else {
-            ControlFlow::Break(())
-        })
-    });
-    Ok(walked.map_err(Fail::State)?)
+    Ok(select(
+        reader,
+        request,
+        at,
+        revisions.current,
+        None,
+        Room::UNLIMITED,
+    )?)
 }
 
 /// Returns the revision that a request reads: `requested`, or `now` if that is 0 or negative. Fails for a compacted or
@@ -92,12 +69,15 @@ pub(crate) fn resolve<E>(requested: i64, now: i64, revisions: Revisions) -> Resu
 }
 
 /// Reads a range at the revision `at`, which must be readable. The response header gets the revision `now`.
+///
+/// The response may lack keys if those that it has exceed `room`.
 pub(crate) fn select<R: Reader>(
     reader: &R,
     request: &RangeRequest,
     at: i64,
     now: i64,
     pending: Option<&Pending>,
+    room: Room,
 ) -> Result<RangeResponse, Fail<R::Error>> {
     let mut response = RangeResponse {
         header: Some(ResponseHeader {
@@ -109,24 +89,24 @@ pub(crate) fn select<R: Reader>(
     let Some(span) = Span::new(&request.key, &request.range_end) else {
         return Ok(response);
     };
-    let mut selection = Selection::new(reader, request);
+    let mut selection = Selection::new(reader, request, room);
     let counts = reader
         .key_counts()
         .filter(|_| pending.is_none() && !span.single);
-    let mut is_cut_short = false;
+    let mut seen = None;
     live::walk(reader, &span, at, pending, |live| {
         response.count += 1;
         if selection.wants_more() {
             selection.take(&live)?;
         } else if counts.is_some() {
-            is_cut_short = true;
+            seen = Some(count::Seen::before(&live, response.count - 1));
             return Ok(ControlFlow::Break(()));
         }
         Ok(ControlFlow::Continue(()))
     })
     .map_err(|error: StateError<R::Error>| Fail::State(error))?;
-    if let Some(counts) = counts.filter(|_| is_cut_short) {
-        response.count = count::count(counts, reader, &span, at).map_err(Fail::State)?;
+    if let Some((counts, seen)) = counts.zip(seen) {
+        response.count = count::count(counts, reader, &span, &seen, at).map_err(Fail::State)?;
     }
     (response.kvs, response.more) = selection.finish();
     Ok(response)
@@ -147,11 +127,13 @@ struct Selection<'a, R> {
     sorts: bool,
     /// Whether the limit applies after sorting rather than before.
     sorts_first: bool,
+    /// What is left by the keys that are certain to be returned.
+    room: Room,
     kvs: Vec<KeyValue>,
 }
 
 impl<'a, R: Reader> Selection<'a, R> {
-    fn new(reader: &'a R, request: &'a RangeRequest) -> Self {
+    fn new(reader: &'a R, request: &'a RangeRequest, room: Room) -> Self {
         let filter = Filter::new(request);
         let keep_max = match usize::try_from(request.limit) {
             _ if request.count_only => 0,
@@ -168,13 +150,16 @@ impl<'a, R: Reader> Selection<'a, R> {
             keep_max,
             sorts,
             sorts_first,
+            room,
             kvs: Vec::new(),
         }
     }
 
     /// Returns whether a later key of the scan can still be part of the response.
     fn wants_more(&self) -> bool {
-        self.keep_max > 0 && (self.sorts_first || self.kvs.len() < self.keep_max)
+        !self.room.is_cut()
+            && self.keep_max > 0
+            && (self.sorts_first || self.kvs.len() < self.keep_max)
     }
 
     fn take(&mut self, live: &live::Live<'_>) -> Result<(), StateError<R::Error>> {
@@ -182,18 +167,21 @@ impl<'a, R: Reader> Selection<'a, R> {
         if !self.filter.admits(&version) {
             return Ok(());
         }
-        let mut kv = version.into_key_value(key);
         // The key beyond the limit only shows that there are more, unless sorting moves it.
         let may_be_returned = self.sorts || self.kvs.len() + 1 < self.keep_max;
-        if self.request.sort_target() == SortTarget::Value
-            || (may_be_returned && !self.request.keys_only)
-        {
-            let Some(value) = live.value(self.reader)? else {
-                return Ok(());
-            };
-            kv.value = value;
+        let needs_value = self.request.sort_target() == SortTarget::Value
+            || (may_be_returned && !self.request.keys_only);
+        let Some(kv) = load::key_value(self.reader, key, version, needs_value.then_some(live))?
+        else {
+            return Ok(());
+        };
+        let may_be_displaced = self.sorts && self.request.limit > 0;
+        if may_be_returned && !may_be_displaced {
+            self.room.take(kv.key.len());
+            if !self.request.keys_only {
+                self.room.take(kv.value.len());
+            }
         }
-        self.reader.keep(bytes(&kv)).map_err(StateError::Read)?;
         self.kvs.push(kv);
         if self.sorts_first && self.kvs.len() / 2 >= self.keep_max {
             self.sort();
@@ -204,9 +192,9 @@ impl<'a, R: Reader> Selection<'a, R> {
 
     fn cut(&mut self, length: usize) {
         if self.kvs.len() > length {
-            self.reader
-                .release(self.kvs[length..].iter().map(bytes).sum());
-            self.kvs.truncate(length);
+            for kv in self.kvs.drain(length..) {
+                self.reader.release(load::bytes(&kv));
+            }
         }
     }
 
@@ -241,11 +229,6 @@ impl<'a, R: Reader> Selection<'a, R> {
             SortOrder::Descend => self.kvs.sort_by(|a, b| compare(b, a)),
         }
     }
-}
-
-/// Returns the memory that one key and its value use in a response, in bytes.
-fn bytes(kv: &KeyValue) -> usize {
-    size_of::<KeyValue>() + kv.key.len() + kv.value.len()
 }
 
 /// Bounds on the revisions of the keys to return; 0 is no bound.

@@ -182,6 +182,12 @@ pub fn whole_bytes(key: &[u8], record: &[u8]) -> usize {
     stated().unwrap_or(record.len())
 }
 
+/// Returns the length of a version's value, also if `record` is only its head.
+pub(crate) fn value_bytes(key: &[u8], record: &[u8]) -> Result<usize, Corrupt> {
+    let rest = split(key, record)?.map_or(0, |(_, rest)| rest.len());
+    Ok(whole_bytes(key, record).saturating_sub(record.len() - rest))
+}
+
 /// Encodes an entry of the revision index, in the memory of `buffer` to save an allocation. A time of 0 is unknown.
 pub(crate) fn index_entry_in(
     buffer: &mut BytesMut,
@@ -234,6 +240,11 @@ pub(crate) fn event(write: &Write) -> Option<Event> {
 /// Returns the user key from the value of a revision index entry.
 pub(crate) fn indexed_key<'a>(key: &[u8], entry: &'a [u8]) -> Result<&'a [u8], Corrupt> {
     Ok(split_index_entry(key, entry)?.1)
+}
+
+/// Returns whether the value of a revision index entry stands for a deletion.
+pub(crate) fn indexes_deletion(entry: &[u8]) -> bool {
+    entry.first().is_some_and(|flags| flags & TOMBSTONE != 0)
 }
 
 /// Returns the time, if there is one, and the user key from the value of a revision index entry.

@@ -341,11 +341,12 @@ impl RetryTable {
     }
 
     /// Stores the answer to a newly applied command. `revision` is the keyspace's revision after the command.
+    /// `answer` is `None` if it is known to be too long.
     pub fn remember(
         &mut self,
         index: u64,
         (client_id, seq): (&Bytes, u64),
-        answer: &Answer,
+        answer: Option<&Answer>,
         revision: i64,
         writes: &mut Vec<Write>,
     ) {
@@ -372,10 +373,9 @@ impl RetryTable {
         };
         client.last_index = index;
         client.seq_highest = client.seq_highest.max(seq);
-        let outcome = if answer.encoded_len() <= ANSWER_BYTES_MAX {
-            Outcome::Answered(answer.encode_to_vec().into())
-        } else {
-            Outcome::TookEffectAt(revision)
+        let outcome = match answer.filter(|answer| answer.encoded_len() <= ANSWER_BYTES_MAX) {
+            Some(answer) => Outcome::Answered(answer.encode_to_vec().into()),
+            None => Outcome::TookEffectAt(revision),
         };
         let slot = Slot {
             seq,

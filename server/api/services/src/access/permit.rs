@@ -56,7 +56,7 @@ impl LeaseCheck {
         let are_few = |leases: &Vec<i64>| leases.len() <= limits::SMALL_READ_KEYS_MAX;
         let at_once = self.leases.as_ref().is_some_and(are_few).then(|| {
             // Try a small read first. After any error, the check is repeated as a large read, which reports errors.
-            self.read(&policy, &Reading::small_or_none()).ok()
+            self.read(&policy, &Reading::small_or_none(reads)).ok()
         });
         if let Some(decision) = at_once.flatten() {
             return Ok(decision);

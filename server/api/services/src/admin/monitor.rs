@@ -128,7 +128,7 @@ impl MonitorService {
     /// Reads records of the system keyspace, on a thread that may block.
     async fn read<T: Send + 'static>(
         &self,
-        read: impl FnOnce(&Monitor) -> Result<T, MonitorError> + Send + 'static,
+        read: impl Fn(&Monitor) -> Result<T, MonitorError> + Send + Sync + 'static,
     ) -> Result<T, Status> {
         let monitor = self.0.monitor.clone();
         let (answer, _) = self.0.reads.run(move |_| read(&monitor)).await?;

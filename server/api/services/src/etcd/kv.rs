@@ -9,19 +9,15 @@ pub(crate) mod planted;
 pub(crate) mod read_shape;
 pub(crate) mod staleness;
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
-use futures_util::FutureExt;
 use holdfast_access::UsesKeys;
-use holdfast_consensus::group::Group;
+use holdfast_consensus::group::{Group, Proposed};
 use holdfast_mvcc as mvcc;
 use holdfast_mvcc::{ReadError, Revisions, validate};
 use holdfast_planted::planted;
 use holdfast_proto::{
-    command::{Answer, answer::Result as Outcome, command::Op},
+    command::{answer::Result as Outcome, command::Op},
     etcdserverpb::{
         CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
         PutResponse, RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
@@ -34,11 +30,12 @@ use tonic::{Request, Response, Status, codegen::BoxStream};
 
 use self::listing::Pinned;
 use self::{
-    large_reads::{Held, LargeReads, Reading, WalkError, Walked},
+    large_reads::{Held, LargeReads, Owner, Reading, WalkError, Walked},
     read_shape::ReadShape,
 };
 use super::running::while_running;
 use crate::{
+    access::Caller,
     context::{self, ServiceContext},
     forward::degraded,
     status::{self, Reply},
@@ -65,7 +62,7 @@ impl KvService {
         &self,
         request: Request<T>,
         op: impl FnOnce(T) -> Op,
-    ) -> Result<(Outcome, u64, Option<Held>), Status> {
+    ) -> Result<(Outcome, u64, Held), Status> {
         let group = self.context.permitted_group(&request).await?;
         group.admit_request().map_err(|e| status::group(&e))?;
         let retry_id = self.context.own_retry_id(&request)?;
@@ -76,43 +73,31 @@ impl KvService {
             }
             group.count_write();
         }
-        let op = op(request.into_inner());
-        let ranges = large_writes::answered_ranges(&op);
-        let mut held = None;
-        if !ranges.is_empty() {
-            held = Some(Box::pin(large_writes::reserve(&self.context, &group, ranges)).await?);
-        }
-        let (outcome, term) = self.propose(&group, retry_id, op, deadline).await?;
-        Ok((outcome, term, held))
-    }
-
-    /// This is no `async fn`, because the future of every write would then hold a second copy of the operation.
-    fn propose<'a>(
-        &'a self,
-        group: &'a Group,
-        retry_id: context::RetryId,
-        op: Op,
-        deadline: Instant,
-    ) -> impl Future<Output = Result<(Outcome, u64), Status>> + 'a {
+        let mut held = self.reads.nothing(owner(&group, &request));
         let has_retry_id = retry_id != context::RetryId::default();
-        group
-            .propose(retry_id.command(op), deadline)
-            .map(move |proposed| {
-                let proposed = proposed
-                    .inspect_err(|_| self.context.metrics.proposals_failed.inc())
-                    .map_err(|e| status::write_failed(&e, has_retry_id))?;
-                match proposed.answer {
-                    Answer {
-                        result: Some(Outcome::Error(error)),
-                    } => Err(status::answered(&error)),
-                    Answer {
-                        result: Some(outcome),
-                    } => Ok((outcome, proposed.term)),
-                    Answer { result: None } => {
-                        Err(Status::internal("holdfast: the command has no answer"))
-                    }
-                }
-            })
+        let op = op(request.into_inner());
+        let keys_max = large_writes::loaded_keys_max(&op);
+        if !self
+            .reads
+            .allows(keys_max, self.context.request_bytes_max())
+        {
+            held = Box::pin(large_writes::rehearse(&self.reads, held, &group, &op)).await?;
+        }
+        let Proposed { answer, long, term } = group
+            .propose_for_client(retry_id.command(op), keys_max > 0, deadline)
+            .await
+            .inspect_err(|_| self.context.metrics.proposals_failed.inc())
+            .map_err(|e| status::write_failed(&e, has_retry_id))?;
+        if let Some(long) = long {
+            let (outcome, held) =
+                Box::pin(large_writes::read_answer(&self.reads, held, long)).await?;
+            return Ok((outcome, term, held));
+        }
+        match answer.result {
+            Some(Outcome::Error(error)) => Err(status::answered(&error)),
+            Some(outcome) => Ok((outcome, term, held)),
+            None => Err(Status::internal("holdfast: the command has no answer")),
+        }
     }
 
     /// Reads the local state. A linearizable read first waits for a read index from the leader.
@@ -146,22 +131,29 @@ impl KvService {
                 Err(error) => return Err(status::group(&error)),
             }
         }
+        let owner = owner(&group, &request);
+        let held = self.reads.nothing(owner.clone());
         let request = request.into_inner();
         let term = group.leadership().borrow().term;
         planted!(SerializableGoesBack => if shape.is_serializable() {
             let (revisions, view) = self::planted::kept_by_this_thread(&group);
-            let answer = read(&Reading::small().of(&view), revisions, &request);
+            let stale = |reading: &Reading| read(&reading.of(&view), revisions, &request);
+            let (answer, _) = LargeReads::run_here(held, stale).await?;
             return Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside));
         });
         if shape.is_small() {
-            return Ok((read_small(&group, &request, &read)?, term, beside));
+            let work = |reading: &Reading| read_small(&group, reading, &request, &read);
+            let (answer, held) = LargeReads::run_here(held, work).await?;
+            beside.held = Some(held);
+            return Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside));
         }
-        let done = self.reads.run_promptly(move |reading| {
+        let done = self.reads.run_holding(held, move |reading| {
             let snapshots_installed = group.raft().shared().snapshots_installed();
             let (published, view, pin) = group.read_pinned();
             let answer = read(&reading.of(&view), published.revisions, &request);
             let pinned = Pinned {
                 group: Arc::downgrade(&group),
+                owner: owner.clone(),
                 pin,
                 snapshots_installed,
             };
@@ -173,6 +165,10 @@ impl KvService {
         beside.pinned = Some(pinned);
         Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside))
     }
+}
+
+fn owner<T>(group: &Group, request: &Request<T>) -> Owner {
+    (group.id(), Caller::of(request.extensions()).owner())
 }
 
 /// The resources and metadata that accompany an answer.
@@ -187,9 +183,9 @@ struct Beside {
 }
 
 impl Beside {
-    fn holding(held: Option<Held>) -> Self {
+    fn holding(held: Held) -> Self {
         Self {
-            held,
+            held: Some(held),
             ..Self::default()
         }
     }
@@ -199,17 +195,19 @@ impl Beside {
 /// removed, so the read is repeated with a pin.
 fn read_small<Q, A>(
     group: &Group,
+    reading: &Reading,
     request: &Q,
     read: &impl Fn(&Walked<'_>, Revisions, &Q) -> Result<A, ReadError<WalkError>>,
-) -> Result<A, Status> {
-    let reading = Reading::small();
+) -> Result<A, ReadError<WalkError>> {
     let (published, view) = group.read();
     let mut answer = read(&reading.of(&view), published.revisions, request);
     if group.read().0.revisions.compact != published.revisions.compact {
+        drop(answer);
+        reading.release_all();
         let (published, view, _pin) = group.read_pinned();
         answer = read(&reading.of(&view), published.revisions, request);
     }
-    answer.map_err(|e| large_reads::refused(&e))
+    answer
 }
 
 /// The KV methods as unboxed futures, which the fast path calls directly.
@@ -233,9 +231,9 @@ impl KvService {
         validate::put(request.get_ref()).map_err(status::invalid)?;
         self.check_size(request.get_ref())?;
         match self.write(request, Op::Put).await? {
-            (Outcome::Put(mut answer), term, _) => {
+            (Outcome::Put(mut answer), term, held) => {
                 self.context.complete(&mut answer.header, term);
-                Ok(Response::new(answer))
+                Ok(answered(answer, Beside::holding(held)))
             }
             (other, ..) => Err(mismatch(&other)),
         }

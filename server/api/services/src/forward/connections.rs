@@ -3,10 +3,11 @@
 //! A request beyond a bound is refused at once. The parent module chooses the node and sends the request.
 //!
 //! The response to a slow client stays in the flow control window of its stream. So reads that can be large get only a
-//! part of the requests, and a part of the window of the connection. They never block another request.
+//! part of the requests, and only as many of them get a wide window as the memory allows. All other calls get a small one.
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use holdfast_config::MemoryBudgets;
 use holdfast_consensus::{group::RetryIds, raft::GroupId};
 use holdfast_transport::{GrpcTransport, Narrow};
 use parking_lot::Mutex;
@@ -17,14 +18,14 @@ use crate::limits;
 /// The reservations of a forwarded request, to hold until its response is sent.
 pub(super) struct Place {
     _request: OwnedSemaphorePermit,
-    read: Option<OwnedSemaphorePermit>,
+    _read: Option<OwnedSemaphorePermit>,
     wide: Option<OwnedSemaphorePermit>,
 }
 
 impl Place {
     /// Chooses the connection of a call.
     pub(super) fn route<B>(&self, mut call: http::Request<B>) -> http::Request<B> {
-        if self.read.is_some() && self.wide.is_none() {
+        if self.wide.is_none() {
             call.extensions_mut().insert(Narrow);
         }
         call
@@ -43,14 +44,17 @@ pub struct Forwarder {
 }
 
 impl Forwarder {
-    /// Creates a forwarder that uses these peer connections, and holds at most `bytes_max` of requests without an answer.
-    pub fn new(peers: Arc<GrpcTransport>, bytes_max: usize) -> Self {
+    /// Creates a forwarder that uses these peer connections.
+    pub fn new(peers: Arc<GrpcTransport>, budgets: &MemoryBudgets) -> Self {
+        let wide_windows = budgets.read_answers / limits::PEER_STREAM_WINDOW_BYTES as usize;
         Self {
             peers,
             requests: Arc::new(Semaphore::new(limits::PASSED_REQUESTS_MAX)),
             reads: Arc::new(Semaphore::new(limits::PASSED_READS_MAX)),
-            wide_reads: Arc::new(Semaphore::new(limits::PASSED_WIDE_READS_MAX)),
-            bytes: Arc::new(Semaphore::new(bytes_max)),
+            wide_reads: Arc::new(Semaphore::new(
+                wide_windows.min(limits::PASSED_WIDE_READS_MAX),
+            )),
+            bytes: Arc::new(Semaphore::new(budgets.forwarded_requests)),
             retry_ids: Mutex::default(),
         }
     }
@@ -65,11 +69,11 @@ impl Forwarder {
         let take = |permits: &Arc<Semaphore>| permits.clone().try_acquire_owned().ok();
         let mut place = Place {
             _request: take(&self.requests)?,
-            read: None,
+            _read: None,
             wide: None,
         };
         if can_be_large {
-            place.read = Some(take(&self.reads)?);
+            place._read = Some(take(&self.reads)?);
             place.wide = take(&self.wide_reads);
         }
         let bytes = u32::try_from(bytes).ok()?;

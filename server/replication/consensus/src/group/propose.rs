@@ -30,7 +30,7 @@ use super::{
     leader_retry::{Asked, LeaderRetry, Presumed},
     offer::{Attempt, Offer},
 };
-use crate::raft::{Committed, Fate, KnownLeader, Wait};
+use crate::raft::{Committed, Fate, KnownLeader, TAKES_LONG_ANSWER, Wait};
 
 /// A command on its way to the log.
 struct Write<'a> {
@@ -66,13 +66,23 @@ impl Group {
     /// degraded.
     pub fn propose(
         &self,
+        command: Command,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Proposed, GroupError>> + Send + '_ {
+        self.propose_for_client(command, false, deadline)
+    }
+
+    /// Like [`Self::propose`]. If the caller `takes_long` answers, no replica builds one: see [`Proposed::long`].
+    pub fn propose_for_client(
+        &self,
         mut command: Command,
+        takes_long: bool,
         deadline: Instant,
     ) -> impl Future<Output = Result<Proposed, GroupError>> + Send + '_ {
         // Every request in flight has this future. As an `async fn`, it would hold the command twice.
         let admitted = self.require_writable(&command);
         match admitted.and_then(|()| self.require_version(&mut command)) {
-            Ok(()) => Either::Left(self.propose_to_leader(command, deadline)),
+            Ok(()) => Either::Left(self.propose_to_leader(command, takes_long, deadline)),
             Err(error) => Either::Right(std::future::ready(Err(error))),
         }
     }
@@ -103,9 +113,13 @@ impl Group {
     async fn propose_to_leader(
         &self,
         mut command: Command,
+        takes_long: bool,
         deadline: Instant,
     ) -> Result<Proposed, GroupError> {
-        let wait = self.raft.shared().awaited.wait();
+        let mut wait = self.raft.shared().awaited.wait();
+        if takes_long {
+            wait.ticket.number |= TAKES_LONG_ANSWER;
+        }
         command.ticket = Some(wait.ticket);
         let has_retry_id = takes_effect_once(&command);
         let mut write = Write {
@@ -126,6 +140,16 @@ impl Group {
                 Ok(None) => Attempt::NotAppended(None),
                 Err(why) => Attempt::Failed(GroupError::Stopped(why)),
             };
+            let (attempt, long) = match attempt {
+                Attempt::Done(done) if takes_long && done.answer.result.is_none() => {
+                    match write.wait.attachment() {
+                        Some(long) => (Attempt::Done(done), Some(long)),
+                        // This replica has not applied the command itself. Only the retry table can have the answer.
+                        None => (Attempt::Unknown, None),
+                    }
+                }
+                attempt => (attempt, None),
+            };
             match attempt {
                 // This attempt was refused, but an earlier one may have taken effect. The caller sent the request only
                 // once, so it must see an unknown outcome instead of a refusal.
@@ -133,7 +157,7 @@ impl Group {
                     return Err(GroupError::LeaderLost);
                 }
                 Attempt::Done(Committed { answer, term, .. }) => {
-                    return Ok(Proposed { answer, term });
+                    return Ok(Proposed { answer, long, term });
                 }
                 // This attempt failed, but an earlier one may still take effect.
                 Attempt::Failed(_) if may_be_applied => return Err(GroupError::LeaderLost),

@@ -12,6 +12,7 @@
 //! `jepsen/model` compiles this file too.
 
 use std::{
+    any::Any,
     collections::BTreeMap,
     sync::atomic::{AtomicU64, Ordering},
 };
@@ -54,6 +55,9 @@ pub struct Awaited {
 struct Attempts {
     /// By the number of the ticket.
     waiters: BTreeMap<u64, Waiter>,
+    /// What the state machine has left for a [`Wait`] that still exists, by the number of its ticket. The type is
+    /// erased because the model has no store.
+    attachments: BTreeMap<u64, Box<dyn Any + Send>>,
     applied_term: u64,
 }
 
@@ -90,7 +94,8 @@ impl Awaited {
         }
     }
 
-    fn has_issued(&self, ticket: &Ticket) -> bool {
+    /// Returns whether this replica has proposed the command with this ticket.
+    pub(super) fn has_issued(&self, ticket: &Ticket) -> bool {
         planted!(TicketOfAnyIssuer => return true);
         ticket.issuer == self.issuer
     }
@@ -103,10 +108,12 @@ impl Awaited {
         Some(waiter.fate)
     }
 
-    /// Returns whether this node waits for the outcome of the command with this ticket.
-    pub(super) fn has(&self, ticket: Option<Ticket>) -> bool {
-        let own = ticket.filter(|ticket| self.has_issued(ticket));
-        own.is_some_and(|ticket| self.attempts.lock().waiters.contains_key(&ticket.number))
+    /// Leaves something for the proposer of a ticket that this replica has issued, if it still waits.
+    pub(super) fn attach(&self, ticket: Ticket, attachment: Box<dyn Any + Send>) {
+        let mut attempts = self.attempts.lock();
+        if attempts.waiters.contains_key(&ticket.number) {
+            attempts.attachments.insert(ticket.number, attachment);
+        }
     }
 
     /// Records that the log is applied up to an entry of `term`. The remaining attempts of earlier terms are lost.
@@ -159,11 +166,23 @@ impl Wait<'_> {
         self.fate = None;
         fate.ok()
     }
+
+    /// Takes what the state machine has left for this command.
+    pub fn attachment<T: Any>(&self) -> Option<Box<T>> {
+        let mut attempts = self.awaited.attempts.lock();
+        attempts
+            .attachments
+            .remove(&self.ticket.number)?
+            .downcast()
+            .ok()
+    }
 }
 
 impl Drop for Wait<'_> {
     fn drop(&mut self) {
-        self.awaited.take(Some(self.ticket));
+        let mut attempts = self.awaited.attempts.lock();
+        attempts.waiters.remove(&self.ticket.number);
+        attempts.attachments.remove(&self.ticket.number);
     }
 }
 

@@ -16,6 +16,7 @@ mod apply;
 mod checkpoint;
 mod large_command;
 mod load;
+mod long_answer;
 mod shared;
 mod version_cache;
 
@@ -34,8 +35,10 @@ use openraft::{
 use prost::Message;
 use tokio::sync::watch;
 
+pub(crate) use self::long_answer::TAKES_LONG_ANSWER;
 pub use self::{
     checkpoint::Checkpoint,
+    long_answer::LongAnswer,
     shared::{Pin, Published, SharedState},
     version_cache::VersionCache,
 };

@@ -14,8 +14,8 @@ use holdfast_proto::{
     mvccpb::KeyValue,
 };
 
-use super::{Filter, bytes, resolve};
-use crate::{ReadError, Reader, Revisions, StateError, error::Fail, key::Span, live};
+use super::{Filter, count, resolve};
+use crate::{ReadError, Reader, Revisions, error::Fail, key::Span, live, load};
 
 /// A cursor that reads a range of keys in chunks.
 ///
@@ -96,10 +96,9 @@ impl Listing {
         let mut kvs = Vec::new();
         let mut taken = 0;
         self.walk(reader, |kv| {
-            reader.keep(bytes(&kv))?;
-            taken += bytes(&kv);
+            taken += load::bytes(&kv);
             kvs.push(kv);
-            Ok(taken >= bytes_min)
+            taken >= bytes_min
         })?;
         Ok(kvs)
     }
@@ -112,7 +111,8 @@ impl Listing {
     ) -> Result<(), ReadError<R::Error>> {
         self.walk(reader, |kv| {
             each(&kv);
-            Ok(false)
+            reader.release(load::bytes(&kv));
+            false
         })
     }
 
@@ -120,7 +120,7 @@ impl Listing {
     fn walk<R: Reader>(
         &mut self,
         reader: &R,
-        mut take: impl FnMut(KeyValue) -> Result<bool, R::Error>,
+        mut take: impl FnMut(KeyValue) -> bool,
     ) -> Result<(), ReadError<R::Error>> {
         let span = Span::new(&self.request.key, &self.request.range_end);
         let was_done = std::mem::replace(&mut self.done, true);
@@ -130,6 +130,7 @@ impl Listing {
         let filter = Filter::new(&self.request);
         let (counts, counted_before) = (reader.key_counts(), self.count);
         let mut is_full = false;
+        let mut seen = None;
         live::walk(reader, &span, self.revision, None, |live| {
             if self.more {
                 self.count += 1;
@@ -151,27 +152,28 @@ impl Listing {
             }
             if self.allowed == 0 {
                 self.more = true;
+                seen = Some(count::Seen::before(&live, self.count - 1 - counted_before));
                 return Ok(if counts.is_some() {
                     ControlFlow::Break(())
                 } else {
                     ControlFlow::Continue(())
                 });
             }
-            let mut kv = version.into_key_value(key);
-            if self.request.keys_only {
-                kv.key = Bytes::copy_from_slice(&kv.key);
-            } else if let Some(value) = live.value(reader)? {
-                kv.value = value;
+            let (key, value_of) = if self.request.keys_only {
+                (Bytes::copy_from_slice(&key), None)
             } else {
+                (key, Some(&live))
+            };
+            let Some(kv) = load::key_value(reader, key, version, value_of)? else {
                 return Ok(ControlFlow::Continue(()));
-            }
+            };
             self.allowed -= 1;
-            is_full = take(kv).map_err(StateError::Read)?;
+            is_full = take(kv);
             Ok(ControlFlow::Continue(()))
         })
         .map_err(Fail::State)?;
-        if let Some(counts) = counts.filter(|_| self.more) {
-            let rest = super::count::count(counts, reader, &span, self.revision);
+        if let Some((counts, seen)) = counts.zip(seen) {
+            let rest = count::count(counts, reader, &span, &seen, self.revision);
             self.count = counted_before + rest.map_err(Fail::State)?;
         }
         Ok(())

@@ -97,7 +97,7 @@ impl Keyspace {
         for index in self.store.applied_index() + 1..=self.last_index() {
             let (command, expected) = &self.log[index as usize - 1];
             let applied = self.machine.apply(&self.store.view(), index, command);
-            let Applied { answer, writes } = applied.unwrap();
+            let Applied { answer, writes, .. } = applied.unwrap();
             assert!(answer == expected.answer, "answer {index} differs");
             self.write(index, writes);
         }

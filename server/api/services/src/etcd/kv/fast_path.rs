@@ -13,7 +13,7 @@
 //!
 //! - A client sees the same result on both paths. The library reports every malformed request: it also receives the
 //!   bytes that the fast path has already read.
-//! - A request whose answer may be large goes through the library, because its response is bounded there.
+//! - A `Range` of several keys goes through the library, because it may be sent in chunks.
 //! - So does every request while the kill switch `fast-path` is off.
 
 use std::{
@@ -25,6 +25,7 @@ use std::{
 };
 
 use bytes::{Buf, Bytes};
+use holdfast_gateway::Reservation;
 use holdfast_keyspace::switches::Mechanism;
 use holdfast_proto::{
     etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, kv_server},
@@ -37,7 +38,7 @@ use prost::Message;
 use tonic::{Status, body::Body, codegen::StdError};
 use tower::Service;
 
-use super::{KvService, large_writes, read_shape::ReadShape};
+use super::{KvService, large_reads::paced};
 use crate::limits;
 use crate::{
     context::{self, ServiceContext},
@@ -286,7 +287,7 @@ where
     }
 
     /// Decodes the message and calls the KV service. Returns the request as `Err` if tonic must handle it: the message
-    /// is malformed, or the answer may be large.
+    /// is malformed, or it asks for a range of keys.
     async fn served<B>(
         &self,
         call: Call,
@@ -302,9 +303,7 @@ where
                 }
             }
             Call::DeleteRange => {
-                if let Ok(delete) = DeleteRangeRequest::decode(message)
-                    && large_writes::of_delete(&delete).is_none()
-                {
+                if let Ok(delete) = DeleteRangeRequest::decode(message) {
                     return Ok(answer(
                         kv.answer_delete_range(asked(parts(request), delete)).await,
                     ));
@@ -312,15 +311,13 @@ where
             }
             Call::Range => {
                 if let Ok(range) = RangeRequest::decode(message)
-                    && ReadShape::of_range(&range).is_small()
+                    && range.range_end.is_empty()
                 {
                     return Ok(answer(kv.answer_range(asked(parts(request), range)).await));
                 }
             }
             Call::Txn => {
-                if let Ok(txn) = TxnRequest::decode(message)
-                    && large_writes::has_small_answer(&txn)
-                {
+                if let Ok(txn) = TxnRequest::decode(message) {
                     return Ok(answer(kv.answer_txn(asked(parts(request), txn)).await));
                 }
             }
@@ -402,6 +399,9 @@ fn answer<T: Message>(
     *response.headers_mut() = metadata.into_headers();
     *response.extensions_mut() = extensions;
     response.headers_mut().insert(CONTENT_TYPE, GRPC.clone());
+    if response.extensions().get::<Reservation>().is_some() {
+        return Ok(paced(response.map(Body::new)).map(Answer::Library));
+    }
     Ok(response)
 }
 

@@ -1,50 +1,46 @@
-//! Runs large reads within shared bounds, and cancels a read when its caller is gone.
+//! Runs reads within shared bounds, and cancels a read when its caller is gone.
 //!
 //! ```text
-//!   request ─▶ permit ─▶ blocking thread: scan and reserve ─▶ response ─▶ body in slices
-//!      │         │                   ▲                          │           │
-//!      │         └ limited number    │ checked at intervals     └── Held: its memory, until
-//!      └ dropped: cancelled ─────────┘                              the connection has all of it
+//!   request ─▶ read, and charge each value that is loaded ─▶ response ─▶ body in slices
+//!      ▲          │ on its task, or with a permit                │
+//!      │          │ on a blocking thread                         └── Held: its memory, until
+//!      └─ wait ◀──┘ out of memory: drop everything                   the connection has sent it
 //! ```
 //!
 //! Guarantees:
 //!
 //! - A cancelled read ends within [`limits::WALK_RECORDS_MAX`] records.
-//! - All responses together hold at most [`MemoryBudgets::read_answers`], except that one response may exceed it. So
-//!   even the largest read completes, and two reads never wait for each other.
-//! - A small response never waits for memory. Up to [`limits::READS_FOR_MEMORY_MAX`] reads that wait for memory release
-//!   their permits.
+//! - All responses together hold at most [`MemoryBudgets::read_answers`], and one more response (`memory.rs`).
+//! - A small response never waits for memory. A read that waits holds no thread, permit, value or view of the store.
 //! - A small read does not wait for the permit of a large one. A request does not show how large its range is. So while
-//!   no permit is free, a read first gets a bounded trial, which never blocks.
-//! - The memory of large responses returns to the operating system when none is left.
+//!   no permit is free, a read first gets a bounded trial.
 
 mod memory;
+mod paced;
 mod walked;
 
 use std::{
-    cell::Cell,
-    pin::Pin,
+    cell::{Cell, RefCell},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    task::{Context, Poll, ready},
 };
 
-use bytes::Bytes;
 use holdfast_config::MemoryBudgets;
 use holdfast_consensus::group::GroupError;
 use holdfast_mvcc as mvcc;
 use holdfast_mvcc::ReadError;
 use holdfast_store::state::{StateError, View};
-use http::Response;
-use http_body::Frame;
-use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tonic::{Status, body::Body};
+use tonic::Status;
 
 use self::memory::Memory;
-pub(crate) use self::walked::Walked;
+pub(crate) use self::{
+    memory::{Held, Owner},
+    paced::{Chunks, paced, send_instead},
+    walked::Walked,
+};
 use crate::limits;
 use crate::status;
 
@@ -57,7 +53,7 @@ pub(crate) enum WalkError {
     /// The caller cancelled the request.
     #[error("the request was cancelled")]
     GivenUp,
-    /// Other responses did not release enough memory in time.
+    /// The read must wait for memory, and start again.
     #[error("responses in flight use all the memory for reads")]
     NoMemory,
     /// The response would be larger than this many bytes, which no single one may.
@@ -141,62 +137,106 @@ impl LargeReads {
         }
     }
 
-    /// Runs a large read on a blocking thread. Dropping the future cancels the read.
-    pub(crate) async fn run<T: Send + 'static>(
-        &self,
-        work: impl FnOnce(&Reading) -> T + Send + 'static,
-    ) -> Result<(T, Held), Status> {
-        self.spawn(self.large.enter().await?, None, work).await
+    /// Returns an empty reservation for an answer of `owner`.
+    pub(crate) fn nothing(&self, owner: Owner) -> Held {
+        Held::nothing(self.memory.clone(), owner)
     }
 
-    /// Like [`Self::run`], for a read that may be small. It may call `work` twice.
+    /// Returns whether any answer with so many keys, of at most `key_bytes` each with their values, is allowed.
+    pub(super) fn allows(&self, keys: usize, key_bytes: usize) -> bool {
+        keys <= 1 || keys.saturating_mul(cost(key_bytes)) <= self.memory.answer_bytes_max
+    }
+
+    /// Returns the bytes of a range beyond which it is read and sent in chunks.
+    pub(super) fn whole_range_bytes_max(&self) -> usize {
+        self.memory.bytes_max / limits::RANGE_WHOLE_FRACTION
+    }
+
+    /// Runs a read of a few records on this task. It calls `work` again after each wait for memory.
+    pub(super) async fn run_here<T>(
+        mut held: Held,
+        work: impl Fn(&Reading) -> T,
+    ) -> Result<(T, Held), Status> {
+        loop {
+            let bytes;
+            (bytes, held) = match Reading::new(held, None, None).attempt(&work) {
+                (Ok(answer), held) => return Ok((answer, held)),
+                (Err(Lack::Memory(bytes)), held) => (bytes, held),
+                (Err(Lack::Permit), _) => unreachable!("only a trial lacks a permit"),
+            };
+            // Boxed, so that the future of a small read stays small.
+            Box::pin(held.wait_for(bytes)).await?;
+        }
+    }
+
+    /// Runs a large read on a blocking thread. It may call `work` several times. Dropping the future cancels the read.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl Fn(&Reading) -> T + Send + Sync + 'static,
+    ) -> Result<(T, Held), Status> {
+        self.run_on_thread(self.nothing(Owner::default()), false, Arc::new(work))
+            .await
+    }
+
+    /// Like [`Self::run`], for a read that may be small.
     pub(crate) async fn run_promptly<T: Send + 'static>(
         &self,
         work: impl Fn(&Reading) -> T + Send + Sync + 'static,
     ) -> Result<(T, Held), Status> {
-        if let Ok(place) = self.large.working.clone().try_acquire_owned() {
-            return self.spawn(place, None, work).await;
-        }
-        let work = Arc::new(work);
-        let first = work.clone();
-        let trial = move |reading: &Reading| {
-            let answer = first(reading);
-            (reading.trial_records.get() != Some(0)).then_some(answer)
-        };
-        let (place, records) = (self.trials.enter().await?, limits::READ_TRIAL_RECORDS_MAX);
-        if let (Some(answer), held) = self.spawn(place, Some(records), trial).await? {
-            return Ok((answer, held));
-        }
-        self.run(move |reading| work(reading)).await
+        self.run_holding(self.nothing(Owner::default()), work).await
     }
 
-    async fn spawn<T: Send + 'static>(
+    /// Like [`Self::run_promptly`], but charges the answer to `held`.
+    pub(super) async fn run_holding<T: Send + 'static>(
         &self,
-        place: OwnedSemaphorePermit,
-        trial_records: Option<usize>,
-        work: impl FnOnce(&Reading) -> T + Send + 'static,
+        held: Held,
+        work: impl Fn(&Reading) -> T + Send + Sync + 'static,
+    ) -> Result<(T, Held), Status> {
+        self.run_on_thread(held, true, Arc::new(work)).await
+    }
+
+    pub(super) async fn run_on_thread<T: Send + 'static>(
+        &self,
+        mut held: Held,
+        mut may_be_small: bool,
+        work: Arc<impl Fn(&Reading) -> T + Send + Sync + 'static>,
     ) -> Result<(T, Held), Status> {
         let caller = Caller(Arc::default());
-        let reading = Reading {
-            place: Cell::new(Some(place)),
-            given_up: Some(caller.0.clone()),
-            trial_records: Cell::new(trial_records),
-            walked: Cell::new(0),
-            kept: Cell::new(0),
-            held: Held {
-                memory: Some(self.memory.clone()),
-                bytes: Cell::new(0),
-                beyond: Cell::new(false),
-            },
-        };
-        let work = tokio::task::spawn_blocking(move || {
-            let answer = work(&reading);
-            (answer, reading.done())
-        });
-        let done = work.await;
-        drop(caller);
-        done.map_err(|e| Status::internal(format!("holdfast: the read failed: {e}")))
+        loop {
+            let (place, trial_records) = match self.large.working.clone().try_acquire_owned() {
+                Ok(place) => (place, None),
+                Err(_) if may_be_small => (
+                    self.trials.enter().await?,
+                    Some(limits::READ_TRIAL_RECORDS_MAX),
+                ),
+                Err(_) => (self.large.enter().await?, None),
+            };
+            let reading = Reading::new(held, Some(caller.0.clone()), trial_records);
+            let work = work.clone();
+            let attempt = tokio::task::spawn_blocking(move || {
+                // The permit is held while the thread runs, even after a cancellation.
+                let _place = place;
+                reading.attempt(&*work)
+            });
+            let answer;
+            (answer, held) = attempt
+                .await
+                .map_err(|e| Status::internal(format!("holdfast: the read failed: {e}")))?;
+            match answer {
+                Ok(answer) => return Ok((answer, held)),
+                Err(Lack::Memory(bytes)) => held.wait_for(bytes).await?,
+                Err(Lack::Permit) => may_be_small = false,
+            }
+        }
     }
+}
+
+/// What a read needs before it starts again.
+enum Lack {
+    /// A reservation of this many bytes.
+    Memory(usize),
+    /// The permit of a large read.
+    Permit,
 }
 
 /// A guard that cancels a large read when the waiting request is dropped.
@@ -208,13 +248,11 @@ impl Drop for Caller {
     }
 }
 
-/// The state of one running read: its permit, cancellation flag and memory reservation.
+/// The state of one running read: its cancellation flag and memory reservation.
 ///
 /// - The reservation covers only the part of the response beyond [`limits::READ_FREE_BYTES_MAX`].
 pub(crate) struct Reading {
-    /// The concurrency permit. It is held while the thread runs, even after a cancellation. A read that waits for
-    /// memory releases it and continues without one; the memory limit bounds the number of such reads.
-    place: Cell<Option<OwnedSemaphorePermit>>,
+    /// `None` for a read on its own task.
     given_up: Option<Arc<AtomicBool>>,
     /// For a read that is tried as a small one: the records that it may still scan, or 0 once it has proved too large.
     /// `None` for other reads.
@@ -223,32 +261,48 @@ pub(crate) struct Reading {
     walked: Cell<usize>,
     /// Bytes of memory that the response uses so far.
     kept: Cell<usize>,
-    held: Held,
+    /// The size of the reservation that was refused.
+    refused_bytes: Cell<Option<usize>>,
+    held: RefCell<Held>,
 }
 
 impl Reading {
-    /// Creates the state for a small read, which has no cancellation and no memory accounting. Such a read ends quickly
-    /// and returns a few values, each bounded by the request size limit.
-    pub(crate) fn small() -> Self {
+    fn new(held: Held, given_up: Option<Arc<AtomicBool>>, trial_records: Option<usize>) -> Self {
         Reading {
-            place: Cell::new(None),
-            given_up: None,
-            trial_records: Cell::new(None),
+            given_up,
+            trial_records: Cell::new(trial_records),
             walked: Cell::new(0),
             kept: Cell::new(0),
-            held: Held {
-                memory: None,
-                bytes: Cell::new(0),
-                beyond: Cell::new(false),
-            },
+            refused_bytes: Cell::new(None),
+            held: RefCell::new(held),
         }
     }
 
-    /// Like [`Self::small`], for a read that is usually small. It fails after [`limits::WALK_RECORDS_MAX`] records.
-    pub(crate) fn small_or_none() -> Self {
-        let reading = Self::small();
-        reading.trial_records.set(Some(limits::WALK_RECORDS_MAX));
-        reading
+    /// Creates the state of a read that is usually small. It fails after [`limits::WALK_RECORDS_MAX`] records.
+    pub(crate) fn small_or_none(reads: &LargeReads) -> Self {
+        Self::new(
+            reads.nothing(Owner::default()),
+            None,
+            Some(limits::WALK_RECORDS_MAX),
+        )
+    }
+
+    /// Runs `work` once. An answer comes with the reservation that it needs until it is sent.
+    fn attempt<T>(self, work: &impl Fn(&Reading) -> T) -> (Result<T, Lack>, Held) {
+        let reserved_before = self.held.borrow().bytes();
+        let answer = work(&self);
+        let mut held = self.held.into_inner();
+        if let Some(refused) = self.refused_bytes.get() {
+            // The size of the answer is still unknown. Doubling keeps the attempts few.
+            let doubled = (2 * reserved_before).min(held.memory.answer_bytes_max);
+            return (Err(Lack::Memory(refused.max(doubled))), held);
+        }
+        if self.trial_records.get() == Some(0) {
+            held.resize(reserved_before);
+            return (Err(Lack::Permit), held);
+        }
+        held.resize(self.kept.get().saturating_sub(limits::READ_FREE_BYTES_MAX));
+        (Ok(answer), held)
     }
 
     /// Wraps a view of the store, so that scans check for cancellation and reserve memory for this read.
@@ -292,39 +346,28 @@ impl Reading {
     }
 
     fn is_small(&self) -> bool {
-        self.held.memory.is_none()
+        self.given_up.is_none()
     }
 
-    /// Reserves memory for one more record of `bytes` in the response. May block.
+    /// Reserves memory for one more record of `bytes` in the response.
     fn keep(&self, bytes: usize) -> Result<(), WalkError> {
-        self.reserve(cost(bytes))
-    }
-
-    /// Reserves `bytes` more bytes of memory for the response. May block.
-    pub(super) fn reserve(&self, bytes: usize) -> Result<(), WalkError> {
-        let Some(memory) = &self.held.memory else {
-            return Ok(());
-        };
-        let kept = self.kept.get() + bytes;
-        self.kept.set(kept);
-        if kept > memory.answer_bytes_max {
-            return Err(WalkError::TooLarge(memory.answer_bytes_max));
+        let kept = self.kept.get() + cost(bytes);
+        let mut held = self.held.borrow_mut();
+        // A single value that could be written can also be read.
+        if kept > held.memory.answer_bytes_max && self.kept.get() > limits::READ_MEDIUM_BYTES_MAX {
+            return Err(WalkError::TooLarge(held.memory.answer_bytes_max));
         }
-        let reserved = self.held.bytes.get() + limits::READ_FREE_BYTES_MAX;
-        if kept > reserved {
-            // A read that is tried as a small one fails here, because it must not wait for memory.
+        if kept > limits::READ_MEDIUM_BYTES_MAX {
             self.spend(usize::MAX)?;
-            // Reserve in large steps, so that the lock is rarely taken.
-            let more = (kept - reserved).max(limits::READ_STEP_BYTES);
-            let beyond = &self.held.beyond;
-            if !memory.reserve_now(more, beyond) {
-                if memory.has_few_waiting() {
-                    drop(self.place.take());
-                }
-                memory.reserve(more, beyond, || self.is_given_up())?;
-            }
-            self.held.bytes.set(self.held.bytes.get() + more);
         }
+        let needed = kept.saturating_sub(limits::READ_FREE_BYTES_MAX);
+        // Reserve in steps, so that the lock is rarely taken.
+        let rounded = needed.next_multiple_of(limits::READ_STEP_BYTES);
+        if needed > held.bytes() && !held.resize(rounded) {
+            self.refused_bytes.set(Some(rounded));
+            return Err(WalkError::NoMemory);
+        }
+        self.kept.set(kept);
         Ok(())
     }
 
@@ -332,123 +375,17 @@ impl Reading {
         self.kept.set(self.kept.get().saturating_sub(cost(bytes)));
     }
 
-    /// Ends the read. Returns the memory reservation that the response needs until it is sent.
-    fn done(self) -> Held {
-        let needed = self.kept.get().saturating_sub(limits::READ_FREE_BYTES_MAX);
-        self.held.shrink(needed);
-        self.held
+    /// Records that all that was read so far has been dropped.
+    pub(super) fn release_all(&self) {
+        self.kept.set(0);
     }
 }
 
 /// Estimates the memory for a record of `bytes` in a response. The record exists twice, decoded and encoded, and its
 /// key and value are separate allocations.
-pub(super) fn cost(bytes: usize) -> usize {
+fn cost(bytes: usize) -> usize {
     const ALLOCATIONS_BYTES: usize = 96;
     2 * bytes + ALLOCATIONS_BYTES
-}
-
-/// The memory reservation of one response. Dropping it releases the memory.
-pub(crate) struct Held {
-    memory: Option<Arc<Memory>>,
-    bytes: Cell<usize>,
-    beyond: Cell<bool>,
-}
-
-impl Held {
-    /// Reduces the reservation to `bytes`.
-    fn shrink(&self, bytes: usize) {
-        let surplus = self.bytes.get().saturating_sub(bytes);
-        let Some(memory) = self.memory.as_ref().filter(|_| surplus > 0) else {
-            return;
-        };
-        self.bytes.set(self.bytes.get() - surplus);
-        memory.used.lock().give_back(surplus);
-        memory.freed.notify_all();
-    }
-
-    /// Attaches the reservation to the response, so that it lasts until the response is sent.
-    pub(crate) fn until_sent<T>(self, answer: &mut tonic::Response<T>) {
-        if self.bytes.get() > 0 {
-            let held = Arc::new(Mutex::new(self));
-            answer.extensions_mut().insert(UntilSent { _held: held });
-        }
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        if let Some(memory) = &self.memory {
-            let mut used = memory.used.lock();
-            used.give_back(self.bytes.get());
-            used.beyond &= !self.beyond.get();
-            memory.freed.notify_all();
-        }
-    }
-}
-
-/// A response extension that carries the memory reservation to [`paced`], which moves it into the body.
-#[derive(Clone)]
-struct UntilSent {
-    _held: Arc<Mutex<Held>>,
-}
-
-/// A response extension that carries a streamed body, which replaces the response's placeholder message.
-#[derive(Clone)]
-struct Instead(Arc<Mutex<Option<Body>>>);
-
-/// Attaches a streamed `body` to a response. [`paced`] later sends it instead of the response's message.
-pub(crate) fn send_instead<T>(answer: &mut tonic::Response<T>, body: Body) {
-    let instead = Instead(Arc::new(Mutex::new(Some(body))));
-    answer.extensions_mut().insert(instead);
-}
-
-/// Passes the body of a large response to the connection in slices. The bytes that a slow client has not read then
-/// still count against the memory budget.
-pub(crate) fn paced(mut answer: Response<Body>) -> Response<Body> {
-    let instead = answer.extensions_mut().remove::<Instead>();
-    if let Some(body) = instead.and_then(|instead| instead.0.lock().take()) {
-        *answer.body_mut() = body;
-    }
-    match answer.extensions_mut().remove::<UntilSent>() {
-        None => answer,
-        Some(held) => answer.map(|body| {
-            Body::new(Paced {
-                body,
-                rest: Bytes::new(),
-                _held: held,
-            })
-        }),
-    }
-}
-
-struct Paced {
-    body: Body,
-    /// Bytes taken from the inner body but not yet passed to the connection.
-    rest: Bytes,
-    _held: UntilSent,
-}
-
-impl http_body::Body for Paced {
-    type Data = Bytes;
-    type Error = Status;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        while self.rest.is_empty() {
-            match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
-                Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => self.rest = data,
-                    Err(trailers) => return Poll::Ready(Some(Ok(trailers))),
-                },
-                end => return Poll::Ready(end),
-            }
-        }
-        let length = self.rest.len().min(limits::RESPONSE_SLICE_BYTES);
-        let slice = self.rest.split_to(length);
-        Poll::Ready(Some(Ok(Frame::data(slice))))
-    }
 }
 
 #[cfg(test)]

@@ -1,84 +1,113 @@
-//! Reserves the memory for the answer to a write, or refuses the write. Once it is in the log, it is too late for that.
+//! Reads the long answer to a write as any other read, within the budget for answers.
+//!
+//! ```text
+//!   rehearse, if the answer could be too large ─▶ propose ─▶ a short answer
+//!      └─ refused: nothing has changed                    └▶ a long one: read at the revision before the write
+//! ```
 
 use std::sync::Arc;
 
-use holdfast_consensus::group::Group;
-use holdfast_mvcc as mvcc;
+use holdfast_consensus::{
+    group::{Group, GroupError},
+    raft::LongAnswer,
+};
+use holdfast_mvcc::{self as mvcc, ReadError, StateError};
 use holdfast_proto::{
-    command::command::Op,
-    etcdserverpb::{DeleteRangeRequest, RangeRequest, TxnRequest, request_op::Request},
+    command::{answer::Result as Outcome, command::Op},
+    etcdserverpb::{
+        DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op::Request,
+    },
 };
 use tonic::Status;
 
-use super::{
-    large_reads::{self, Held, cost},
-    read_shape::ReadShape,
-};
-use crate::{context::ServiceContext, limits};
+use super::large_reads::{self, Held, LargeReads, WalkError};
+use crate::status;
 
-/// Returns the ranges whose keys the answer to a write can hold, unless they are only a few.
-pub(super) fn answered_ranges(op: &Op) -> Vec<RangeRequest> {
+/// Returns the most keys that a write can hold in memory at a time, in any state. It only spares most writes their
+/// rehearsal. No memory is charged by it.
+pub(super) fn loaded_keys_max(op: &Op) -> usize {
     match op {
-        Op::DeleteRange(request) => Vec::from_iter(of_delete(request)),
+        Op::Put(request) => of_put(request),
+        Op::DeleteRange(request) => of_delete(request),
         Op::Txn(request) => of_txn(request),
-        _ => Vec::new(),
+        _ => 0,
     }
 }
 
-pub(super) fn of_delete(request: &DeleteRangeRequest) -> Option<RangeRequest> {
-    (request.prev_kv && !request.range_end.is_empty()).then(|| RangeRequest {
-        key: request.key.clone(),
-        range_end: request.range_end.clone(),
-        ..Default::default()
-    })
+fn of_put(request: &PutRequest) -> usize {
+    usize::from(request.prev_kv || request.ignore_value)
 }
 
-/// Returns whether the answer to a transaction is small, whatever the state.
-pub(super) fn has_small_answer(request: &TxnRequest) -> bool {
-    if mvcc::is_read_only(request) {
-        ReadShape::of_txn(request).is_small()
-    } else {
-        of_txn(request).is_empty()
+fn of_delete(request: &DeleteRangeRequest) -> usize {
+    if request.prev_kv && !request.range_end.is_empty() {
+        return usize::MAX;
+    }
+    usize::from(request.prev_kv)
+}
+
+fn of_range(request: &RangeRequest) -> usize {
+    match usize::try_from(request.limit) {
+        _ if request.count_only => 0,
+        _ if request.range_end.is_empty() => 1,
+        // Sorting holds up to twice as many keys as it keeps.
+        Ok(limit @ 1..) => limit.saturating_add(1).saturating_mul(2),
+        _ => usize::MAX,
     }
 }
 
-/// Both branches count, because the state may change before the transaction is applied.
-fn of_txn(request: &TxnRequest) -> Vec<RangeRequest> {
-    let mut ranges = Vec::new();
-    for operation in request.success.iter().chain(&request.failure) {
-        match &operation.request {
-            Some(Request::RequestDeleteRange(request)) => ranges.extend(of_delete(request)),
-            Some(Request::RequestTxn(request)) => ranges.extend(of_txn(request)),
-            Some(Request::RequestRange(request)) => {
-                let is_few = (1..=limits::SMALL_READ_KEYS_MAX as i64).contains(&request.limit);
-                if !(is_few || request.count_only || request.range_end.is_empty()) {
-                    ranges.push(request.clone());
-                }
-            }
-            Some(Request::RequestPut(_)) | None => {}
-        }
-    }
-    ranges
+fn of_txn(request: &TxnRequest) -> usize {
+    let of_operation = |operation: &RequestOp| match &operation.request {
+        Some(Request::RequestPut(request)) => of_put(request),
+        Some(Request::RequestDeleteRange(request)) => of_delete(request),
+        Some(Request::RequestRange(request)) => of_range(request),
+        Some(Request::RequestTxn(request)) => of_txn(request),
+        None => 0,
+    };
+    let of_branch = |branch: &[RequestOp]| {
+        branch
+            .iter()
+            .map(of_operation)
+            .fold(0, usize::saturating_add)
+    };
+    of_branch(&request.success).max(of_branch(&request.failure))
 }
 
-/// Reserves the memory for an answer with the keys that these ranges have now. It reads no large value.
-pub(super) async fn reserve(
-    context: &ServiceContext,
+/// Builds the answer that a write would get now, and returns its memory. Fails if there is none.
+pub(super) async fn rehearse(
+    reads: &LargeReads,
+    held: Held,
     group: &Arc<Group>,
-    ranges: Vec<RangeRequest>,
+    op: &Op,
 ) -> Result<Held, Status> {
-    let group = group.clone();
-    let reserve = context.reads.run(move |reading| {
-        let (published, view) = group.read();
-        let mut bytes = 0;
-        for range in &ranges {
-            let add = |record| bytes += cost(record);
-            mvcc::measure_range(&reading.of(&view), published.revisions, range, add)?;
-        }
-        let reserved = reading.reserve(bytes);
-        reserved.map_err(|error| mvcc::ReadError::State(mvcc::StateError::Read(error)))
+    let (group, op) = (group.clone(), op.clone());
+    let rehearsal = reads.run_holding(held, move |reading| {
+        let (published, view, _pin) = group.read_pinned();
+        mvcc::answer_at(&reading.of(&view), published.revisions, &op).map(drop)
     });
-    let (reserved, held) = reserve.await?;
-    reserved.map_err(|error| large_reads::refused(&error))?;
-    Ok(held)
+    match rehearsal.await? {
+        (Err(error @ ReadError::State(_)), _) => Err(large_reads::refused(&error)),
+        // This replica may be behind, so only the state machine may refuse the request itself.
+        (_, held) => Ok(held),
+    }
+}
+
+/// Reads the answer to a write that has taken effect. So no error may say that nothing has changed.
+pub(super) async fn read_answer(
+    reads: &LargeReads,
+    held: Held,
+    long: Box<LongAnswer>,
+) -> Result<(Outcome, Held), Status> {
+    let read = reads.run_holding(held, move |reading| {
+        let view = long.view()?;
+        Some(mvcc::answer_at(&reading.of(&view), long.before, &long.op))
+    });
+    match read.await {
+        Ok((Some(Ok(outcome)), held)) => Ok((outcome, held)),
+        Ok((Some(Err(ReadError::State(StateError::Read(WalkError::TooLarge(_))))), _)) => {
+            Err(Status::aborted(
+                "holdfast: the request took effect, but its answer has grown too large for limits.memory_bytes",
+            ))
+        }
+        _ => Err(status::group(&GroupError::TimedOut)),
+    }
 }

@@ -36,7 +36,7 @@ use tonic::{Request, Response, Status, body::Body, codegen::BoxStream};
 
 use super::{KvService, answered};
 use super::{
-    large_reads::{self, LargeReads, WalkError, Walked},
+    large_reads::{self, Chunks, LargeReads, Owner, Reading, WalkError, Walked},
     read_shape::ReadShape,
 };
 use crate::{limits, status};
@@ -44,6 +44,7 @@ use crate::{limits, status};
 /// Keeps the revision of a read safe from garbage collection, so that later chunks can be read at it.
 pub(super) struct Pinned {
     pub(super) group: Weak<Group>,
+    pub(super) owner: Owner,
     pub(super) pin: Pin,
     /// The number of Raft snapshots that the replica had installed before the read began.
     pub(super) snapshots_installed: u64,
@@ -53,6 +54,8 @@ pub(super) struct Pinned {
 struct Cursor {
     listing: Listing,
     reads: Arc<LargeReads>,
+    owner: Owner,
+    unsent: Chunks,
     group: Weak<Group>,
     /// Protects the revision from garbage collection. A separate task owns it, so it expires even if the client stalls.
     pin: Weak<Pin>,
@@ -73,6 +76,8 @@ impl Cursor {
         let cursor = Self {
             listing,
             reads,
+            owner: pinned.owner,
+            unsent: Chunks::default(),
             group: pinned.group,
             pin: Arc::downgrade(&pin),
             _unpin: unpin,
@@ -99,9 +104,10 @@ impl Cursor {
     async fn read(&mut self) -> Result<Vec<KeyValue>, Status> {
         let stopped = || status::group(&GroupError::Stopped("it ended during a read".into()));
         let group = self.group.upgrade().ok_or_else(stopped)?;
-        let (pin, installed) = (self.pin.upgrade(), self.snapshots_installed);
-        let mut listing = self.listing.clone();
-        let read = self.reads.run(move |reading| {
+        let (pin, installed) = (self.pin.clone(), self.snapshots_installed);
+        let start = self.listing.clone();
+        let read = Arc::new(move |reading: &Reading| {
+            let (mut listing, pin) = (start.clone(), pin.upgrade());
             let (published, view, _pin) = group.read_pinned();
             let is_pinned =
                 pin.is_some() && group.raft().shared().snapshots_installed() == installed;
@@ -114,10 +120,10 @@ impl Cursor {
             drop(pin);
             chunk.map(|kvs| (kvs, listing))
         });
-        let (kvs, listing) = read
-            .await?
-            .0
-            .map_err(|error| large_reads::refused(&error))?;
+        let held = self.reads.nothing(self.owner.clone());
+        let (chunk, held) = self.reads.run_on_thread(held, false, read).await?;
+        let (kvs, listing) = chunk.map_err(|error| large_reads::refused(&error))?;
+        self.unsent.hold(held);
         self.listing = listing;
         Ok(kvs)
     }
@@ -155,14 +161,16 @@ fn measure(
     state: &Walked<'_>,
     revisions: Revisions,
     request: &RangeRequest,
+    whole_bytes_max: usize,
 ) -> Result<(Measured, Listing, i64), ReadError<WalkError>> {
     let start = Listing::new(revisions, request)?;
     let mut listing = start.clone();
-    let kvs = listing.next_chunk(state, limits::RANGE_WHOLE_BYTES_MAX)?;
+    let kvs = listing.next_chunk(state, whole_bytes_max)?;
     if listing.is_done() {
         return Ok((Measured::Whole(kvs), listing, revisions.current));
     }
     let mut bytes = only_keys(kvs).encoded_len();
+    state.reading.release_all();
     listing.for_each(state, |kv| {
         // The protobuf field tag takes one byte.
         let length = kv.encoded_len();
@@ -249,17 +257,21 @@ impl KvService {
         }
         validate::range(request.get_ref()).map_err(status::invalid)?;
         let shape = ReadShape::of_range(request.get_ref());
-        let ((measured, end, revision), term, mut beside) =
-            self.read(request, shape, measure).await?;
+        let whole_bytes_max = self.reads.whole_range_bytes_max();
+        let first = self.read(request, shape, move |state, revisions, request| {
+            measure(state, revisions, request, whole_bytes_max)
+        });
+        let ((measured, end, revision), term, mut beside) = first.await?;
         let header = self.context.header(revision, term);
         match measured {
             Measured::Whole(kvs) => Ok(answered(closing(header, kvs, &end), beside)),
             Measured::Large { start, bytes } => {
-                beside.held = None;
                 let cursor = Cursor::new(start, self.reads.clone(), beside.pinned.take())?;
                 let summary = closing(header, Vec::new(), &end);
+                let unsent = cursor.unsent.clone();
                 let body = body(&summary, cursor, bytes)?;
                 let mut response = answered(summary, beside);
+                response.extensions_mut().insert(unsent);
                 large_reads::send_instead(&mut response, body);
                 Ok(response)
             }
@@ -282,9 +294,12 @@ impl KvService {
             Ok((kvs, listing, revisions.current))
         });
         let ((kvs, listing, revision), term, mut beside) = first.await?;
-        beside.held = None;
         let header = self.context.header(revision, term);
         let cursor = Cursor::new(listing.clone(), self.reads.clone(), beside.pinned.take())?;
+        let unsent = cursor.unsent.clone();
+        if let Some(held) = beside.held.take() {
+            unsent.hold(held);
+        }
         let chunks = stream::iter([Ok((kvs, listing))]).chain(cursor.chunks());
         let chunks = chunks.map_ok(move |(kvs, listing)| {
             in_stream(if listing.is_done() {
@@ -293,6 +308,8 @@ impl KvService {
                 only_keys(kvs)
             })
         });
-        Ok(answered(chunks.fuse().boxed(), beside))
+        let mut response = answered(chunks.fuse().boxed(), beside);
+        response.extensions_mut().insert(unsent);
+        Ok(response)
     }
 }

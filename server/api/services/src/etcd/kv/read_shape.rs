@@ -4,8 +4,8 @@ use holdfast_proto::etcdserverpb::{RangeRequest, TxnRequest, request_op::Request
 
 use crate::limits;
 
-/// The size and consistency of a read, derived from the request alone. Only small reads run on the async threads, and
-/// their responses do not count against the memory budget.
+/// The size and consistency of a read, derived from the request alone. Only small reads run on the async threads.
+/// The shape says nothing about memory, which is charged when a value is loaded.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadShape {
     serializable: bool,

@@ -12,6 +12,7 @@ use prost::Message;
 use super::{
     GroupStateMachine,
     large_command::{Bounded, BoundedError},
+    long_answer::{self, LongAnswer},
     version_cache::CachedReader,
 };
 use crate::{
@@ -53,17 +54,13 @@ impl GroupStateMachine {
             let mut answers = Vec::with_capacity(commands.len());
             for (position, command) in commands.into_iter().enumerate() {
                 let ticket = command.ticket;
-                let answer = match self.apply_small(id, &command)? {
+                let is_own = ticket.is_some_and(|it| self.shared.awaited.has_issued(&it));
+                let asker = long_answer::asker(ticket, is_own || responder.is_some());
+                let answer = match self.apply_small(id, &command, asker)? {
                     Some(answer) => answer,
                     None => {
                         // A large command takes long on every replica, so the stall monitor must not count it.
                         drop(applying);
-                        let is_awaited = responder.is_some() || self.shared.awaited.has(ticket);
-                        let asker = if is_awaited {
-                            Asker::Waiting
-                        } else {
-                            Asker::Absent
-                        };
                         let answer = self
                             .apply_large(id.index, command, position == 0, asker)
                             .await;
@@ -126,19 +123,39 @@ impl GroupStateMachine {
 
     /// Applies a command on the current thread. Returns `None`, with nothing changed, if the command scans too much
     /// data for that.
-    fn apply_small(&mut self, id: LogId, command: &Command) -> io::Result<Option<Answer>> {
+    fn apply_small(
+        &mut self,
+        id: LogId,
+        command: &Command,
+        asker: Asker,
+    ) -> io::Result<Option<Answer>> {
         #[cfg(feature = "planted-bugs")]
         if crate::planted::state::is_skipped(command) {
             return Ok(Some(Answer::default()));
         }
         let reader = Bounded::new(CachedReader::of(&self.version_cache, &self.shared.store));
-        let applied = match self.machine.apply(&reader, id.index, command) {
+        let before = self.machine.revisions();
+        let applied = match self.machine.apply_for(&reader, id.index, command, asker) {
             Ok(applied) => applied,
             Err(mvcc::StateError::Read(BoundedError::TooLarge)) => return Ok(None),
             Err(error) => return Err(self.stops(id, error)),
         };
         self.write(applied.writes).map_err(|e| self.stops(id, e))?;
+        if applied.is_cut {
+            return Ok(Some(self.answer_later(command, before)));
+        }
         Ok(Some(applied.answer))
+    }
+
+    /// Returns the empty answer that stands for a long one. A proposer on this node also gets the means to read that.
+    pub(super) fn answer_later(&self, command: &Command, before: mvcc::Revisions) -> Answer {
+        let awaited = &self.shared.awaited;
+        if let Some(ticket) = command.ticket.filter(|it| awaited.has_issued(it))
+            && let Some(op) = command.op.clone()
+        {
+            awaited.attach(ticket, Box::new(LongAnswer::new(&self.shared, op, before)));
+        }
+        Answer::default()
     }
 
     /// Writes the records of a command to the memory table. The revision counters are written later, with the applied

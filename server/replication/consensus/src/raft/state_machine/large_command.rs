@@ -150,7 +150,11 @@ impl GroupStateMachine {
             let writes = writes.map_err(io::Error::other)?;
             self.write(writes).map_err(io::Error::other)?;
         }
-        let mvcc::Applied { answer, writes } = applied;
+        let mvcc::Applied {
+            answer,
+            is_cut,
+            writes,
+        } = applied;
         self.write(writes).map_err(io::Error::other)?;
         let revision = machine.revisions().current;
         if let Some(Op::DeleteRange(request)) = &command.op
@@ -161,7 +165,10 @@ impl GroupStateMachine {
         {
             gaps.deleted(request, revision, response.deleted as usize);
         }
-        self.machine = machine;
+        let before = std::mem::replace(&mut self.machine, machine).revisions();
+        if is_cut {
+            return Ok(self.answer_later(&command, before));
+        }
         Ok(answer)
     }
 }

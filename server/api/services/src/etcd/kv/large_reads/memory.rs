@@ -1,107 +1,227 @@
-//! The memory budget of large reads. A read that does not fit blocks its thread until another response is sent.
+//! The budget of memory that all answers of a node share, from the loading of their values until they are sent.
+//!
+//! - An owner always leaves a part of the budget to the others, and its large answers leave a part to its medium ones.
+//! - One answer at a time may be outside the budget. So even the largest one completes.
+//! - A request holds nothing while it waits. So two requests never wait for each other.
 
 use std::{
-    cell::Cell,
-    time::{Duration, Instant},
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
 };
 
-use parking_lot::{Condvar, Mutex};
+use holdfast_consensus::{group::GroupError, raft::GroupId};
+use holdfast_gateway::Reservation;
+use parking_lot::Mutex;
+use tokio::{sync::oneshot, time::timeout};
+use tonic::Status;
 
-use super::WalkError;
-use crate::limits;
+use crate::{limits, status};
 
-/// How often a read that waits for memory checks whether it was cancelled.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Whom an answer counts for: a keyspace, and its user if there is one. The default stands for all other answers.
+pub(crate) type Owner = (GroupId, holdfast_gateway::Owner);
 
-/// The memory budget that the responses of all large reads share.
 pub(super) struct Memory {
-    bytes_max: usize,
-    /// The most bytes of one response, also of the one that may exceed the budget.
+    /// The most bytes of one answer, also of the one outside the budget.
     pub(super) answer_bytes_max: usize,
-    pub(super) used: Mutex<Used>,
-    pub(super) freed: Condvar,
+    pub(super) bytes_max: usize,
+    pub(super) ledger: Mutex<Ledger>,
 }
 
-/// The current use of the memory budget for reads.
-///
-/// - `bytes` is the sum of all reservations. It exceeds the limit only while one read has the sole right to exceed it.
+/// - `bytes` is the sum of `by_owner`, and at most the budget. Neither includes the answer outside.
+/// - No request in `waiting` fits.
 #[derive(Default)]
-pub(super) struct Used {
+pub(super) struct Ledger {
     pub(super) bytes: usize,
-    /// The number of reads that wait for memory. Each blocks a thread.
-    pub(super) waiting: usize,
-    /// When memory was last released.
-    freed: Option<Instant>,
-    pub(super) beyond: bool,
+    by_owner: BTreeMap<Owner, usize>,
+    pub(super) has_outside: bool,
+    pub(super) waiting: VecDeque<Waiter>,
+    /// The number of waits that have ended with memory.
+    granted: u64,
 }
 
-impl Used {
-    /// Reserves `bytes` if they fit the limit, or if this read can be the single read that exceeds it. Returns whether
-    /// they were reserved.
-    fn take(&mut self, bytes: usize, bytes_max: usize, beyond: &Cell<bool>) -> bool {
-        let fits = self.bytes + bytes <= bytes_max;
-        let may = fits || beyond.get() || !self.beyond;
-        if may {
-            if !fits {
-                self.beyond = true;
-                beyond.set(true);
-            }
-            self.bytes += bytes;
-        }
-        may
+pub(super) struct Waiter {
+    owner: Owner,
+    bytes: usize,
+    grant: oneshot::Sender<Held>,
+}
+
+#[derive(Clone, Copy)]
+enum Charge {
+    Inside(usize),
+    Outside(usize),
+}
+
+const NOTHING: Charge = Charge::Inside(0);
+
+/// Returns whether an answer of `bytes` fits, if its owner has `owned` for others and `free` bytes are left.
+fn fits(bytes: usize, owned: usize, free: usize) -> bool {
+    let eighths = if bytes <= limits::READ_MEDIUM_BYTES_MAX {
+        7
+    } else {
+        6
+    };
+    owned + bytes <= (owned + free) / 8 * eighths
+}
+
+impl Ledger {
+    /// Replaces a charge by one of `bytes`. Returns `None`, and changes nothing, if that does not fit.
+    fn change(
+        &mut self,
+        bytes_max: usize,
+        owner: &Owner,
+        old: Charge,
+        bytes: usize,
+    ) -> Option<Charge> {
+        let (old_inside, was_outside) = match old {
+            Charge::Inside(bytes) => (bytes, false),
+            Charge::Outside(_) => (0, true),
+        };
+        let owned = self.by_owner.get(owner).unwrap_or(&0) - old_inside;
+        let others = self.bytes - old_inside;
+        // The place outside is for an answer that is large or still grows, or whose owner has no other.
+        let needs_outside = bytes > bytes_max / 4 || old_inside > 0 || owned == 0;
+        let (new, inside) = if bytes <= old_inside || fits(bytes, owned, bytes_max - others) {
+            self.has_outside &= !was_outside;
+            (Charge::Inside(bytes), bytes)
+        } else if was_outside || (needs_outside && !self.has_outside) {
+            self.has_outside = true;
+            (Charge::Outside(bytes), 0)
+        } else {
+            return None;
+        };
+        self.bytes = others + inside;
+        debug_assert!(self.bytes <= bytes_max, "{} of {bytes_max}", self.bytes);
+        match owned + inside {
+            0 => self.by_owner.remove(owner),
+            owned => self.by_owner.insert(owner.clone(), owned),
+        };
+        Some(new)
     }
 
-    pub(super) fn give_back(&mut self, bytes: usize) {
-        self.bytes -= bytes;
-        self.freed = Some(Instant::now());
+    /// Charges the waiting requests that fit, the oldest first, and returns them.
+    fn admit(&mut self, bytes_max: usize) -> Vec<(Waiter, Charge)> {
+        let mut admitted = Vec::new();
+        for waiter in std::mem::take(&mut self.waiting) {
+            if waiter.grant.is_closed() {
+                continue;
+            }
+            match self.change(bytes_max, &waiter.owner, NOTHING, waiter.bytes) {
+                Some(charge) => admitted.push((waiter, charge)),
+                None => self.waiting.push_back(waiter),
+            }
+        }
+        self.granted += admitted.len() as u64;
+        admitted
     }
 }
 
 impl Memory {
     pub(super) fn new(bytes_max: usize, answer_bytes_max: usize) -> Self {
         Self {
-            bytes_max,
             answer_bytes_max,
-            used: Mutex::default(),
-            freed: Condvar::new(),
+            bytes_max,
+            ledger: Mutex::default(),
+        }
+    }
+}
+
+/// The memory that is reserved for one answer. Dropping it releases the memory.
+pub(crate) struct Held {
+    pub(super) memory: Arc<Memory>,
+    owner: Owner,
+    charge: Charge,
+}
+
+impl Held {
+    pub(super) fn nothing(memory: Arc<Memory>, owner: Owner) -> Self {
+        Self {
+            memory,
+            owner,
+            charge: NOTHING,
         }
     }
 
-    /// Returns whether one more read may release its concurrency permit while it waits for memory.
-    pub(super) fn has_few_waiting(&self) -> bool {
-        self.used.lock().waiting < limits::READS_FOR_MEMORY_MAX
+    pub(super) fn bytes(&self) -> usize {
+        let (Charge::Inside(bytes) | Charge::Outside(bytes)) = self.charge;
+        bytes
     }
 
-    /// Reserves `bytes` without waiting. Returns whether it succeeded.
-    pub(super) fn reserve_now(&self, bytes: usize, beyond: &Cell<bool>) -> bool {
-        self.used.lock().take(bytes, self.bytes_max, beyond)
-    }
-
-    /// Blocks until `bytes` are reserved. Fails if the request is cancelled, or if no memory was released for a whole
-    /// request timeout, which means that clients are not reading their responses.
-    pub(super) fn reserve(
-        &self,
-        bytes: usize,
-        beyond: &Cell<bool>,
-        is_given_up: impl Fn() -> bool,
-    ) -> Result<(), WalkError> {
-        let begun = Instant::now();
-        let mut used = self.used.lock();
-        used.waiting += 1;
-        let reserved = loop {
-            if used.take(bytes, self.bytes_max, beyond) {
-                break Ok(());
-            }
-            self.freed.wait_for(&mut used, POLL_INTERVAL);
-            if is_given_up() {
-                break Err(WalkError::GivenUp);
-            }
-            let since = used.freed.map_or(begun, |freed| freed.max(begun));
-            if since.elapsed() > limits::REQUEST_TIMEOUT_DEFAULT {
-                break Err(WalkError::NoMemory);
-            }
+    /// Sets the size of the reservation, without waiting. Returns whether it fits. A smaller one always does.
+    pub(crate) fn resize(&mut self, bytes: usize) -> bool {
+        if bytes == self.bytes() {
+            return true;
+        }
+        let bytes_max = self.memory.bytes_max;
+        let mut ledger = self.memory.ledger.lock();
+        let before = (ledger.bytes, ledger.has_outside);
+        let Some(charge) = ledger.change(bytes_max, &self.owner, self.charge, bytes) else {
+            return false;
         };
-        used.waiting -= 1;
-        reserved
+        self.charge = charge;
+        let has_freed = ledger.bytes < before.0 || ledger.has_outside != before.1;
+        if has_freed {
+            let admitted = ledger.admit(bytes_max);
+            // A grant that arrives too late is dropped, which takes the lock.
+            drop(ledger);
+            for (Waiter { owner, grant, .. }, charge) in admitted {
+                let memory = self.memory.clone();
+                let _ = grant.send(Held {
+                    memory,
+                    owner,
+                    charge,
+                });
+            }
+        }
+        true
+    }
+
+    /// Releases the reservation, and waits for one of `bytes`. Fails if no waiting request gets memory for a whole
+    /// request timeout, which means that clients do not read their answers.
+    pub(crate) async fn wait_for(&mut self, bytes: usize) -> Result<(), Status> {
+        self.resize(0);
+        let overloaded = || status::group(&GroupError::Overloaded);
+        let (grant, mut granted) = oneshot::channel();
+        let mut progress = {
+            let mut ledger = self.memory.ledger.lock();
+            if let Some(charge) = ledger.change(self.memory.bytes_max, &self.owner, NOTHING, bytes)
+            {
+                self.charge = charge;
+                return Ok(());
+            }
+            ledger.waiting.retain(|waiter| !waiter.grant.is_closed());
+            if ledger.waiting.len() >= limits::READS_FOR_MEMORY_MAX {
+                return Err(overloaded());
+            }
+            let owner = self.owner.clone();
+            ledger.waiting.push_back(Waiter {
+                owner,
+                bytes,
+                grant,
+            });
+            ledger.granted
+        };
+        loop {
+            if let Ok(held) = timeout(limits::REQUEST_TIMEOUT_DEFAULT, &mut granted).await {
+                *self = held.map_err(|_| overloaded())?;
+                return Ok(());
+            }
+            let now = self.memory.ledger.lock().granted;
+            if std::mem::replace(&mut progress, now) == now {
+                return Err(overloaded());
+            }
+        }
+    }
+
+    /// Attaches the reservation to the response, so that it lasts until the response is sent.
+    pub(crate) fn until_sent<T>(self, answer: &mut tonic::Response<T>) {
+        if self.bytes() > 0 {
+            answer.extensions_mut().insert(Reservation::new(self));
+        }
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.resize(0);
     }
 }

@@ -1,5 +1,7 @@
-use std::time::Duration;
+use std::{pin::Pin, time::Duration};
 
+use bytes::Bytes;
+use http::Response;
 use http_body::Body as _;
 
 use super::*;
@@ -15,11 +17,11 @@ fn fill(reading: &Reading, bytes: usize) -> Result<(), WalkError> {
 }
 
 fn used(reads: &LargeReads) -> usize {
-    reads.memory.used.lock().bytes
+    reads.memory.ledger.lock().bytes
 }
 
 fn waiting(reads: &LargeReads) -> usize {
-    reads.memory.used.lock().waiting
+    reads.memory.ledger.lock().waiting.len()
 }
 
 /// Awaits a future that should be ready soon. The timeout of one minute allows for a busy machine.
@@ -68,7 +70,7 @@ async fn answers_share_their_memory_and_one_may_go_beyond_it() {
     let reads = Arc::new(LargeReads::bounded(8, 20 * MIB));
     let small = |_: &Reading| ();
     let large = |bytes: usize| move |reading: &Reading| fill(reading, bytes);
-    let (filled, first) = now(reads.run(large(15 * MIB))).await.expect("a place");
+    let (filled, first) = now(reads.run(large(14 * MIB))).await.expect("a place");
     filled.expect("within the bound");
     assert!(
         (13 * MIB..20 * MIB).contains(&used(&reads)),
@@ -78,7 +80,7 @@ async fn answers_share_their_memory_and_one_may_go_beyond_it() {
     // The second read does not fit, and becomes the single read that exceeds the limit.
     let (filled, second) = now(reads.run(large(40 * MIB))).await.expect("a place");
     filled.expect("one may");
-    assert!(used(&reads) > 50 * MIB);
+    assert!(second.bytes() > 39 * MIB);
     // A third large read must wait, but a small read does not.
     let third = tokio::spawn({
         let reads = reads.clone();
@@ -94,7 +96,7 @@ async fn answers_share_their_memory_and_one_may_go_beyond_it() {
     assert!(used(&reads) >= 8 * MIB);
     drop(third);
     assert_eq!(used(&reads), 0, "all is given back");
-    assert!(!reads.memory.used.lock().beyond);
+    assert!(!reads.memory.ledger.lock().has_outside);
 }
 
 #[tokio::test]
@@ -103,7 +105,7 @@ async fn reads_that_wait_for_memory_hold_up_no_small_one() {
     let large = |reading: &Reading| fill(reading, 10 * MIB);
     let (filled, held) = now(reads.run(large)).await.expect("a place");
     filled.expect("it goes beyond the bound alone");
-    let waits: Vec<_> = (0..limits::READS_FOR_MEMORY_MAX)
+    let waits: Vec<_> = (0..100)
         .map(|_| {
             let reads = reads.clone();
             // Release each result at once, because another read waits for the memory.
@@ -190,5 +192,7 @@ async fn memory_that_an_answer_releases_is_free_before_it_is_sent() {
     assert_eq!(slices.len(), 4);
     assert_eq!(slices.concat(), message);
     drop(body);
+    assert!(used(&reads) > 0, "the connection still has the slices");
+    drop(slices);
     assert_eq!(used(&reads), 0);
 }

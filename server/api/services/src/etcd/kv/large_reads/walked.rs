@@ -9,7 +9,7 @@ use super::{Reading, WalkError};
 /// A view of the store whose reads fail when the request is cancelled or no memory is available.
 pub(crate) struct Walked<'a> {
     pub(super) view: &'a View,
-    pub(super) reading: &'a Reading,
+    pub(crate) reading: &'a Reading,
 }
 
 impl Reader for Walked<'_> {

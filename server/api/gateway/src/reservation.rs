@@ -1,0 +1,46 @@
+//! Keeps the memory of a response reserved until its connection has sent the last byte.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use tonic::body::Body;
+
+/// A part of some budget, which is released with the last clone.
+///
+/// A service adds it to the extensions of its response, so that it covers the gateway's JSON too.
+#[derive(Clone)]
+pub struct Reservation {
+    _guard: Arc<dyn Send + Sync>,
+}
+
+struct Covered {
+    data: Bytes,
+    _reservation: Reservation,
+}
+
+impl AsRef<[u8]> for Covered {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+impl Reservation {
+    /// Wraps a value that releases the memory when it is dropped.
+    pub fn new(guard: impl Send + Sync + 'static) -> Self {
+        Self {
+            _guard: Arc::new(guard),
+        }
+    }
+
+    /// Makes the reservation last as long as any slice of `data`. A connection keeps slices after the end of a body.
+    pub fn cover(&self, data: Bytes) -> Bytes {
+        let _reservation = self.clone();
+        Bytes::from_owner(Covered { data, _reservation })
+    }
+
+    /// Makes the reservation last as long as `body` or any of its bytes.
+    pub fn cover_body(self, body: Body) -> Body {
+        Body::new(body.map_frame(move |frame| frame.map_data(|data| self.cover(data))))
+    }
+}
