@@ -29,6 +29,16 @@ pub struct Revision {
     pub sub: u64,
 }
 
+impl Revision {
+    /// Returns the first position after all changes of the revision `main`.
+    pub(crate) fn first_after(main: i64) -> Self {
+        Revision {
+            main: main.saturating_add(1),
+            sub: 0,
+        }
+    }
+}
+
 /// Returns the key range of a record family: all records whose key starts with `byte`. The end is exclusive.
 pub(crate) fn family(byte: u8) -> (&'static [u8], &'static [u8]) {
     match byte {

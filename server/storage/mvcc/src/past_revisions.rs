@@ -24,6 +24,14 @@ pub struct Change {
     pub time_ms: Option<u64>,
 }
 
+/// A change, as the caches of range reads need it.
+pub(crate) struct KeyChange {
+    pub revision: Revision,
+    /// The record key prefix of the changed key.
+    pub prefix: BytesMut,
+    pub is_deletion: bool,
+}
+
 /// A range of consecutive revisions whose changes can be read in order.
 #[derive(Clone, Debug)]
 pub struct PastRevisions {
@@ -60,6 +68,21 @@ impl PastRevisions {
                 revision: key::split_index(&key)?,
                 key: value.slice_ref(user_key),
                 time_ms,
+            })
+        })
+    }
+
+    /// Like [`Self::changes`], for the caches of range reads.
+    pub(crate) fn key_changes<'a, R: Reader>(
+        &'a self,
+        reader: &'a R,
+    ) -> impl Iterator<Item = Result<KeyChange, StateError<R::Error>>> + 'a {
+        reader.scan(&self.start, &self.end).map(|entry| {
+            let (key, value) = entry.map_err(StateError::Read)?;
+            Ok(KeyChange {
+                revision: key::split_index(&key)?,
+                prefix: key::prefix(record::indexed_key(&key, &value)?),
+                is_deletion: record::indexes_deletion(&value),
             })
         })
     }

@@ -8,6 +8,9 @@ use bytes::Bytes;
 use self::{gaps::Gaps, key_counts::KeyCounts};
 use crate::Newest;
 
+/// About the number of records that a scan passes in the time of one seek.
+pub(crate) const SEEK_RECORDS: i64 = 8;
+
 /// Read access to a store of ordered byte keys. Writes must be readable at once.
 ///
 /// A scan need not be a consistent snapshot, because every read in this crate names its revision and ignores newer

@@ -1,4 +1,7 @@
 //! Counts the keys of a range with the help of [`KeyCounts`].
+//!
+//! A cached count saves the walk over its whole buckets within the range. It may spend as many records on the changes
+//! since its revision, and no more.
 
 use std::{ops::ControlFlow, sync::Arc};
 
@@ -7,8 +10,8 @@ use bytes::Bytes;
 use crate::{
     KeyCounts, PastRevisions, Reader, StateError,
     key::{self, Span},
-    live,
-    reader::key_counts::Counted,
+    live::{self, Live},
+    reader::{SEEK_RECORDS, key_counts::Counted},
     record,
 };
 
@@ -16,42 +19,82 @@ use crate::{
 const BUCKETS_MAX: usize = 4096;
 /// The longest key, in bytes, that may be a boundary between two buckets.
 const BOUNDARY_BYTES_MAX: usize = 512;
+/// The factor by which a bucket may grow. At the bound, a range that begins or ends in it gets new buckets.
+const BUCKET_GROWTH_MAX: i64 = 4;
+
+/// The beginning of a span that the read has walked already: it has `keys` keys before the record key `until`.
+pub(super) struct Seen {
+    keys: i64,
+    until: Bytes,
+}
+
+impl Seen {
+    pub fn before(live: &Live<'_>, keys: i64) -> Self {
+        let until = Bytes::copy_from_slice(live.prefix());
+        Seen { keys, until }
+    }
+}
 
 /// Returns the number of keys in `span` at `revision`, and updates the cache. The revision must be visible to readers.
 pub(super) fn count<R: Reader>(
     cache: &KeyCounts,
     reader: &R,
     span: &Span,
+    seen: &Seen,
     revision: i64,
 ) -> Result<i64, StateError<R::Error>> {
-    let known = match cache.nearest(span, revision) {
-        Some(known) if known.revision == revision => Some(known),
-        Some(known) => known.at(cache, reader, revision)?.map(Arc::new),
-        None => None,
+    // Each revision in between has at least one change.
+    let may_pay = |it: &Arc<Counted>| it.saved_keys(span, seen) > (it.revision - revision).abs();
+    let mut candidates = cache.containing(span, revision).into_iter().filter(may_pay);
+    let Some(known) = candidates.next() else {
+        return Ok(Counted::walk(cache, reader, span, seen, revision)?.keys());
     };
-    if let Some(known) = known {
+    if known.revision == revision {
         cache.insert(known.clone());
-        return known.count(reader, span);
+        return known.count(reader, span, seen);
     }
-    let walked = Counted::walk(reader, span, revision, cache.bucket_keys)?;
-    let keys = walked.keys();
-    if walked.counts.len() > 1 {
-        cache.insert_walked(walked);
+    let saved = known.saved_keys(span, seen);
+    // A small part of a range does not pay for the look-ups of the rest.
+    let part = (saved + seen.keys < known.keys() / 2).then(|| known.part(span));
+    let base = part.as_ref().unwrap_or(&known);
+    if let Some(moved) = base.at(cache, reader, revision, saved)? {
+        let moved = Arc::new(moved);
+        cache.insert(moved.clone());
+        return moved.count(reader, span, seen);
     }
-    Ok(keys)
+    let walked = Counted::walk(cache, reader, span, seen, revision)?;
+    if !walked.is_worth_caching() {
+        // Nothing replaces the entry, so the next reads would fail with those that are even further away.
+        candidates.chain([known]).for_each(|it| cache.remove(&it));
+    } else if part.is_none() {
+        // If only a part has failed, the rest can still serve larger reads.
+        cache.remove(&known);
+    }
+    Ok(walked.keys())
+}
+
+fn between(start: &Bytes, end: &Bytes) -> Span {
+    Span {
+        start: start.clone(),
+        end: end.clone(),
+        single: false,
+    }
 }
 
 impl Counted {
-    /// Scans the whole span, and counts its keys in buckets of about `bucket_keys`.
+    /// Scans the rest of the span, counts its keys in buckets, and caches them.
     fn walk<R: Reader>(
+        cache: &KeyCounts,
         reader: &R,
         span: &Span,
+        seen: &Seen,
         revision: i64,
-        mut bucket_keys: i64,
-    ) -> Result<Self, StateError<R::Error>> {
+    ) -> Result<Arc<Self>, StateError<R::Error>> {
         let (mut boundaries, mut counts) = (vec![Bytes::copy_from_slice(&span.start)], Vec::new());
-        let mut keys = 0;
-        live::walk(reader, span, revision, None, |live| {
+        let mut bucket_keys = cache.bucket_keys;
+        let mut keys = seen.keys;
+        let rest = between(&seen.until, &span.end);
+        live::walk(reader, &rest, revision, None, |live| {
             if keys >= bucket_keys && live.prefix().len() <= BOUNDARY_BYTES_MAX {
                 counts.push(std::mem::take(&mut keys));
                 boundaries.push(Bytes::copy_from_slice(live.prefix()));
@@ -66,84 +109,124 @@ impl Counted {
         })?;
         counts.push(keys);
         boundaries.push(Bytes::copy_from_slice(&span.end));
-        let overhead = size_of::<Bytes>() + size_of::<i64>();
-        Ok(Counted {
-            revision,
-            bytes: boundaries.iter().map(|key| key.len() + overhead).sum(),
-            boundaries: boundaries.into(),
-            counts,
-        })
+        // Long keys make larger buckets, and another walk would not split those.
+        let first = bucket_keys.max(counts[0] - seen.keys);
+        let largest = counts[1..].iter().copied().fold(first, i64::max);
+        let bucket_keys_max = largest * BUCKET_GROWTH_MAX;
+        let walked = Arc::new(Counted::new(revision, &boundaries, counts, bucket_keys_max));
+        if walked.is_worth_caching() {
+            cache.insert(walked.clone());
+        }
+        Ok(walked)
+    }
+
+    fn is_worth_caching(&self) -> bool {
+        self.counts.len() > 1
+    }
+
+    /// Returns the buckets that overlap `span`.
+    fn part(&self, span: &Span) -> Self {
+        let first = self.boundaries.partition_point(|key| *key <= span.start) - 1;
+        let last = self.boundaries.partition_point(|key| *key < span.end);
+        let boundaries = &self.boundaries[first..=last];
+        let counts = self.counts[first..last].to_vec();
+        Counted::new(self.revision, boundaries, counts, self.bucket_keys_max)
+    }
+
+    /// Returns the position from which this entry counts a span, and the keys of the span before it.
+    fn takes_over<'a>(&self, span: &'a Span, seen: &'a Seen) -> (&'a Bytes, i64) {
+        if self.boundaries.binary_search(&span.start).is_ok() {
+            (&span.start, 0)
+        } else {
+            (&seen.until, seen.keys)
+        }
+    }
+
+    /// Returns the indexes of the first and the last boundary in `start..=end`.
+    fn boundaries_in(&self, start: &Bytes, end: &Bytes) -> (usize, usize) {
+        let first = self.boundaries.partition_point(|key| key < start);
+        (first, self.boundaries.partition_point(|key| key <= end) - 1)
+    }
+
+    /// Returns the number of keys that this entry saves a count of `span` from walking.
+    fn saved_keys(&self, span: &Span, seen: &Seen) -> i64 {
+        let (start, keys_before) = self.takes_over(span, seen);
+        let (first, last) = self.boundaries_in(start, &span.end);
+        let is_in_grown_bucket = |position: &Bytes| {
+            let found = self.boundaries.binary_search(position);
+            found.is_err_and(|after| self.counts[after - 1] > self.bucket_keys_max)
+        };
+        // Each page of a listing would walk a grown bucket again. One walk of the span serves them all.
+        if first >= last || is_in_grown_bucket(start) || is_in_grown_bucket(&span.end) {
+            return 0;
+        }
+        keys_before + self.counts[first..last].iter().sum::<i64>() - seen.keys
     }
 
     /// Derives the key counts at another revision from the changes in between. Returns `None` if those are
-    /// garbage-collected, or if a new scan is cheaper.
+    /// garbage-collected, or cost more than `credit` records.
     fn at<R: Reader>(
         &self,
         cache: &KeyCounts,
         reader: &R,
         revision: i64,
+        mut credit: i64,
     ) -> Result<Option<Self>, StateError<R::Error>> {
-        let changes_max = self.keys().unsigned_abs();
-        if revision.abs_diff(self.revision) > changes_max {
-            return Ok(None);
-        }
         let (first, last) = (revision.min(self.revision) + 1, revision.max(self.revision));
         let direction = (revision - self.revision).signum();
         let mut counts = self.counts.clone();
-        for (seen, change) in (0..).zip(PastRevisions::new(first, last).changes(reader)) {
+        for change in PastRevisions::new(first, last).key_changes(reader) {
             let change = change?;
-            if seen == changes_max {
+            if credit <= 0 {
                 return Ok(None);
             }
-            let prefix = key::prefix(&change.key);
+            credit -= 1;
+            let prefix = change.prefix;
             let after = self.boundaries.partition_point(|key| key[..] <= prefix[..]);
             let Some(count) = after.checked_sub(1).and_then(|at| counts.get_mut(at)) else {
                 continue;
             };
+            if change.is_deletion {
+                *count -= direction;
+                continue;
+            }
+            // Only the version tells whether a put has created its key.
+            credit -= SEEK_RECORDS + 1;
             let key = key::version(prefix, change.revision);
             let found = reader.first(&key, &[&key[..], &[0]].concat());
             let Some((_, head)) = found.map_err(StateError::Read)? else {
                 return Ok(None);
             };
-            *count += match record::counters(&key, &head)? {
-                Some(counters) if counters.version == 1 => direction,
-                Some(_) => 0,
-                None => -direction,
-            };
+            if record::counters(&key, &head)?.is_some_and(|it| it.version == 1) {
+                *count += direction;
+            }
         }
         // The check follows the scan, because garbage collection may have begun during it.
         Ok(cache.has_revisions_from(first - 1).then(|| Counted {
             revision,
             boundaries: self.boundaries.clone(),
             counts,
-            bytes: self.bytes,
+            ..*self
         }))
     }
 
-    /// Counts the keys of a span within this cached range. It scans only the buckets that the span covers partly.
-    fn count<R: Reader>(&self, reader: &R, span: &Span) -> Result<i64, StateError<R::Error>> {
-        let walk = |start: &Bytes, end: &Bytes| {
-            let (start, end, single) = (start.clone(), end.clone(), false);
-            let mut keys = 0;
-            live::walk(
-                reader,
-                &Span { start, end, single },
-                self.revision,
-                None,
-                |_| {
-                    keys += 1;
-                    Ok(ControlFlow::Continue(()))
-                },
-            )
-            .map(|()| keys)
-        };
-        let first = self.boundaries.partition_point(|key| *key < span.start);
-        let last = self.boundaries.partition_point(|key| *key <= span.end) - 1;
-        if first >= last {
-            return walk(&span.start, &span.end);
+    /// Counts the keys of a span that has a whole bucket. It scans only the buckets that the span covers partly.
+    fn count<R: Reader>(
+        &self,
+        reader: &R,
+        span: &Span,
+        seen: &Seen,
+    ) -> Result<i64, StateError<R::Error>> {
+        let (start, mut keys) = self.takes_over(span, seen);
+        let (first, last) = self.boundaries_in(start, &span.end);
+        let before = between(start, &self.boundaries[first]);
+        let after = between(&self.boundaries[last], &span.end);
+        for edge in [before, after].iter().filter(|it| it.start < it.end) {
+            live::walk(reader, edge, self.revision, None, |_| {
+                keys += 1;
+                Ok(ControlFlow::Continue(()))
+            })?;
         }
-        let whole: i64 = self.counts[first..last].iter().sum();
-        let before = walk(&span.start, &self.boundaries[first])?;
-        Ok(before + whole + walk(&self.boundaries[last], &span.end)?)
+        Ok(keys + self.counts[first..last].iter().sum::<i64>())
     }
 }

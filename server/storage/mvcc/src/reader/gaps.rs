@@ -1,100 +1,182 @@
-//! A cache of gaps: long runs of deleted keys that range reads can skip.
+//! A cache of gaps: spans in which nearly all keys are deleted, so that range reads can skip them.
 //!
-//! Deleted keys stay in the store until a compaction. Without this cache, every read of an emptied
-//! prefix or of the head of a queue would walk over all of them.
+//! Deleted keys stay in the store until a merge after a compaction. Without this cache, every read of a lock or a queue
+//! would walk over all of them.
 //!
-//! A gap records that no key of a span existed between two revisions. That stays true, so writes never update the
-//! cache. A read at a later revision finds the keys that have changed since in the revision index, and splits the gap
-//! around them. The cache changes no answer.
+//! ```text
+//!   keys   a b · · · · · · m · · · · · · t · · · · · x y       · is deleted
+//!   gap        start       exception     exception   end
+//! ```
+//!
+//! A gap states a fact about past revisions. That stays true, so writes never update the cache. A read at a later
+//! revision first adds the changes from the revision index. The cache changes no answer. `live/skipper.rs` fills and
+//! uses it.
 
 use std::{
-    collections::BTreeSet,
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicI64, Ordering},
-    },
+    collections::BTreeMap,
+    ops::Bound::{Included, Unbounded},
+    sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use holdfast_proto::etcdserverpb::DeleteRangeRequest;
 
 use crate::{
-    Reader, StateError,
-    key::{self, Revision, Span},
-    record,
+    key::{Revision, Span},
+    past_revisions::KeyChange,
 };
 
-/// The fewest consecutive deleted keys that are cached as a gap. Scanning fewer costs about as much as validating a
-/// gap.
+/// The fewest deleted keys that a gap must save. Smaller gaps would evict the useful ones.
 const KEYS_MIN: usize = 256;
-/// The most cached runs of deleted keys for one keyspace. At the bound, the least recently used one is evicted.
+/// The most gaps of one keyspace, and their most bytes. At either bound, the least recently used one is evicted.
 const GAPS_MAX: usize = 64;
-/// The most changed keys around which a gap is split. At the bound, the gap is scanned again.
-const CHANGED_KEYS_MAX: usize = 32;
-/// The most bytes of the start and end keys of a cached run of deleted keys. A run with longer keys is not cached.
-const ENDS_BYTES_MAX: usize = 2048;
+const BYTES_MAX: usize = 512 << 10;
+/// The most bytes of one gap. At the bound, it forgets its deleted exceptions, and then gives up its end.
+const GAP_BYTES_MAX: usize = 64 << 10;
+/// The memory of an exception besides its key.
+const EXCEPTION_BYTES: usize = 64;
+/// The deletion revision of a key that still exists.
+const NEVER: i64 = i64::MAX;
 
-/// A run of deleted keys: no key in `start..end` exists at the revisions `since..=through`.
-#[derive(Clone, Debug)]
+/// A span with few existing keys.
+///
+/// - At the revisions `since..unread.main`, only the `exceptions` can exist in `start..end`.
+#[derive(Debug)]
 pub(crate) struct Gap {
-    pub start: Bytes,
-    pub end: Bytes,
+    start: Bytes,
+    end: Bytes,
     since: i64,
-    through: i64,
-    /// About the number of deleted keys in the gap, which is the work that skipping it saves.
-    keys: usize,
+    /// The gap includes all changes before this position of the revision index.
+    unread: Revision,
+    /// The changes that reads have added since one of them last reached its own revision.
+    spent: i64,
+    /// The prefix of each key that may exist, and the revision from which it does not.
+    exceptions: BTreeMap<Bytes, i64>,
+    exception_bytes: usize,
 }
 
 impl Gap {
-    fn overlaps(&self, start: &Bytes, end: &Bytes) -> bool {
-        self.start < *end && *start < self.end
+    /// Creates a gap of no length at the revision `at`.
+    pub fn starting(start: &[u8], at: i64) -> Self {
+        let start = Bytes::copy_from_slice(start);
+        Gap {
+            end: start.clone(),
+            start,
+            since: at,
+            unread: Revision::first_after(at),
+            spent: 0,
+            exceptions: BTreeMap::new(),
+            exception_bytes: 0,
+        }
     }
 
-    /// Returns the parts of the gap that are still empty at the revision `at`: all but the keys that have changed since.
-    /// Returns nothing if scanning the gap is cheaper than this check.
-    fn parts_at<R: Reader>(&self, reader: &R, at: i64) -> Result<Vec<Gap>, StateError<R::Error>> {
-        if at.abs_diff(self.through) > self.keys as u64 {
-            return Ok(Vec::new());
+    /// Moves the end forward. Each existing key before `end` must be an exception already.
+    pub fn extend_to(&mut self, end: &[u8]) {
+        self.end = Bytes::copy_from_slice(end);
+    }
+
+    /// Records that the key with this prefix exists.
+    pub fn except(&mut self, prefix: &[u8]) {
+        let key = Bytes::copy_from_slice(prefix);
+        if self.exceptions.insert(key, NEVER).is_none() {
+            self.exception_bytes += exception_bytes(prefix);
         }
-        let index_key = |main| key::index_in(&mut BytesMut::new(), Revision { main, sub: 0 });
-        let (first, end) = (index_key(self.through + 1), index_key(at + 1));
-        let mut changed = BTreeSet::new();
-        for (seen, item) in reader.scan(&first, &end).enumerate() {
-            let (entry, value) = item.map_err(StateError::Read)?;
-            let prefix = key::prefix(record::indexed_key(&entry, &value)?).freeze();
-            if (&self.start..&self.end).contains(&&prefix) {
-                changed.insert(prefix);
-            }
-            if seen == self.keys || changed.len() > CHANGED_KEYS_MAX {
-                return Ok(Vec::new());
-            }
+    }
+
+    /// Returns whether half of the gap's memory is still free for later changes.
+    pub fn has_room(&self) -> bool {
+        self.bytes() <= GAP_BYTES_MAX / 2
+    }
+
+    fn bytes(&self) -> usize {
+        self.start.len() + self.end.len() + self.exception_bytes
+    }
+
+    fn contains(&self, position: &[u8]) -> bool {
+        self.start[..] <= *position && *position < self.end[..]
+    }
+
+    fn replaces(&self, other: &Gap) -> bool {
+        self.start <= other.start && other.end <= self.end && other.unread <= self.unread
+    }
+
+    /// Returns the first place from `position` on where a key may exist at the revision `at`.
+    fn next_key(&self, position: &[u8], at: i64) -> &Bytes {
+        let bounds = (Included(position), Unbounded);
+        let mut later = self.exceptions.range::<[u8], _>(bounds);
+        let existing = later.find(|(_, deleted_at)| at < **deleted_at);
+        existing.map_or(&self.end, |(prefix, _)| prefix.min(&self.end))
+    }
+
+    fn apply(&mut self, change: &KeyChange) {
+        if !change.is_deletion {
+            self.except(&change.prefix);
+        } else if let Some(deleted_at) = self.exceptions.get_mut(&change.prefix[..]) {
+            *deleted_at = change.revision.main;
         }
-        let after_changed = changed.iter().map(|it| Bytes::from(key::prefix_end(it)));
-        let starts = std::iter::once(self.start.clone()).chain(after_changed);
-        let ends = changed.iter().chain([&self.end]).cloned();
-        let parts = starts.zip(ends).filter(|(start, end)| start < end);
-        let parts: Vec<_> = parts.collect();
-        let keys = self.keys / parts.len().max(1);
-        let part = |(start, end)| Gap {
-            start,
-            end,
-            since: self.since,
-            through: at,
-            keys,
-        };
-        Ok(parts.into_iter().map(part).collect())
+        if self.bytes() > GAP_BYTES_MAX {
+            self.shrink();
+        }
+    }
+
+    /// Frees a quarter of the gap's memory, so that the next changes fit too.
+    fn shrink(&mut self) {
+        self.exceptions.retain(|prefix, deleted_at| {
+            if *deleted_at != NEVER {
+                self.since = self.since.max(*deleted_at);
+                self.exception_bytes -= exception_bytes(prefix);
+            }
+            *deleted_at == NEVER
+        });
+        while self.bytes() > GAP_BYTES_MAX / 4 * 3
+            && let Some((last, _)) = self.exceptions.pop_last()
+        {
+            self.exception_bytes -= exception_bytes(&last);
+            self.end = last.min(self.end.clone());
+        }
     }
 }
 
-/// A cache of the long runs of deleted keys in one keyspace, which range reads skip.
-///
-/// - The runs do not overlap. The most recently used one comes last.
+fn exception_bytes(prefix: &[u8]) -> usize {
+    prefix.len() + EXCEPTION_BYTES
+}
+
+/// What a gap knows about a position at a revision.
+pub(crate) enum Found {
+    /// No key exists from the position up to this record key.
+    EmptyUntil(Bytes),
+    /// The gap lacks the changes from `unread` on. A read should try to add them only if it can pay for `changes_min`.
+    Behind { unread: Revision, changes_min: i64 },
+}
+
+/// A cache of the spans of one keyspace in which nearly all keys are deleted. Range reads skip them.
 #[derive(Debug)]
 pub struct Gaps {
-    known: Mutex<Vec<Gap>>,
-    keys_min: usize,
+    known: Mutex<Known>,
+    pub(crate) keys_min: usize,
+}
+
+/// - The most recently used gap comes last. Gaps may overlap, because each is valid on its own.
+/// - The revision index has all changes that a gap lacks.
+#[derive(Debug, Default)]
+struct Known {
+    gaps: Vec<Gap>,
     /// Garbage collection may have removed versions and changes before this revision.
-    floor: AtomicI64,
+    floor: i64,
+}
+
+impl Known {
+    fn bytes(&self) -> usize {
+        self.gaps.iter().map(Gap::bytes).sum()
+    }
+
+    fn evict(&mut self) {
+        self.gaps
+            .retain(|gap| self.floor < gap.unread.main && gap.bytes() <= GAP_BYTES_MAX);
+        while self.gaps.len() > GAPS_MAX || self.bytes() > BYTES_MAX {
+            self.gaps.remove(0);
+        }
+    }
 }
 
 impl Default for Gaps {
@@ -104,146 +186,86 @@ impl Default for Gaps {
 }
 
 impl Gaps {
-    /// Creates a cache for runs of at least `keys_min` deleted keys.
+    /// Creates a cache for gaps that save at least `keys_min` deleted keys.
     pub fn of_at_least(keys_min: usize) -> Self {
         Gaps {
             known: Mutex::default(),
             keys_min: keys_min.max(1),
-            floor: AtomicI64::new(-1),
         }
+    }
+
+    /// Returns about the memory that the cache holds.
+    pub fn bytes(&self) -> usize {
+        self.lock().bytes()
     }
 
     /// Must be called before garbage collection removes anything that is older than `revision`.
     pub fn forget_revisions_before(&self, revision: i64) {
-        self.floor.fetch_max(revision, Ordering::SeqCst);
+        let mut known = self.lock();
+        known.floor = known.floor.max(revision);
+        known.evict();
     }
 
     /// Records that `request`, the only operation of `revision`, deleted `keys` keys.
     pub fn deleted(&self, request: &DeleteRangeRequest, revision: i64, keys: usize) {
         if let Some(span) = Span::new(&request.key, &request.range_end) {
-            self.insert(Gap {
-                start: span.start,
-                end: span.end,
-                since: revision,
-                through: revision,
-                keys,
+            let mut gap = Gap::starting(&span.start, revision);
+            gap.extend_to(&span.end);
+            self.offer(gap, keys);
+        }
+    }
+
+    /// Caches a gap if the number of deleted `keys` that it saves is large enough.
+    pub(crate) fn offer(&self, gap: Gap, keys: usize) {
+        if keys >= self.keys_min {
+            let mut known = self.lock();
+            known.gaps.retain(|other| !gap.replaces(other));
+            known.gaps.push(gap);
+            known.evict();
+        }
+    }
+
+    /// Asks the gap around `position` that lacks the fewest revisions up to `at`.
+    pub(crate) fn find(&self, position: &[u8], at: i64) -> Option<Found> {
+        let needed = Revision::first_after(at);
+        let gaps = &mut self.lock().gaps;
+        let (index, gap) = (gaps.iter().enumerate())
+            .filter(|(_, gap)| gap.since <= at && gap.contains(position))
+            .max_by_key(|(_, gap)| (gap.unread.min(needed), &gap.end))?;
+        if gap.unread < needed {
+            // Each revision has a change. An attempt must also match all failed ones, so that small reads stop trying.
+            let changes_min = (needed.main - gap.unread.main).max(gap.spent);
+            return Some(Found::Behind {
+                unread: gap.unread,
+                changes_min,
             });
         }
+        let next = gap.next_key(position, at).clone();
+        gaps[index..].rotate_left(1);
+        Some(Found::EmptyUntil(next))
     }
 
-    /// Returns the cached gaps that overlap `span` and are empty at the revision `at`, in key order.
-    pub(crate) fn within<R: Reader>(
-        &self,
-        reader: &R,
-        span: &Span,
-        at: i64,
-    ) -> Result<Vec<Gap>, StateError<R::Error>> {
-        let applies = |gap: &&Gap| gap.since <= at && gap.overlaps(&span.start, &span.end);
-        let candidates: Vec<Gap> = self.lock().iter().filter(applies).cloned().collect();
-        let mut valid = Vec::new();
-        for gap in candidates {
-            let is_same = |known: &Gap| known.start == gap.start && known.since == gap.since;
-            if at <= gap.through {
-                self.insert(gap.clone());
-                valid.push(gap);
-                continue;
-            }
-            let parts = gap.parts_at(reader, at)?;
-            self.lock().retain(|known| !is_same(known));
-            // The check follows the scan of the index, because garbage collection may have begun during it.
-            if self.floor.load(Ordering::SeqCst) <= gap.through {
-                parts.iter().for_each(|part| self.insert(part.clone()));
-                let within = |part: &Gap| part.overlaps(&span.start, &span.end);
-                valid.extend(parts.into_iter().filter(within));
-            }
-        }
-        valid.sort_by(|a, b| a.start.cmp(&b.start));
-        Ok(valid)
-    }
-
-    fn insert(&self, gap: Gap) {
-        if gap.keys < self.keys_min || gap.start.len() + gap.end.len() > ENDS_BYTES_MAX {
-            return;
-        }
+    /// Tells all gaps that the part `from..to` of the revision index is empty, except for a `change` at its very end.
+    pub(crate) fn advance(&self, from: Revision, to: Revision, change: Option<&KeyChange>) {
         let mut known = self.lock();
-        let overlaps = |other: &Gap| other.overlaps(&gap.start, &gap.end);
-        // A read at an old revision must not replace a gap that is valid at a newer revision.
-        if known
-            .iter()
-            .any(|other| overlaps(other) && other.through > gap.through)
-        {
-            return;
+        let mut has_changed = false;
+        // If garbage collection has removed changes from this part, the gaps that lacked them are gone too.
+        let is_next = |gap: &&mut Gap| (from..to).contains(&gap.unread);
+        for gap in known.gaps.iter_mut().filter(is_next) {
+            if let Some(change) = change.filter(|change| gap.contains(&change.prefix)) {
+                gap.apply(change);
+                has_changed = true;
+            }
+            gap.unread = to;
+            gap.spent = if change.is_some() { gap.spent + 1 } else { 0 };
         }
-        known.retain(|other| !overlaps(other));
-        if known.len() == GAPS_MAX {
-            known.remove(0);
+        if has_changed {
+            known.evict();
         }
-        known.push(gap);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Gap>> {
+    fn lock(&self) -> MutexGuard<'_, Known> {
         // Ignore poisoning: each gap is valid on its own, so a panic cannot corrupt the list.
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Observes a scan in key order, and caches the long runs of deleted keys that it passes.
-#[derive(Default)]
-pub(crate) struct GapFinder<'a> {
-    gaps: Option<&'a Gaps>,
-    at: i64,
-    /// The start and the end of the current run of deleted keys.
-    start: Vec<u8>,
-    end: Vec<u8>,
-    /// The numbers of deleted keys in the current run that were scanned, and that were skipped as cached gaps.
-    walked: usize,
-    skipped: usize,
-    /// The number of cached gaps in the current run.
-    joined: usize,
-}
-
-impl<'a> GapFinder<'a> {
-    pub fn new(gaps: Option<&'a Gaps>, at: i64) -> Self {
-        GapFinder {
-            gaps,
-            at,
-            ..Default::default()
-        }
-    }
-
-    /// Extends the current run of deleted keys by one scanned key.
-    pub fn deleted_key(&mut self, prefix: &[u8]) {
-        self.extend(prefix, prefix);
-        key::make_prefix_end(&mut self.end);
-        self.walked += 1;
-    }
-
-    /// Extends the current run of deleted keys by a cached gap that the scan skipped.
-    pub fn known_gap(&mut self, gap: &Gap) {
-        self.extend(&gap.start, &gap.end);
-        self.skipped += gap.keys.max(1);
-        self.joined += 1;
-    }
-
-    /// Ends the current run of deleted keys, and caches it if it is long enough or joins cached gaps.
-    pub fn end_run(&mut self) {
-        let is_news = |gaps: &&Gaps| self.walked >= gaps.keys_min || self.joined > 1;
-        if let Some(gaps) = self.gaps.filter(is_news) {
-            gaps.insert(Gap {
-                start: Bytes::copy_from_slice(&self.start),
-                end: Bytes::copy_from_slice(&self.end),
-                since: self.at,
-                through: self.at,
-                keys: self.walked + self.skipped,
-            });
-        }
-        (self.walked, self.skipped, self.joined) = (0, 0, 0);
-    }
-
-    fn extend(&mut self, start: &[u8], end: &[u8]) {
-        if self.walked + self.skipped == 0 {
-            start.clone_into(&mut self.start);
-        }
-        end.clone_into(&mut self.end);
     }
 }

@@ -40,10 +40,28 @@ pub(crate) struct Counted {
     pub revision: i64,
     pub boundaries: Arc<[Bytes]>,
     pub counts: Vec<i64>,
+    /// A bucket with more keys has grown too large to be walked for each page.
+    pub bucket_keys_max: i64,
     pub bytes: usize,
 }
 
 impl Counted {
+    pub fn new(
+        revision: i64,
+        boundaries: &[Bytes],
+        counts: Vec<i64>,
+        bucket_keys_max: i64,
+    ) -> Self {
+        let overhead = size_of::<Bytes>() + size_of::<i64>();
+        Counted {
+            revision,
+            boundaries: boundaries.into(),
+            counts,
+            bucket_keys_max,
+            bytes: boundaries.iter().map(|key| key.len() + overhead).sum(),
+        }
+    }
+
     fn start(&self) -> &Bytes {
         &self.boundaries[0]
     }
@@ -89,6 +107,12 @@ impl KeyCounts {
     /// Must be called before garbage collection removes anything that is older than `revision`.
     pub fn forget_revisions_before(&self, revision: i64) {
         self.floor.fetch_max(revision, Ordering::SeqCst);
+        self.lock().retain(|it| it.revision >= revision);
+    }
+
+    /// Returns about the memory that the cache holds.
+    pub fn bytes(&self) -> usize {
+        self.lock().iter().map(|it| it.bytes).sum()
     }
 
     /// Returns whether the state at `revision` and all later changes are still stored.
@@ -96,28 +120,27 @@ impl KeyCounts {
         self.floor.load(Ordering::SeqCst) <= revision
     }
 
-    /// Returns the cached range that contains `span` and whose revision is nearest to `revision`.
-    pub(crate) fn nearest(&self, span: &Span, revision: i64) -> Option<Arc<Counted>> {
-        let known = self.lock();
-        let containing = known
-            .iter()
-            .filter(|it| it.contains(&span.start, &span.end));
-        containing
-            .min_by_key(|it| it.revision.abs_diff(revision))
-            .cloned()
+    /// Returns the cached ranges that contain `span`. Those whose revision is nearest to `revision` come first.
+    pub(crate) fn containing(&self, span: &Span, revision: i64) -> Vec<Arc<Counted>> {
+        let contains = |it: &&Arc<Counted>| it.contains(&span.start, &span.end);
+        let mut found: Vec<_> = self.lock().iter().rev().filter(contains).cloned().collect();
+        found.sort_by_key(|it| it.revision.abs_diff(revision));
+        found
     }
 
-    /// Caches a range that was just counted. It replaces narrower ranges, such as later pages of a paginated read.
-    pub(crate) fn insert_walked(&self, new: Counted) {
-        self.lock()
-            .retain(|old| !new.contains(old.start(), old.end()));
-        self.insert(Arc::new(new));
+    /// Drops a range that has failed, so that no other read pays for it.
+    pub(crate) fn remove(&self, failed: &Arc<Counted>) {
+        self.lock().retain(|it| !Arc::ptr_eq(it, failed));
     }
 
     /// Adds a counted range to the cache, or marks it as the most recently used.
     pub(crate) fn insert(&self, new: Arc<Counted>) {
         let mut known = self.lock();
-        let is_same_range = |old: &Arc<Counted>| Arc::ptr_eq(&old.boundaries, &new.boundaries);
+        if !self.has_revisions_from(new.revision) {
+            return;
+        }
+        let is_same_range =
+            |old: &Arc<Counted>| old.start() == new.start() && old.end() == new.end();
         known.retain(|old| !is_same_range(old) || old.revision != new.revision);
         if known.iter().filter(|old| is_same_range(old)).count() >= REVISIONS_MAX
             && let Some(oldest) = known.iter().position(is_same_range)

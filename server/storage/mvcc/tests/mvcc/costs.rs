@@ -1,5 +1,9 @@
 //! Tests the cost of reads and of garbage collection, measured in scanned records.
 
+mod caches;
+mod metered;
+mod random;
+
 use std::{cell::Cell, collections::BTreeMap, convert::Infallible};
 
 use bytes::Bytes;
@@ -327,5 +331,5 @@ fn a_replica_that_does_not_answer_keeps_no_previous_values() {
         }
     };
     assert_eq!(previous(Asker::Waiting), (100, 100));
-    assert_eq!(previous(Asker::Absent), (100, 1));
+    assert_eq!(previous(Asker::Absent), (100, 0));
 }

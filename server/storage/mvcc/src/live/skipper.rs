@@ -1,0 +1,172 @@
+//! Decides when a scan skips deleted keys, and finds the [`Gaps`] that let later scans do so.
+//!
+//! No estimate says what a gap saves: a read may end after one key, and a merge may have removed the deleted keys. So
+//! the scan pays as it goes. Each deleted key that it passes earns a credit of one record. The cache spends that credit
+//! on the revision index and on seeks. So it never costs more than the walk, apart from [`FIRST_CREDIT`].
+
+use bytes::Bytes;
+
+use crate::{
+    Gaps, PastRevisions, Reader, StateError,
+    key::{self, Revision},
+    reader::{
+        SEEK_RECORDS,
+        gaps::{Found, Gap},
+    },
+};
+
+/// The credit with which a scan begins. It lets a gap that was used recently catch up at once.
+const FIRST_CREDIT: i64 = 3 * SEEK_RECORDS;
+/// The fewest consecutive deleted keys that make a long run. A scan steps over shorter ones.
+const RUN_KEYS_MIN: usize = SEEK_RECORDS as usize;
+/// The most existing keys between two long runs of one gap.
+const KEYS_BETWEEN_RUNS_MAX: usize = 16;
+
+/// Observes one scan in key order.
+pub(super) struct Skipper<'a, R> {
+    reader: &'a R,
+    gaps: Option<&'a Gaps>,
+    at: i64,
+    /// The records that the cache may still cost.
+    credit: i64,
+    /// The start of the scan, until it meets an existing key.
+    empty_from: Option<&'a [u8]>,
+    /// The deleted keys that were walked since the last existing key.
+    run_keys: usize,
+    draft: Option<Draft>,
+}
+
+/// A gap whose end the scan has not found yet.
+struct Draft {
+    gap: Gap,
+    /// The deleted keys that the scan has walked, and that this gap would have skipped.
+    saved_keys: usize,
+    /// The existing keys since the last long run.
+    keys_since_run: usize,
+}
+
+/// The record key at which a scan continues, if it skips.
+type Skip<E> = Result<Option<Bytes>, StateError<E>>;
+
+impl<'a, R: Reader> Skipper<'a, R> {
+    pub fn new(reader: &'a R, start: &'a [u8], at: i64) -> Self {
+        Skipper {
+            reader,
+            gaps: reader.gaps(),
+            at,
+            credit: FIRST_CREDIT,
+            empty_from: Some(start),
+            run_keys: 0,
+            draft: None,
+        }
+    }
+
+    /// Notes a deleted key, and may skip those after it.
+    pub fn deleted_key(&mut self, prefix: &[u8]) -> Skip<R::Error> {
+        self.credit += 1;
+        self.run_keys += 1;
+        let Some(gaps) = self.gaps else {
+            return Ok(None);
+        };
+        if self.run_keys < RUN_KEYS_MIN.min(gaps.keys_min) {
+            return Ok(None);
+        }
+        // The intervals double, so that a run has only a few attempts that gain nothing.
+        if self.run_keys.is_power_of_two()
+            && let Some(next) = self.skip_from(&key::prefix_end(prefix))?
+        {
+            self.credit -= SEEK_RECORDS;
+            return Ok(Some(next));
+        }
+        // The first keys that a skip passes only make up for its seek.
+        let is_saved = self.run_keys >= (2 * RUN_KEYS_MIN).min(gaps.keys_min);
+        self.in_long_run(prefix).saved_keys += usize::from(is_saved);
+        Ok(None)
+    }
+
+    /// Notes an existing key.
+    pub fn existing_key(&mut self, prefix: &[u8]) {
+        self.empty_from = None;
+        self.run_keys = 0;
+        let Some(draft) = &mut self.draft else {
+            return;
+        };
+        if draft.keys_since_run == 0 {
+            draft.gap.extend_to(prefix);
+        }
+        draft.keys_since_run += 1;
+        if draft.keys_since_run <= KEYS_BETWEEN_RUNS_MAX && draft.gap.has_room() {
+            draft.gap.except(prefix);
+        } else {
+            self.offer_draft();
+        }
+    }
+
+    /// Notes that the scan ends, and has reported every existing key before `end`.
+    pub fn finish(mut self, end: &[u8]) {
+        if let Some(draft) = self.draft.as_mut().filter(|it| it.keys_since_run == 0) {
+            draft.gap.extend_to(end);
+        }
+        self.offer_draft();
+    }
+
+    /// Skips the deleted keys from `position` on, if a gap knows them and the credit brings it up to date.
+    pub fn skip_from(&mut self, position: &[u8]) -> Skip<R::Error> {
+        let Some(gaps) = self.gaps else {
+            return Ok(None);
+        };
+        let mut found = gaps.find(position, self.at);
+        if let Some(Found::Behind {
+            unread,
+            changes_min,
+        }) = found
+            && SEEK_RECORDS + changes_min <= self.credit
+        {
+            self.catch_up(gaps, unread)?;
+            found = gaps.find(position, self.at);
+        }
+        let Some(Found::EmptyUntil(next)) = found else {
+            return Ok(None);
+        };
+        self.in_long_run(position);
+        Ok(Some(next))
+    }
+
+    /// Gives the cache the changes from `unread` on, while the credit lasts. The cache keeps a partial result.
+    fn catch_up(&mut self, gaps: &Gaps, mut unread: Revision) -> Result<(), StateError<R::Error>> {
+        self.credit -= SEEK_RECORDS;
+        let missing = PastRevisions::new(unread.main, self.at).starting_at(unread);
+        for change in missing.key_changes(self.reader) {
+            let change = change?;
+            let next = Revision {
+                sub: change.revision.sub + 1,
+                ..change.revision
+            };
+            gaps.advance(unread, next, Some(&change));
+            unread = next;
+            self.credit -= 1;
+            if self.credit < 0 {
+                return Ok(());
+            }
+        }
+        gaps.advance(unread, Revision::first_after(self.at), None);
+        Ok(())
+    }
+
+    /// Notes that `position` lies in a long run. Returns the draft that covers it.
+    fn in_long_run(&mut self, position: &[u8]) -> &mut Draft {
+        let draft = self.draft.get_or_insert_with(|| Draft {
+            gap: Gap::starting(self.empty_from.unwrap_or(position), self.at),
+            saved_keys: 0,
+            keys_since_run: 0,
+        });
+        draft.keys_since_run = 0;
+        draft
+    }
+
+    fn offer_draft(&mut self) {
+        if let Some((gaps, draft)) = self.gaps.zip(self.draft.take()) {
+            gaps.offer(draft.gap, draft.saved_keys);
+        }
+    }
+}
