@@ -31,6 +31,7 @@ mod load;
 mod long_keys;
 mod merge;
 mod merge_space;
+mod newest;
 mod output;
 mod pace;
 mod plan;

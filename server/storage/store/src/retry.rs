@@ -19,18 +19,19 @@ pub(super) fn scan<'a>(
     end: Vec<u8>,
 ) -> impl Iterator<Item = Result<(Bytes, Bytes), EngineError>> + Send {
     let mut records = open(&start, &end);
-    let mut last: Option<Bytes> = None;
+    // The key is copied into one buffer, because sharing it would allocate for each record.
+    let mut resume_at = start;
     std::iter::from_fn(move || {
         let mut is_retry = false;
         let record = read(|| {
             if std::mem::replace(&mut is_retry, true) {
-                let behind_last = last.as_ref().map(|key| [key, &[0][..]].concat());
-                records = open(behind_last.as_ref().unwrap_or(&start), &end);
+                records = open(&resume_at, &end);
             }
             records.next().transpose()
         });
         if let Ok(Some((key, _))) = &record {
-            last = Some(key.clone());
+            key[..].clone_into(&mut resume_at);
+            resume_at.push(0);
         }
         record.transpose()
     })

@@ -358,6 +358,27 @@ fn the_values_of_a_removed_group_go_although_the_disk_is_full_or_the_node_restar
 }
 
 #[test]
+fn deleted_keys_that_lie_together_are_worth_a_rewrite_sooner_than_scattered_ones() {
+    for (step, is_dirty) in [(1, true), (20, false)] {
+        let mut keyspace = Keyspace::separating(1_024 * KIB);
+        (0..2_000).for_each(|key| keyspace.put(format!("{key:04}"), 100, 0));
+        keyspace.compact_all();
+        keyspace.reclaim();
+        (0..100).for_each(|job| keyspace.delete(format!("{:04}", job * step), ""));
+        keyspace.settle();
+        // The lock keeps the cleanup from removing the garbage before this survey.
+        let tree = &keyspace.engine.tree;
+        let _removing = tree.removing.lock();
+        let floor = Floor::at(keyspace.machine.revisions().current);
+        tree.floors.lock().insert(GROUP, floor);
+        let mut survey = survey::Survey::of(tree);
+        survey.advance(tree, usize::MAX).unwrap();
+        let dirty = survey.dirty_keys(limits::LSM_GARBAGE_ONE_IN);
+        assert_eq!(dirty.is_some(), is_dirty, "one key in {step}");
+    }
+}
+
+#[test]
 fn keys_are_listed_without_their_values() {
     let mut keyspace = Keyspace::separating(1_024 * KIB);
     (0..100).for_each(|key| keyspace.put(format!("{key:03}"), 5_000, 0));

@@ -10,12 +10,12 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use lsm_tree::merge::Merger;
 use lsm_tree::table::filter::standard_bloom::Builder;
 use lsm_tree::{InternalValue, SeqNo, Slice, Table};
 
 use super::{
     list::{Entry, LEVELS, List},
+    newest::Newest,
     table::{first_key, in_file, last_key},
     values::{self, ValueTable, ValueTables},
 };
@@ -137,7 +137,7 @@ impl Levels {
             .runs()
             .filter(|run| overlapping(run, start, end).iter().any(may_hold));
         let tables = (depth == Depth::Whole).then(|| self.values.clone());
-        newest(runs.map(|run| read_range(run, &bounds)).collect())
+        Newest::of(runs.map(|run| read_range(run, &bounds)).collect())
             .filter(|record| !record.as_ref().is_ok_and(|record| record.is_tombstone()))
             .map(move |record| {
                 let record = record?;
@@ -231,21 +231,4 @@ pub(super) fn read_table(table: &Table) -> impl Iterator<Item = Record> + use<> 
     let path = table.path.clone();
     let records = records.into_iter().flatten().chain(failure);
     records.map(move |record| record.map_err(|error| in_file(&path, error)))
-}
-
-/// Merges the sources in key order, and keeps only the newest record of each key. Ends after the first error.
-pub(super) fn newest<I: Iterator<Item = Record>>(sources: Vec<I>) -> impl Iterator<Item = Record> {
-    let mut merged = Some(Merger::new(sources));
-    let mut previous: Option<Slice> = None;
-    std::iter::from_fn(move || {
-        loop {
-            let record = merged.as_mut()?.next()?;
-            match &record {
-                Ok(older) if previous.as_ref() == Some(&older.key.user_key) => continue,
-                Ok(record) => previous = Some(record.key.user_key.clone()),
-                Err(_) => merged = None,
-            }
-            return Some(record);
-        }
-    })
 }

@@ -20,6 +20,7 @@ use lsm_tree::{InternalValue, Slice, Table};
 use super::{
     failed,
     levels::{self, Levels, Record, Run, covering, overlapping, read_table},
+    newest::Newest,
     output::{Output, Written},
     pace::{Pace, Pauses},
     plan::{self, Job},
@@ -58,7 +59,7 @@ fn gather(tree: &Tree, runs: &[Run]) -> Result<u64, EngineError> {
     let sources = runs
         .iter()
         .map(|run| levels::read_range(run, &(Unbounded, Unbounded)));
-    for record in levels::newest(sources.collect()) {
+    for record in Newest::of(sources.collect()) {
         let record = record.map_err(failed(&tree.dir))?;
         let others = others.iter();
         if let Some(record) = sift(&mut sifter, record, |it| {
@@ -191,7 +192,7 @@ impl<'a> Merge<'a> {
         let mut lower = self.tree.levels().merged[self.level].to_vec();
         lower.retain(|table| upper_tables.iter().all(|upper| upper.id() != table.id()));
         let sources = upper.iter().map(|run| run.iter().flat_map(read_table));
-        let mut upper = levels::newest(sources.collect()).peekable();
+        let mut upper = Newest::of(sources.collect()).peekable();
         let space = &self.tree.space;
         let step_bytes = (space.bytes() / 8).min(limits::LSM_MERGE_STEP_TABLES * space.table_bytes);
         let mut follows_change = false;

@@ -26,15 +26,16 @@ struct Amount {
 struct Tally {
     all: Amount,
     garbage: Amount,
-    /// The marks of keys that have left a lease. A revocation walks all of its lease's, whatever else the tree holds.
-    detachments: u64,
+    /// The weight of the garbage that one request walks, whatever else the tree holds: the marks of keys that have left
+    /// a lease, and runs of deleted keys.
+    obstacles: u64,
     /// Whether a large value lies beside its key. Each value moves only once, so one is enough for a rewrite.
     has_value_to_move: bool,
 }
 
 impl Tally {
-    fn add(&mut self, bytes: u64, is_garbage: bool, is_detachment: bool) {
-        self.detachments += u64::from(is_detachment);
+    fn add(&mut self, bytes: u64, is_garbage: bool, obstacle: u64) {
+        self.obstacles += obstacle;
         let garbage = is_garbage.then_some(&mut self.garbage);
         for amount in [&mut self.all].into_iter().chain(garbage) {
             amount.records += 1;
@@ -47,11 +48,7 @@ impl Tally {
         self.has_value_to_move
             || is_share(self.garbage.bytes, self.all.bytes, one_in)
             || is_share(self.garbage.records, self.all.records, one_in)
-            || is_share(
-                self.detachments * limits::LSM_DETACHMENT_WEIGHT,
-                self.all.records,
-                one_in,
-            )
+            || is_share(self.obstacles, self.all.records, one_in)
     }
 }
 
@@ -64,6 +61,8 @@ fn is_share(part: u64, all: u64, one_in: u64) -> bool {
 pub(super) struct Survey {
     records: Box<dyn Iterator<Item = Record>>,
     previous: Option<Slice>,
+    /// Whether a deleted key came after the last record that stays.
+    follows_deleted_key: bool,
     sifter: Sifter,
     whole: Tally,
     bottom: Run,
@@ -84,6 +83,7 @@ impl Survey {
         Survey {
             records: Box::new(Merger::new(levels.runs().map(read).collect())),
             previous: None,
+            follows_deleted_key: false,
             sifter: tree.sifter(),
             whole: Tally::default(),
             bottom: levels.merged[BOTTOM].clone(),
@@ -104,7 +104,15 @@ impl Survey {
             let verdict = (!is_hidden).then(|| self.sifter.judge(&record));
             let is_garbage = verdict != Some(Verdict::Keep);
             let must_move = tree.head_to_keep(&record).is_some();
-            let is_detachment = verdict == Some(Verdict::Delete);
+            let obstacle = match verdict {
+                Some(Verdict::Delete) => limits::LSM_DETACHMENT_WEIGHT,
+                Some(Verdict::DropLast) if self.follows_deleted_key => {
+                    limits::LSM_DELETED_NEIGHBOUR_WEIGHT
+                }
+                _ => 0,
+            };
+            self.follows_deleted_key =
+                verdict == Some(Verdict::DropLast) || (self.follows_deleted_key && is_garbage);
             let is_passed = |table| last_key(table) < &key[..];
             while self
                 .bottom
@@ -115,7 +123,7 @@ impl Survey {
             }
             let range = self.ranges.last_mut().expect("there is a first range");
             for tally in [&mut self.whole, range] {
-                tally.add(bytes, is_garbage, is_detachment);
+                tally.add(bytes, is_garbage, obstacle);
                 tally.has_value_to_move |= must_move;
             }
             if let Some(origin) = values::origin_of(&record) {

@@ -12,7 +12,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use holdfast_mvcc::{Floor, Gaps, KeyCounts};
 
 use super::{
@@ -170,8 +170,9 @@ impl Generation {
         }
         let records = retry::scan(open, self.prefix.key(start), self.prefix.key(end));
         Box::new(records.map(|record| {
-            let (key, value) = record?;
-            Ok((key.slice(PREFIX_BYTES..), value))
+            let (mut key, value) = record?;
+            key.advance(PREFIX_BYTES);
+            Ok((key, value))
         }))
     }
 

@@ -6,7 +6,10 @@
 //!   engine ───────┘
 //! ```
 
-use std::{iter::Peekable, sync::Arc};
+use std::{
+    iter::{Fuse, Peekable},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use holdfast_mvcc::{Floor, Gaps, KeyCounts, Reader, version_prefix, versions_at};
@@ -94,7 +97,8 @@ impl View {
         Merge {
             view: self,
             tables: tables.collect(),
-            engine: engine.peekable(),
+            engine: engine.fuse(),
+            waiting: None,
             ended: false,
         }
     }
@@ -192,33 +196,33 @@ type TableRange<'a> = Box<dyn Iterator<Item = (Bytes, Option<Bytes>)> + 'a>;
 struct Merge<'a> {
     view: &'a View,
     tables: Vec<Peekable<TableRange<'a>>>,
-    engine: Peekable<Scan<'a>>,
+    engine: Fuse<Scan<'a>>,
+    /// A record of the engine that waits for the earlier keys of the tables.
+    waiting: Option<(Bytes, Bytes)>,
     ended: bool,
 }
 
 impl Merge<'_> {
     fn next_record(&mut self) -> Result<Option<(Bytes, Bytes)>, StateError> {
         loop {
-            if let Some(error) = self.engine.next_if(Result::is_err).and_then(Result::err) {
-                return Err(self.view.failed(error));
-            }
+            let stored = match self.waiting.take() {
+                None => {
+                    (self.engine.next().transpose()).map_err(|error| self.view.failed(error))?
+                }
+                waiting => waiting,
+            };
             // Most records of a long scan are in the engine alone and need no merging.
             let tables = &mut self.tables;
-            let is_first = |key: &Bytes| {
+            let is_first = |(key, _): &(Bytes, Bytes)| {
                 tables
                     .iter_mut()
                     .all(|table| table.peek().is_none_or(|(next, _)| key < next))
             };
-            if let Some(Ok(record)) = self
-                .engine
-                .next_if(|record| record.as_ref().map(|(key, _)| key).is_ok_and(is_first))
-            {
-                return Ok(Some(record));
+            if stored.as_ref().is_some_and(is_first) {
+                return Ok(stored);
             }
-            let mut least: Option<Bytes> = match self.engine.peek() {
-                Some(Ok((key, _))) => Some(key.clone()),
-                _ => None,
-            };
+            self.waiting = stored;
+            let mut least = self.waiting.as_ref().map(|(key, _)| key.clone());
             for table in &mut self.tables {
                 if let Some((key, _)) = table.peek()
                     && least.as_ref().is_none_or(|least| key < least)
@@ -236,10 +240,7 @@ impl Merge<'_> {
                     decided.get_or_insert(value);
                 }
             }
-            if let Some(Ok((_, value))) = self
-                .engine
-                .next_if(|record| record.as_ref().is_ok_and(|(k, _)| *k == key))
-            {
+            if let Some((_, value)) = self.waiting.take_if(|(k, _)| *k == key) {
                 decided.get_or_insert(Some(value));
             }
             if let Some(Some(value)) = decided {
