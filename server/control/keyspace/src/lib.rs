@@ -28,6 +28,7 @@
 //! | switch to a restored group | [`replacement`]; [`revisions`] chooses where it continues |
 
 mod auto_compaction;
+mod changed;
 mod deletion;
 mod event_recorder;
 pub mod events;
@@ -51,7 +52,7 @@ use std::{
     sync::Arc,
 };
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 pub use self::{
@@ -62,7 +63,10 @@ pub use self::{
     reconciler::Reconciler,
     registry::{ChangeError, Contents, Registry},
 };
-use self::{deletion::Deletion, forwarded_writes::ForwardedWrites, leader_cache::LeaderCache};
+use self::{
+    changed::Changed, deletion::Deletion, forwarded_writes::ForwardedWrites,
+    leader_cache::LeaderCache,
+};
 use holdfast_consensus::{group::Group, raft::GroupId};
 use holdfast_wal::DroppedGroups;
 
@@ -91,6 +95,8 @@ pub struct Keyspaces {
     sealed: RwLock<HashSet<GroupId>>,
     /// Incremented whenever a group is added or removed, or starts or stops serving clients.
     changes: watch::Sender<u64>,
+    /// What the reconciler has not seen yet. No other lock is taken while this one is held.
+    unreconciled: Mutex<Changed>,
     /// The leader of each group, including groups that have no replica here.
     pub led: LeaderCache,
     /// Writes that clients sent to this node for groups that run elsewhere.
@@ -126,6 +132,7 @@ impl Keyspaces {
     /// Adds a running group. `serves` says whether it answers clients on this node.
     pub fn add(&self, group: Arc<Group>, serves: bool) {
         let name = group.keyspace().to_owned();
+        let changed = Changed::one(&name, group.id());
         self.announce_end_of_restore(&group);
         let mut running = self.running.write();
         running.by_id.insert(group.id(), group.clone());
@@ -137,6 +144,11 @@ impl Keyspaces {
         // Clear the marks only after the group is added, so that the keyspace never appears to be unknown.
         self.awaited.write().remove(&name);
         self.stopped.write().remove(&name);
+        self.announce(changed);
+    }
+
+    fn announce(&self, changed: Changed) {
+        self.unreconciled.lock().add(changed);
         self.changes.send_modify(|changes| *changes += 1);
     }
 
@@ -166,7 +178,7 @@ impl Keyspaces {
         group.raft().shared().expect_restore(to.restored_revision);
         drop(running);
         self.announce_end_of_restore(&group);
-        self.changes.send_modify(|changes| *changes += 1);
+        self.announce(Changed::All);
     }
 
     /// Sets whether a running group answers clients on this node.
@@ -191,7 +203,7 @@ impl Keyspaces {
             running.by_name.remove(group.keyspace());
         }
         drop(running);
-        self.changes.send_modify(|changes| *changes += 1);
+        self.announce(Changed::All);
     }
 
     /// Hides a group from clients until it has started again. Their requests go to other nodes meanwhile.
@@ -241,7 +253,7 @@ impl Keyspaces {
     /// Hides all keyspaces from clients for this reason, or shows them again.
     pub fn hold(&self, why: Option<String>) {
         self.running.write().held_because = why;
-        self.changes.send_modify(|changes| *changes += 1);
+        self.announce(Changed::All);
     }
 
     /// Returns why all keyspaces are hidden from clients, if they are.
@@ -255,7 +267,7 @@ impl Keyspaces {
         let group = running.by_id.remove(&id)?;
         running.by_name.remove(group.keyspace());
         drop(running);
-        self.changes.send_modify(|changes| *changes += 1);
+        self.announce(Changed::All);
         Some(group)
     }
 

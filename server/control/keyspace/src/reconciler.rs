@@ -10,6 +10,8 @@
 //! The reconciler reads this node's replica of the registry, which may lag. A group then starts late, or starts and
 //! is dropped again. Nothing is dropped unless the registry says so.
 //!
+//! After a pass that left nothing to do, a new or altered keyspace is handled alone (`shortcut`).
+//!
 //! A node leaves a group that continues without it. A lagging registry can wrongly suggest this, and entries that a
 //! voter has acknowledged must not be lost. So leaving has three steps:
 //!
@@ -17,6 +19,7 @@
 //! - It stops the group. From then on it acknowledges nothing, so it cannot become a voter.
 //! - It asks the group's leader, which a quorum has just confirmed, whether it is still a member.
 
+mod shortcut;
 mod starts;
 
 use std::{
@@ -28,13 +31,13 @@ use std::{
 use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use holdfast_consensus::{
-    group::GroupError,
+    group::{Group, GroupError},
     raft::{GroupId, NodeId},
 };
 use holdfast_planted::planted;
 use holdfast_proto::v1::Keyspace;
 
-use self::starts::Starts;
+use self::{shortcut::Settled, starts::Starts};
 use super::{
     Assignment, Lifecycle, LifecycleError,
     peers::PlacementPeers,
@@ -136,6 +139,8 @@ pub struct Reconciler {
     lifecycle: Arc<dyn Lifecycle>,
     peers: Arc<dyn PlacementPeers>,
     starts: Starts,
+    /// `None` if the next pass must look at all keyspaces.
+    settled: Option<Settled>,
 }
 
 impl Reconciler {
@@ -150,6 +155,7 @@ impl Reconciler {
             node,
             registry,
             starts: Starts::new(lifecycle.clone()),
+            settled: None,
             lifecycle,
             peers,
         }
@@ -171,11 +177,7 @@ impl Reconciler {
                 loop {
                     running.borrow_and_update();
                     let revision = published.now().revisions.current;
-                    let local = self.registry.local(&system);
-                    let done = match local {
-                        Ok(contents) => self.reconcile(&contents).await,
-                        Err(e) => Err(e.into()),
-                    };
+                    let done = self.pass(&system).await;
                     let changed = published.until(|now| now.revisions.current != revision);
                     let stopped = async {
                         let _ = leadership.wait_for(|now| now.stopped.is_some()).await;
@@ -207,10 +209,54 @@ impl Reconciler {
         })
     }
 
-    async fn reconcile(&mut self, contents: &Contents) -> Result<(), ReconcileError> {
-        if let Some(system) = self.registry.system() {
-            self.registry.configure_new(&system);
+    async fn pass(&mut self, system: &Group) -> Result<(), ReconcileError> {
+        let settled = self.settled.take();
+        let (changed, contents) = self.registry.take_changes(system)?;
+        let roster = self.registry.members.now();
+        self.registry.configure_new(system);
+        let groups = if let Some(settled) = settled
+            && let Some(keyspaces) = settled.shortcut(&changed, &contents, &roster, self.node)
+        {
+            // A registry that is held during the starts would be copied at the next change.
+            drop(contents);
+            self.reconcile_only(&keyspaces, settled.groups).await?
+        } else {
+            self.reconcile_all(&contents).await?;
+            if self.registry.awaits_restore() {
+                return Ok(());
+            }
+            let assigned = self.lifecycle.assigned().await?;
+            let groups: BTreeSet<GroupId> = assigned.iter().map(|group| group.id).collect();
+            // A creation that began before a drop can have ended during this pass.
+            if groups.iter().any(|id| contents.dropped.contains(*id)) {
+                return Ok(());
+            }
+            groups
+        };
+        self.settled = self.starts.are_over().then_some(Settled { groups, roster });
+        Ok(())
+    }
+
+    /// Configures these keyspaces, and creates their groups unless they are `here`. Returns the groups that are here then.
+    async fn reconcile_only(
+        &mut self,
+        keyspaces: &[Keyspace],
+        mut here: BTreeSet<GroupId>,
+    ) -> Result<BTreeSet<GroupId>, LifecycleError> {
+        let mut new = Vec::new();
+        for keyspace in keyspaces {
+            self.registry.configure_group(keyspace);
+            self.registry.update_serving(keyspace, self.node);
+            if keyspace.has_replica_on(self.node) && here.insert(keyspace.group_id) {
+                new.push(replacement::assignment(keyspace));
+            }
         }
+        self.starts.create(new);
+        self.starts.awaited().await?;
+        Ok(here)
+    }
+
+    async fn reconcile_all(&mut self, contents: &Contents) -> Result<(), ReconcileError> {
         for keyspace in contents.keyspaces.values() {
             self.registry.configure_group(keyspace);
             self.registry.update_serving(keyspace, self.node);

@@ -22,7 +22,10 @@ mod error;
 mod policy;
 pub(crate) mod records;
 
-use std::{sync::Arc, time::Instant};
+use std::{
+    sync::{Arc, Weak},
+    time::Instant,
+};
 
 use holdfast_proto::{
     command::{Command, answer::Result as Outcome, command::Op},
@@ -36,13 +39,17 @@ pub use self::{
     error::{ChangeError, ReadError},
     records::Contents,
 };
-use holdfast_consensus::{group::Group, raft::NodeId};
+use holdfast_consensus::{
+    group::Group,
+    raft::{NodeId, SharedState},
+};
 use holdfast_planted::planted;
 use holdfast_wal::DroppedGroups;
 
 use super::{Deletion, Keyspaces, SYSTEM, SYSTEM_GROUP, events::Events, placement_spec};
 use crate::{
-    placement_decisions, replacement::confined_copies, roster::Members, switches::Switches,
+    changed::Changed, placement_decisions, replacement::confined_copies, roster::Members,
+    switches::Switches,
 };
 
 /// Reads and changes the cluster's records through this node's replica of `system`.
@@ -55,8 +62,15 @@ pub struct Registry {
     pub events: Events,
     /// The kill switches that hold on this node.
     pub switches: Switches,
-    /// Caches the last read. It is valid while the revision of `system` is unchanged.
-    last: Mutex<Option<Arc<Contents>>>,
+    /// Stays locked during a read, so that each change is read once.
+    last: Mutex<Option<LastRead>>,
+}
+
+/// The registry as it was last read. The next read adds only the changes.
+struct LastRead {
+    /// A replica that has started again may have been rebuilt, so nothing is carried over to it.
+    replica: Weak<SharedState>,
+    contents: Arc<Contents>,
 }
 
 impl Registry {
@@ -85,22 +99,46 @@ impl Registry {
     /// Reads the registry from the local replica, which may be stale.
     pub fn local(&self, system: &Group) -> Result<Arc<Contents>, ReadError> {
         let (published, view, _pin) = system.read_pinned();
-        let last = self.last.lock().clone();
-        if let Some(last) = last.filter(|last| last.revision == published.revisions.current) {
-            return Ok(last);
+        let replica = Arc::downgrade(system.raft().shared());
+        let mut last = self.last.lock();
+        if let Some(known) = last.as_mut().filter(|it| it.replica.ptr_eq(&replica)) {
+            if known.contents.revision >= published.revisions.current {
+                return Ok(known.contents.clone());
+            }
+            // This copies the registry only while a caller still holds it.
+            let contents = Arc::make_mut(&mut known.contents);
+            if let Some(changed) = contents.update(&view, published.revisions) {
+                self.keyspaces.unreconciled.lock().add(changed);
+                return Ok(known.contents.clone());
+            }
         }
+        *last = None;
         let contents = Contents::read(&view, published.revisions, &self.members.now().founders)?;
         if let Some((roster, _)) = &contents.roster {
             self.members.adopt(roster);
         }
+        self.keyspaces.unreconciled.lock().add(Changed::All);
         let contents = Arc::new(contents);
-        *self.last.lock() = Some(contents.clone());
-        Ok(contents)
+        Ok(last.insert(LastRead { replica, contents }).contents.clone())
     }
 
-    /// Clears the cache. Needed after the replica of the system keyspace was rebuilt.
-    pub fn forget_cached(&self) {
-        *self.last.lock() = None;
+    /// Returns what has changed since the last call, and a local registry that has all of these changes.
+    pub(super) fn take_changes(
+        &self,
+        system: &Group,
+    ) -> Result<(Changed, Arc<Contents>), ReadError> {
+        // A read notes the changes that it finds. Another task may note later ones, so a second read follows.
+        self.local(system)?;
+        let changed = self.keyspaces.unreconciled.lock().take();
+        Ok((changed, self.local(system)?))
+    }
+
+    /// Returns whether a group on this node waits for the end of its restore.
+    pub(super) fn awaits_restore(&self) -> bool {
+        let groups = self.keyspaces.all();
+        groups
+            .iter()
+            .any(|group| group.raft().shared().awaits_restore())
     }
 
     /// Returns the local, possibly stale registry, or `None` if it cannot be read.
@@ -209,6 +247,8 @@ impl Registry {
                 ..found(&contents)?
             };
             let change = records::create(&contents, &keyspace);
+            // Otherwise the read of this change would copy the registry.
+            drop(contents);
             if self.changed(change, deadline).await? {
                 return self.describe(name, deadline).await;
             }

@@ -33,9 +33,9 @@ pub(super) const FILE: &str = "groups.json";
 const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct Stored<A = Assignment> {
     format: u32,
-    groups: Vec<Assignment>,
+    groups: Vec<A>,
     /// The groups that the node has left. The log still keeps the node's vote for them.
     #[serde(default)]
     left: BTreeSet<GroupId>,
@@ -82,30 +82,27 @@ impl Assigned {
 
     /// Adds groups to `groups.json`. Blocks until the change is durable.
     pub(super) fn add(&mut self, groups: &[Assignment]) -> Result<(), IdentityError> {
-        self.change(|known, left| {
-            for group in groups {
-                left.remove(&group.id);
-                known.insert(group.id, group.clone());
-            }
-        })
+        let mut left = self.left.clone();
+        for group in groups {
+            left.remove(&group.id);
+        }
+        self.change(groups, &[], left)
     }
 
     /// Removes groups whose data is completely deleted from `groups.json`. Blocks on I/O.
     pub(super) fn remove(&mut self, groups: &[GroupId]) -> Result<(), IdentityError> {
-        self.change(|known, left| {
-            for group in groups {
-                left.remove(group);
-                known.remove(group);
-            }
-        })
+        let left = self.left().filter(|id| !groups.contains(id)).collect();
+        self.change(&[], groups, left)
     }
 
     /// Marks groups as left: they continue on other nodes only. Blocks on I/O.
     pub(super) fn leave(&mut self, groups: &[GroupId]) -> Result<(), IdentityError> {
-        self.change(|known, left| {
-            let removed = groups.iter().filter_map(|id| known.remove(id));
-            left.extend(removed.map(|group| group.id));
-        })
+        let known = groups
+            .iter()
+            .copied()
+            .filter(|id| self.groups.contains_key(id));
+        let left = self.left().chain(known).collect();
+        self.change(&[], groups, left)
     }
 
     pub(super) fn left(&self) -> impl Iterator<Item = GroupId> {
@@ -114,20 +111,30 @@ impl Assigned {
 
     fn change(
         &mut self,
-        change: impl FnOnce(&mut BTreeMap<GroupId, Assignment>, &mut BTreeSet<GroupId>),
+        added: &[Assignment],
+        removed: &[GroupId],
+        left: BTreeSet<GroupId>,
     ) -> Result<(), IdentityError> {
-        let (mut groups, mut left) = (self.groups.clone(), self.left.clone());
-        change(&mut groups, &mut left);
-        if groups == self.groups && left == self.left && self.dir.join(FILE).exists() {
+        let kept = self.groups().filter(|group| !removed.contains(&group.id));
+        let mut groups: BTreeMap<_, _> = kept.map(|group| (group.id, group)).collect();
+        groups.extend(added.iter().map(|group| (group.id, group)));
+        let is_same =
+            groups.len() == self.groups.len() && self.groups().eq(groups.values().copied());
+        if is_same && left == self.left && self.dir.join(FILE).exists() {
             return Ok(());
         }
-        let stored = Stored {
+        let stored = Stored::<&Assignment> {
             format: FORMAT,
-            groups: groups.values().cloned().collect(),
+            groups: groups.into_values().collect(),
             left: left.clone(),
         };
         write_json(&self.dir, FILE, &stored)?;
-        (self.groups, self.left) = (groups, left);
+        for id in removed {
+            self.groups.remove(id);
+        }
+        self.groups
+            .extend(added.iter().map(|group| (group.id, group.clone())));
+        self.left = left;
         Ok(())
     }
 }

@@ -112,7 +112,6 @@ impl Inner {
     pub(super) fn finish_rebuild(&self, group: GroupId, keyspace: &str) {
         tokio::task::block_in_place(|| self.context.integrity.quarantined.release(group));
         let (registry, node) = (&self.context.registry, self.context.config.node.id);
-        registry.forget_cached();
         let text = format!("the quarantined replica on node {node} was rebuilt from a peer");
         registry.events.record(Kind::Quarantine, keyspace, text);
         tracing::info!(group, keyspace, "the quarantined replica was rebuilt");

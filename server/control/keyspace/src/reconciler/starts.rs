@@ -59,6 +59,11 @@ impl Starts {
         }
     }
 
+    /// Returns whether no start runs, and no group waits for one.
+    pub fn are_over(&self) -> bool {
+        self.idle.is_empty() && self.under_way.is_empty()
+    }
+
     /// Returns whether a dropped group is still being created. Its creation began before this node saw the drop.
     pub fn creates_any_of(&self, dropped: &DroppedGroups) -> bool {
         self.created.iter().any(|id| dropped.contains(*id))

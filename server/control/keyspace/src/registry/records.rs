@@ -20,6 +20,7 @@
 pub(super) mod backup;
 mod compaction;
 mod recovery;
+mod update;
 
 use std::collections::{BTreeMap, BTreeSet};
 

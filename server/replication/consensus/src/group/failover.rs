@@ -10,6 +10,7 @@
 
 mod actions;
 mod conditions;
+mod founding;
 mod link_probe;
 mod peers;
 mod poll;
@@ -24,16 +25,16 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use holdfast_detector::{RoundTripTimes, Suspicions};
-use holdfast_leadership::{Action, Event, Lapses};
+use holdfast_leadership::{Action, Conditions, Event, Lapses, View};
 use holdfast_proto::peer;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 
-use self::peers::Peer;
+use self::{founding::Founding, peers::Peer};
 use super::{Group, elector::Stepped};
 use crate::{
     limits,
-    raft::{GroupId, NodeId, PeerTransport},
+    raft::{ElectionState, GroupId, NodeId, PeerTransport},
 };
 
 /// Returns the recent round-trip time to each peer, as measured by the failure detector.
@@ -54,6 +55,11 @@ pub struct Failover {
     own_condition: Mutex<peer::Condition>,
     /// Wakes the failover loop, so that it checks all groups at once.
     wake: Notify,
+    founding: Mutex<Founding>,
+    /// Wakes the loop that checks only the groups in `founding`.
+    wake_founding: Notify,
+    /// The conditions that all groups got last, for a group that starts later.
+    conditions: Mutex<Arc<Conditions>>,
     campaigns: Semaphore,
     hand_overs: Semaphore,
 }
@@ -76,6 +82,9 @@ impl Failover {
             lapses: Mutex::default(),
             own_condition: Mutex::default(),
             wake: Notify::new(),
+            founding: Mutex::default(),
+            wake_founding: Notify::new(),
+            conditions: Mutex::default(),
             campaigns: Semaphore::new(limits::CAMPAIGNS_MAX),
             hand_overs: Semaphore::new(limits::HAND_OVERS_MAX),
         })
@@ -83,17 +92,21 @@ impl Failover {
 
     /// Monitors the leader of a group until the group stops.
     pub fn watch(self: &Arc<Self>, group: &Arc<Group>) {
-        self.groups.lock().insert(group.id(), Arc::downgrade(group));
-        self.wake.notify_one();
-        let failover = Arc::downgrade(self);
+        let id = group.id();
         let mut leadership = group.leadership();
+        let term = leadership.borrow().term;
+        self.groups.lock().insert(id, Arc::downgrade(group));
+        let groups = self.groups.lock().len();
+        self.founding.lock().started(id, term, groups);
+        self.wake_for(&[id]);
+        let failover = Arc::downgrade(self);
         holdfast_host::task::spawn(async move {
             while leadership.changed().await.is_ok() {
                 let stopped = leadership.borrow_and_update().stopped.is_some();
                 let Some(failover) = failover.upgrade() else {
                     return;
                 };
-                failover.wake.notify_one();
+                failover.wake_for(&[id]);
                 if stopped {
                     return;
                 }
@@ -104,33 +117,40 @@ impl Failover {
     /// Runs the failover loop, which checks all groups after each event and at regular intervals.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let mut suspicions = self.suspicions.clone();
-            let mut event = Event::Tick;
-            loop {
-                let next = self.check(&event);
-                event = tokio::select! {
-                    changed = suspicions.changed() => match changed {
-                        Ok(()) => Event::Detected,
-                        Err(_) => break,
-                    },
-                    () = self.wake.notified() => Event::Tick,
-                    () = tokio::time::sleep_until(next.into()) => Event::Tick,
-                };
-                let now = Instant::now();
-                let overslept = now.duration_since(next);
-                self.lapses.lock().record(self.me, overslept, now);
-                // Other leaders may have been elected while a peer was cut off, or this node was paused. After a
-                // heartbeat, each peer follows this leader or reports a newer one.
-                if self.note_restarts_and_returns(now) || overslept > limits::FAILOVER_OVERSLEPT_MIN
-                {
-                    self.beat_all();
-                }
+            tokio::select! {
+                biased;
+                () = self.run_checks() => {}
+                () = self.run_founding() => {}
             }
-            tracing::error!(
-                "the failure detector of this node has stopped: until the node is restarted, \
-                 it needs minutes to replace a failed leader"
-            );
         })
+    }
+
+    async fn run_checks(self: &Arc<Self>) {
+        let mut suspicions = self.suspicions.clone();
+        let mut event = Event::Tick;
+        loop {
+            let next = self.check(&event);
+            event = tokio::select! {
+                changed = suspicions.changed() => match changed {
+                    Ok(()) => Event::Detected,
+                    Err(_) => break,
+                },
+                () = self.wake.notified() => Event::Tick,
+                () = tokio::time::sleep_until(next.into()) => Event::Tick,
+            };
+            let now = Instant::now();
+            let overslept = now.duration_since(next);
+            self.lapses.lock().record(self.me, overslept, now);
+            // Other leaders may have been elected while a peer was cut off, or this node was paused. After a
+            // heartbeat, each peer follows this leader or reports a newer one.
+            if self.note_restarts_and_returns(now) || overslept > limits::FAILOVER_OVERSLEPT_MIN {
+                self.beat_all();
+            }
+        }
+        tracing::error!(
+            "the failure detector of this node has stopped: until the node is restarted, \
+             it needs minutes to replace a failed leader"
+        );
     }
 
     fn running_groups(&self) -> Vec<Arc<Group>> {
@@ -147,6 +167,32 @@ impl Failover {
         }
     }
 
+    /// Passes a tick to one group, and starts its actions. Returns when it wants the next tick, and its view.
+    fn tick(
+        self: &Arc<Self>,
+        group: &Arc<Group>,
+        tick: &Event<'_>,
+        polls: &mut Vec<(Arc<Group>, ElectionState)>,
+    ) -> (Option<Instant>, View) {
+        let Stepped { actions, view, .. } = group.elector.step(tick.clone());
+        let mut next: Option<Instant> = None;
+        for action in actions {
+            match action {
+                Action::TickAt(due) => next = Some(next.map_or(due, |next| next.min(due))),
+                Action::Poll(report) => polls.push((group.clone(), report)),
+                action => self.start(group, action),
+            }
+        }
+        let distance = self.distance_to(&view.voters);
+        group
+            .raft
+            .set_distant(distance >= limits::DISTANT_ROUND_TRIP_MIN);
+        if let Some(share) = group.write_share.get() {
+            share.set_round_trip(distance);
+        }
+        (next, view)
+    }
+
     /// Passes a tick to every group, and starts the actions. Returns the time of the next check.
     fn check(self: &Arc<Self>, tick: &Event<'_>) -> Instant {
         let (now, groups) = (Instant::now(), self.running_groups());
@@ -157,15 +203,15 @@ impl Failover {
         let mut next = now + limits::FAILOVER_CHECK_EVERY;
         let mut polls = Vec::new();
         for group in &groups {
-            let Stepped { actions, view, .. } = group.elector.step(tick.clone());
-            for action in actions {
-                match action {
-                    Action::TickAt(due) => next = next.min(due),
-                    Action::Poll(report) => polls.push((group.clone(), report)),
-                    action => self.start(group, action),
-                }
+            let (due, view) = self.tick(group, tick, &mut polls);
+            if group.leadership().borrow().leader.is_some() {
+                self.founding.lock().end(group.id());
             }
-            group.raft.set_distant(self.is_any_distant(&view.voters));
+            if self.founding.lock().covers(&[group.id()]) {
+                self.wake_founding.notify_one();
+            } else if let Some(due) = due {
+                next = next.min(due);
+            }
             group
                 .degraded
                 .judge(&view, &group.raft, group.behind_since());

@@ -58,7 +58,7 @@ impl Failover {
                 actions.extend(group.elector.step(event).actions);
             }
         }
-        self.wake.notify_one();
+        self.wake_for(&[group.id()]);
     }
 
     /// Asks whether a quorum has no leader, and would vote for this node.

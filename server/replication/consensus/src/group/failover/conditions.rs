@@ -153,6 +153,7 @@ impl Failover {
             condition.is_short_of_cpu = lapses.is_short_of_cpu(*node, now);
         }
         let conditions = Arc::new(conditions);
+        self.conditions.lock().clone_from(&conditions);
         for group in groups {
             group.elector.set_conditions(&conditions);
         }

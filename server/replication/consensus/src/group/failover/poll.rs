@@ -61,9 +61,10 @@ impl Failover {
             Some(election_wire::encode(report, asked.group_id))
         };
         let asked = request.standings.iter().take(limits::POLL_GROUPS_MAX);
+        let ids: Vec<GroupId> = asked.clone().map(|it| it.group_id).collect();
         let standings = asked.filter_map(answer_for).collect();
         // The peer doubts a leader. Check at once whether this node should poll too.
-        self.wake.notify_one();
+        self.wake_for(&ids);
         self.message(standings)
     }
 
@@ -102,6 +103,7 @@ impl Failover {
         }
         // All voters must rank the candidates alike, so use the conditions that came with the answers.
         self.share_conditions(&self.running_groups());
+        let ids: Vec<GroupId> = groups.iter().map(|(group, _)| group.id()).collect();
         for (group, asked) in groups {
             let states = answers.states.remove(&group.id()).unwrap_or_default();
             tracing::debug!(group = group.id(), ?asked, ?states, "survey");
@@ -115,7 +117,7 @@ impl Failover {
                 self.start(&group, action);
             }
         }
-        self.wake.notify_one();
+        self.wake_for(&ids);
     }
 
     /// Polls one peer about all suspected groups in which it votes.
