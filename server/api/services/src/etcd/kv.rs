@@ -65,7 +65,6 @@ impl KvService {
     ) -> Result<(Outcome, u64, Held), Status> {
         let group = self.context.permitted_group(&request).await?;
         group.admit_request().map_err(|e| status::group(&e))?;
-        let retry_id = self.context.own_retry_id(&request)?;
         let deadline = context::deadline(request.metadata());
         if request.extensions().get::<Forwarded>().is_none() {
             if group.is_degraded() {
@@ -74,17 +73,22 @@ impl KvService {
             group.count_write();
         }
         let mut held = self.reads.nothing(owner(&group, &request));
-        let has_retry_id = retry_id != context::RetryId::default();
-        let op = op(request.into_inner());
-        let keys_max = large_writes::loaded_keys_max(&op);
-        if !self
-            .reads
-            .allows(keys_max, self.context.request_bytes_max())
-        {
-            held = Box::pin(large_writes::rehearse(&self.reads, held, &group, &op)).await?;
-        }
-        let Proposed { answer, long, term } = group
-            .propose_for_client(retry_id.command(op), keys_max > 0, deadline)
+        let has_retry_id;
+        // The block keeps a second copy of the command out of the future of every write.
+        let proposal = {
+            let retry_id = self.context.own_retry_id(&request)?;
+            has_retry_id = retry_id != context::RetryId::default();
+            let op = op(request.into_inner());
+            let keys_max = large_writes::loaded_keys_max(&op);
+            if !self
+                .reads
+                .allows(keys_max, self.context.request_bytes_max())
+            {
+                held = Box::pin(large_writes::rehearse(&self.reads, held, &group, &op)).await?;
+            }
+            group.propose_for_client(retry_id.command(op), keys_max > 0, deadline)
+        };
+        let Proposed { answer, long, term } = proposal
             .await
             .inspect_err(|_| self.context.metrics.proposals_failed.inc())
             .map_err(|e| status::write_failed(&e, has_retry_id))?;
@@ -116,9 +120,9 @@ impl KvService {
     {
         let group = self.context.permitted_group(&request).await?;
         group.admit_request().map_err(|e| status::group(&e))?;
-        let mut beside = Beside::default();
+        let mut staleness = None;
         if shape.is_serializable() {
-            beside.staleness = staleness::settle(&group, request.metadata()).await?;
+            staleness = staleness::settle(&group, request.metadata()).await?;
         } else {
             match group
                 .linearizable(context::deadline(request.metadata()))
@@ -131,8 +135,11 @@ impl KvService {
                 Err(error) => return Err(status::group(&error)),
             }
         }
-        let owner = owner(&group, &request);
-        let held = self.reads.nothing(owner.clone());
+        let mut beside = Beside {
+            staleness,
+            ..Beside::default()
+        };
+        let held = self.reads.nothing(owner(&group, &request));
         let request = request.into_inner();
         let term = group.leadership().borrow().term;
         planted!(SerializableGoesBack => if shape.is_serializable() {
@@ -153,7 +160,7 @@ impl KvService {
             let answer = read(&reading.of(&view), published.revisions, &request);
             let pinned = Pinned {
                 group: Arc::downgrade(&group),
-                owner: owner.clone(),
+                owner: reading.owner(),
                 pin,
                 snapshots_installed,
             };
@@ -162,7 +169,7 @@ impl KvService {
         // Boxed, so that the future of a small read stays small.
         let ((answer, pinned), held) = Box::pin(done).await?;
         beside.held = Some(held);
-        beside.pinned = Some(pinned);
+        beside.pinned = Some(Box::new(pinned));
         Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside))
     }
 }
@@ -177,7 +184,7 @@ struct Beside {
     /// The memory reservation of a large response, kept until the response is sent.
     held: Option<Held>,
     /// Keeps the revision readable, so that a large read can continue in chunks.
-    pinned: Option<Pinned>,
+    pinned: Option<Box<Pinned>>,
     /// An upper bound on the age of a serializable response, if one is known.
     staleness: Option<Duration>,
 }

@@ -313,6 +313,11 @@ impl Reading {
         }
     }
 
+    /// Returns whom the answer counts for.
+    pub(super) fn owner(&self) -> Owner {
+        self.held.borrow().owner.clone()
+    }
+
     fn is_given_up(&self) -> bool {
         let flag = self.given_up.as_ref();
         flag.is_some_and(|given_up| given_up.load(Ordering::Relaxed))

@@ -68,9 +68,9 @@ impl Cursor {
     fn new(
         listing: Listing,
         reads: Arc<LargeReads>,
-        pinned: Option<Pinned>,
+        pinned: Option<Box<Pinned>>,
     ) -> Result<Self, Status> {
-        let pinned = pinned.ok_or_else(|| Status::internal("holdfast: the read is not pinned"))?;
+        let pinned = *pinned.ok_or_else(|| Status::internal("holdfast: the read is not pinned"))?;
         let pin = Arc::new(pinned.pin);
         let (unpin, ended) = oneshot::channel();
         let cursor = Self {

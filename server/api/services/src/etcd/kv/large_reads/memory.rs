@@ -128,7 +128,7 @@ impl Memory {
 /// The memory that is reserved for one answer. Dropping it releases the memory.
 pub(crate) struct Held {
     pub(super) memory: Arc<Memory>,
-    owner: Owner,
+    pub(super) owner: Owner,
     charge: Charge,
 }
 
