@@ -42,6 +42,8 @@ pub const IMPORT_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 pub const TABLE_SCAN_FIRST_RECORDS: usize = 2;
 /// Records that a long scan copies from a memory table under one lock. At the bound: the scan releases the lock.
 pub const TABLE_SCAN_RECORDS_MAX: usize = 128;
+/// The least that a record counts against the budget of a read of recent records. So that budget also bounds their number.
+pub const RECENT_RECORD_BYTES_MIN: usize = 2048;
 /// Memory tables that hold writes and are not yet queued for a flush. At the bound: all of them are queued.
 pub const FILLING_TABLES_MAX: usize = 4096;
 /// Time between two checks that the state disk makes progress, while applying waits for it.
@@ -177,7 +179,7 @@ pub const SLED_LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Bytes of changes that sled may buffer. At the bound: the writer waits until sled has written them.
 pub const SLED_UNFLUSHED_BYTES_MAX: u64 = 4 * MIB;
 /// Least bytes that enter sled's cache before it is emptied, which costs about 20,000 look-ups.
-pub const SLED_SWEEP_INTERVAL_BYTES_MIN: u64 = 16 * MIB;
+pub const SLED_SWEEP_INTERVAL_BYTES_MIN: u64 = 8 * MIB;
 /// Bytes of changes in one frame of sled's journal, unless one change is larger. At the bound: a new frame starts.
 pub const SLED_FRAME_BYTES: usize = 256 * KIB as usize;
 /// Bytes of the largest frame. Escaping can double a key. A larger frame is refused when appended, and counts as damage
