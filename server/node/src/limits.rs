@@ -28,6 +28,10 @@ pub use holdfast_api::limits::*;
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
 
+/// The writes in flight that the keyspaces led by one node share, while several keyspaces are written. A quiet keyspace
+/// waits for about this much work. A smaller budget would cost a busy one its batches. At the bound: wait.
+pub const WRITE_BUDGET_BYTES_MAX: u64 = 256 * KIB;
+
 // ---- connections and open files -----------------------------------------------------------------
 
 /// Client connections to one node, regardless of its limit of open files. At the bound: a connection that has not
@@ -95,7 +99,7 @@ pub const ACKED_SAVED_EVERY: Duration = Duration::from_secs(2);
 /// Time between two checks that the files of the data directory are still in place.
 pub const FILES_CHECKED_EVERY: Duration = Duration::from_secs(1);
 /// Time between two signs of life of the event loop. A stall counts from the last one.
-pub const EVENT_LOOP_BEAT_INTERVAL: Duration = Duration::from_millis(50);
+pub const EVENT_LOOP_BEAT_INTERVAL: Duration = holdfast_host::limits::TICK_GRAIN;
 /// Time between two checks of the free disk space.
 pub const DISK_SPACE_CHECKED_EVERY: Duration = Duration::from_millis(250);
 

@@ -49,7 +49,7 @@ pub async fn route_dials_through(cluster: &mut Cluster, from: u64, to: u64, link
 }
 
 /// Starts three nodes with these round trips between 1 and 2, 1 and 3, and 2 and 3. Returns those links.
-async fn start(rng: &mut StdRng, round_trips_ms: [u64; 3]) -> (Cluster, [Arc<LinkState>; 3]) {
+pub async fn start(rng: &mut StdRng, round_trips_ms: [u64; 3]) -> (Cluster, [Arc<LinkState>; 3]) {
     let (mut cluster, links) = (Cluster::down(rng, |_| {}), <[Arc<LinkState>; 3]>::default());
     for (at, (one, other)) in [(1, 2), (1, 3), (2, 3)].into_iter().enumerate() {
         links[at].set(LinkFault::distance(

@@ -11,7 +11,7 @@ use std::{
 };
 
 use holdfast_consensus::{
-    group::{Group, GroupLimits, Raising, Retention, keep_log_within},
+    group::{Group, GroupLimits, Raising, Retention, WriteBudget, keep_log_within},
     raft::{
         GroupId, NodeId, Parts, PeerTransport, RaftGroup, ReceiveError, SnapshotRate, Tuning,
         Voter, restore_state,
@@ -73,6 +73,7 @@ impl Inner {
             database,
             incoming_dir,
             snapshot_rate: Arc::new(SnapshotRate::new(snapshot_rate)),
+            write_budget: WriteBudget::new(limits::WRITE_BUDGET_BYTES_MAX),
             starting: Semaphore::new(limits::GROUPS_STARTING_MAX),
             restoring: Semaphore::new(limits::GROUPS_RESTORING_MAX),
         });
@@ -264,6 +265,10 @@ impl Inner {
             return Err(e);
         }
         self.watch_for_failure(&group);
+        // The cluster is managed through `system`, so its writes never wait.
+        if id != SYSTEM_GROUP {
+            surroundings.write_budget.add(&group);
+        }
         self.failover.watch(&group);
         // Use the voters from the group's log. If the log has none yet, use the founders.
         let known = group.status().voters;

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc};
 
-use holdfast_consensus::raft::SnapshotRate;
+use holdfast_consensus::{group::WriteBudget, raft::SnapshotRate};
 use holdfast_store::state::Database;
 use holdfast_wal::Log;
 use tokio::sync::Semaphore;
@@ -13,6 +13,7 @@ pub(super) struct Surroundings {
     pub(super) database: Database,
     pub(super) incoming_dir: PathBuf,
     pub(super) snapshot_rate: Arc<SnapshotRate>,
+    pub(super) write_budget: Arc<WriteBudget>,
     /// Limits the groups that start concurrently, because a start uses CPU and disk.
     pub(super) starting: Semaphore,
     /// Limits the groups that fetch a state from a peer concurrently.

@@ -118,6 +118,26 @@ pub const KEY_SCAN_STEP_RECORDS_MAX: usize = 4096;
 /// Pause between two steps of the scan that fills the filter of written keys.
 pub const KEY_SCAN_PAUSE: Duration = Duration::from_millis(20);
 
+// ---- the budget of writes in flight -------------------------------------------------------------
+
+/// What each write costs in the budget besides its size. A small write takes about as much work as this many bytes.
+pub const WRITE_OVERHEAD_BYTES: u64 = 4 * KIB;
+/// What each operation of a transaction adds to that.
+pub const OPERATION_OVERHEAD_BYTES: u64 = KIB / 2;
+/// Smallest share of a keyspace, so that its small writes can still share entries. At the bound: the budget is exceeded.
+pub const WRITE_SHARE_BYTES_MIN: u64 = 8 * WRITE_OVERHEAD_BYTES;
+/// Longest wait of a write for its keyspace's share. At the bound: it is appended all the same. It may be fixed, because
+/// the timeouts of clients are.
+pub const WRITE_WAIT_MAX: Duration = Duration::from_secs(3);
+/// Longest time that the work on one budget of writes is expected to take. More time counts as a wait for disks.
+pub const WRITE_BUDGET_WORK_MAX: Duration = Duration::from_millis(20);
+/// Shortest interval between two divisions of the budget. Each division visits all groups of the node.
+pub const WRITE_BUDGET_DIVIDED_EVERY: Duration = Duration::from_millis(100);
+/// How long a keyspace limits the others after a change of its keys was seen.
+pub const NEIGHBOUR_ACTIVE_FOR: Duration = Duration::from_secs(3);
+/// The shortest sync in a period of this length counts as the speed of the disks.
+pub const DISK_TIME_PERIOD: Duration = Duration::from_secs(1);
+
 // ---- replication and snapshots ------------------------------------------------------------------
 
 /// Most bytes of the entries in one append message, unless one entry is larger. At the bound: the rest goes into the
@@ -187,6 +207,8 @@ pub const POLL_WAIT_MIN: Duration = Duration::from_millis(60);
 pub const POLL_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Longest interval between two failover checks. One check covers all groups of a node.
 pub const FAILOVER_CHECK_EVERY: Duration = Duration::from_secs(1);
+/// The most groups of a node for which a check of all is cheap. At the bound: new groups are checked apart.
+pub const FAILOVER_FEW_GROUPS_MAX: usize = 16;
 /// A failover check that is this late shows that the node was paused. The node then verifies that it still leads.
 pub const FAILOVER_OVERSLEPT_MIN: Duration = Duration::from_millis(200);
 

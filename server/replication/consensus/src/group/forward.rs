@@ -60,14 +60,14 @@ impl Group {
 
     async fn forwarded_command(&self, command: bytes::Bytes, term: Option<u64>) -> Reply {
         // Reject an unknown command from a newer node. Once in the log, it would stop the group on this node.
-        let may_share = match mvcc::decode(command.clone()) {
-            Ok(command) => command.op.as_ref().is_some_and(mvcc::should_share),
+        let offer = match mvcc::decode(command.clone()) {
+            Ok(decoded) => Offer::with_encoding(&decoded, command),
             Err(unknown) => return error(Kind::Unsupported, None, &unknown.to_string()),
         };
-        let Some(_place) = self.admission.enter(command.len()) else {
+        let Some(_place) = self.admission.enter(offer.command.len()) else {
             return error(Kind::Overloaded, None, "");
         };
-        match self.offer_here(&Offer { command, may_share }, term).await {
+        match self.offer_here(&offer, term).await {
             Attempt::Done(done) => Reply::Applied(peer::Applied {
                 term: done.term,
                 index: done.index,

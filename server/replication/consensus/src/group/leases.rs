@@ -296,7 +296,11 @@ impl Group {
             ..Default::default()
         };
         let command = command.encode_to_vec().into();
-        let offer = Offer { command, may_share };
+        let offer = Offer {
+            command,
+            may_share,
+            cost: None,
+        };
         let attempt = self.offer_here(&offer, Some(leases.term)).await;
         matches!(attempt, Attempt::Done(_))
     }

@@ -10,7 +10,7 @@ use holdfast_proto::{
 };
 use prost::Message;
 
-use super::{Group, GroupError, copies::Binding, leader_retry::Presumed};
+use super::{Group, GroupError, copies::Binding, leader_retry::Presumed, write_budget};
 use crate::raft::{Committed, ProposeError, TransportError};
 
 /// The message with which every version refuses a request of a later version. It must never change.
@@ -21,13 +21,20 @@ pub(super) struct Offer {
     pub command: Bytes,
     /// The command may be batched with others in one entry.
     pub may_share: bool,
+    /// What the command costs in the budget of writes. `None` if it must never wait.
+    pub cost: Option<u64>,
 }
 
 impl Offer {
     pub(super) fn of(command: &Command) -> Self {
+        Self::with_encoding(command, command.encode_to_vec().into())
+    }
+
+    pub(super) fn with_encoding(command: &Command, encoded: Bytes) -> Self {
         Self {
-            command: command.encode_to_vec().into(),
             may_share: command.op.as_ref().is_some_and(mvcc::should_share),
+            cost: Some(write_budget::cost(command.op.as_ref(), encoded.len())),
+            command: encoded,
         }
     }
 }
@@ -74,6 +81,10 @@ impl Group {
         if self.elector.is_powerless() {
             return Attempt::NotAppended(None);
         }
+        let turn = match self.write_share.get().zip(offer.cost) {
+            Some((share, cost)) => Some(share.turn(cost).await),
+            None => None,
+        };
         if let Err(error) = self.admit_growth(&offer.command) {
             return Attempt::Failed(error);
         }
@@ -88,7 +99,13 @@ impl Group {
             Box::pin(self.raft.propose_alone(command, term)).await
         };
         match proposed {
-            Ok(done) => Attempt::Done(done),
+            Ok(done) => {
+                if let Some(turn) = turn {
+                    let own_sync = self.raft.sync_time().expected();
+                    turn.committed(own_sync.max(self.raft.pace().sync));
+                }
+                Attempt::Done(done)
+            }
             Err(ProposeError::NotLeader(other)) => {
                 let term = self.leadership().borrow().term;
                 Attempt::NotAppended(other.map(|node| Presumed { node, term }))

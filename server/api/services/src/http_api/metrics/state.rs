@@ -33,6 +33,7 @@ struct Replica {
     committed: u64,
     applied: u64,
     pending: usize,
+    waiting: usize,
     revision: i64,
     compact_revision: i64,
     /// The replica's size. `None` if the store cannot be read.
@@ -65,6 +66,7 @@ impl Replica {
             committed: status.committed_index,
             applied: published.index.unwrap_or(0),
             pending: group.proposals_in_flight(),
+            waiting: group.writes_waiting(),
             revision: published.revisions.current,
             compact_revision: published.revisions.compact.max(0),
             bytes: shared.store().size_bytes().ok(),
@@ -128,6 +130,12 @@ const GAUGES: &[Gauge] = &[
         &["etcd_server_proposals_pending"],
         "Writes on this node that wait for consensus.",
         |r| Some(r.pending as f64),
+    ),
+    (
+        "writes_waiting",
+        &[],
+        "Writes that wait on the leader, because the keyspace uses all its fair share.",
+        |r| Some(r.waiting as f64),
     ),
     (
         "revision",

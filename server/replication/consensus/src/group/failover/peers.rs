@@ -6,7 +6,7 @@ use holdfast_detector::RoundTripTimes;
 use holdfast_host::Part;
 
 use super::{Failover, conditions::Exchange, link_probe::LinkProbe};
-use crate::{limits, raft::NodeId};
+use crate::raft::NodeId;
 
 /// The state of one peer.
 #[derive(Default)]
@@ -59,9 +59,11 @@ impl Failover {
         has_returned
     }
 
-    pub(super) fn is_any_distant(&self, voters: &[NodeId]) -> bool {
+    /// Returns the round trip to the farthest of the voters, without queues.
+    pub(super) fn distance_to(&self, voters: &[NodeId]) -> Duration {
         let peers = self.peers.lock();
-        let mut of_voters = voters.iter().filter_map(|voter| peers.get(voter));
-        of_voters.any(|peer| peer.round_trip.floor >= limits::DISTANT_ROUND_TRIP_MIN)
+        let of_voters = voters.iter().filter_map(|voter| peers.get(voter));
+        let round_trips = of_voters.map(|peer| peer.round_trip.floor);
+        round_trips.max().unwrap_or_default()
     }
 }
