@@ -19,6 +19,7 @@ mod go_client;
 mod healing;
 mod keyspaces;
 mod kubernetes;
+mod neighbours;
 mod no_op;
 mod report;
 mod runbooks;
@@ -54,7 +55,7 @@ enum Command {
     Runbooks(runbooks::Options),
     /// Measure watches and leases on both servers
     Bench(bench::Options),
-    /// Measure puts and gets on both servers through the `etcd-client` library
+    /// Measure puts and gets on both servers through a stock client library
     Speed(speed::Options),
     /// Measure the load of a Kubernetes API server on both servers
     Kubernetes(kubernetes::Options),
@@ -72,6 +73,8 @@ enum Command {
     Zones(zones::Options),
     /// Measure what hundreds of keyspaces cost Holdfast
     Keyspaces(keyspaces::Options),
+    /// Check that a busy keyspace hardly slows a quiet one in the same cluster
+    Neighbours(neighbours::Options),
     /// Check that a busy CPU and a busy disk cause no election in Holdfast
     Steadiness(steadiness::Options),
     /// Measure how long Holdfast needs to regain its redundancy after each kind of failure
@@ -80,7 +83,7 @@ enum Command {
     Changes(changes::Options),
     /// Measure what etcd's Go client notices when the leader is killed, hangs or is cut off
     Faults(faults::Options),
-    /// Measure how soon writers on the `etcd-client` library continue after the leader is killed
+    /// Measure how soon writers on a stock client library continue after the leader is killed
     Failover(failover::Options),
     /// Measure the checkers of holdfast-jepsen
     Checkers(checkers::Options),
@@ -145,6 +148,7 @@ async fn run(command: Command) -> Result<bool> {
             Command::Overwrites(options) => fill::overwrite(&options).await.map(|()| true),
             Command::Zones(options) => zones::run(&options).await.map(|()| true),
             Command::Keyspaces(options) => keyspaces::run(&options).await.map(|()| true),
+            Command::Neighbours(options) => neighbours::run(&options).await,
             Command::Steadiness(options) => steadiness::run(&options).await,
             Command::Healing(options) => healing::run(&options).await.map(|()| true),
             Command::Changes(options) => changes::run(&options).await,
