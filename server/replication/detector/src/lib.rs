@@ -20,6 +20,7 @@ mod names;
 mod patience;
 mod peer;
 mod report;
+mod rhythm;
 mod shell;
 #[cfg(test)]
 mod simulation;

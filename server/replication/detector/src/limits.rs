@@ -15,6 +15,9 @@ pub const BEAT_INTERVAL: Duration = Duration::from_millis(48);
 /// The same while this node writes nothing. Heartbeats are most of an idle node's cost. The timeout stays, so a failure is
 /// found as soon, and a shorter pause of a peer can cause an election that delays no write.
 pub const IDLE_BEAT_INTERVAL: Duration = Duration::from_millis(96);
+/// Longest round trip to a peer whose heartbeats this node joins with its own. Over a much longer one, two nodes would
+/// speed each other up.
+pub const IN_STEP_ROUND_TRIP_MAX: Duration = Duration::from_millis(5);
 /// Fixed part of the timeout for a peer, added to the round trip and the scheduling delays of both nodes.
 pub const SILENCE_MIN: Duration = Duration::from_millis(200);
 /// Multiple of a detector's scheduling delay (lateness) that is added to the timeout. A detector may be late when it

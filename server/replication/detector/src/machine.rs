@@ -26,6 +26,7 @@ use super::{
     message::{Kind, Message, SentSuspicion},
     peer::{Arrival, Attempt, Connection, ConnectionId, Failure, Peer, Suspected, same_stall},
     report::Measured,
+    rhythm::Rhythm,
     suspicions::{Evidence, Stall, Suspicion, Suspicions},
     time::Time,
     timeout::Lateness,
@@ -74,8 +75,7 @@ pub(super) struct Machine {
     peers: BTreeMap<NodeId, Peer>,
     lateness: Lateness,
     stall: Option<(Part, Time)>,
-    next_beat: Time,
-    beat_interval: Duration,
+    rhythm: Rhythm,
     /// The time for which the next tick was requested.
     due: Time,
     /// Whether the thread woke late, so that unread messages may have waited for an unknown time.
@@ -103,8 +103,7 @@ impl Machine {
             peers: peers.map(|id| (id, Peer::new(id, now))).collect(),
             lateness: Lateness::default(),
             stall: None,
-            next_beat: now,
-            beat_interval: limits::BEAT_INTERVAL,
+            rhythm: Rhythm::new(now),
             due: now,
             is_late: false,
             woke_at: now,
@@ -153,9 +152,6 @@ impl Machine {
             self.read_up_to = self.woke_at;
         }
         self.woke_at = now;
-        if now < self.due {
-            return;
-        }
         let late = now.since(self.due);
         self.lateness.measured(late, now);
         if late >= limits::OWN_DELAY_MIN {
@@ -237,7 +233,7 @@ impl Machine {
 
     /// Sets the pace of the heartbeats after the next one.
     pub fn set_idle(&mut self, is_idle: bool) {
-        self.beat_interval = if is_idle {
+        self.rhythm.interval = if is_idle {
             limits::IDLE_BEAT_INTERVAL
         } else {
             limits::BEAT_INTERVAL
@@ -302,10 +298,8 @@ impl Machine {
     /// Answers received heartbeats, and sends new ones when due. If a suspicion has `changed`, sends to all peers at
     /// once.
     fn send(&mut self, changed: bool, now: Time) {
-        let beats = now >= self.next_beat;
-        if beats {
-            self.next_beat = now + self.beat_interval;
-        }
+        let may_join = self.peers.values().any(Peer::is_near_and_awaits_answer);
+        let beats = self.rhythm.beats(may_join, now);
         let ids: Vec<NodeId> = self.peers.keys().copied().collect();
         for id in ids {
             let Some(peer) = self.peers.get_mut(&id) else {
@@ -390,7 +384,7 @@ impl Machine {
     /// Returns the time of the next heartbeat, dial attempt or peer timeout, whichever is first.
     fn next_tick(&self, now: Time) -> Time {
         let own_lateness = self.lateness.bound();
-        let mut next = self.next_beat;
+        let mut next = self.rhythm.due();
         for peer in self.peers.values() {
             if peer.by_heartbeats.is_none() {
                 let verdict = peer.silent_at(peer.timeout(own_lateness));

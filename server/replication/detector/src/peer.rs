@@ -196,6 +196,12 @@ impl Peer {
         self.outgoing.iter_mut().chain(attempt)
     }
 
+    /// Returns whether a heartbeat has just arrived over a short link.
+    pub fn is_near_and_awaits_answer(&self) -> bool {
+        self.round_trip.floor() <= limits::IN_STEP_ROUND_TRIP_MAX
+            && self.incoming.iter().any(|incoming| incoming.owes_answer)
+    }
+
     // ---- events -----------------------------------------------------------------------------------
 
     /// Handles a message from the peer. Returns the connections to close: those of another boot of the peer, and an
