@@ -6,7 +6,7 @@ use std::time::Duration;
 pub const APPEND_SILENCE_MAX: Duration = Duration::from_secs(10);
 pub const SNAPSHOT_STALL_MAX: Duration = Duration::from_secs(60);
 pub const LEADER_SILENCE_MAX: Duration = Duration::from_secs(1);
-pub const EVENT_LOOP_BEAT_INTERVAL: Duration = Duration::from_millis(50);
+pub const EVENT_LOOP_BEAT_INTERVAL: Duration = Duration::from_millis(64);
 
 pub const PEER_CONNECT_MAX: Duration = Duration::from_secs(1);
 pub const PEER_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);

@@ -285,6 +285,7 @@ fn run<T>(
     if let Some(workers) = workers {
         runtime.worker_threads(workers);
     }
+    holdfast_host::ticks::set_origin();
     let runtime = runtime.enable_all().build()?;
     let outcome = runtime.block_on(future);
     // All important work was awaited. Dropping the runtime would wait for tasks that are blocked on a disk.

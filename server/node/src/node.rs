@@ -273,7 +273,7 @@ impl Node {
             started,
             reads: Arc::new(LargeReads::new(&memory)),
             metrics: Default::default(),
-            forwarder: Forwarder::new(transport.clone(), memory.forwarded_requests),
+            forwarder: Forwarder::new(transport.clone(), &memory),
             watches: WatchBudget::new(&memory),
             backups,
             tls: tls.clone(),
@@ -452,8 +452,7 @@ impl Node {
 
 /// Reports periodically to the stall monitor that the event loop is running.
 async fn beat(stall_monitor: Arc<StallMonitor>) {
-    let mut ticks = tokio::time::interval(limits::EVENT_LOOP_BEAT_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = holdfast_host::ticks::Ticks::every(limits::EVENT_LOOP_BEAT_INTERVAL);
     loop {
         ticks.tick().await;
         stall_monitor.beats();

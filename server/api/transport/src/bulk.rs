@@ -12,10 +12,11 @@ use std::{
 };
 
 use holdfast_consensus::raft::transport::Progress;
+use holdfast_host::ticks::Ticks;
 use holdfast_proto::channel::connect_over;
 use tokio::{
     io::{AsyncRead, ReadBuf},
-    time::{Instant, Interval, MissedTickBehavior, interval},
+    time::Instant,
 };
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt;
@@ -45,7 +46,7 @@ struct Watched<S> {
     socket: S,
     progress: Arc<Progress>,
     progress_seen: Option<Instant>,
-    checks: Interval,
+    checks: Ticks,
     /// The number of checks in a row without input or progress. Checks are counted instead of time, so that a pause of
     /// this process closes no connection.
     silent_checks: u32,
@@ -53,13 +54,11 @@ struct Watched<S> {
 
 impl<S> Watched<S> {
     fn new(socket: S, progress: Arc<Progress>) -> Self {
-        let mut checks = interval(limits::BULK_CHECK_EVERY);
-        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Self {
             socket,
             progress,
             progress_seen: None,
-            checks,
+            checks: Ticks::every(limits::BULK_CHECK_EVERY),
             silent_checks: 0,
         }
     }

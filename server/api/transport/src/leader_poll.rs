@@ -21,9 +21,9 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use holdfast_consensus::raft::NodeId;
+use holdfast_host::ticks::Ticks;
 use holdfast_keyspace::Keyspaces;
 use holdfast_proto::peer;
-use tokio::time::{MissedTickBehavior, interval};
 
 use super::GrpcTransport;
 use crate::limits;
@@ -48,7 +48,7 @@ pub fn follow(transport: Arc<GrpcTransport>, keyspaces: Arc<Keyspaces>) -> BoxFu
 }
 
 async fn look_here(keyspaces: &Keyspaces) {
-    let mut ticks = ticks();
+    let mut ticks = Ticks::every(limits::LEADERS_ASKED_EVERY);
     loop {
         ticks.tick().await;
         for group in keyspaces.all() {
@@ -59,7 +59,7 @@ async fn look_here(keyspaces: &Keyspaces) {
 
 /// Polls one peer. Each peer has its own loop, so a silent peer does not delay the others.
 async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspaces) -> Option<()> {
-    let mut ticks = ticks();
+    let mut ticks = Ticks::every(limits::LEADERS_ASKED_EVERY);
     loop {
         ticks.tick().await;
         let asked = Instant::now();
@@ -85,10 +85,4 @@ async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspac
         }
         keyspaces.led.record(peer, led_there);
     }
-}
-
-fn ticks() -> tokio::time::Interval {
-    let mut ticks = interval(limits::LEADERS_ASKED_EVERY);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    ticks
 }

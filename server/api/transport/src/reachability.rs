@@ -86,8 +86,7 @@ pub fn watch(transport: Arc<GrpcTransport>) -> BoxFuture<'static, ()> {
 async fn watch_one(transport: &GrpcTransport, peer: PeerAddress) -> Option<()> {
     let mut reachability = Reachability::default();
     let mut answered_at: Option<Instant> = None;
-    let mut ticks = tokio::time::interval(limits::PEER_PROBE_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = holdfast_host::ticks::Ticks::every(limits::PEER_PROBE_INTERVAL);
     loop {
         ticks.tick().await;
         let Ok(connection) = transport.peer(peer.id) else {

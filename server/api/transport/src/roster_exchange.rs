@@ -70,12 +70,15 @@ impl Gossip {
             let news = self.exchange_with(peer, version).await.ok();
             let news = news.filter(|_| self.relation_at(peer) == Relation::Member);
             let pause = if news.is_some() && self.participation.cluster_serves() {
-                limits::GOSSIP_INTERVAL
+                holdfast_host::ticks::next(limits::GOSSIP_INTERVAL)
             } else {
-                limits::GOSSIP_RETRY_INTERVAL
+                tokio::time::sleep(limits::GOSSIP_RETRY_INTERVAL)
             };
             version = news.map_or(0, |news| news.version);
-            let _ = tokio::time::timeout(pause, changes.changed()).await;
+            tokio::select! {
+                () = pause => {}
+                _ = changes.changed() => {}
+            }
         }
     }
 

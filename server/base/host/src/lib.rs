@@ -17,6 +17,7 @@ pub mod read_retry;
 pub mod scheduler;
 mod stall_monitor;
 pub mod task;
+pub mod ticks;
 
 pub use self::{
     cause::Cause,

@@ -12,6 +12,12 @@ pub const READ_RETRY_MAX: Duration = Duration::from_secs(10);
 /// The pause before retrying a read that failed because file descriptors or memory were exhausted.
 pub const READ_RETRY_PAUSE: Duration = Duration::from_millis(20);
 
+// ---- periodic work ------------------------------------------------------------------------------
+
+/// Time between two moments at which periodic timers can end. It is the span of the finest level of tokio's timer wheel.
+/// A timer that ends within a later span wakes the runtime twice: at the start of that span, and at its own end.
+pub const TICK_GRAIN: Duration = Duration::from_millis(64);
+
 // ---- stalls -------------------------------------------------------------------------------------
 
 /// State machines whose progress is monitored at the same time. At the bound: further ones are not monitored.

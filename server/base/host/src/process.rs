@@ -2,30 +2,47 @@
 //!
 //! The collector of the `prometheus` crate would add second versions of three dependencies.
 
-use std::fs;
+use std::{fs, io::Read};
 
 /// `USER_HZ`, the unit of times in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
+/// Enough for the files that are read every second.
+const FILE_BYTES_EXPECTED: usize = 8 * 1024;
+
+/// Reads a file of `/proc`. These report no length, so `fs::read_to_string` would make many small reads.
+fn read(path: &str) -> Option<String> {
+    let mut text = String::with_capacity(FILE_BYTES_EXPECTED);
+    fs::File::open(path).ok()?.read_to_string(&mut text).ok()?;
+    Some(text)
+}
+
 /// Returns the first number on the line of the file that starts with `label`.
 fn labelled(path: &str, label: &str) -> Option<f64> {
-    let text = fs::read_to_string(path).ok()?;
+    number_after(&read(path)?, label)
+}
+
+fn number_after(text: &str, label: &str) -> Option<f64> {
     let rest = text.lines().find_map(|line| line.strip_prefix(label))?;
     rest.split_whitespace().next()?.parse().ok()
 }
 
-/// Reads a time from `/proc/self/stat`, in seconds. `field` is its number in proc(5).
-fn stat_seconds(field: usize) -> Option<f64> {
-    let text = fs::read_to_string("/proc/self/stat").ok()?;
+/// Returns a sum of times from `/proc/self/stat`, in seconds. `fields` are their numbers in proc(5).
+fn stat_seconds(fields: &[usize]) -> Option<f64> {
+    let text = read("/proc/self/stat")?;
     // Field 2 is the name of the program, which may contain spaces.
     let (_, from_third) = text.rsplit_once(')')?;
-    let ticks: f64 = from_third.split_whitespace().nth(field - 3)?.parse().ok()?;
+    let mut ticks = 0.0;
+    for field in fields {
+        let value = from_third.split_whitespace().nth(field - 3)?;
+        ticks += value.parse::<f64>().ok()?;
+    }
     Some(ticks / TICKS_PER_SECOND)
 }
 
 /// Returns the user plus system CPU time of the process.
 pub fn cpu_seconds() -> Option<f64> {
-    Some(stat_seconds(14)? + stat_seconds(15)?)
+    stat_seconds(&[14, 15])
 }
 
 /// Returns the resident memory of the process, in bytes.
@@ -36,13 +53,14 @@ pub fn resident_bytes() -> Option<f64> {
 /// Returns the bytes of all IP packets that the process's machine or pod has received, and that it has sent. Linux does
 /// not count them by process.
 pub fn network_bytes() -> Option<[f64; 2]> {
-    let text = fs::read_to_string("/proc/self/net/netstat").ok()?;
+    let text = read("/proc/self/net/netstat")?;
+    let version_6 = read("/proc/self/net/snmp6").unwrap_or_default();
     // One line has the names, and the next one the values.
     let mut lines = text.lines().filter(|line| line.starts_with("IpExt:"));
     let columns = lines.next()?.split(' ').zip(lines.next()?.split(' '));
     let of_both_versions = |name: &str| {
         let (_, value) = columns.clone().find(|(it, _)| *it == name)?;
-        let of_version_6 = labelled("/proc/self/net/snmp6", &format!("Ip6{name}"));
+        let of_version_6 = number_after(&version_6, &format!("Ip6{name}"));
         Some(value.parse::<f64>().ok()? + of_version_6.unwrap_or(0.0))
     };
     Some([
@@ -54,7 +72,7 @@ pub fn network_bytes() -> Option<[f64; 2]> {
 /// Returns the name, help text and value of each process gauge.
 pub fn gauges() -> [(&'static str, &'static str, Option<f64>); 5] {
     let memory = |label| labelled("/proc/self/status", label).map(|kib| kib * 1024.0);
-    let started = labelled("/proc/stat", "btime").zip(stat_seconds(22));
+    let started = labelled("/proc/stat", "btime").zip(stat_seconds(&[22]));
     let files = fs::read_dir("/proc/self/fd").ok();
     [
         (

@@ -82,7 +82,7 @@ impl Checker {
             self.notice_returned_peers();
             let due = self.due_groups();
             if due.is_empty() {
-                tokio::time::sleep(POLL_INTERVAL).await;
+                holdfast_host::ticks::next(POLL_INTERVAL).await;
             }
             for id in due {
                 let rest = self.check_next_range(id).await;

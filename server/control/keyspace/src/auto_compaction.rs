@@ -53,7 +53,7 @@ impl AutoCompactor {
         Box::pin(async move {
             let mut schedules = HashMap::new();
             loop {
-                tokio::time::sleep(limits::AUTO_COMPACTION_TICK).await;
+                holdfast_host::ticks::next(limits::AUTO_COMPACTION_TICK).await;
                 let due = self.find_due(&mut schedules);
                 if due.is_empty() {
                     continue;

@@ -30,7 +30,7 @@ impl EventRecorder {
             let observe = async {
                 let (mut terms, mut troubled) = Default::default();
                 loop {
-                    tokio::time::sleep(limits::EVENTS_INTERVAL).await;
+                    holdfast_host::ticks::next(limits::EVENTS_INTERVAL).await;
                     self.record_elections(&mut terms);
                     self.record_suspicions(&mut troubled);
                 }
@@ -39,7 +39,7 @@ impl EventRecorder {
             // occur.
             let write = async {
                 loop {
-                    tokio::time::sleep(limits::EVENTS_INTERVAL).await;
+                    holdfast_host::ticks::next(limits::EVENTS_INTERVAL).await;
                     let deadline = Instant::now() + limits::MEMBERS_CHANGE_MAX;
                     if let Err(error) = self.registry.write_events(deadline).await {
                         tracing::debug!(%error, "events are not written yet");

@@ -96,7 +96,7 @@ impl Monitor {
     pub(crate) async fn write_observations(&self) {
         let mut has_closed_old = false;
         loop {
-            tokio::time::sleep(limits::OBSERVATION_INTERVAL).await;
+            holdfast_host::ticks::next(limits::OBSERVATION_INTERVAL).await;
             has_closed_old = has_closed_old || self.close_old_observations().await.is_ok();
             if has_closed_old && let Err(error) = self.write_queued().await {
                 tracing::debug!(%error, "observations are not written yet");

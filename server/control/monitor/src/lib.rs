@@ -122,7 +122,7 @@ impl Monitor {
         Box::pin(async move {
             let sample = async {
                 loop {
-                    tokio::time::sleep(limits::SAMPLE_INTERVAL).await;
+                    holdfast_host::ticks::next(limits::SAMPLE_INTERVAL).await;
                     let samples = self.traffic.sample();
                     self.ledger.add(&samples);
                     self.incidents.add(&samples);

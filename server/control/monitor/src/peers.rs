@@ -89,7 +89,7 @@ impl Monitor {
 
     pub(crate) async fn poll_peers(&self) {
         loop {
-            tokio::time::sleep(limits::PEER_CLIENTS_INTERVAL).await;
+            holdfast_host::ticks::next(limits::PEER_CLIENTS_INTERVAL).await;
             let reports = self.sources.reporter.report();
             let alive = reports.iter().filter(|it| it.state == State::Alive);
             let others = alive

@@ -14,7 +14,7 @@ use holdfast_proto::peer::HelloResponse;
 use holdfast_standing::{Event, Outward, are_same_founders};
 use holdfast_transport::Introduction;
 use holdfast_wal::Log;
-use tokio::{task::JoinSet, time::MissedTickBehavior};
+use tokio::task::JoinSet;
 
 use super::{Inner, error::RunError, groups::Opened, lifecycle::Handle, refusals};
 use crate::limits;
@@ -106,8 +106,7 @@ impl Inner {
     /// Periodically saves the evidence that exposes an outdated copy of a data directory: the log positions that peers
     /// have acknowledged, and the first index of each term.
     async fn save_acked_periodically(self: Arc<Self>) {
-        let mut save = tokio::time::interval(limits::ACKED_SAVED_EVERY);
-        save.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut save = holdfast_host::ticks::Ticks::every(limits::ACKED_SAVED_EVERY);
         loop {
             save.tick().await;
             let gossip = self.context.gossip.clone();

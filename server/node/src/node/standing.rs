@@ -48,7 +48,10 @@ impl Inner {
         loop {
             standing.step(Event::Tick);
             let interval = standing.recall(Standing::tick_interval);
-            let _ = tokio::time::timeout(interval, rosters.changed()).await;
+            tokio::select! {
+                () = holdfast_host::ticks::next(interval) => {}
+                _ = rosters.changed() => {}
+            }
         }
     }
 

@@ -141,7 +141,7 @@ impl Monitor {
     pub(crate) async fn save_last_run(&self) {
         let mut must_rewrite = true;
         loop {
-            tokio::time::sleep(limits::SAMPLE_INTERVAL).await;
+            holdfast_host::ticks::next(limits::SAMPLE_INTERVAL).await;
             self.incidents.queue_open();
             must_rewrite |= self.incidents.is_unsaved.swap(false, Relaxed);
             let contents = must_rewrite.then(|| self.last_run(false));

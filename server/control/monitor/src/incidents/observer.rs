@@ -138,8 +138,7 @@ impl Monitor {
         let mut cut_off = CutOffPeers::default();
         let mut disputes = Disputes::default();
         let started = Instant::now();
-        let mut tick = tokio::time::interval(limits::SAMPLE_INTERVAL);
-        tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut tick = holdfast_host::ticks::Ticks::every(limits::SAMPLE_INTERVAL);
         loop {
             let is_tick = tokio::select! {
                 _ = tick.tick() => true,

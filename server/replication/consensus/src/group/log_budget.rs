@@ -73,8 +73,7 @@ pub async fn keep_log_within(
     disk: Arc<DiskSpace>,
     running: impl Fn() -> Vec<Arc<Group>>,
 ) {
-    let mut ticks = tokio::time::interval(limits::LOG_BUDGET_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = holdfast_host::ticks::Ticks::every(limits::LOG_BUDGET_INTERVAL);
     let mut over_since = None;
     while log.failure().is_none() {
         ticks.tick().await;
