@@ -46,6 +46,7 @@
 mod batch;
 mod feed;
 mod hub;
+mod latest;
 mod memory;
 mod past;
 mod range_index;

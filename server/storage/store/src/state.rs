@@ -36,6 +36,7 @@ mod health;
 mod import;
 mod inspect;
 mod loader;
+mod recent;
 mod sample;
 mod shared;
 mod stall;
@@ -82,6 +83,7 @@ use self::health::Health;
 pub use self::health::StoreFailure;
 pub use self::inspect::{StoredState, engine_of, inspect};
 pub use self::loader::{Replacement, Staged};
+pub use self::recent::{NotRecent, Recent};
 pub use self::view::View;
 
 /// The key under which a group's applied position is stored: the index as big-endian `u64`, then the caller's record.

@@ -16,6 +16,8 @@ pub const WATCH_BATCH_BYTES_MAX: usize = 256 * KIB;
 /// Changes that are read from the store at a time, watched or not. At the bound: the batch ends after the current
 /// revision.
 pub const WATCH_BATCH_CHANGES_MAX: usize = 4096;
+/// Most bytes of a revision that the hub reads on a runtime thread. At the bound: it starts again on a blocking thread.
+pub const WATCH_INLINE_BYTES_MAX: usize = 64 * KIB;
 /// Events that a stream selects at a time, summed over its watches. At the bound: the batch ends after the current
 /// revision.
 pub const WATCH_SELECTED_EVENTS_MAX: usize = 64 * 1024;

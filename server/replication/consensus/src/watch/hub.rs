@@ -11,11 +11,13 @@ use std::{
 };
 
 use holdfast_mvcc::Change;
+use holdfast_store::state::View;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, task::JoinHandle};
 
 use super::{
     batch::{Batch, Interest},
+    latest,
     memory::Memory,
     past::Loaded,
     range_index::RangeIndex,
@@ -297,6 +299,30 @@ impl State {
     }
 }
 
+/// Reads the revisions from `from` on, at most up to `to`, and marks their changes. Returns `None` if the store fails.
+async fn read(view: View, from: i64, to: i64, state: &Arc<Mutex<State>>) -> Option<Batch> {
+    let memory = state.lock().memory.clone();
+    let marked = state.clone();
+    let mark = move |change: &Change| marked.lock().mark(change);
+    // No mark may lie beyond the batch. With one revision, a second attempt covers all marks of the first.
+    let batch = if from == to
+        && let Some(batch) = latest::read(&view, to, &mark)
+    {
+        batch
+    } else {
+        let bytes_max = memory
+            .as_ref()
+            .map_or(usize::MAX, Memory::revision_bytes_max);
+        let read = move || Batch::read(&view, from, to, bytes_max, mark);
+        holdfast_host::task::spawn_blocking(read).await.ok()?.ok()?
+    };
+    // The hub never waits for memory. Its ring is bounded, and stalled streams are ended.
+    Some(match memory {
+        Some(memory) if !batch.events.is_empty() => batch.charged_to(&memory),
+        _ => batch,
+    })
+}
+
 /// Reads each published revision into the ring. `_pin` keeps garbage collection from removing revisions that are not
 /// read yet.
 async fn follow(shared: Arc<SharedState>, state: Arc<Mutex<State>>, mut _pin: Pin) {
@@ -317,23 +343,9 @@ async fn follow(shared: Arc<SharedState>, state: Arc<Mutex<State>>, mut _pin: Pi
             }
         }
         let (now, view) = shared.read();
-        let (to, marked) = (now.revisions.current, state.clone());
-        let read = move || {
-            let memory = marked.lock().memory.clone();
-            let bytes_max = memory
-                .as_ref()
-                .map_or(usize::MAX, Memory::revision_bytes_max);
-            let batch = Batch::read(&view, from, to, bytes_max, |change| {
-                marked.lock().mark(change)
-            });
-            // The hub never waits for memory. Its ring is bounded, and stalled streams are ended.
-            batch.map(|batch| match memory {
-                Some(memory) if !batch.events.is_empty() => batch.charged_to(&memory),
-                _ => batch,
-            })
-        };
-        let through = match holdfast_host::task::spawn_blocking(read).await {
-            Ok(Ok(batch)) if batch.first == Some(from) => {
+        let to = now.revisions.current;
+        let through = match read(view, from, to, &state).await {
+            Some(batch) if batch.first == Some(from) => {
                 let through = batch.through;
                 state.lock().push(batch);
                 through
