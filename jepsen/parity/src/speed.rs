@@ -78,11 +78,7 @@ struct Contender {
 }
 
 pub async fn run(options: &Options) -> Result<()> {
-    ensure!(
-        cfg!(feature = "stock-client"),
-        "`speed` needs the etcd-client library. Install protoc (Debian: protobuf-compiler), \
-         then build with `--features stock-client`"
-    );
+    eprintln!("client: {}", crate::stock_client::NAME);
     let mut contenders = start(options).await?;
     let mut loads = Load::value_variants().to_vec();
     loads.retain(|load| options.only.is_empty() || options.only.contains(load));

@@ -1,8 +1,9 @@
 //! One connection through the `etcd-client` library, with its default settings.
 //!
-//! Without the feature `stock-client`, a stub replaces the client, so that the callers still compile.
+//! Without the feature `stock-client`, it uses the generated client of tonic, which that library wraps. That needs no
+//! `protoc`.
 
-pub use library::Client;
+pub use library::{Client, NAME};
 
 #[cfg(feature = "stock-client")]
 mod library {
@@ -12,6 +13,9 @@ mod library {
     use etcd_client::{Certificate, ConnectOptions, GetOptions, Identity, KvClient, TlsOptions};
 
     use crate::cluster::Node;
+
+    /// The name of the client, for reports.
+    pub const NAME: &str = "etcd-client";
 
     /// A connection through the `etcd-client` library. Clones share the connection.
     #[derive(Clone)]
@@ -53,26 +57,50 @@ mod library {
 
 #[cfg(not(feature = "stock-client"))]
 mod library {
-    use anyhow::{Result, bail};
+    use anyhow::{Result, ensure};
+    use holdfast_proto::etcdserverpb::{PutRequest, RangeRequest, kv_client::KvClient};
+    use tonic::transport::{Channel, Endpoint};
 
     use crate::cluster::Node;
 
-    const MISSING: &str = "the feature `stock-client` is off";
+    /// The name of the client, for reports.
+    pub const NAME: &str = "tonic";
 
+    /// A connection through tonic. Clones share the connection.
     #[derive(Clone)]
-    pub struct Client;
+    pub struct Client(KvClient<Channel>);
 
     impl Client {
-        pub async fn connect(_: &Node) -> Result<Self> {
-            bail!(MISSING)
+        pub async fn connect(node: &Node) -> Result<Self> {
+            ensure!(
+                node.tls.is_none(),
+                "TLS needs a build with `--features stock-client`"
+            );
+            let endpoint = Endpoint::from_shared(format!("http://{}", node.address))?;
+            let mut client = Client(KvClient::new(endpoint.connect_lazy()));
+            client.get("ready".into(), false).await?;
+            Ok(client)
         }
 
-        pub async fn put(&mut self, _: String, _: &[u8]) -> Result<()> {
-            bail!(MISSING)
+        pub async fn put(&mut self, key: String, value: &[u8]) -> Result<()> {
+            let request = PutRequest {
+                key: key.into(),
+                value: value.to_vec().into(),
+                ..Default::default()
+            };
+            self.0.put(request).await?;
+            Ok(())
         }
 
-        pub async fn get(&mut self, _: String, _: bool) -> Result<Option<usize>> {
-            bail!(MISSING)
+        /// Returns the size of the value, if the key exists.
+        pub async fn get(&mut self, key: String, is_serializable: bool) -> Result<Option<usize>> {
+            let request = RangeRequest {
+                key: key.into(),
+                serializable: is_serializable,
+                ..Default::default()
+            };
+            let answer = self.0.range(request).await?.into_inner();
+            Ok(answer.kvs.first().map(|pair| pair.value.len()))
         }
     }
 }
