@@ -213,7 +213,7 @@ impl Group {
                     self.raft
                         .commit_answered(leader.node, done.term, done.index);
                 }
-                self.until_visible(write, done.index).await?;
+                self.until_visible(write, &done).await?;
                 Ok(Attempt::Done(done))
             }
             Attempt::Unknown if !write.has_retry_id => {
@@ -240,9 +240,15 @@ impl Group {
         }
     }
 
-    /// Waits until readers on this node can see a write that the leader has applied at `index`. A replica that is
-    /// degraded or has stopped may never get there, so the wait then ends.
-    async fn until_visible(&self, write: &mut Write<'_>, index: u64) -> Result<(), GroupError> {
+    /// Waits until readers on this node can see a write that the leader has applied. A replica that is degraded or has
+    /// stopped may never get there, so the wait then ends, unless only this replica can still give the answer.
+    async fn until_visible(
+        &self,
+        write: &mut Write<'_>,
+        done: &Committed,
+    ) -> Result<(), GroupError> {
+        let index = done.index;
+        let needs_replica = done.answer.result.is_none() && !write.has_retry_id;
         let applied = async {
             if !matches!(write.wait.fate().await, Some(Fate::Applied(_))) {
                 let mut published = self.raft.shared().watch();
@@ -253,7 +259,7 @@ impl Group {
         tokio::select! {
             biased;
             () = applied => Ok(()),
-            () = self.until_degraded() => Ok(()),
+            () = self.until_degraded(), if !needs_replica => Ok(()),
             () = self.until_leadership(|now| now.stopped.is_some()) => Ok(()),
             () = sleep_until(write.deadline.into()) => Err(GroupError::TimedOut),
         }
