@@ -181,6 +181,8 @@ fn a_second_run_of_restore_all_completes_the_first() {
         assert_eq!(pairs(&client).await, ["a=1", "b=2"]);
         assert_eq!(keys(&client, "orders", 0).await.len(), 1);
         refused(&new, "restore", 1, "--replace").await;
+        // A time before the cluster's first catalog is refused for that reason.
+        ctl(&new, "backup verify --all").await;
         refused(
             &new,
             "restore --all --at 0s --allow-earlier",
