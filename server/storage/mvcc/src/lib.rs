@@ -59,6 +59,7 @@ mod load;
 mod machine;
 pub mod memory;
 mod meta;
+mod past_event;
 mod past_revisions;
 mod pending;
 #[doc(hidden)]

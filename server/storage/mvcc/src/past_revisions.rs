@@ -4,12 +4,12 @@
 //! their values.
 
 use bytes::{Bytes, BytesMut};
-use holdfast_proto::mvccpb::Event;
 
 use crate::{
-    Corrupt, Reader, StateError, Write,
+    Reader, StateError,
     key::{self, Revision},
-    live, record,
+    reader::gaps::KeyChange,
+    record,
 };
 
 /// One put or deletion of one key.
@@ -22,14 +22,6 @@ pub struct Change {
     /// When the leader appended the revision, in milliseconds since 1970. Only the first change of a revision has it,
     /// and only from state machine version 6 on.
     pub time_ms: Option<u64>,
-}
-
-/// A change, as the caches of range reads need it.
-pub(crate) struct KeyChange {
-    pub revision: Revision,
-    /// The record key prefix of the changed key.
-    pub prefix: BytesMut,
-    pub is_deletion: bool,
 }
 
 /// A range of consecutive revisions whose changes can be read in order.
@@ -85,28 +77,5 @@ impl PastRevisions {
                 is_deletion: record::indexes_deletion(&value),
             })
         })
-    }
-}
-
-impl Change {
-    /// Returns the watch event for this change. With `prev_kv`, it includes the key as it was one revision earlier.
-    /// That revision must still be readable.
-    pub fn event<R: Reader>(
-        &self,
-        reader: &R,
-        prev_kv: bool,
-    ) -> Result<Event, StateError<R::Error>> {
-        let key = key::version(key::prefix(&self.key), self.revision);
-        let value = reader.get(&key).map_err(StateError::Read)?;
-        let version = Write { key, value };
-        let mut event = record::event(&version)
-            .ok_or_else(|| Corrupt::new(&version.key, "an indexed version is missing"))?;
-        let is_creation = event.kv.as_ref().is_some_and(|kv| kv.version == 1);
-        if prev_kv && !is_creation {
-            let prefix = key::prefix_of(&version.key);
-            let previous = live::get(reader, prefix, self.revision.main - 1)?;
-            event.prev_kv = previous.map(|previous| previous.into_key_value(self.key.clone()));
-        }
-        Ok(event)
     }
 }

@@ -18,13 +18,10 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use holdfast_proto::etcdserverpb::DeleteRangeRequest;
 
-use crate::{
-    key::{Revision, Span},
-    past_revisions::KeyChange,
-};
+use crate::key::{Revision, Span};
 
 /// The fewest deleted keys that a gap must save. Smaller gaps would evict the useful ones.
 const KEYS_MIN: usize = 256;
@@ -37,6 +34,14 @@ const GAP_BYTES_MAX: usize = 64 << 10;
 const EXCEPTION_BYTES: usize = 64;
 /// The deletion revision of a key that still exists.
 const NEVER: i64 = i64::MAX;
+
+/// A change, as the caches of range reads need it.
+pub(crate) struct KeyChange {
+    pub revision: Revision,
+    /// The record key prefix of the changed key.
+    pub prefix: BytesMut,
+    pub is_deletion: bool,
+}
 
 /// A span with few existing keys.
 ///

@@ -421,10 +421,10 @@ async fn an_entry_sees_the_one_before_it_although_the_table_was_cut_meanwhile() 
     let gate = engine.gate.clone();
     let (_dir, mut machine) = machine(engine);
     let shared = machine.shared();
-    let write = |key: &'static str, prev_kv| {
+    let write = |key: &'static str, ignore_value| {
         Op::Put(PutRequest {
             key: key.into(),
-            prev_kv,
+            ignore_value,
             ..Default::default()
         })
     };

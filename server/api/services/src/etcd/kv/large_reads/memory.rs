@@ -125,6 +125,16 @@ impl Memory {
     }
 }
 
+/// Takes a request out of the queue when it stops waiting, also if its caller is gone.
+struct LeavesQueue(Arc<Memory>);
+
+impl Drop for LeavesQueue {
+    fn drop(&mut self) {
+        let mut ledger = self.0.ledger.lock();
+        ledger.waiting.retain(|waiter| !waiter.grant.is_closed());
+    }
+}
+
 /// The memory that is reserved for one answer. Dropping it releases the memory.
 pub(crate) struct Held {
     pub(super) memory: Arc<Memory>,
@@ -180,6 +190,8 @@ impl Held {
     pub(crate) async fn wait_for(&mut self, bytes: usize) -> Result<(), Status> {
         self.resize(0);
         let overloaded = || status::group(&GroupError::Overloaded);
+        // Declared before the receiver, so that it is dropped after it.
+        let _leaves = LeavesQueue(self.memory.clone());
         let (grant, mut granted) = oneshot::channel();
         let mut progress = {
             let mut ledger = self.memory.ledger.lock();
@@ -188,7 +200,6 @@ impl Held {
                 self.charge = charge;
                 return Ok(());
             }
-            ledger.waiting.retain(|waiter| !waiter.grant.is_closed());
             if ledger.waiting.len() >= limits::READS_FOR_MEMORY_MAX {
                 return Err(overloaded());
             }
