@@ -124,11 +124,17 @@ mod tests {
                 "members restore replace auth",
             ),
         ] {
+            let survivor = Member {
+                id: 1,
+                client_url: "http://a:2379".into(),
+                ..Member::default()
+            };
             let former = Roster {
+                members: vec![survivor],
                 features: before.split_whitespace().map(Into::into).collect(),
                 ..Roster::default()
             };
-            let roster = recovered(&former, &BTreeMap::new(), 1).roster;
+            let roster = recovered(&former, &[(1, 7)].into(), 1).roster;
             assert_eq!(roster.features.join(" "), after);
         }
     }
