@@ -25,55 +25,81 @@ use std::{
 
 use holdfast_consensus::raft::GroupId;
 use holdfast_keyspace::Assignment;
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
-use holdfast_identity::{IdentityError, read_json, write_json};
+use holdfast_identity::{IdentityError, read_json, write_json_text};
 
 pub(super) const FILE: &str = "groups.json";
 const FORMAT: u32 = 1;
 
-#[derive(Serialize, Deserialize)]
-struct Stored<A = Assignment> {
-    format: u32,
-    groups: Vec<A>,
+#[derive(Default, Deserialize)]
+struct Stored {
+    /// `read_json` checks the number. A file without it is damaged.
+    #[serde(rename = "format")]
+    _format: u32,
+    groups: Vec<Assignment>,
     /// The groups that the node has left. The log still keeps the node's vote for them.
     #[serde(default)]
     left: BTreeSet<GroupId>,
+}
+
+/// A group with its line in the file. Each change replaces the whole file, but encodes only the groups that it adds.
+#[derive(Debug)]
+struct Listed {
+    group: Assignment,
+    line: String,
+}
+
+fn listed(groups: &[Assignment]) -> BTreeMap<GroupId, Listed> {
+    let listed = groups.iter().cloned().map(|group| {
+        let line = serde_json::to_string(&group).expect("an assignment has only plain fields");
+        (group.id, Listed { group, line })
+    });
+    listed.collect()
+}
+
+/// Returns the JSON of a [`Stored`].
+fn text(lines: &[&str], left: &BTreeSet<GroupId>) -> String {
+    let groups = lines.join(",\n");
+    let left = serde_json::json!(left);
+    format!(
+        r#"{{
+"format": {FORMAT},
+"groups": [
+{groups}
+],
+"left": {left}
+}}
+"#
+    )
 }
 
 /// The contents of `groups.json`. Every change is written to disk before it takes effect here.
 #[derive(Debug)]
 pub(super) struct Assigned {
     dir: PathBuf,
-    groups: BTreeMap<GroupId, Assignment>,
+    groups: BTreeMap<GroupId, Listed>,
     left: BTreeSet<GroupId>,
 }
 
 impl Assigned {
     /// Reads `groups.json` from a data directory. A missing file means no groups.
     pub(super) fn read(dir: &Path) -> Result<Self, IdentityError> {
-        let stored = match read_json::<Stored>(&dir.join(FILE), FORMAT)? {
-            Some(stored) => stored,
-            None => Stored {
-                format: FORMAT,
-                groups: Vec::new(),
-                left: BTreeSet::new(),
-            },
-        };
-        let Stored { groups, left, .. } = stored;
+        let stored = read_json::<Stored>(&dir.join(FILE), FORMAT)?;
+        let Stored { groups, left, .. } = stored.unwrap_or_default();
         Ok(Self {
             dir: dir.to_path_buf(),
             left,
-            groups: groups.into_iter().map(|group| (group.id, group)).collect(),
+            groups: listed(&groups),
         })
     }
 
     pub(super) fn groups(&self) -> impl Iterator<Item = &Assignment> {
-        self.groups.values()
+        self.groups.values().map(|it| &it.group)
     }
 
     pub(super) fn get(&self, id: GroupId) -> Option<&Assignment> {
-        self.groups.get(&id)
+        self.groups.get(&id).map(|it| &it.group)
     }
 
     pub(super) fn has_keyspace(&self, name: &str) -> bool {
@@ -115,25 +141,20 @@ impl Assigned {
         removed: &[GroupId],
         left: BTreeSet<GroupId>,
     ) -> Result<(), IdentityError> {
-        let kept = self.groups().filter(|group| !removed.contains(&group.id));
-        let mut groups: BTreeMap<_, _> = kept.map(|group| (group.id, group)).collect();
-        groups.extend(added.iter().map(|group| (group.id, group)));
-        let is_same =
-            groups.len() == self.groups.len() && self.groups().eq(groups.values().copied());
-        if is_same && left == self.left && self.dir.join(FILE).exists() {
+        let adds = added.iter().any(|group| self.get(group.id) != Some(group));
+        let removes = removed.iter().any(|id| self.groups.contains_key(id));
+        if !adds && !removes && left == self.left && self.dir.join(FILE).exists() {
             return Ok(());
         }
-        let stored = Stored::<&Assignment> {
-            format: FORMAT,
-            groups: groups.into_values().collect(),
-            left: left.clone(),
-        };
-        write_json(&self.dir, FILE, &stored)?;
+        let added = listed(added);
+        let is_kept = |id: &GroupId| !removed.contains(id) && !added.contains_key(id);
+        let kept = self.groups.iter().filter(|(id, _)| is_kept(id));
+        let lines = Vec::from_iter(kept.chain(&added).map(|(_, it)| it.line.as_str()));
+        write_json_text(&self.dir, FILE, &text(&lines, &left))?;
         for id in removed {
             self.groups.remove(id);
         }
-        self.groups
-            .extend(added.iter().map(|group| (group.id, group.clone())));
+        self.groups.extend(added);
         self.left = left;
         Ok(())
     }
@@ -183,6 +204,31 @@ mod tests {
         assigned.leave(&[5]).unwrap();
         assigned.remove(&[5]).unwrap();
         assert_eq!(Assigned::read(dir.path()).unwrap().left().count(), 0);
+    }
+
+    #[test]
+    fn each_group_takes_one_short_line_under_the_checksum() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut assigned = Assigned::read(dir.path()).unwrap();
+        assigned
+            .add(&Vec::from_iter((1..=1_000).map(group)))
+            .unwrap();
+        let renamed = Assignment {
+            id: 7,
+            ..group(2_000)
+        };
+        assigned.add(std::slice::from_ref(&renamed)).unwrap();
+        assert_eq!(Assigned::read(dir.path()).unwrap().get(7), Some(&renamed));
+
+        let path = dir.path().join(FILE);
+        let text = std::fs::read_to_string(&path).unwrap();
+        assert_eq!(text.matches("keyspace").count(), 1_000);
+        assert!(text.len() < 50 * 1_000, "{} bytes", text.len());
+        std::fs::write(&path, text.replace("k500", "k501")).unwrap();
+        assert!(matches!(
+            Assigned::read(dir.path()),
+            Err(IdentityError::Damaged { .. })
+        ));
     }
 
     #[test]

@@ -7,16 +7,17 @@ const FIELD: &str = "\"checksum\": ";
 
 /// Adds the checksum to pretty-printed JSON.
 pub(super) fn add(text: &str) -> String {
-    let mut lines: Vec<&str> = text.split_inclusive('\n').collect();
     // Insert the checksum before a named field, because an object whose keys are node ids cannot take another field.
-    let is_named = |line: &&str| matches!(line.trim_start().as_bytes(), [b'"', b'a'..=b'z', ..]);
-    let Some(at) = lines.iter().position(is_named) else {
+    let is_named = |line: &str| matches!(line.trim_start().as_bytes(), [b'"', b'a'..=b'z', ..]);
+    let first_lines = text
+        .split_inclusive('\n')
+        .take_while(|line| !is_named(line));
+    let (before, rest) = text.split_at(first_lines.map(str::len).sum());
+    if rest.is_empty() {
         return text.to_owned();
-    };
-    let indent = lines[at].len() - lines[at].trim_start().len();
-    let line = format!("{:indent$}{}\n", "", field(text));
-    lines.insert(at, &line);
-    lines.concat()
+    }
+    let indent = rest.len() - rest.trim_start().len();
+    format!("{before}{:indent$}{}\n{rest}", "", field(text))
 }
 
 /// Returns whether the text matches its checksum, or has no checksum.

@@ -322,12 +322,20 @@ pub fn read_json<T: DeserializeOwned>(
 
 /// Writes `value` as JSON with a checksum. The file is replaced atomically and durably.
 pub fn write_json<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<(), IdentityError> {
+    let text = serde_json::to_string_pretty(value).map_err(|error| IdentityError::Io {
+        path: dir.join(name),
+        source: error.into(),
+    })?;
+    write_json_text(dir, name, &(text + "\n"))
+}
+
+/// Like [`write_json`], for an encoded object. Its first field must begin a line, because the checksum goes there.
+pub fn write_json_text(dir: &Path, name: &str, text: &str) -> Result<(), IdentityError> {
     let target = dir.join(name);
     let write = || -> io::Result<()> {
         let temporary = dir.join(format!("{name}.new"));
         let mut file = File::create(&temporary)?;
-        let text = serde_json::to_string_pretty(value)? + "\n";
-        file.write_all(checksum::add(&text).as_bytes())?;
+        file.write_all(checksum::add(text).as_bytes())?;
         file.sync_all()?;
         fs::rename(&temporary, &target)?;
         File::open(dir)?.sync_all()

@@ -44,7 +44,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-pub use self::files::{read_json, write_json};
+pub use self::files::{read_json, write_json, write_json_text};
 pub use self::{
     boot::{Boot, Boots},
     contents::Contents,
