@@ -107,7 +107,23 @@ impl Failover {
 
     /// Gives the groups the present conditions of all nodes, and tells the peers this node's if that is due.
     pub(super) fn share_conditions(self: &Arc<Self>, groups: &[Arc<Group>]) {
-        let mut own = measure(groups);
+        self.share(measure(groups), groups);
+    }
+
+    /// Passes on the conditions that came with the answers to a poll of these groups.
+    pub(super) fn share_conditions_after_poll(self: &Arc<Self>, polled: &[Arc<Group>]) {
+        let ids = Vec::from_iter(polled.iter().map(|group| group.id()));
+        let are_new = self.founding.lock().covers(&ids);
+        if are_new {
+            // A measurement visits all groups. The last one suffices, because the poll has told that one to the voters.
+            let own = self.own_condition.lock().clone();
+            self.share(own, polled);
+        } else {
+            self.share_conditions(&self.running_groups());
+        }
+    }
+
+    fn share(self: &Arc<Self>, mut own: peer::Condition, groups: &[Arc<Group>]) {
         let short_peers = groups
             .first()
             .map_or_else(BTreeSet::new, |it| it.raft.disk_space().short_peers());

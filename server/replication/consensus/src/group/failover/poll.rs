@@ -102,7 +102,8 @@ impl Failover {
             }
         }
         // All voters must rank the candidates alike, so use the conditions that came with the answers.
-        self.share_conditions(&self.running_groups());
+        let polled = Vec::from_iter(groups.iter().map(|(group, _)| group.clone()));
+        self.share_conditions_after_poll(&polled);
         let ids: Vec<GroupId> = groups.iter().map(|(group, _)| group.id()).collect();
         for (group, asked) in groups {
             let states = answers.states.remove(&group.id()).unwrap_or_default();

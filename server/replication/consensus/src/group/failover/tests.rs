@@ -3,6 +3,7 @@
 
 mod campaigns;
 mod grey_failures;
+mod new_groups;
 
 use std::{
     collections::BTreeMap,
