@@ -4,6 +4,7 @@ use std::{fs, process::Stdio, sync::Arc, time::Duration};
 
 use holdfast_links::{LinkFault, LinkState};
 use holdfast_proto::etcdserverpb::PutRequest;
+use holdfast_testing::wait::holds_in;
 use holdfast_tls::{Credentials, Dialer, authority::Holder};
 use rand::Rng;
 use tokio::{
@@ -14,7 +15,7 @@ use tokio::{
 
 use crate::{
     distance::route_to,
-    harness::{Cluster, Node, run},
+    harness::{Cluster, Node, PATIENCE, run, until},
     integrity::alter_key,
     rolling::holdfastctl,
     tls::{issue, secure_cluster},
@@ -116,11 +117,14 @@ mod slow {
             };
             let text = stopped_roll(&mut cluster, "--canary-time 4s", change, |_| {}).await;
             assert!(text.contains("clients: bad: Put"), "{text}");
-            let events = holdfastctl(&cluster, "events --kind roll").output().await;
-            let events = String::from_utf8(events.unwrap().stdout).unwrap();
-            for event in ["restarts, as node 1 of 3", "its change was undone"] {
-                assert!(events.contains(event), "{events}");
-            }
+            // A node that cannot catch up within a second lists the events that it has.
+            until("the events of the roll", PATIENCE, async || {
+                let events = holdfastctl(&cluster, "events --kind roll").output().await;
+                let events = String::from_utf8(events.unwrap().stdout).unwrap();
+                let wanted = ["restarts, as node 1 of 3", "its change was undone"];
+                holds_in(wanted.iter().all(|it| events.contains(it)), (events, &text))
+            })
+            .await;
         });
     }
 
@@ -217,6 +221,7 @@ mod slow {
             };
             let text = roll_until_stop(&mut cluster, "--grace 2s", damage, |_| {}).await;
             assert!(text.contains("data: bad"), "{text}");
+            assert!(text.contains("events may lack this step"), "{text}");
             // The quorum needs the damaged node, so the undo must wait for a person.
             assert!(text.contains("the undo command was not run"), "{text}");
         });

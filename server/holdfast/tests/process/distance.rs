@@ -5,7 +5,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_client::proto::v1::{KeyspaceSettings, NodeHealth, PlacedKeyspace, SetSwitchRequest};
+use holdfast_client::{
+    Client,
+    proto::v1::{KeyspaceSettings, NodeHealth, PlacedKeyspace, SetSwitchRequest},
+};
 use holdfast_links::{LinkFault, LinkState, carry};
 use holdfast_server::config::PeerRoute;
 use holdfast_testing::wait::holds_in;
@@ -120,6 +123,40 @@ fn a_follower_answers_before_the_leader_could_unless_its_switch_is_off() {
         .await;
         let (put_ms, get_ms) = put_and_get_ms().await;
         assert!(put_ms >= 400 && get_ms >= 200, "{put_ms}, {get_ms}");
+    });
+}
+
+#[test]
+fn a_far_node_lists_a_step_of_a_roll_at_once_and_also_without_a_quorum() {
+    run(async |rng| {
+        let (mut cluster, _) = start(rng, [0, 200, 200]).await;
+        let [near, far] = [1, 3].map(|id| {
+            let client = Client::builder().endpoints([cluster.node(id).client_url()]);
+            client
+                .discover(false)
+                .timeout(PATIENCE)
+                .connect_lazy()
+                .unwrap()
+        });
+        let lists = async |step: u32| {
+            let events = far.events(None).await.unwrap().events;
+            holds_in(events.iter().any(|it| it.text == step.to_string()), events)
+        };
+        // A busy machine can make one step early or late by chance.
+        let mut step = 0;
+        until("five steps in a row", PATIENCE, async || {
+            for _ in 0..5 {
+                step += 1;
+                let recorded = near.record_roll("node-1", &step.to_string()).await;
+                recorded.map_err(|it| it.to_string())?;
+                lists(step).await?;
+            }
+            Ok(())
+        })
+        .await;
+
+        cluster.kill_others(3);
+        lists(step).await.unwrap();
     });
 }
 

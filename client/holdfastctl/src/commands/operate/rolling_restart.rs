@@ -26,6 +26,7 @@ use self::{
 };
 use super::{
     canary::{self, Calls, Canary, Verdict},
+    feature::is_unsupported,
     readiness::{ClusterState, require_own_urls},
     slo::require_budgets,
     start_command::quote,
@@ -251,7 +252,13 @@ impl Roll<'_> {
     /// Adds an event to the cluster. A roll must work without that: on an older version, or to regain a quorum.
     async fn record(&self, step: &Step, text: String) {
         let quick = self.client.with_timeout(RECORD_TIMEOUT);
-        let _ = quick.record_roll(&step.name, &text).await;
+        if let Err(error) = quick.record_roll(&step.name, &text).await
+            && !is_unsupported(&error)
+        {
+            warn(format_args!(
+                "warning: the cluster's events may lack this step: {error}"
+            ));
+        }
     }
 
     async fn prepare(&self, step: &Step) -> Restart<'_> {

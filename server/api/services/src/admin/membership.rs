@@ -194,6 +194,10 @@ impl Membership for MembershipService {
     }
 
     async fn list_events(&self, request: Request<ListEventsRequest>) -> Reply<ListEventsResponse> {
+        if let Some(system) = self.0.registry.system() {
+            // Another node may have confirmed an event before this one has applied it.
+            self.0.leader(&system).await;
+        }
         let paused_for = self.0.registry.paused_for().unwrap_or_default();
         Ok(Response::new(ListEventsResponse {
             events: self
