@@ -62,6 +62,8 @@ fn defrag_frees_the_space_of_a_node_that_lacks_the_named_keyspace() {
         let mut value = vec![0; MIB as usize];
         rng.fill(&mut value[..]);
         default.put("large", value).await.unwrap();
+        // A defragmentation waits only a second for the node to catch up.
+        default.get("large").keys_only().await.unwrap();
         default.defragment(&node.client_url()).await.unwrap();
         assert!(stored_bytes(node) > MIB);
 

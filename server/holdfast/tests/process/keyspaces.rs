@@ -122,7 +122,12 @@ fn default_is_dropped_created_and_there_after_a_start_like_any_other() {
         })
         .await;
         for id in 1..=3 {
-            let reply = cluster.node(id).groups().await.unwrap();
+            // Two nodes are enough for that read, so the third may still be starting.
+            cluster.node(id).until_group("orders", |_| true).await;
+            let reply = cluster
+                .node(id)
+                .until_groups(|it| it.groups.len() >= 2)
+                .await;
             let names: Vec<_> = reply.groups.iter().map(|group| &*group.keyspace).collect();
             assert_eq!(names, ["system", "orders"]);
         }

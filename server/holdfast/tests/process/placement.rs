@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holdfast_client::{Client, proto::v1::KeyspaceSettings};
+use holdfast_testing::wait::holds_in;
 
 use crate::harness::{Cluster, PATIENCE, run, until};
 
@@ -83,12 +84,14 @@ mod slow {
             until_led_by(&cluster, "a-then-b", 1, 2, HOME_WITHIN).await;
             assert!(!writer.is_finished(), "{:?}", writer.await);
             writer.abort();
-            // The placement decisions list every move with its reason.
-            let records = client.placement_history(Some("a-then-c")).await.unwrap();
-            let home = records.last().unwrap();
-            assert_eq!(home.failed_because, "", "{records:?}");
-            assert!(home.action.contains("to 1"), "{home:?}");
-            assert!(home.reason.contains("zone-a"), "{home:?}");
+            // The placement decisions list every move with its reason. A move is recorded after its end.
+            until("the move is on record", PATIENCE, async || {
+                let records = client.placement_history(Some("a-then-c")).await.unwrap();
+                let home = records.last().ok_or("no record")?;
+                let is_move_home = home.action.contains("to 1") && home.reason.contains("zone-a");
+                holds_in(is_move_home && home.failed_because.is_empty(), &records)
+            })
+            .await;
         });
     }
 }

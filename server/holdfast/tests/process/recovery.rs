@@ -315,6 +315,9 @@ fn a_half_loaded_keyspace_still_waits_for_its_restore() {
         };
         load(&cluster, false).await;
         cluster.groups += 1;
+        // The survivor need not be in the quorum that has committed the load.
+        cluster.until_leaders().await;
+        cluster.until_caught_up(&[1, 2, 3]).await;
         cluster.kill_all();
         let (is_done, plan) = recover(&cluster, &[1], &CONFIRM);
         assert!(

@@ -9,7 +9,9 @@ from patroni.postgresql.mpp import get_mpp
 
 
 def join(name: str, ttl: int) -> Etcd3:
-    settings = {"scope": "db", "name": name, "ttl": ttl, "retry_timeout": 10}
+    # Patroni gives each node a third of this timeout. It then repeats the write, and
+    # takes the effect of its own first attempt for that of another member.
+    settings = {"scope": "db", "name": name, "ttl": ttl, "retry_timeout": 180}
     hosts = os.environ["HOLDFAST_ENDPOINTS"].replace("http://", "")
     member = Etcd3({**settings, "hosts": hosts}, get_mpp({}))
     assert member.touch_member({"conn_url": f"postgres://{name}/postgres"})

@@ -64,9 +64,20 @@ fn a_lost_quorum_is_shown_while_it_lasts_and_reported_afterwards() {
 
         let (code, text) = ctl(&format!("incident note {} a|*power*|cut", open.id)).await;
         assert_eq!(code, 0, "{text}");
-        let report = until("the note", PATIENCE, async || {
+        let wanted = [
+            r"a \*power\* cut",
+            "zone-a: process gone",
+            "zone-b: process gone",
+            "100 ms: missed",
+            "resumed when a quorum was back",
+            "was started again",
+            "## Affected owners\n\n- \\<shop\\>",
+        ];
+        // Each node adds its observations at its own time.
+        let report = until("the whole report", PATIENCE, async || {
             let (_, report) = ctl("incident report latest").await;
-            holds_in(report.contains(r"a \*power\* cut"), &report).map(|()| report)
+            let missing = wanted.iter().find(|it| !report.contains(**it));
+            holds_in(missing.is_none(), (missing, &report)).map(|()| report)
         })
         .await;
         println!(
@@ -74,16 +85,6 @@ fn a_lost_quorum_is_shown_while_it_lasts_and_reported_afterwards() {
             ctl("incident show latest").await.1,
             ctl("incident list").await.1
         );
-        for wanted in [
-            "zone-a: process gone",
-            "zone-b: process gone",
-            "100 ms: missed",
-            "resumed when a quorum was back",
-            "was started again",
-            "## Affected owners\n\n- \\<shop\\>",
-        ] {
-            assert!(report.contains(wanted), "{wanted}: {report}");
-        }
         let (code, why) = ctl("incident show 20200101-000000").await;
         assert!(code != 0 && why.contains("there is no incident"), "{why}");
     });
