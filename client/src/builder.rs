@@ -13,8 +13,7 @@ use crate::{
     channel::Login,
     cluster::{Cluster, Settings},
     endpoint::{
-        CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES, ServerKind, Transport,
-        WATCH_CONNECTION_WINDOW_BYTES, WATCH_WINDOW_BYTES, normalize,
+        CONNECTION_WINDOW_BYTES, ServerKind, Transport, WATCH_CONNECTION_WINDOW_BYTES, normalize,
     },
     error::{Effect, Error, ErrorKind, Result},
     host_names::HostNames,
@@ -88,7 +87,6 @@ impl Transport {
         Self {
             connections_per_endpoint: 1,
             window_bytes: CONNECTION_WINDOW_BYTES,
-            stream_window_bytes: STREAM_WINDOW_BYTES,
             keepalive_interval: Duration::from_millis(500),
             keepalive_timeout: Duration::from_secs(1),
             authority: None,
@@ -306,8 +304,6 @@ impl ClientBuilder {
         self.transport.login = None;
         // A caller that does not read its large response must not use up the window of the other callers.
         self.transport.window_bytes = WATCH_CONNECTION_WINDOW_BYTES;
-        // Most of that response then stays with the node, which has a budget for it.
-        self.transport.stream_window_bytes = WATCH_WINDOW_BYTES;
         Ok(Relay::new(self.start(true)?))
     }
 

@@ -448,8 +448,12 @@ impl<'a, R: Rpc> Call<'a, R> {
         if self.counting.is_repeat(&endpoint.url) {
             metadata.insert(COUNTED, MetadataValue::from_static("1"));
         }
-        let channel = endpoint.channel().with_token(self.scope.token.clone());
-        R::send(channel, request)
+        let channel = if self.request.is_narrow() {
+            endpoint.narrow_channel(self.core.cluster.kind(), self.core.cluster.transport())
+        } else {
+            endpoint.channel()
+        };
+        R::send(channel.with_token(self.scope.token.clone()), request)
     }
 }
 

@@ -25,11 +25,11 @@ use crate::{
 /// The timeout for each round trip of a connection handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The HTTP/2 flow-control window of a stream. It lets large responses arrive without waiting for window updates.
-pub(crate) const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// HTTP/2 flow-control window of a connection.
 pub(crate) const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 /// The HTTP/2 flow-control window of a watch. It bounds the data that is buffered while the watch is not read.
-pub(crate) const WATCH_WINDOW_BYTES: u32 = 256 << 10;
+const WATCH_WINDOW_BYTES: u32 = 256 << 10;
 /// The HTTP/2 flow-control window of a connection for watches. The stream windows already bound the memory. This one is
 /// far above their sum, because the `h2` crate derives from it how many small unread frames it accepts before it closes
 /// the connection.
@@ -71,8 +71,6 @@ pub(crate) struct Transport {
     pub(crate) connections_per_endpoint: usize,
     /// The HTTP/2 flow-control window of each of those connections.
     pub(crate) window_bytes: u32,
-    /// The window of each call on them.
-    pub(crate) stream_window_bytes: u32,
     pub(crate) keepalive_interval: Duration,
     pub(crate) keepalive_timeout: Duration,
     /// The HTTP/2 `:authority` header of requests. `None` uses the endpoint's address.
@@ -110,6 +108,8 @@ pub(crate) struct Endpoint {
     pub(crate) seed: bool,
     channels: RwLock<Arc<[Channel]>>,
     next_channel: AtomicUsize,
+    /// The connection whose calls have small windows. `None` until a call needs it.
+    narrow_channel: Mutex<Option<Channel>>,
     uplink: Arc<Uplink>,
     /// The connections for watches. Each watch holds a reference to its connection, so the reference count gives its
     /// load.
@@ -157,6 +157,7 @@ impl Endpoint {
             seed,
             channels: RwLock::new(channels),
             next_channel: AtomicUsize::new(0),
+            narrow_channel: Mutex::default(),
             uplink,
             watch_channels: Mutex::default(),
             breaker: Mutex::new(breaker),
@@ -178,6 +179,7 @@ impl Endpoint {
 
     /// Replaces the connections with new ones that have the right keepalive settings for this kind of server.
     pub(crate) fn reconnect(&self, kind: ServerKind, transport: &Transport) {
+        *self.narrow_channel.lock() = None;
         match connect(&self.url, self.seed, kind, transport, &self.uplink) {
             Ok(channels) => *self.channels.write() = channels,
             Err(error) => tracing::warn!(url = %self.url, %error, "cannot reconnect"),
@@ -192,6 +194,22 @@ impl Endpoint {
             n => self.next_channel.fetch_add(1, Ordering::Relaxed) % n,
         };
         channels[at].clone()
+    }
+
+    /// Returns a connection on which most of an unread response stays with the node, which has a budget for it.
+    pub(crate) fn narrow_channel(&self, kind: ServerKind, transport: &Transport) -> Channel {
+        let mut channel = self.narrow_channel.lock();
+        if channel.is_none() {
+            *channel = self.connect_narrow(kind, transport).ok();
+        }
+        channel.clone().unwrap_or_else(|| self.channel())
+    }
+
+    fn connect_narrow(&self, kind: ServerKind, transport: &Transport) -> Result<Channel, Error> {
+        let endpoint = configure(&self.url, self.seed, kind, transport)?
+            .initial_stream_window_size(WATCH_WINDOW_BYTES)
+            .initial_connection_window_size(WATCH_CONNECTION_WINDOW_BYTES);
+        Ok(transport.channel(&endpoint, &self.uplink))
     }
 
     /// Returns a connection for a watch. Watches have their own connections, whose flow-control window exceeds the sum
@@ -210,10 +228,7 @@ impl Endpoint {
         if let Some(channel) = channels.iter().find(has_capacity) {
             return Ok(channel.clone());
         }
-        let endpoint = configure(&self.url, self.seed, kind, transport)?
-            .initial_stream_window_size(WATCH_WINDOW_BYTES)
-            .initial_connection_window_size(WATCH_CONNECTION_WINDOW_BYTES);
-        let channel = Arc::new(transport.channel(&endpoint, &self.uplink));
+        let channel = Arc::new(self.connect_narrow(kind, transport)?);
         channels.push(channel.clone());
         Ok(channel)
     }
@@ -302,7 +317,7 @@ fn configure(
         .map_err(|e| invalid(url, &e.to_string()))?
         .connect_timeout(CONNECT_TIMEOUT * round_trips)
         .tcp_nodelay(true)
-        .initial_stream_window_size(transport.stream_window_bytes)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(transport.window_bytes);
     let endpoint = match &transport.user_agent {
         None => endpoint,

@@ -38,7 +38,7 @@ use tonic::{
     metadata::{MetadataMap, MetadataValue},
 };
 
-use self::exchange::{ALL_READ_AHEAD_BYTES_MAX, Relayed, send};
+use self::exchange::{ALL_READ_AHEAD_BYTES_MAX, Relayed, WIDE_CALLS_MAX, holding, send};
 pub use self::{
     exchange::{ending_in_status, read_ahead},
     lasting::Lasting,
@@ -88,6 +88,8 @@ pub struct Relay {
     callers: Mutex<HashMap<[Option<HeaderValue>; 2], Caller>>,
     /// One permit for each byte that the calls may still read ahead.
     read_ahead: Arc<Semaphore>,
+    /// One permit for each further call that may have a full flow-control window.
+    wide_calls: Arc<Semaphore>,
 }
 
 struct Caller {
@@ -102,6 +104,7 @@ impl Relay {
             core: Arc::new(core),
             callers: Mutex::default(),
             read_ahead: Arc::new(Semaphore::new(ALL_READ_AHEAD_BYTES_MAX)),
+            wide_calls: Arc::new(Semaphore::new(WIDE_CALLS_MAX)),
         }
     }
 
@@ -117,7 +120,9 @@ impl Relay {
     ) -> Result<Response<Body>, Status> {
         let (now, scope) = (Instant::now(), self.scope(&headers));
         let limits = patience.limits(now);
+        let wide = self.wide_calls.clone().try_acquire_owned().ok();
         let request = Relayed {
+            is_narrow: wide.is_none(),
             has_retry_id: headers.contains_key(CLIENT_ID),
             head: Arc::new((path, headers)),
             body,
@@ -128,7 +133,7 @@ impl Relay {
         let response = answer.map_err(|error| status_of(&error))?;
         let mut call_time = self.core.cluster.call_time.lock();
         call_time.observe(now.elapsed(), Instant::now());
-        Ok(response)
+        Ok(response.map(|body| holding(body, wide)))
     }
 
     /// Prepares a call that may last for ever, and that is safe to begin again on another node.

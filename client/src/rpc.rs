@@ -60,6 +60,11 @@ pub(crate) trait Rpc: Clone + Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the response must get a small flow-control window.
+    fn is_narrow(&self) -> bool {
+        false
+    }
+
     /// Returns the keyspace's Raft term from a response, or 0 if the response has none.
     fn term(_: &Self::Response) -> u64 {
         0

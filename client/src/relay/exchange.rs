@@ -26,6 +26,9 @@ use crate::{
 const READ_AHEAD_BYTES_MAX: usize = 4 << 20;
 /// The same for all responses of a relay, until they are sent. At the bound: a response is passed on as it arrives.
 pub(super) const ALL_READ_AHEAD_BYTES_MAX: usize = 32 << 20;
+/// The calls of a relay that have a full flow-control window, which a long response from a distant node needs. At the
+/// bound: a call gets a small one, because its caller may never read what fills it.
+pub(super) const WIDE_CALLS_MAX: usize = 32;
 /// The start of each response is not charged, so a short one is always read to its end.
 const FREE_BYTES_MAX: usize = 16 << 10;
 
@@ -38,6 +41,7 @@ pub(super) struct Relayed {
     pub(super) body: Bytes,
     pub(super) class: Class,
     pub(super) has_retry_id: bool,
+    pub(super) is_narrow: bool,
     pub(super) read_ahead: Arc<Semaphore>,
 }
 
@@ -54,6 +58,10 @@ impl Rpc for Relayed {
 
     fn has_retry_id(&self) -> bool {
         self.has_retry_id
+    }
+
+    fn is_narrow(&self) -> bool {
+        self.is_narrow
     }
 
     async fn send(
@@ -147,6 +155,14 @@ async fn read_ahead_within(
     let frames = stream::iter(frames).chain(BodyStream::new(ending_in_status(body)));
     let body = Body::new(StreamBody::new(frames));
     Ok(Response::from_parts(head, body))
+}
+
+/// Keeps a permit for as long as a body exists.
+pub(super) fn holding(body: Body, permit: Option<OwnedSemaphorePermit>) -> Body {
+    Body::new(body.map_frame(move |frame| {
+        let _held = &permit;
+        frame
+    }))
 }
 
 /// Makes a response body end with `Unavailable` if its connection breaks. Otherwise the caller would get a reset stream,
