@@ -23,6 +23,9 @@ use crate::{
     pending::Pending,
 };
 
+/// The longest value that is loaded before sorting shows whether its key is returned. A longer one is looked up later.
+const UNSORTED_VALUE_BYTES_MAX: usize = 1024;
+
 /// Answers a range request from the state at `revisions`.
 ///
 /// May run concurrently with `apply`. If garbage collection can run meanwhile, the caller must check the compact
@@ -108,8 +111,41 @@ pub(crate) fn select<R: Reader>(
     if let Some((counts, seen)) = counts.zip(seen) {
         response.count = count::count(counts, reader, &span, &seen, at).map_err(Fail::State)?;
     }
+    let lacks_values = selection.lacks_values;
     (response.kvs, response.more) = selection.finish();
+    if lacks_values {
+        load_values(reader, &mut response.kvs, at, pending, room)?;
+    }
     Ok(response)
+}
+
+/// Loads the values that a [`Selection`] has left out, until the keys exceed `room`.
+fn load_values<R: Reader>(
+    reader: &R,
+    kvs: &mut [KeyValue],
+    at: i64,
+    pending: Option<&Pending>,
+    mut room: Room,
+) -> Result<(), StateError<R::Error>> {
+    for kv in kvs {
+        if kv.value.is_empty()
+            && let Some(span) = Span::new(&kv.key, &[])
+        {
+            live::walk(reader, &span, at, pending, |live| {
+                let (key, version) = live.without_value()?;
+                if let Some(whole) = load::key_value(reader, key, version, Some(&live))? {
+                    reader.release(load::bytes(kv));
+                    *kv = whole;
+                }
+                Ok(ControlFlow::Break(()))
+            })?;
+        }
+        room.take(load::payload_bytes(kv));
+        if room.is_cut() {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Collects the keys for a range response during the scan.
@@ -117,6 +153,7 @@ pub(crate) fn select<R: Reader>(
 /// - With a limit, it holds about twice the limit, in any sort order. It sorts periodically and drops the
 ///   excess, but keeps one extra key to compute `more`.
 /// - Values that the response omits are kept only while they are needed for sorting.
+/// - A long value is left out if sorting may still displace its key.
 struct Selection<'a, R> {
     reader: &'a R,
     request: &'a RangeRequest,
@@ -129,7 +166,13 @@ struct Selection<'a, R> {
     sorts_first: bool,
     /// What is left by the keys that are certain to be returned.
     room: Room,
+    /// What is left by the keys that were taken since the last call of [`Self::cut_to_room`].
+    unsorted_room: Room,
+    /// The number of keys that were taken, including those that were dropped since.
+    taken: usize,
     kvs: Vec<KeyValue>,
+    /// Whether an empty value in `kvs` may stand for one that is not loaded yet.
+    lacks_values: bool,
 }
 
 impl<'a, R: Reader> Selection<'a, R> {
@@ -151,15 +194,16 @@ impl<'a, R: Reader> Selection<'a, R> {
             sorts,
             sorts_first,
             room,
+            unsorted_room: room,
+            taken: 0,
             kvs: Vec::new(),
+            lacks_values: false,
         }
     }
 
     /// Returns whether a later key of the scan can still be part of the response.
     fn wants_more(&self) -> bool {
-        !self.room.is_cut()
-            && self.keep_max > 0
-            && (self.sorts_first || self.kvs.len() < self.keep_max)
+        !self.room.is_cut() && self.keep_max > 0 && (self.sorts_first || self.taken < self.keep_max)
     }
 
     fn take(&mut self, live: &live::Live<'_>) -> Result<(), StateError<R::Error>> {
@@ -169,25 +213,60 @@ impl<'a, R: Reader> Selection<'a, R> {
         }
         // The key beyond the limit only shows that there are more, unless sorting moves it.
         let may_be_returned = self.sorts || self.kvs.len() + 1 < self.keep_max;
-        let needs_value = self.request.sort_target() == SortTarget::Value
-            || (may_be_returned && !self.request.keys_only);
+        let may_be_displaced = self.sorts && self.request.limit > 0;
+        let needs_value = if self.request.sort_target() == SortTarget::Value {
+            true
+        } else if !may_be_returned || self.request.keys_only {
+            false
+        } else if may_be_displaced && live.value_bytes()? > UNSORTED_VALUE_BYTES_MAX {
+            self.lacks_values = true;
+            false
+        } else {
+            true
+        };
         let Some(kv) = load::key_value(self.reader, key, version, needs_value.then_some(live))?
         else {
             return Ok(());
         };
-        let may_be_displaced = self.sorts && self.request.limit > 0;
-        if may_be_returned && !may_be_displaced {
-            self.room.take(kv.key.len());
-            if !self.request.keys_only {
-                self.room.take(kv.value.len());
-            }
+        let returned_bytes = self.returned_bytes(&kv);
+        if may_be_displaced {
+            self.unsorted_room.take(returned_bytes);
+        } else if may_be_returned {
+            self.room.take(returned_bytes);
         }
         self.kvs.push(kv);
+        self.taken += 1;
+        if self.unsorted_room.is_cut() {
+            self.cut_to_room();
+        }
         if self.sorts_first && self.kvs.len() / 2 >= self.keep_max {
             self.sort();
             self.cut(self.keep_max);
         }
         Ok(())
+    }
+
+    fn returned_bytes(&self, kv: &KeyValue) -> usize {
+        if self.request.keys_only {
+            kv.key.len()
+        } else {
+            load::payload_bytes(kv)
+        }
+    }
+
+    /// Drops the keys that sort after the first one that exceeds the room. A response with any of them also has that
+    /// one, so it is cut in any case.
+    fn cut_to_room(&mut self) {
+        self.sort();
+        let mut room = self.room;
+        let exceeding = self.kvs.iter().position(|kv| {
+            room.take(self.returned_bytes(kv));
+            room.is_cut()
+        });
+        if let Some(position) = exceeding {
+            self.cut(position + 1);
+        }
+        self.unsorted_room = self.room;
     }
 
     fn cut(&mut self, length: usize) {

@@ -172,26 +172,28 @@ fn may_share(op: &Op) -> bool {
 /// Returns whether a leader should batch a command with others. The answers and records of an entry are in memory
 /// together, so a command that can be large gets its own entry.
 pub fn should_share(op: &Op) -> bool {
-    may_share(op) && !has_ranges(op)
+    may_share(op) && !can_outgrow_request(op)
 }
 
-/// Returns whether a write returns or deletes ranges of keys, so that its answer or its records can be as large as the
-/// state.
-fn has_ranges(op: &Op) -> bool {
+/// Returns whether the answer or the records of a write can be far larger than its request. Such a write returns or
+/// deletes ranges of keys, or copies a stored value.
+fn can_outgrow_request(op: &Op) -> bool {
     match op {
+        Op::Put(request) => request.ignore_value,
         Op::DeleteRange(request) => !request.range_end.is_empty(),
-        Op::Txn(request) => txn_has_ranges(request),
+        Op::Txn(request) => txn_can_outgrow_request(request),
         Op::LeaseRevoke(_) | Op::LeaseExpire(_) => true,
         _ => false,
     }
 }
 
-fn txn_has_ranges(request: &TxnRequest) -> bool {
+fn txn_can_outgrow_request(request: &TxnRequest) -> bool {
     let mut operations = request.success.iter().chain(&request.failure);
     operations.any(|operation| match &operation.request {
+        Some(Request::RequestPut(request)) => request.ignore_value,
         Some(Request::RequestRange(request)) => !request.range_end.is_empty(),
         Some(Request::RequestDeleteRange(request)) => !request.range_end.is_empty(),
-        Some(Request::RequestTxn(request)) => txn_has_ranges(request),
+        Some(Request::RequestTxn(request)) => txn_can_outgrow_request(request),
         _ => false,
     })
 }

@@ -10,7 +10,7 @@ use holdfast_proto::{
     command::{Command, command::Op},
     etcdserverpb::{
         Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
-        RangeRequest, RequestOp, TxnRequest, request_op::Request,
+        RangeRequest, RequestOp, TxnRequest, range_request::SortOrder, request_op::Request,
     },
 };
 use proptest::prelude::*;
@@ -165,6 +165,11 @@ fn a_replica_loads_only_the_values_that_its_asker_takes() {
         Vec::from_iter((0..20).map(get).map(Request::RequestRange)),
         vec![delete(key(0), key(20))],
         vec![Request::RequestRange(all())],
+        vec![Request::RequestRange(RangeRequest {
+            limit: 20,
+            sort_order: SortOrder::Descend.into(),
+            ..all()
+        })],
     ] {
         let command = untracked(Op::Txn(txn(requests)));
         let loaded = [Asker::Waiting, Asker::Short, Asker::Absent].map(|asker| {
