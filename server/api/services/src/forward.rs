@@ -25,6 +25,7 @@ pub(crate) mod degraded;
 pub(crate) mod no_replica;
 mod own_calls;
 mod repeat;
+mod request_bytes;
 
 use std::{
     cmp::Reverse,
@@ -228,7 +229,8 @@ impl ServiceContext {
     ) -> Result<Response<Body>, Status> {
         let kind = Kind::of(rpc, &frame);
         let can_be_large = kind != Kind::Write && declared(rpc).forwarding.answer != Answer::Small;
-        let Some((place, _room)) = self.forwarder.enter(frame.len(), can_be_large) else {
+        let room = self.forwarder.bytes.take(elsewhere.keyspace(), frame.len());
+        let Some((place, _room)) = self.forwarder.enter(can_be_large).zip(room) else {
             return Err(status::group(&GroupError::Overloaded));
         };
         if kind == Kind::Near && self.will_answer_stale_reads(elsewhere.keyspace()) {

@@ -74,6 +74,7 @@ mod users;
 mod verify;
 mod votes;
 mod waiting_groups;
+mod waiting_writes;
 mod watches;
 
 use holdfast_launcher as harness;

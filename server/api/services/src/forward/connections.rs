@@ -13,6 +13,7 @@ use holdfast_transport::{GrpcTransport, Narrow};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::request_bytes::RequestBytes;
 use crate::limits;
 
 /// The reservations of a forwarded request, to hold until its response is sent.
@@ -38,7 +39,7 @@ pub struct Forwarder {
     requests: Arc<Semaphore>,
     reads: Arc<Semaphore>,
     wide_reads: Arc<Semaphore>,
-    bytes: Arc<Semaphore>,
+    pub(super) bytes: RequestBytes,
     /// The retry ids of this node, for each keyspace whose writes it has forwarded.
     pub(super) retry_ids: Mutex<BTreeMap<GroupId, Arc<RetryIds>>>,
 }
@@ -54,18 +55,13 @@ impl Forwarder {
             wide_reads: Arc::new(Semaphore::new(
                 wide_windows.min(limits::PASSED_WIDE_READS_MAX),
             )),
-            bytes: Arc::new(Semaphore::new(budgets.forwarded_requests)),
+            bytes: RequestBytes::new(budgets.forwarded_requests),
             retry_ids: Mutex::default(),
         }
     }
 
-    /// Reserves capacity to forward a request, without waiting. Also returns a permit for the bytes, to hold until the
-    /// response arrives.
-    pub(super) fn enter(
-        &self,
-        bytes: usize,
-        can_be_large: bool,
-    ) -> Option<(Place, OwnedSemaphorePermit)> {
+    /// Reserves capacity to forward a request, without waiting.
+    pub(super) fn enter(&self, can_be_large: bool) -> Option<Place> {
         let take = |permits: &Arc<Semaphore>| permits.clone().try_acquire_owned().ok();
         let mut place = Place {
             _request: take(&self.requests)?,
@@ -76,8 +72,6 @@ impl Forwarder {
             place._read = Some(take(&self.reads)?);
             place.wide = take(&self.wide_reads);
         }
-        let bytes = u32::try_from(bytes).ok()?;
-        let bytes_permit = self.bytes.clone().try_acquire_many_owned(bytes).ok()?;
-        Some((place, bytes_permit))
+        Some(place)
     }
 }

@@ -36,6 +36,8 @@ use crate::raft::{Committed, Fate, KnownLeader, TAKES_LONG_ANSWER, Wait};
 struct Write<'a> {
     offer: Offer,
     has_retry_id: bool,
+    /// The index of the entry in which the command took effect with a long answer, if that is known.
+    long_at: Option<u64>,
     wait: Wait<'a>,
     retry: LeaderRetry<'a>,
     deadline: Instant,
@@ -125,6 +127,7 @@ impl Group {
         let mut write = Write {
             offer: Offer::of(&command),
             has_retry_id,
+            long_at: None,
             wait,
             retry: self.leader_retry(deadline).asking_once(!has_retry_id),
             deadline,
@@ -145,16 +148,19 @@ impl Group {
                     match write.wait.attachment() {
                         Some(long) => (Attempt::Done(done), Some(long)),
                         // This replica has not applied the command itself. Only the retry table can have the answer.
-                        None => (Attempt::Unknown, None),
+                        None => {
+                            write.long_at = Some(done.index);
+                            (Attempt::Unknown, None)
+                        }
                     }
                 }
                 attempt => (attempt, None),
             };
             match attempt {
                 // This attempt was refused, but an earlier one may have taken effect. The caller sent the request only
-                // once, so it must see an unknown outcome instead of a refusal.
+                // once, so it must see that answer or an unknown outcome instead of a refusal.
                 Attempt::Done(done) if may_be_applied && is_forgotten(&done.answer) => {
-                    return Err(GroupError::LeaderLost);
+                    return Box::pin(self.earlier_answer(&mut write, done.term)).await;
                 }
                 Attempt::Done(Committed { answer, term, .. }) => {
                     return Ok(Proposed { answer, long, term });
@@ -213,7 +219,8 @@ impl Group {
                     self.raft
                         .commit_answered(leader.node, done.term, done.index);
                 }
-                self.until_visible(write, &done).await?;
+                let needs_replica = done.answer.result.is_none() && !write.has_retry_id;
+                self.until_visible(write, done.index, needs_replica).await?;
                 Ok(Attempt::Done(done))
             }
             Attempt::Unknown if !write.has_retry_id => {
@@ -240,15 +247,30 @@ impl Group {
         }
     }
 
+    /// Waits for an answer that was too long for the retry table, so that only this replica can give it.
+    async fn earlier_answer(
+        &self,
+        write: &mut Write<'_>,
+        term: u64,
+    ) -> Result<Proposed, GroupError> {
+        let index = write.long_at.ok_or(GroupError::LeaderLost)?;
+        self.until_visible(write, index, true).await?;
+        let long = write.wait.attachment().ok_or(GroupError::LeaderLost)?;
+        Ok(Proposed {
+            answer: Answer::default(),
+            long: Some(long),
+            term,
+        })
+    }
+
     /// Waits until readers on this node can see a write that the leader has applied. A replica that is degraded or has
-    /// stopped may never get there, so the wait then ends, unless only this replica can still give the answer.
+    /// stopped may never get there, so the wait then ends, unless the answer `needs_replica`.
     async fn until_visible(
         &self,
         write: &mut Write<'_>,
-        done: &Committed,
+        index: u64,
+        needs_replica: bool,
     ) -> Result<(), GroupError> {
-        let index = done.index;
-        let needs_replica = done.answer.result.is_none() && !write.has_retry_id;
         let applied = async {
             if !matches!(write.wait.fate().await, Some(Fate::Applied(_))) {
                 let mut published = self.raft.shared().watch();
