@@ -167,8 +167,8 @@ pub const LSM_SURVEY_STEP_RECORDS: usize = 32 * 1024;
 
 // ---- sled ---------------------------------------------------------------------------------------
 
-/// Smallest value that a read shares with its page in sled. A smaller value is copied.
-pub const SLED_SHARED_VALUE_BYTES_MIN: usize = 32 * KIB as usize;
+/// Smallest value that is stored outside sled's pages. So the values of one page take at most 64 KiB.
+pub const SLED_SEPARATE_VALUE_BYTES_MIN: usize = 4 * KIB as usize;
 /// Longest wait for the lock of a sled database that was just closed. sled's threads release it shortly after the
 /// last handle is dropped. At the bound: opening or closing fails.
 pub const SLED_LOCK_WAIT_MAX: Duration = Duration::from_secs(5);

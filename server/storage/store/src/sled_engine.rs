@@ -22,6 +22,7 @@ mod journal;
 mod records;
 mod redo;
 mod rewrite;
+mod values;
 mod working_copy;
 
 #[cfg(test)]
@@ -30,6 +31,8 @@ mod power_cut_tests;
 mod rewrite_tests;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod value_tests;
 
 use std::{
     path::{Path, PathBuf},
@@ -42,8 +45,8 @@ use holdfast_mvcc::Floor;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use self::database::Database;
 pub(crate) use self::directory::holds_database;
+use self::{database::Database, working_copy::Form};
 use crate::engine::{Batch, Engine, EngineError, OpenEngine, Prefix, Scan};
 
 /// Opens sled databases with these options.
@@ -84,6 +87,18 @@ struct SledEngine {
     rewriter: Mutex<Option<JoinHandle<()>>>,
 }
 
+impl SledEngine {
+    fn scan_as(&self, form: Form, start: &[u8], end: &[u8]) -> Scan<'_> {
+        if start >= end {
+            return Box::new(std::iter::empty());
+        }
+        match self.database.working_copy() {
+            Ok(copy) => Box::new(copy.scan(start..end, form)),
+            Err(error) => Box::new(std::iter::once(Err(error))),
+        }
+    }
+}
+
 impl Drop for SledEngine {
     fn drop(&mut self) {
         self.close();
@@ -96,13 +111,11 @@ impl Engine for SledEngine {
     }
 
     fn scan<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a> {
-        if start >= end {
-            return Box::new(std::iter::empty());
-        }
-        match self.database.working_copy() {
-            Ok(copy) => Box::new(copy.scan(start..end)),
-            Err(error) => Box::new(std::iter::once(Err(error))),
-        }
+        self.scan_as(Form::Whole, start, end)
+    }
+
+    fn scan_heads<'a>(&'a self, start: &[u8], end: &[u8]) -> Scan<'a> {
+        self.scan_as(Form::Head, start, end)
     }
 
     fn apply_batch(&self, batch: Batch) -> Result<(), EngineError> {

@@ -15,8 +15,6 @@ const KEYS: usize = 300;
 const QUIET_FROM: usize = 50;
 /// From this length on, the default engine encodes a key.
 const LONG_KEY_BYTES: usize = 32 << 10;
-/// From this size on, sled keeps a page in a file of its own.
-const SLED_BLOB_BYTES: usize = 512 << 10;
 
 fn numbered(number: usize) -> Bytes {
     format!("{number:03}").into()
@@ -40,10 +38,10 @@ pub(super) fn key(rng: &mut StdRng) -> Bytes {
 
 fn value_bytes(rng: &mut StdRng) -> usize {
     match rng.random_range(0..400) {
-        0 => near(SLED_BLOB_BYTES, rng),
+        0 => near(limits::SLED_FRAME_BYTES, rng),
         1..4 => near(limits::LSM_BLOCK_BYTES_MAX as usize, rng),
         4..12 => near(limits::CACHED_VALUE_BYTES_MAX, rng),
-        12..20 => near(limits::SLED_SHARED_VALUE_BYTES_MIN, rng),
+        12..20 => near(limits::SLED_SEPARATE_VALUE_BYTES_MIN, rng),
         20..60 => near(limits::LSM_SHARED_VALUE_BYTES_MIN, rng),
         60..240 => near(limits::LSM_SEPARATE_VALUE_BYTES_MIN, rng),
         _ => rng.random_range(0..20),

@@ -15,12 +15,20 @@ pub(super) fn bytes((key, value): &Change) -> u64 {
     (8 + key.len() + value.as_ref().map_or(0, Bytes::len)) as u64
 }
 
-pub(super) fn encode((key, value): &Change, out: &mut Vec<u8>) {
-    let length = |bytes: &Bytes| u32::try_from(bytes.len()).expect("a record fits into a request");
+pub(super) fn length(bytes: &[u8]) -> u32 {
+    u32::try_from(bytes.len()).expect("a record fits into a request")
+}
+
+pub(super) fn encode(change: &Change, out: &mut Vec<u8>) {
+    encode_start(change, out);
+    out.put_slice(change.1.as_deref().unwrap_or_default());
+}
+
+/// Encodes all that comes before the value.
+pub(super) fn encode_start((key, value): &Change, out: &mut Vec<u8>) {
     out.put_u32_le(length(key));
-    out.put_u32_le(value.as_ref().map_or(DELETED, length));
+    out.put_u32_le(value.as_deref().map_or(DELETED, length));
     out.put_slice(key);
-    out.put_slice(value.as_deref().unwrap_or_default());
 }
 
 /// Decodes a sequence of changes. Returns `None` if the last one is incomplete.

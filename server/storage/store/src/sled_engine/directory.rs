@@ -4,7 +4,7 @@
 //!   open, or after a crash                     after a clean close
 //!   journal                                    journal, with a seal
 //!   sled-3/         the working copy           db, conf, blobs/, snap.*    the same files, synced
-//!   snap.in-use/    empty                      redo                        an empty batch
+//!   snap.in-use/    empty                      redo                        its large values, as an unfinished batch
 //!   journal.new, sled-4/    a rewrite
 //! ```
 //!
@@ -19,7 +19,6 @@
 
 use std::{
     fs::{self, File},
-    io,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::{
@@ -34,8 +33,8 @@ use super::{
     files::{self, Temporary, at, damaged},
     journal::{JOURNAL, JOURNAL_NEW, Journal, Seal},
     records::Records,
-    redo::Redo,
-    working_copy::{DATA, WorkingCopy},
+    redo::{Header, REDO, Redo},
+    working_copy::{DATA, Form, WorkingCopy},
 };
 use crate::{
     clock,
@@ -46,7 +45,6 @@ use crate::{
 /// The sled of an older program takes this directory for its newest snapshot file. The read fails with an error that
 /// is no damage, so that program stops and moves nothing aside.
 const IN_USE: &str = "snap.in-use";
-const REDO: &str = "redo";
 const BLOBS: &str = "blobs";
 
 /// Returns whether `dir` holds a database, so that an opening would not create an empty one.
@@ -82,17 +80,31 @@ impl Directory {
         if self.has(IN_USE)? {
             return self.recover(Journal::open(&self.path)?.0, None);
         }
-        let redo = self.read_redo()?;
+        let redo = Header::read(&self.path)?;
+        let has_no_sled = redo.number == 0 && !self.has(DATA)?;
+        let mut sealed_batch = None;
         if self.has(JOURNAL)? {
             let (journal, seal) = Journal::open(&self.path)?;
-            let is_sealed = seal.is_some_and(|seal| seal.batch == redo.number);
+            sealed_batch = seal.map(|seal| seal.batch);
             // A crash during the creation leaves only the journal. So does a copy that omits empty directories.
-            let is_alone = redo.number == 0 && !self.has(DATA)?;
-            if is_sealed || is_alone {
+            if sealed_batch == Some(redo.number) || has_no_sled {
                 return self.recover(journal, seal);
             }
         }
-        self.import(redo)
+        if has_no_sled {
+            return self.create();
+        }
+        self.import(sealed_batch)?;
+        self.recover(Journal::open(&self.path)?.0, None)
+    }
+
+    fn create(&self) -> Result<Records, EngineError> {
+        let mut records = self.create_records()?;
+        records.journal.commit(None)?;
+        records.journal.publish()?;
+        self.mark_in_use()?;
+        self.remove(is_of_closed_database)?;
+        Ok(records)
     }
 
     /// Opens the records of the journal.
@@ -132,7 +144,7 @@ impl Directory {
         let dir = self.create_temporary()?;
         move_sled(&self.path, &dir.0)?;
         let copy = WorkingCopy::open(dir, self.cache_bytes)?;
-        if copy.counters()? != (seal.batch, seal.batch) {
+        if copy.counters()? != (seal.batch, seal.batch - 1) {
             return Err(damaged(&self.path, "sled has not recovered its last write"));
         }
         Ok(copy)
@@ -147,8 +159,8 @@ impl Directory {
         Ok(copy)
     }
 
-    /// Writes a journal from the files of an older program. Without such files, the journal is empty.
-    fn import(&self, redo: Redo) -> Result<Records, EngineError> {
+    /// Writes a journal from the files of an older program. They cannot be the working copy, because their pages are large.
+    fn import(&self, sealed_batch: Option<u64>) -> Result<(), EngineError> {
         // That program may have been killed. sled also writes while it opens, so it gets a copy. The files thus survive
         // a power cut until the journal is complete.
         self.sync_closed_database()?;
@@ -158,13 +170,18 @@ impl Directory {
             let target = dir.0.join(&name);
             fs::copy(self.path.join(name), &target).map_err(at(&target))?;
         }
-        let mut records = self.with_new_journal(dir)?;
-        let (begun, done) = records.copy.counters()?;
+        let copy = Arc::new(WorkingCopy::open(dir, self.cache_bytes)?);
+        let (begun, done) = copy.counters()?;
+        let redo = Redo::read(&self.path)?;
+        // If only the redo file is lost, and no older program has finished its batch, the journal is up to date.
+        if redo.number == 0 && sealed_batch == Some(begun) && done < begun {
+            return Ok(());
+        }
         let unfinished = redo.unfinished(begun, done);
         let unfinished = unfinished.map_err(|reason| damaged(&self.path, reason))?;
-        records.copy.apply(&unfinished)?;
 
-        let mut scan = records.copy.scan(..).peekable();
+        let mut journal = Journal::create(&self.path)?;
+        let mut scan = copy.scan(.., Form::Stored).peekable();
         while scan.peek().is_some() {
             let (mut batch, mut bytes) = (Batch::new(), 0);
             while bytes < limits::SLED_FRAME_BYTES
@@ -173,22 +190,19 @@ impl Directory {
                 bytes += key.len() + value.len();
                 batch.push((key, Some(value)));
             }
-            records.journal.append(&batch)?;
-            records.estimate.add(&batch);
+            journal.append(&batch)?;
         }
-        records.journal.commit(None)?;
-        records.journal.publish()?;
-        self.mark_in_use()?;
-        self.remove(is_of_closed_database)?;
-        Ok(records)
+        // A file of large values is not sorted as a whole.
+        for sorted in unfinished.chunk_by(|a, b| a.0 < b.0) {
+            journal.append(sorted)?;
+        }
+        journal.commit(None)?;
+        journal.publish()
     }
 
     /// Creates empty records, which a restart ignores until their journal is published.
     pub(super) fn create_records(&self) -> Result<Records, EngineError> {
-        self.with_new_journal(self.create_temporary()?)
-    }
-
-    fn with_new_journal(&self, dir: Temporary) -> Result<Records, EngineError> {
+        let dir = self.create_temporary()?;
         Ok(Records {
             copy: Arc::new(WorkingCopy::open(dir, self.cache_bytes)?),
             journal: Journal::create(&self.path)?,
@@ -201,10 +215,7 @@ impl Directory {
         let copy = records.copy;
         // If sled loses its last writes, an older program finds the redo file more than one batch ahead.
         let batch = copy.counters()?.1 + 2;
-        copy.set_counters(batch, batch)?;
-        move_sled(&copy.close()?.0, &self.path)?;
-        let redo = self.path.join(REDO);
-        fs::write(&redo, Redo::encode(batch, &[])).map_err(at(&redo))?;
+        move_sled(&copy.close(batch)?.0, &self.path)?;
         self.sync_closed_database()?;
         let checksum = self.checksum()?;
         records.journal.commit(Some(Seal { batch, checksum }))?;
@@ -228,15 +239,6 @@ impl Directory {
         Ok(Temporary(path))
     }
 
-    fn read_redo(&self) -> Result<Redo, EngineError> {
-        let path = self.path.join(REDO);
-        match fs::read(&path) {
-            Ok(contents) => Ok(Redo::decode(&contents.into()).unwrap_or_default()),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Redo::default()),
-            Err(error) => Err(at(&path)(error)),
-        }
-    }
-
     /// Returns the relative paths of the files of a closed sled database.
     fn files_of_sled(&self) -> Result<Vec<PathBuf>, EngineError> {
         let mut paths = files::names(&self.path, |name| is_of_sled(name) && name != BLOBS)?;
@@ -255,10 +257,10 @@ impl Directory {
         self.sync()
     }
 
-    /// Returns a checksum of the names, sizes and times of sled's files. A node that stops has no time to read them.
+    /// Returns a checksum of the names, sizes and times of the files. A node that stops has no time to read them.
     fn checksum(&self) -> Result<u32, EngineError> {
         let mut crc = 0;
-        for name in self.files_of_sled()? {
+        for name in self.files_of_sled()?.into_iter().chain([REDO.into()]) {
             let path = self.path.join(&name);
             let file = fs::metadata(&path).map_err(at(&path))?;
             let (name, bytes) = (name.display(), file.len());
@@ -288,8 +290,8 @@ fn is_of_closed_database(name: &str) -> bool {
     is_of_sled(name) || name == REDO
 }
 
-pub(super) fn move_sled(from: &Path, to: &Path) -> Result<(), EngineError> {
-    for name in files::names(from, is_of_sled)? {
+fn move_sled(from: &Path, to: &Path) -> Result<(), EngineError> {
+    for name in files::names(from, is_of_closed_database)? {
         fs::rename(from.join(&name), to.join(&name)).map_err(at(from))?;
     }
     Ok(())

@@ -1,8 +1,7 @@
 //! Makes sled keep to the size of its cache.
 //!
 //! sled 0.34 spreads its pages over 256 shards by their ids. A shard evicts only at every 64th access, and never its
-//! last page. A page that is large enough for a file of its own counts as a few bytes. So with any real capacity,
-//! large values never leave the memory.
+//! last page. So with any real capacity, up to 16,384 further pages stay in memory.
 //!
 //! Therefore sled gets the least capacity, with which an eviction keeps only one page. A *sweep* reads a tiny page of
 //! each shard 64 times, and so empties the cache. The tiny pages are in a tree of their own, which older programs ignore.
@@ -11,16 +10,27 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use crate::limits;
+use crate::{engine::Change, limits};
 
 /// The least capacity that sled accepts.
 pub(super) const CAPACITY_BYTES: u64 = 256;
+/// The changes that share one call of [`are_adjacent`], which costs about as much as two of them.
+pub(super) const CHANGES_PER_CHECK: usize = 64;
 const TREE: &str = "holdfast.eviction";
 /// Pages that are created together get consecutive ids. A few more than the shards make up for the index pages.
 const PAGES: u16 = 288;
 /// The records that a page keeps when ascending keys split it.
 const PAGE_RECORDS: u16 = 9;
 const ACCESSES_PER_EVICTION: usize = 64;
+
+/// How a record is reached.
+#[derive(Clone, Copy)]
+pub(super) enum Access {
+    /// Its whole page may be loaded for it.
+    NewPage,
+    /// It follows the last record that was counted.
+    Adjacent,
+}
 
 /// Counts the bytes that enter sled's cache, and sweeps at intervals.
 pub(super) struct Eviction {
@@ -39,22 +49,38 @@ impl Eviction {
         }
     }
 
-    /// Records an access to a record of `bytes`, which loads its whole page. Neighbours mostly have similar sizes.
-    pub(super) fn count_page(&self, db: &sled::Db, bytes: u64) -> sled::Result<()> {
-        self.count(db, bytes * u64::from(PAGE_RECORDS))
-    }
-
-    /// Records that `bytes` may have entered the cache of `db`.
-    pub(super) fn count(&self, db: &sled::Db, bytes: u64) -> sled::Result<()> {
-        if self.entered_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes < self.interval_bytes {
+    /// Counts an access to a record of `bytes` in `db`.
+    pub(super) fn count(&self, db: &sled::Db, bytes: usize, access: Access) -> sled::Result<()> {
+        let bytes = match access {
+            // Neighbours mostly have similar sizes.
+            Access::NewPage => bytes as u64 * u64::from(PAGE_RECORDS),
+            Access::Adjacent => bytes as u64,
+        };
+        let entered = self.entered_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        if entered < self.interval_bytes {
             return Ok(());
         }
-        let Some(_sweeping) = self.sweeping.try_lock() else {
+        // Other threads go on during a sweep, but only for another quarter of the interval.
+        if self.sweeping.is_locked() && entered - self.interval_bytes < self.interval_bytes / 4 {
             return Ok(());
-        };
-        self.entered_bytes.store(0, Ordering::Relaxed);
-        sweep(db)
+        }
+        let _sweeping = self.sweeping.lock();
+        let entered = self.entered_bytes.load(Ordering::Relaxed);
+        if entered >= self.interval_bytes {
+            sweep(db)?;
+            self.entered_bytes.fetch_sub(entered, Ordering::Relaxed);
+        }
+        Ok(())
     }
+}
+
+/// Returns true if less than a page of records lies between the sorted `changes`. Then only the first loads a page.
+pub(super) fn are_adjacent(db: &sled::Db, changes: &[Change]) -> sled::Result<bool> {
+    let [(first, _), .., (last, _)] = changes else {
+        return Ok(true);
+    };
+    let mut between = db.range(&first[..]..&last[..]);
+    Ok(between.nth(PAGE_RECORDS.into()).transpose()?.is_none())
 }
 
 fn sweep(db: &sled::Db) -> sled::Result<()> {

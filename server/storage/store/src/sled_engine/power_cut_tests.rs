@@ -247,7 +247,7 @@ fn no_cut_during_the_creation_batches_or_a_rewrite_loses_a_synced_batch() {
 fn no_cut_during_a_close_a_start_or_a_rebuild_loses_a_synced_batch() {
     with_power_cuts(2, |dir, machine| {
         let database = open(dir).unwrap();
-        // This takes two frames of the journal, and a file of its own in sled.
+        // This takes two frames of the journal.
         let large = vec![put("a", vec![1; 600_000]), put("b", "2")];
         machine.borrow_mut().allow(&large);
         database.apply(&large).unwrap();

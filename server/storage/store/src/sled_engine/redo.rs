@@ -16,13 +16,69 @@
 #[cfg(test)]
 mod fuzz;
 
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    path::Path,
+};
+
 use bytes::{Buf as _, BufMut as _, Bytes};
 
-use super::changes;
-use crate::engine::{Batch, Change};
+use super::{changes, files::at};
+use crate::engine::{Batch, EngineError};
 
+pub(super) const REDO: &str = "redo";
+pub(super) const HEADER_BYTES: usize = 32;
 const MAGIC: &[u8; 8] = b"HFREDO01";
-const HEADER_BYTES: usize = 32;
+
+/// The header of a redo file. The default stands for a missing or invalid one.
+#[derive(Default)]
+pub(super) struct Header {
+    pub(super) number: u64,
+    pub(super) body_bytes: u64,
+    pub(super) body_crc: u32,
+}
+
+impl Header {
+    pub(super) fn read(dir: &Path) -> Result<Self, EngineError> {
+        Ok(Self::decode(&read_start(dir, HEADER_BYTES as u64)?).unwrap_or_default())
+    }
+
+    /// Records that `bytes` were appended to the body.
+    pub(super) fn add(&mut self, bytes: &[u8]) {
+        self.body_bytes += bytes.len() as u64;
+        self.body_crc = crc32c::crc32c_append(self.body_crc, bytes);
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut out = MAGIC.to_vec();
+        out.put_u64_le(self.number);
+        out.put_u64_le(self.body_bytes);
+        out.put_u32_le(self.body_crc);
+        out.put_u32_le(crc32c::crc32c(&out));
+        out
+    }
+
+    fn decode(contents: &[u8]) -> Option<Self> {
+        let mut fields = contents.get(..HEADER_BYTES)?.strip_prefix(MAGIC)?;
+        let header = Header {
+            number: fields.get_u64_le(),
+            body_bytes: fields.get_u64_le(),
+            body_crc: fields.get_u32_le(),
+        };
+        (fields.get_u32_le() == crc32c::crc32c(&contents[..HEADER_BYTES - 4])).then_some(header)
+    }
+}
+
+/// Reads at most `bytes` of the redo file in `dir`. A missing file counts as empty.
+fn read_start(dir: &Path, bytes: u64) -> Result<Bytes, EngineError> {
+    let path = dir.join(REDO);
+    let mut contents = Vec::new();
+    match File::open(&path).and_then(|file| file.take(bytes).read_to_end(&mut contents)) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(at(&path)(error)),
+        _ => Ok(contents.into()),
+    }
+}
 
 /// The contents of a redo file. The default stands for a file without a valid header.
 #[derive(Debug, Default)]
@@ -33,33 +89,36 @@ pub(super) struct Redo {
 }
 
 impl Redo {
-    pub(super) fn encode(number: u64, batch: &[Change]) -> Vec<u8> {
+    /// Reads the redo file in `dir`, without what is left of earlier and longer batches.
+    pub(super) fn read(dir: &Path) -> Result<Self, EngineError> {
+        let body_bytes = Header::read(dir)?.body_bytes;
+        let contents = read_start(dir, body_bytes.saturating_add(HEADER_BYTES as u64))?;
+        Ok(Self::decode(&contents).unwrap_or_default())
+    }
+
+    #[cfg(test)]
+    pub(super) fn encode(number: u64, batch: &[crate::engine::Change]) -> Vec<u8> {
         let mut body = Vec::new();
         for change in batch {
             changes::encode(change, &mut body);
         }
-        let mut out = MAGIC.to_vec();
-        out.put_u64_le(number);
-        out.put_u64_le(body.len() as u64);
-        out.put_u32_le(crc32c::crc32c(&body));
-        out.put_u32_le(crc32c::crc32c(&out));
-        out.put_slice(&body);
-        out
+        let mut header = Header {
+            number,
+            ..Header::default()
+        };
+        header.add(&body);
+        [header.encode(), body].concat()
     }
 
-    pub(super) fn decode(contents: &Bytes) -> Option<Self> {
-        let (header, rest) = contents.split_at_checked(HEADER_BYTES)?;
-        let mut fields = header.strip_prefix(MAGIC)?;
-        let number = fields.get_u64_le();
-        let body_bytes = usize::try_from(fields.get_u64_le()).ok()?;
-        let body_crc = fields.get_u32_le();
-        if fields.get_u32_le() != crc32c::crc32c(&header[..HEADER_BYTES - 4]) {
-            return None;
-        }
-        let body = rest.get(..body_bytes);
-        let body = body.filter(|body| crc32c::crc32c(body) == body_crc);
+    fn decode(contents: &Bytes) -> Option<Self> {
+        let header = Header::decode(contents)?;
+        let body = contents[HEADER_BYTES..].get(..usize::try_from(header.body_bytes).ok()?);
+        let body = body.filter(|body| crc32c::crc32c(body) == header.body_crc);
         let batch = body.and_then(|body| changes::decode(contents.slice_ref(body)));
-        Some(Redo { number, batch })
+        Some(Redo {
+            number: header.number,
+            batch,
+        })
     }
 
     /// Returns the changes that a sled database with these counters may lack, or the reason why it is damaged.

@@ -13,7 +13,12 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use holdfast_mvcc::{Sieve, Verdict};
 
-use super::{changes, estimate::Floors, records::Records, working_copy::WorkingCopy};
+use super::{
+    changes,
+    estimate::Floors,
+    records::Records,
+    working_copy::{Form, WorkingCopy},
+};
 use crate::{
     engine::{Batch, Change, EngineError, PREFIX_BYTES, Prefix},
     limits,
@@ -119,7 +124,7 @@ impl Rewrite {
         let mut kept = Batch::new();
         let mut read_bytes = 0;
         let mut is_complete = true;
-        for record in source.scan(&self.next[..]..) {
+        for record in source.scan(&self.next[..].., Form::Whole) {
             let (key, value) = record?;
             if read_bytes >= bytes {
                 self.next = key;

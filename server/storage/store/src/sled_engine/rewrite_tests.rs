@@ -35,7 +35,7 @@ fn key(name: &str, revision: i64) -> Vec<u8> {
     .concat()
 }
 
-fn version(name: &str, revision: i64, bytes: usize) -> Change {
+pub(super) fn version(name: &str, revision: i64, bytes: usize) -> Change {
     put(key(name, revision), vec![0; bytes])
 }
 

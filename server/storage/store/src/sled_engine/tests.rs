@@ -1,10 +1,9 @@
 use std::{collections::BTreeMap, fs, io, os::unix::fs::MetadataExt as _, time::Duration};
 
 use super::{
-    files::Temporary,
     journal::Journal,
     redo::Redo,
-    working_copy::{WorkingCopy, call, open_sled},
+    working_copy::{BATCHES, BEGUN, DONE, call, open_sled, set_counters},
     *,
 };
 use crate::{
@@ -41,7 +40,7 @@ pub(super) fn contents(database: &Database) -> Model {
     database
         .working_copy()
         .unwrap()
-        .scan(..)
+        .scan(.., Form::Whole)
         .map(Result::unwrap)
         .collect()
 }
@@ -49,21 +48,33 @@ pub(super) fn contents(database: &Database) -> Model {
 /// Acts as a program without a journal, which stops after `inserted` records of a batch. Returns the records that it
 /// has found.
 pub(super) fn older_program(dir: &Path, batch: &[Change], inserted: usize) -> Model {
-    let work = Temporary(dir.join("older"));
-    fs::create_dir(&work.0).unwrap();
-    directory::move_sled(dir, &work.0).unwrap();
-    let copy = Arc::new(WorkingCopy::open(work, CACHE_BYTES).unwrap());
-    let (begun, done) = copy.counters().unwrap();
-    let redo = Redo::decode(&fs::read(dir.join("redo")).unwrap_or_default().into());
-    assert_eq!(redo.unwrap_or_default().unfinished(begun, done), Ok(vec![]));
-    let found = copy.scan(..).map(Result::unwrap).collect();
-    fs::write(dir.join("redo"), Redo::encode(done + 1, batch)).unwrap();
-    copy.apply(&batch[..inserted]).unwrap();
-    let (is_begun, is_done) = (inserted > 0, inserted == batch.len());
-    copy.set_counters(done + u64::from(is_begun), done + u64::from(is_done))
-        .unwrap();
-    let closed = copy.close().unwrap();
-    directory::move_sled(&closed.0, dir).unwrap();
+    let db = open_sled(dir).unwrap();
+    let apply = |changes: &[Change]| {
+        for (key, value) in changes {
+            match value {
+                Some(value) => db.insert(key, &**value).unwrap(),
+                None => db.remove(key).unwrap(),
+            };
+        }
+    };
+    let [begun, done] = [BEGUN, DONE].map(|key| {
+        let counter = db.open_tree(BATCHES).unwrap().get(key).unwrap();
+        counter.map_or(0, |bytes| u64::from_be_bytes(bytes[..].try_into().unwrap()))
+    });
+    apply(&Redo::read(dir).unwrap().unfinished(begun, done).unwrap());
+    let found = db
+        .iter()
+        .map(Result::unwrap)
+        .map(|(key, value)| (Bytes::from_owner(key), Bytes::from_owner(value)))
+        .collect();
+    fs::write(dir.join("redo"), Redo::encode(begun + 1, batch)).unwrap();
+    apply(&batch[..inserted]);
+    let is_done = inserted == batch.len();
+    let is_begun = is_done || inserted > 0;
+    set_counters(&db, begun + u64::from(is_begun), begun + u64::from(is_done)).unwrap();
+    db.flush().unwrap();
+    drop(db);
+    files::lock(&dir.join("db")).unwrap();
     found
 }
 
@@ -191,7 +202,7 @@ fn the_files_of_a_closed_sled_are_reused_unless_they_have_changed() {
     let later = std::time::SystemTime::now() + Duration::from_secs(1);
     fs::File::open(&data).unwrap().set_modified(later).unwrap();
     assert!(!is_reused());
-    fs::remove_dir_all(dir.path().join("blobs")).unwrap();
+    edit(dir.path().join("redo"), |bytes| bytes.truncate(1_000));
     assert!(!is_reused());
     assert!(is_reused());
 }

@@ -1,4 +1,4 @@
-//! One sled database in a temporary directory. All calls of sled start here.
+//! One sled database and its large values, in a temporary directory. All calls of sled start here.
 //!
 //! - **sled's atomic batch is not used.** It takes a process-wide lock, so every read would wait, for seconds if the
 //!   batch is a whole table. Records are inserted one by one, concurrently with readers.
@@ -21,9 +21,9 @@ use bytes::Bytes;
 use holdfast_host::file_id;
 
 use super::{
-    changes,
-    eviction::{self, Eviction},
+    eviction::{self, Access, Eviction},
     files::{self, Temporary, at, damaged},
+    values::{self, Pointer, Values},
 };
 use crate::{
     engine::{Change, EngineError},
@@ -34,21 +34,30 @@ use crate::{
 /// The name of sled's data file.
 pub(super) const DATA: &str = "db";
 
-/// sled stores a page inline up to a quarter of a segment, and a larger page in a separate file. A page holds up to 16
-/// records, so with 2 MiB segments, values of about 30 KiB stay inline. The segment size of an existing database cannot
-/// be changed.
+/// The segment size of older programs. That of an existing database cannot be changed.
 const SEGMENT_BYTES: usize = 2 * 1024 * 1024;
 
 /// The name of the sled tree that holds the counters of the redo file, separate from the data.
-const BATCHES: &str = "holdfast.batches";
-const BEGUN: &[u8] = b"begun";
-const DONE: &[u8] = b"done";
+pub(super) const BATCHES: &str = "holdfast.batches";
+pub(super) const BEGUN: &[u8] = b"begun";
+pub(super) const DONE: &[u8] = b"done";
+
+/// What a read returns for a large value.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Form {
+    Whole,
+    /// The head if the record is a version, or else the whole value.
+    Head,
+    /// What sled holds. In the files of an older program, any bytes are a value.
+    Stored,
+}
 
 /// An open sled database. Its files are removed after its last reader is gone.
 pub(super) struct WorkingCopy {
     db: sled::Db,
     /// A second handle of the data file, to notice its loss. sled does not expose its own handle.
     file: File,
+    values: Values,
     unflushed_bytes: AtomicU64,
     eviction: Eviction,
     /// Dropped last, because sled writes while it closes.
@@ -62,6 +71,7 @@ impl WorkingCopy {
         Ok(WorkingCopy {
             db,
             file: File::open(&data).map_err(at(&data))?,
+            values: Values::open(&dir.0)?,
             unflushed_bytes: AtomicU64::new(0),
             eviction: Eviction::new(cache_bytes),
             dir,
@@ -69,47 +79,88 @@ impl WorkingCopy {
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
-        call(&self.dir.0, || {
-            let value = self.db.get(key)?;
-            let bytes = value.as_ref().map_or(0, |value| value.len());
-            self.eviction.count_page(&self.db, bytes as u64)?;
-            Ok(value.map(to_bytes))
-        })
+        let stored = call(&self.dir.0, || {
+            let stored = self.db.get(key)?;
+            let bytes = key.len() + stored.as_ref().map_or(0, |stored| stored.len());
+            self.eviction.count(&self.db, bytes, Access::NewPage)?;
+            Ok(stored)
+        })?;
+        stored.map_or(Ok(None), |stored| self.resolve(&stored, Form::Whole))
     }
 
-    pub(super) fn scan<'a>(self: &Arc<Self>, keys: impl RangeBounds<&'a [u8]>) -> Scan {
+    /// Returns the value for what sled holds, or `None` if the key is deleted.
+    fn resolve(&self, stored: &[u8], form: Form) -> Result<Option<Bytes>, EngineError> {
+        match Pointer::decode(stored).filter(|_| form != Form::Stored) {
+            None => Ok(Some(Bytes::copy_from_slice(stored))),
+            Some(pointer) if form == Form::Head && !pointer.head.is_empty() => {
+                Ok(Some(Bytes::copy_from_slice(pointer.head)))
+            }
+            Some(pointer) => self.values.read(&pointer),
+        }
+    }
+
+    pub(super) fn scan<'a>(self: &Arc<Self>, keys: impl RangeBounds<&'a [u8]>, form: Form) -> Scan {
         Scan {
             range: Some(self.db.range(keys)),
-            has_begun: false,
+            form,
+            access: Access::NewPage,
             copy: self.clone(),
         }
     }
 
     /// Applies a sorted batch. Each state on the way is valid for a reader.
     pub(super) fn apply(&self, batch: &[Change]) -> Result<(), EngineError> {
-        let puts = batch.iter().filter(|(_, value)| value.is_some());
-        // A tombstone sorts before the versions that it hides, and must be deleted after them.
-        let deletes = batch.iter().rev().filter(|(_, value)| value.is_none());
-        let mut changes = puts.chain(deletes);
         call(&self.dir.0, || {
-            changes.try_for_each(|change| self.change(change))
+            for part in batch.chunks(eviction::CHANGES_PER_CHECK) {
+                let are_adjacent = eviction::are_adjacent(&self.db, part)?;
+                let mut access = Access::NewPage;
+                for put in part.iter().filter(|(_, value)| value.is_some()) {
+                    self.change(put, access)?;
+                    if are_adjacent {
+                        access = Access::Adjacent;
+                    }
+                }
+            }
+            // A tombstone sorts before the versions that it hides, and must be deleted after them.
+            let mut deletes = batch.iter().rev().filter(|(_, value)| value.is_none());
+            deletes.try_for_each(|delete| self.change(delete, Access::NewPage))
         })
     }
 
-    fn change(&self, change: &Change) -> sled::Result<()> {
+    fn change(&self, change: &Change, access: Access) -> sled::Result<()> {
         #[cfg(test)]
         crate::write_pauses::at_record(&self.dir.0);
-        match change {
-            (key, Some(value)) => self.db.insert(key, &**value)?,
-            (key, None) => self.db.remove(key)?,
-        };
-        let bytes = changes::bytes(change);
-        let unflushed = self.unflushed_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let bytes = change.0.len() + self.store(change)?;
+        let unflushed = self
+            .unflushed_bytes
+            .fetch_add(bytes as u64, Ordering::Relaxed);
         if unflushed >= limits::SLED_UNFLUSHED_BYTES_MAX {
             self.unflushed_bytes.store(0, Ordering::Relaxed);
             self.db.flush()?;
         }
-        self.eviction.count_page(&self.db, bytes)
+        self.eviction.count(&self.db, bytes, access)
+    }
+
+    /// Returns the bytes that the value takes in its page, or took before its deletion.
+    fn store(&self, change: &Change) -> sled::Result<usize> {
+        let (key, value) = change;
+        let previous = match value {
+            Some(value) if !values::fits_in_page(value) => return self.store_apart(change),
+            Some(value) => self.db.insert(key, &**value)?,
+            None => self.db.remove(key)?,
+        };
+        let previous = previous.unwrap_or_default();
+        if Pointer::decode(&previous).is_some() {
+            // The file must end with the last change of each of its keys. Readers see no difference.
+            return self.store_apart(change);
+        }
+        Ok(value.as_ref().map_or(previous.len(), Bytes::len))
+    }
+
+    fn store_apart(&self, change: &Change) -> sled::Result<usize> {
+        let pointer = self.values.append(change)?;
+        self.db.insert(&change.0, &*pointer)?;
+        Ok(pointer.len())
     }
 
     /// Returns the numbers of the last batch of the redo file that was begun, and of the last that was done.
@@ -128,29 +179,28 @@ impl WorkingCopy {
         Ok(u64::from_be_bytes(value))
     }
 
-    pub(super) fn set_counters(&self, begun: u64, done: u64) -> Result<(), EngineError> {
-        call(&self.dir.0, || {
-            let batches = self.db.open_tree(BATCHES)?;
-            batches.insert(BEGUN, &begun.to_be_bytes())?;
-            batches.insert(DONE, &done.to_be_bytes())?;
-            Ok(())
-        })
-    }
-
     pub(super) fn lost_file(&self) -> Option<PathBuf> {
-        Some(self.dir.0.join(DATA)).filter(|path| file_id::is_lost(&self.file, path))
+        let data = Some(self.dir.0.join(DATA)).filter(|path| file_id::is_lost(&self.file, path));
+        data.or_else(|| self.values.lost_file())
     }
 
-    /// Writes all records to the files, and returns their directory once sled no longer changes them.
-    pub(super) fn close(self: Arc<Self>) -> Result<Temporary, EngineError> {
+    /// Writes all records to the files, with the large values as the unfinished `batch`. Returns their directory once
+    /// sled no longer changes them.
+    pub(super) fn close(self: Arc<Self>, batch: u64) -> Result<Temporary, EngineError> {
         let deadline = Instant::now() + limits::SLED_READERS_WAIT_MAX;
         while Arc::strong_count(&self) > 1 && Instant::now() < deadline {
             std::thread::sleep(limits::SLED_LOCK_POLL_INTERVAL);
         }
-        let WorkingCopy { db, dir, .. } = Arc::try_unwrap(self).map_err(|copy| {
+        let WorkingCopy {
+            db, values, dir, ..
+        } = Arc::try_unwrap(self).map_err(|copy| {
             EngineError::io(&copy.dir.0, io::Error::other("a read has not ended"))
         })?;
-        call(&dir.0, move || db.flush())?;
+        call(&dir.0, move || {
+            set_counters(&db, batch, batch - 1)?;
+            db.flush()
+        })?;
+        values.close(batch)?;
         files::lock(&dir.0.join(DATA))?;
         Ok(dir)
     }
@@ -160,37 +210,55 @@ impl WorkingCopy {
 pub(super) struct Scan {
     /// `None` after the last record or the first error.
     range: Option<sled::Iter>,
-    has_begun: bool,
+    form: Form,
+    /// How the next record is reached.
+    access: Access,
     copy: Arc<WorkingCopy>,
+}
+
+impl Scan {
+    fn next_record(&mut self) -> Result<Option<(Bytes, Bytes)>, EngineError> {
+        while let Some((key, stored)) = self.next_stored()? {
+            if let Some(value) = self.copy.resolve(&stored, self.form)? {
+                return Ok(Some((Bytes::copy_from_slice(&key), value)));
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_stored(&mut self) -> Result<Option<(sled::IVec, sled::IVec)>, EngineError> {
+        let Some(range) = &mut self.range else {
+            return Ok(None);
+        };
+        let access = std::mem::replace(&mut self.access, Access::Adjacent);
+        call(&self.copy.dir.0, || {
+            let record = range.next().transpose()?;
+            let bytes = record
+                .as_ref()
+                .map_or(0, |(key, stored)| key.len() + stored.len());
+            self.copy.eviction.count(&self.copy.db, bytes, access)?;
+            Ok(record)
+        })
+    }
 }
 
 impl Iterator for Scan {
     type Item = Result<(Bytes, Bytes), EngineError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let range = self.range.as_mut()?;
-        let WorkingCopy {
-            db, eviction, dir, ..
-        } = &*self.copy;
-        let has_begun = std::mem::replace(&mut self.has_begun, true);
-        let record = call(&dir.0, || {
-            let record = range.next().transpose()?;
-            let bytes = record
-                .as_ref()
-                .map_or(0, |(key, value)| key.len() + value.len());
-            if has_begun {
-                eviction.count(db, bytes as u64)?;
-            } else {
-                eviction.count_page(db, bytes as u64)?;
-            }
-            Ok(record)
-        });
-        let record = record.transpose();
+        let record = self.next_record().transpose();
         if !matches!(record, Some(Ok(_))) {
             self.range = None;
         }
-        Some(record?.map(|(key, value)| (to_bytes(key), to_bytes(value))))
+        record
     }
+}
+
+pub(super) fn set_counters(db: &sled::Db, begun: u64, done: u64) -> sled::Result<()> {
+    let batches = db.open_tree(BATCHES)?;
+    batches.insert(BEGUN, &begun.to_be_bytes())?;
+    batches.insert(DONE, &done.to_be_bytes())?;
+    Ok(())
 }
 
 pub(super) fn open_sled(dir: &Path) -> sled::Result<sled::Db> {
@@ -219,12 +287,4 @@ pub(super) fn call<T>(
         },
         error => damaged(dir, error.to_string()),
     })
-}
-
-fn to_bytes(value: sled::IVec) -> Bytes {
-    if value.len() < limits::SLED_SHARED_VALUE_BYTES_MIN {
-        Bytes::copy_from_slice(&value)
-    } else {
-        Bytes::from_owner(value)
-    }
 }
