@@ -11,6 +11,7 @@ pub mod existing;
 pub mod local;
 mod machine;
 pub mod netns;
+pub mod peak_memory;
 pub mod ports;
 pub mod preload;
 pub mod process;
@@ -261,6 +262,11 @@ pub trait Cluster: Send + Sync {
     /// Returns the file with the node's output, if the harness has one.
     fn log_file(&self, _node: NodeId) -> Option<PathBuf> {
         None
+    }
+
+    /// Reads the peak memory of the running nodes. Returns that of every process so far, if the cluster is local.
+    fn read_peak_memory(&self) -> Vec<peak_memory::PeakMemory> {
+        Vec::new()
     }
 
     /// Stops everything that the cluster has started. Only its files remain.

@@ -302,6 +302,10 @@ pub async fn run(
         clients.knows_retry_ids,
         load_stopped.clone(),
     ));
+    let mut slow_readers = JoinSet::new();
+    if options.audit {
+        slow_readers.spawn(audit::memory::press(cluster.clone(), load_stopped.clone()));
+    }
     let mut nemesis_tasks = start_nemeses(options, &shared, &nemeses_stopped);
 
     let footprint = options
@@ -356,6 +360,7 @@ pub async fn run(
     }
 
     let leaders = leaders.await?;
+    let slow_answers = slow_readers.join_next().await.transpose()?;
     let mut out = shared.active.out().await;
     let spares = shared.active.spares().into_iter();
     out.extend(spares.map(|node| (node, "it is no member".to_owned())));
@@ -433,6 +438,7 @@ pub async fn run(
             forwarders: held.forwarders,
             backups: Vec::new(),
             audits,
+            slow_answers: slow_answers.unwrap_or_default(),
         },
         keyspaces: held.keyspaces,
         leaders,

@@ -28,6 +28,7 @@ use tokio::time::sleep;
 use super::{
     FaultError, Node,
     attribution::Owners,
+    peak_memory::PeakMemory,
     preload::Preload,
     process::{Identity, Launch, Process},
     target::Target,
@@ -127,6 +128,8 @@ pub(super) struct Machine {
     journal: Journal,
     noted: Mutex<BTreeMap<NodeId, u64>>,
     processes: Mutex<BTreeMap<NodeId, Arc<Process>>>,
+    /// One for each process that was ever started. Locked after `processes`.
+    peaks: Mutex<Vec<PeakMemory>>,
     /// Nodes whose log output goes to `/dev/full` from their next start on, so that every write of a log line fails.
     muted: Mutex<BTreeSet<NodeId>>,
 }
@@ -149,6 +152,7 @@ impl Machine {
             preload: None,
             log: Arc::new(log),
             processes: Mutex::default(),
+            peaks: Mutex::default(),
             muted: Mutex::default(),
         })
     }
@@ -240,8 +244,25 @@ impl Machine {
                 "node {node} was not recorded in the journal: {error}"
             )),
         }
+        self.peaks.lock().push(PeakMemory {
+            node,
+            process: process.id(),
+            program: launch.program.clone(),
+            ..Default::default()
+        });
         self.processes.lock().insert(node, Arc::new(process));
         Ok(())
+    }
+
+    pub(super) fn read_peak_memory(&self) -> Vec<PeakMemory> {
+        let processes = self.processes.lock();
+        let mut peaks = self.peaks.lock();
+        for process in processes.values().filter(|process| process.is_running()) {
+            if let Some(peak) = peaks.iter_mut().rfind(|it| it.process == process.id()) {
+                peak.read();
+            }
+        }
+        peaks.clone()
     }
 
     /// Waits until these nodes serve clients, at most a minute.
@@ -327,6 +348,7 @@ impl Machine {
             let process = self.process(*node)?.filter(|process| process.is_running());
             running.extend(process.map(|process| (*node, process)));
         }
+        self.read_peak_memory();
         // Send all signals before waiting. In a real power failure, no node keeps working while the others die.
         for (node, process) in &running {
             process.send_kill().map_err(failed(*node, "kill"))?;
@@ -352,6 +374,7 @@ impl Machine {
         let Some(process) = process else {
             return Ok(());
         };
+        self.read_peak_memory();
         let stopped = process.terminate(STOP_WITHIN).await;
         let stopped = stopped.map_err(failed(node, "stop"))?;
         if stopped.killed {

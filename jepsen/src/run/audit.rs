@@ -4,12 +4,14 @@
 //! | --- | --- |
 //! | `certificates` | With TLS, no node and no proxy serves a client without a valid certificate |
 //! | `other-keyspaces` | The keyspaces that the load does not use are unchanged |
+//! | `memory` | No process of a node has passed its memory limit, although clients read large answers slowly |
 //! | `zones` | Placement has not weakened the cluster, and each zone that `what-if` calls expendable can be lost |
 //! | `files` | The number and size of the files follow the data, and no undamaged data was set aside |
 //!
 //! The last two kill nodes and delete the keys of the load. So they run after everything else.
 
 mod files;
+pub(super) mod memory;
 mod zones;
 
 use std::time::Duration;
@@ -37,9 +39,11 @@ pub(super) async fn begin(
     entrances: &Entrances,
 ) -> Result<Vec<Finding>, Error> {
     let settings = KeyspaceSettings::default();
-    operator(cluster.nodes())?
-        .create_keyspace(BYSTANDER, settings)
-        .await?;
+    let operator = operator(cluster.nodes())?;
+    tokio::try_join!(
+        operator.create_keyspace(BYSTANDER, settings),
+        memory::prepare(&operator)
+    )?;
     let members = cluster
         .nodes()
         .iter()
@@ -56,6 +60,7 @@ pub(super) async fn finish(
     options: &Options,
     cluster: &dyn Cluster,
     members: &[Node],
+    slow_answers: &memory::SlowAnswers,
 ) -> Result<Vec<Finding>, Error> {
     let operator = operator(members)?;
     let mut used: Vec<&str> = options.keyspaces.iter().map(|it| &*it.name).collect();
@@ -65,10 +70,12 @@ pub(super) async fn finish(
     } else {
         unused.push(DEFAULT_KEYSPACE);
     }
+    let slow_answers = memory::complete(&operator, cluster, members, slow_answers).await?;
     Ok(vec![
         other_keyspaces(&operator, &unused).await?,
         files::check(options, cluster, members, &used).await?,
         zones::check(cluster, members).await?,
+        memory::check(cluster, &slow_answers),
     ])
 }
 

@@ -53,6 +53,8 @@ pub struct Aftermath {
     pub backups: Vec<Backup>,
     /// The findings of `--audit`.
     pub audits: Vec<Finding>,
+    /// For `--audit`: how many large answers each node began to send to slow readers during the load.
+    pub slow_answers: BTreeMap<NodeId, u64>,
 }
 
 /// Judges the backup of one keyspace.
@@ -84,6 +86,7 @@ pub fn draw(run: Run, history: &History, aftermath: Aftermath, limit: Duration) 
         forwarders,
         backups,
         audits,
+        slow_answers: _,
     } = aftermath;
     let nodes = run.nodes.iter().map(|node| node.id);
     let with_replica: Vec<NodeId> = nodes.filter(|node| !forwarders.contains(node)).collect();

@@ -340,7 +340,7 @@ async fn finish_audit(
     let mut members = cluster.nodes().to_vec();
     members.retain(|node| !aftermath.out.contains_key(&node.id));
     let audited = tokio::select! {
-        audited = audit::finish(options, cluster, &members) => {
+        audited = audit::finish(options, cluster, &members, &aftermath.slow_answers) => {
             audited.map_err(|error| format!("the audit broke off: {error}"))
         }
         _ = interrupted.wait_for(|yes| *yes) => Err("it was interrupted".to_owned()),

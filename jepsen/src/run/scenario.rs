@@ -165,7 +165,8 @@ pub struct Scenario {
     #[arg(long)]
     pub backup: bool,
     /// Also check that ports refuse bad certificates, that no other keyspace changes, that the files follow the
-    /// data, and that each zone can be lost if `what-if` says so. Holdfast only
+    /// data, that slow readers take no node over its memory limit, and that each zone can be lost if `what-if`
+    /// says so. Holdfast only
     #[arg(long, conflicts_with_all = ["exec", "incident"])]
     pub audit: bool,
     /// Extra conditions for a pass, separated by commas.

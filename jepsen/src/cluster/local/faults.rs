@@ -8,7 +8,7 @@ use super::LocalCluster;
 use crate::{
     cluster::{
         ClockFault, Cluster, Description, FaultError, Link, LinkFault, Node, SyncFault,
-        machine::failed,
+        machine::failed, peak_memory::PeakMemory,
     },
     history::NodeId,
 };
@@ -200,6 +200,10 @@ impl Cluster for LocalCluster {
     fn log_file(&self, node: NodeId) -> Option<PathBuf> {
         let known = self.machine.check(node).is_ok();
         known.then(|| self.machine.node_log(node))
+    }
+
+    fn read_peak_memory(&self) -> Vec<PeakMemory> {
+        self.machine.read_peak_memory()
     }
 
     async fn shut_down(&self) {

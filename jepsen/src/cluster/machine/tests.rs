@@ -101,3 +101,19 @@ async fn faults_that_do_not_reach_a_program_are_skipped() {
     machine.set_syncs(1, slow).unwrap();
     machine.set_clock(1, wrong).unwrap();
 }
+
+#[tokio::test]
+async fn the_peak_memory_of_a_killed_process_is_kept() {
+    let dir = tempfile::tempdir().unwrap();
+    let machine = machine(dir.path());
+    start(
+        &machine,
+        "x=$(printf %9000000s); x=; echo freed; kill -STOP $$",
+    );
+    until("it has freed", || machine.read_log(1).contains("freed")).await;
+    machine.kill(1).await.unwrap();
+    start(&machine, "exec sleep 1000");
+    let peaks = machine.read_peak_memory();
+    assert!(peaks[0].bytes > Some(8_000_000), "{peaks:?}");
+    assert!(peaks[1].bytes < peaks[0].bytes, "{peaks:?}");
+}

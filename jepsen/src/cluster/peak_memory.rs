@@ -1,0 +1,61 @@
+//! Keeps the peak memory of each process of a cluster, also after the process has ended.
+//!
+//! The kernel records a peak, so no spike falls between two readings. But that record ends with the process. So it is read
+//! before each kill or stop. A process that ends or restarts by itself counts up to the last reading.
+
+use std::{fs, path::PathBuf};
+
+use crate::history::NodeId;
+
+/// The most memory that one process has had, without mapped files such as its program.
+#[derive(Clone, Debug, Default)]
+pub struct PeakMemory {
+    /// The node that the process runs.
+    pub node: NodeId,
+    /// The process id.
+    pub process: u32,
+    /// Tells the program under test from an earlier release.
+    pub program: PathBuf,
+    /// `None` if the process was never read.
+    pub bytes: Option<u64>,
+    /// The most that mapped files have taken. The kernel can evict them, but they stay in its peak.
+    pub file_bytes: u64,
+}
+
+impl PeakMemory {
+    /// Reads the peak of the process, which must not have been reaped.
+    pub(super) fn read(&mut self) {
+        if let Ok(status) = fs::read_to_string(format!("/proc/{}/status", self.process)) {
+            self.note(&status);
+        }
+    }
+
+    fn note(&mut self, status: &str) {
+        let bytes_of = |field: &str| {
+            let value = status.lines().find_map(|line| line.strip_prefix(field))?;
+            let kib: u64 = value.split_whitespace().next()?.parse().ok()?;
+            Some(kib << 10)
+        };
+        // A process that is exiting has neither field.
+        if let (Some(peak), Some(files)) = (bytes_of("VmHWM:"), bytes_of("RssFile:")) {
+            self.file_bytes = self.file_bytes.max(files);
+            self.bytes = self.bytes.max(Some(peak.saturating_sub(self.file_bytes)));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn neither_evicted_files_nor_a_restart_change_the_peak() {
+        let mut peak = PeakMemory::default();
+        peak.note("State:\tZ (zombie)\n");
+        assert_eq!(peak.bytes, None);
+        for (highest, files) in [(100, 30), (100, 5), (40, 30)] {
+            peak.note(&format!("VmHWM:\t {highest} kB\nRssFile:\t {files} kB\n"));
+            assert_eq!(peak.bytes, Some(70 << 10));
+        }
+    }
+}
