@@ -94,6 +94,9 @@ pub const HTTP2_DRAIN_BYTES_MAX: usize = 16 * KIB as usize;
 /// Large reads (ranges and hashes) that run at a time. Each uses a thread and CPU. At the bound: wait in a queue until
 /// the client's deadline.
 pub const READS_WORKING_MAX: usize = 16;
+/// What the allocator keeps for a thread of large reads. Fewer reads run at a time if their threads would keep more than
+/// the budget for answers.
+pub const READ_THREAD_BYTES: usize = 2 * MIB as usize;
 /// Large reads that wait in the queue. At the bound: refused at once.
 pub const READS_FOR_A_PLACE_MAX: usize = 16 * 1024;
 /// Requests that wait for the memory of their answers. At the bound: refused at once.

@@ -17,6 +17,7 @@
 
 mod memory;
 mod paced;
+mod threads;
 mod walked;
 
 use std::{
@@ -35,7 +36,7 @@ use holdfast_store::state::{StateError, View};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Status;
 
-use self::memory::Memory;
+use self::{memory::Memory, threads::Threads};
 pub(crate) use self::{
     memory::{Held, Owner},
     paced::{Chunks, paced, send_instead},
@@ -87,6 +88,8 @@ pub(crate) fn refused(error: &ReadError<WalkError>) -> Status {
 pub struct LargeReads {
     large: Lane,
     trials: Lane,
+    /// One for each permit of the two lanes.
+    threads: Threads,
     memory: Arc<Memory>,
 }
 
@@ -121,7 +124,8 @@ impl LargeReads {
     /// Creates the limits of a node's reads.
     pub fn new(budgets: &MemoryBudgets) -> Self {
         let memory = Memory::new(budgets.read_answers, budgets.largest_answer);
-        Self::with(limits::READS_WORKING_MAX, memory)
+        let working_max = budgets.read_answers / limits::READ_THREAD_BYTES;
+        Self::with(working_max.clamp(1, limits::READS_WORKING_MAX), memory)
     }
 
     #[cfg(test)]
@@ -133,6 +137,7 @@ impl LargeReads {
         Self {
             large: Lane::new(working_max),
             trials: Lane::new(limits::READ_TRIALS_MAX),
+            threads: Threads::new(working_max + limits::READ_TRIALS_MAX),
             memory: Arc::new(memory),
         }
     }
@@ -213,7 +218,7 @@ impl LargeReads {
             };
             let reading = Reading::new(held, Some(caller.0.clone()), trial_records);
             let work = work.clone();
-            let attempt = tokio::task::spawn_blocking(move || {
+            let attempt = self.threads.spawn(move || {
                 // The permit is held while the thread runs, even after a cancellation.
                 let _place = place;
                 reading.attempt(&*work)
