@@ -26,7 +26,7 @@ use holdfast_keyspace::Keyspaces;
 use holdfast_proto::peer;
 
 use super::GrpcTransport;
-use crate::limits;
+use crate::{in_step, limits};
 
 /// Lists the groups that this node leads, as the answer to a peer's poll.
 pub(super) fn led_here(keyspaces: &Keyspaces) -> peer::LeadingResponse {
@@ -59,9 +59,11 @@ async fn look_here(keyspaces: &Keyspaces) {
 
 /// Polls one peer. Each peer has its own loop, so a silent peer does not delay the others.
 async fn follow_one(peer: NodeId, transport: &GrpcTransport, keyspaces: &Keyspaces) -> Option<()> {
-    let mut ticks = Ticks::every(limits::LEADERS_ASKED_EVERY);
+    let mut pause = tokio::time::sleep(Duration::ZERO);
     loop {
-        ticks.tick().await;
+        pause.await;
+        // The pause runs during the call, so a call that times out is repeated at once.
+        pause = in_step::next(limits::LEADERS_ASKED_EVERY);
         let asked = Instant::now();
         // The `reachability` module logs why a peer does not answer.
         let Ok(answer) = transport.leading(peer).await else {

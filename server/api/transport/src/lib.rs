@@ -33,6 +33,7 @@ mod forward;
 mod fuzz;
 mod heard;
 mod hello;
+mod in_step;
 mod integrity;
 mod joins;
 pub mod leader_poll;

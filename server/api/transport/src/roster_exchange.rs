@@ -29,7 +29,7 @@ use super::{
     GrpcTransport, Sender, applying::connect, client::within, evidence::Examiner,
     participation::Participation, trust::to_any_node,
 };
-use crate::limits;
+use crate::{in_step, limits};
 
 /// The client and server side of the periodic roster exchange between nodes.
 pub struct Gossip {
@@ -70,7 +70,7 @@ impl Gossip {
             let news = self.exchange_with(peer, version).await.ok();
             let news = news.filter(|_| self.relation_at(peer) == Relation::Member);
             let pause = if news.is_some() && self.participation.cluster_serves() {
-                holdfast_host::ticks::next(limits::GOSSIP_INTERVAL)
+                in_step::next(limits::GOSSIP_INTERVAL)
             } else {
                 tokio::time::sleep(limits::GOSSIP_RETRY_INTERVAL)
             };

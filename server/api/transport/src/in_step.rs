@@ -1,0 +1,31 @@
+//! Times the periodic calls between all pairs of nodes, so that a node answers many peers in one wake-up.
+//!
+//! The calls start at multiples of their period on the wall clock. Only the cost depends on that clock: however wrong
+//! it is, and however it jumps, no wait is longer than the period.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use tokio::time::{Sleep, sleep};
+
+/// Waits until the next call with this period is due.
+pub(super) fn next(period: Duration) -> Sleep {
+    sleep(wait_at(UNIX_EPOCH.elapsed().unwrap_or_default(), period))
+}
+
+fn wait_at(wall_clock: Duration, period: Duration) -> Duration {
+    let passed_ns = wall_clock.as_nanos() % period.as_nanos();
+    period - Duration::from_nanos(passed_ns as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waits_that_start_in_one_period_end_together() {
+        let (start, period) = (Duration::from_secs(1 << 31), Duration::from_millis(500));
+        for passed in [0, 1, 250_000, 499_999].map(Duration::from_micros) {
+            assert_eq!(passed + wait_at(start + passed, period), period);
+        }
+    }
+}
