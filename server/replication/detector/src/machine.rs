@@ -174,11 +174,13 @@ impl Machine {
 
     /// Records that a dialed connection is established.
     pub fn connected(&mut self, id: ConnectionId, now: Time) {
+        let message = self.message(Kind::Beat, now);
         if let Some(peer) = self.peer_of(id) {
             peer.connected(id, now);
-            let peer = peer.id;
             // Send a heartbeat at once, so that the new connection is confirmed soon.
-            self.beat(peer, id, now);
+            let connection = peer.connections().find(|it| it.id == id);
+            let action = connection.map(|it| beat(it, &message));
+            self.actions.extend(action);
         }
     }
 
@@ -300,21 +302,13 @@ impl Machine {
     fn send(&mut self, changed: bool, now: Time) {
         let may_join = self.peers.values().any(Peer::is_near_and_awaits_answer);
         let beats = self.rhythm.beats(may_join, now);
-        let ids: Vec<NodeId> = self.peers.keys().copied().collect();
-        for id in ids {
-            let Some(peer) = self.peers.get_mut(&id) else {
-                continue;
-            };
-            let mut to: Vec<_> = peer
-                .connections()
-                .filter(|connection| connection.owes_answer || changed)
-                .map(|connection| connection.id)
-                .collect();
+        let message = self.message(Kind::Beat, now);
+        for peer in self.peers.values_mut() {
+            let owed = peer.connections().filter(|it| it.owes_answer || changed);
+            self.actions.extend(owed.map(|it| beat(it, &message)));
             if beats && !changed {
-                to.extend(peer.dialed().map(|connection| connection.id));
-            }
-            for connection in to {
-                self.beat(id, connection, now);
+                self.actions
+                    .extend(peer.dialed().map(|it| beat(it, &message)));
             }
         }
     }
@@ -339,25 +333,6 @@ impl Machine {
             }));
         }
         self.actions.append(&mut messages);
-    }
-
-    fn beat(&mut self, peer: NodeId, on: ConnectionId, now: Time) {
-        let mut message = self.message(Kind::Beat, now);
-        let peer = self.peers.get_mut(&peer);
-        let connection = peer.and_then(|peer| peer.connections().find(|open| open.id == on));
-        let Some(connection) = connection else {
-            return;
-        };
-        connection.owes_answer = false;
-        connection.sent_at = Some(now);
-        if let Some((sent_at, came_at)) = connection.heard {
-            message.echo = Some(sent_at);
-            message.held = came_at.map(|came_at| now.since(came_at));
-        }
-        self.actions.push(Action::Send {
-            connection: on,
-            message,
-        });
     }
 
     fn message(&self, kind: Kind, now: Time) -> Message {
@@ -441,6 +416,21 @@ impl Machine {
             };
             (peer.id, measured)
         })
+    }
+}
+
+/// Returns the action that sends `message` with the echo of `connection`, and records it as sent.
+fn beat(connection: &mut Connection, message: &Message) -> Action {
+    let mut message = message.clone();
+    connection.owes_answer = false;
+    connection.sent_at = Some(message.sent_at);
+    if let Some((sent_at, came_at)) = connection.heard {
+        message.echo = Some(sent_at);
+        message.held = came_at.map(|came_at| message.sent_at.since(came_at));
+    }
+    Action::Send {
+        connection: connection.id,
+        message,
     }
 }
 
