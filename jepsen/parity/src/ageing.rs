@@ -58,6 +58,8 @@ enum Case {
     Leases,
     /// Empty clusters of 3 and of 15 nodes
     Idle,
+    /// The CPU of these clusters, with both servers side by side: the median of nine rounds of a quarter of the window
+    IdleCpu,
 }
 
 impl Case {
@@ -70,17 +72,19 @@ impl Case {
             Case::DeletedValues => 40,
             Case::Count => 300,
             Case::Keyspaces => 100,
-            Case::Idle => return [3, 15],
+            Case::Idle | Case::IdleCpu => return [3, 15],
         };
         [1, 10].map(|factor| factor * n.div_ceil(smaller))
     }
 
-    /// Returns whether the case mostly waits, and measures no time. Its nodes then run side by side.
-    fn is_patient(self) -> bool {
-        matches!(
-            self,
-            Case::FewWrites | Case::Leases | Case::DeletedValues | Case::Compaction
-        )
+    /// Returns how many of the case's four runs go side by side. Only runs that mostly wait, and measure no time, can.
+    fn runs_at_once(self) -> usize {
+        match self {
+            Case::FewWrites | Case::Leases | Case::DeletedValues | Case::Compaction => 4,
+            // The large clusters would disturb the small ones.
+            Case::IdleCpu => 2,
+            _ => 1,
+        }
     }
 
     async fn measure(self, program: &Program, n: usize, window: Duration) -> Result<Figures> {
@@ -96,6 +100,7 @@ impl Case {
             Case::Keyspaces => idle::keyspaces(&start().await?, n, window).await,
             Case::Leases => idle::leases(&start().await?, n, window).await,
             Case::Idle => idle::cluster(program, n, window / 4).await,
+            Case::IdleCpu => idle::cluster_cpu(program, n, window / 4).await,
         }
     }
 }
@@ -115,17 +120,13 @@ pub async fn run(options: &Options) -> Result<()> {
             (&holdfast, large),
             (&etcd, large),
         ];
-        let runs = runs.map(async |(program, n)| {
+        let run = async |&(program, n): &(&Program, usize)| {
             let figures = case.measure(program, n, options.window).await;
             figures.with_context(|| format!("{} at {n}, {}", name.get_name(), program.version))
-        });
+        };
         let mut columns = Vec::new();
-        if case.is_patient() {
-            columns = try_join_all(runs).await?;
-        } else {
-            for run in runs {
-                columns.push(run.await?);
-            }
+        for together in runs.chunks(case.runs_at_once()) {
+            columns.extend(try_join_all(together.iter().map(&run)).await?);
         }
         let title = format!(
             "`{}`: {}, {}",

@@ -19,6 +19,7 @@ use crate::{
 };
 
 const CONCURRENT_GRANTS: usize = 256;
+const CPU_ROUNDS: usize = 9;
 /// Time for a new cluster to elect its leaders and to place its replicas.
 const START_WAIT: Duration = Duration::from_secs(12);
 
@@ -97,4 +98,18 @@ pub async fn cluster(program: &Program, nodes: usize, window: Duration) -> Resul
             usage::largest(&cluster, usage::memory_bytes)? / MEBIBYTE,
         ),
     ])
+}
+
+/// Unlike [`cluster`], this can run beside the other server, so that a change of the machine's speed hits both.
+pub async fn cluster_cpu(program: &Program, nodes: usize, round: Duration) -> Result<Figures> {
+    let cluster = Cluster::start(program, nodes, Purpose::Measurement).await?;
+    sleep(START_WAIT).await;
+    let mut percents = Vec::new();
+    for _ in 0..CPU_ROUNDS {
+        let before = usage::cpu_seconds_of(&cluster.nodes)?;
+        sleep(round).await;
+        let cpu_seconds = usage::cpu_seconds_of(&cluster.nodes)? - before;
+        percents.push(100.0 * cpu_seconds / round.as_secs_f64());
+    }
+    Ok(vec![("CPU of all nodes, % of a core", median(percents))])
 }
