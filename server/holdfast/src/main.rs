@@ -16,6 +16,7 @@ use init::{InitArgs, InitError};
 use proxy::ProxyArgs;
 use stop::StopWatch;
 
+mod allocator;
 mod cli;
 mod hangup;
 mod init;
@@ -148,6 +149,7 @@ fn start(source: &Source, check: bool) -> ExitCode {
         }
         return print(config.to_toml().as_bytes());
     }
+    allocator::fit(config.limits.memory_bytes);
     if let Some(commit) = cli::commit() {
         holdfast_server::build::COMMIT.get_or_init(|| commit);
     }
