@@ -30,7 +30,7 @@ const MIB: u64 = 1024 * KIB;
 
 /// The writes in flight that the keyspaces led by one node share, while several keyspaces are written. A quiet keyspace
 /// waits for about this much work. A smaller budget would cost a busy one its batches. At the bound: wait.
-pub const WRITE_BUDGET_BYTES_MAX: u64 = 256 * KIB;
+pub const WRITE_BUDGET_BYTES_MAX: u64 = 128 * KIB;
 
 // ---- connections and open files -----------------------------------------------------------------
 

@@ -1,13 +1,13 @@
-//! Keyspaces share the budget of writes in flight. The tests count the writes that wait on the leader.
+//! Keyspaces share a node fairly. The tests count the writes and the reads that wait.
 
 use futures_util::future::try_join_all;
-use holdfast_client::proto::v1::KeyspaceSettings;
+use holdfast_client::proto::{etcdserverpb::request_op::Request, v1::KeyspaceSettings};
 use holdfast_testing::wait::holds_in;
 
 use crate::{
     harness::{Cluster, PATIENCE, run, until},
     integrity::metric,
-    protocol::requests::{in_keyspace, put_request},
+    protocol::requests::{get_request, in_keyspace, put_request, txn_request},
 };
 
 const BURST_WRITES: u64 = 24;
@@ -73,6 +73,33 @@ fn writes_wait_only_beside_a_keyspace_that_is_written() {
         for through in [1, 3] {
             until_waiting(&cluster, through, |waiting| waiting > 0).await;
         }
+    });
+}
+
+#[test]
+fn large_reads_wait_only_beside_a_keyspace_that_is_written() {
+    run(async |rng| {
+        let cluster = Cluster::start_with(rng, |config| config.node.worker_threads = 1).await;
+        create_keyspaces(&cluster).await;
+        let node = cluster.node(1);
+        let put = in_keyspace("busy", put_request("key", vec![7; 1 << 20]));
+        node.kv().put(put).await.unwrap();
+        // By its bytes alone, this answer costs more than a keyspace may use in advance.
+        let gets = vec![Request::RequestRange(get_request("key")); 24];
+        let read_and_count = async || {
+            let mut kv = node.kv().max_decoding_message_size(usize::MAX);
+            let answer = kv.txn(in_keyspace("busy", txn_request(gets.clone()))).await;
+            assert_eq!(answer.unwrap().get_ref().responses.len(), gets.len());
+            metric(node, r#"holdfast_keyspace_reads_delayed{keyspace="busy"}"#).await as u64
+        };
+        assert_eq!(read_and_count().await, 0);
+        until("a read that waits", PATIENCE, async || {
+            let put = in_keyspace("quiet", put_request("key", ""));
+            node.kv().put(put).await.unwrap();
+            let delayed = read_and_count().await;
+            holds_in(delayed > 0, delayed)
+        })
+        .await;
     });
 }
 

@@ -1,5 +1,7 @@
 //! No answer takes a node over its limit of memory. The tests count answers and bytes, not time.
 
+mod small_requests;
+
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
@@ -206,6 +208,13 @@ mod slow {
                 let puts = (first..first + 10).map(put).map(Request::RequestPut);
                 succeeds(node.kv().txn(txn_request(puts))).await;
             }
+            // sled would load these with all their neighbours, if they were in its pages.
+            fill(node, 100).await;
+            let get = async |number: u8| {
+                let answer = succeeds(node.kv().range(get_request(format!("k{number}")))).await;
+                assert!(answer.kvs[0].value == vec![number; VALUE_BYTES]);
+            };
+            futures_util::future::join_all((0..100).step_by(5).map(get)).await;
             assert_within_limit(node);
         });
     }

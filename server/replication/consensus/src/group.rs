@@ -36,6 +36,7 @@ mod quota;
 mod read;
 mod read_batcher;
 mod read_confirmation;
+mod read_share;
 mod reconfigure;
 mod retry_ids;
 mod staleness;
@@ -184,6 +185,7 @@ pub struct Group {
     admission: Arc<Admission>,
     /// Set when the group is added to the node's [`WriteBudget`].
     write_share: std::sync::OnceLock<write_budget::WriteShare>,
+    read_debt: parking_lot::Mutex<read_share::ReadDebt>,
     quota: Quota,
     own_retry_ids: RetryIds,
     /// The last term whose leader could not bind a command to its term, because it runs an older version.
@@ -211,7 +213,7 @@ crate::thread_safe! {
         keyspace, node_id, raft, log, transport, suspicions, elector, writes, raising, admission,
         quota, leases, read_confirmation, index_batcher, read_batcher, confirmation, freshness, leader_silence_max,
         proof_age_max, uses_reserve, collected, watch_hub, degraded, renamed, own_retry_ids,
-        old_leader_term, copies, write_share
+        old_leader_term, copies, write_share, read_debt
     }
 }
 
@@ -270,6 +272,7 @@ impl Group {
                 raising,
                 admission,
                 write_share: Default::default(),
+                read_debt: Default::default(),
                 quota: Quota::default(),
                 leases: leases::Leases::default(),
                 read_confirmation,

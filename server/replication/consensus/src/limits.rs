@@ -123,7 +123,7 @@ pub const KEY_SCAN_PAUSE: Duration = Duration::from_millis(20);
 /// What each write costs in the budget besides its size. A small write takes about as much work as this many bytes.
 pub const WRITE_OVERHEAD_BYTES: u64 = 4 * KIB;
 /// What each operation of a transaction adds to that.
-pub const OPERATION_OVERHEAD_BYTES: u64 = KIB / 2;
+pub const OPERATION_OVERHEAD_BYTES: u64 = 3 * KIB / 2;
 /// Smallest share of a keyspace, so that its small writes can still share entries. At the bound: the budget is exceeded.
 pub const WRITE_SHARE_BYTES_MIN: u64 = 8 * WRITE_OVERHEAD_BYTES;
 /// Longest wait of a write for its keyspace's share. At the bound: it is appended all the same. It may be fixed, because
@@ -131,12 +131,30 @@ pub const WRITE_SHARE_BYTES_MIN: u64 = 8 * WRITE_OVERHEAD_BYTES;
 pub const WRITE_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Longest time that the work on one budget of writes is expected to take. More time counts as a wait for disks.
 pub const WRITE_BUDGET_WORK_MAX: Duration = Duration::from_millis(20);
+/// Up to this time of a commit, distance and disks earn no wider window. The share then allows thousands of writes a
+/// second, and measured times are mostly waits for the CPU.
+pub const FAST_COMMIT_MAX: Duration = Duration::from_millis(8);
 /// Shortest interval between two divisions of the budget. Each division visits all groups of the node.
 pub const WRITE_BUDGET_DIVIDED_EVERY: Duration = Duration::from_millis(100);
 /// How long a keyspace limits the others after a change of its keys was seen.
 pub const NEIGHBOUR_ACTIVE_FOR: Duration = Duration::from_secs(3);
 /// The shortest sync in a period of this length counts as the speed of the disks.
 pub const DISK_TIME_PERIOD: Duration = Duration::from_secs(1);
+
+// ---- the share of large reads -------------------------------------------------------------------
+
+/// Beside a neighbour, a keyspace's large reads get the time of the node's workers divided by this number. At the bound:
+/// their answers wait.
+pub const READ_CPU_FRACTION: u32 = 4;
+/// CPU time up to which a read is small, and does not count.
+pub const SMALL_READ_CPU_MAX: Duration = Duration::from_micros(300);
+/// What it takes to encode and send an answer, for each byte of its memory.
+pub const SENDING_NANOS_PER_BYTE: u64 = 1;
+/// How far large reads may use their share in advance, so that an occasional list never waits.
+pub const READ_BURST: Duration = Duration::from_millis(100);
+/// Longest wait of an answer for its keyspace's share. At the bound: the rest is forgiven. It may be fixed, because the
+/// timeouts of clients are.
+pub const READ_WAIT_MAX: Duration = Duration::from_secs(1);
 
 // ---- replication and snapshots ------------------------------------------------------------------
 
@@ -153,6 +171,8 @@ pub const APPEND_SILENCES_WITH_PROGRESS_MAX: u32 = 8;
 pub const COMMIT_LINGER_MAX: Duration = Duration::from_millis(2);
 /// Commits wait only after this many in a row were followed by entries within [`COMMIT_LINGER_MAX`].
 pub const COMMIT_LINGER_STREAK_MIN: u32 = 16;
+/// Longest streak that is counted. So once a steady writer has slowed down, at most three commits wait without success.
+pub const COMMIT_LINGER_STREAK_MAX: u32 = 3 * COMMIT_LINGER_STREAK_MIN;
 /// First pause before an unreachable peer is tried again. Each further pause doubles.
 pub const PEER_RETRY_MIN: Duration = Duration::from_millis(40);
 /// Longest pause before an unreachable peer is tried again. A peer that returns is found within it.

@@ -13,6 +13,7 @@ use std::{sync::Arc, time::Duration};
 
 use holdfast_access::UsesKeys;
 use holdfast_consensus::group::{Group, Proposed};
+use holdfast_host::cpu_time;
 use holdfast_mvcc as mvcc;
 use holdfast_mvcc::{ReadError, Revisions, validate};
 use holdfast_planted::planted;
@@ -99,7 +100,10 @@ impl KvService {
         }
         match answer.result {
             Some(Outcome::Error(error)) => Err(status::answered(&error)),
-            Some(outcome) => Ok((outcome, term, held)),
+            Some(outcome) => {
+                large_writes::charge_whole(&mut held, &outcome, has_retry_id)?;
+                Ok((outcome, term, held))
+            }
             None => Err(Status::internal("holdfast: the command has no answer")),
         }
     }
@@ -151,23 +155,32 @@ impl KvService {
         if shape.is_small() {
             let work = |reading: &Reading| read_small(&group, reading, &request, &read);
             let (answer, held) = LargeReads::run_here(held, work).await?;
+            group
+                .pay_for_read(Duration::ZERO, held.bytes(), &mut Duration::default())
+                .await;
             beside.held = Some(held);
             return Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside));
         }
+        let payer = group.clone();
         let done = self.reads.run_holding(held, move |reading| {
             let snapshots_installed = group.raft().shared().snapshots_installed();
             let (published, view, pin) = group.read_pinned();
-            let answer = read(&reading.of(&view), published.revisions, &request);
+            let (answer, walk) =
+                cpu_time::measure(|| read(&reading.of(&view), published.revisions, &request));
             let pinned = Pinned {
                 group: Arc::downgrade(&group),
                 owner: reading.owner(),
                 pin,
                 snapshots_installed,
+                waited: Duration::ZERO,
             };
-            (answer, pinned)
+            (answer, walk, pinned)
         });
         // Boxed, so that the future of a small read stays small.
-        let ((answer, pinned), held) = Box::pin(done).await?;
+        let ((answer, walk, mut pinned), held) = Box::pin(done).await?;
+        payer
+            .pay_for_read(walk, held.bytes(), &mut pinned.waited)
+            .await;
         beside.held = Some(held);
         beside.pinned = Some(Box::new(pinned));
         Ok((answer.map_err(|e| large_reads::refused(&e))?, term, beside))

@@ -29,7 +29,10 @@ use holdfast_proto::{
     etcdserverpb::{RequestOp, TxnRequest, request_op::Request},
 };
 use parking_lot::Mutex;
-use tokio::{sync::oneshot, time::timeout};
+use tokio::{
+    sync::oneshot,
+    time::{sleep, timeout},
+};
 
 use self::window::{Commit, Ticket, Window, fair_share};
 use super::Group;
@@ -74,7 +77,10 @@ impl WriteBudget {
             round_trip: Mutex::default(),
         });
         let mut tenants = self.tenants.lock();
-        tenants.all.retain(|it| it.group.strong_count() > 0);
+        // Only before the list grows, so that adding a group does not visit all others.
+        if tenants.all.len() == tenants.all.capacity() {
+            tenants.all.retain(|it| it.group.strong_count() > 0);
+        }
         tenants.all.push(Tenant {
             group: Arc::downgrade(group),
             revision: revision(group),
@@ -82,7 +88,7 @@ impl WriteBudget {
         });
     }
 
-    /// Gives each group its share, unless that was done just now. Concurrent writes call this, so it needs no timer.
+    /// Gives each group its share, unless that was done just now. Writes and reads call this, so it needs no timer.
     fn divide(&self, now: Instant) {
         let Some(mut tenants) = self.tenants.try_lock() else {
             return;
@@ -156,6 +162,12 @@ impl WriteShare {
         *self.round_trip.lock() = round_trip;
     }
 
+    /// Returns whether another keyspace of this node has changed lately.
+    pub(super) fn has_neighbour(&self) -> bool {
+        self.budget.divide(Instant::now());
+        self.window.lock().is_limited()
+    }
+
     /// Waits until a write of this [`cost`] may be appended.
     pub(super) async fn turn(&self, cost: u64) -> Turn<'_> {
         let (now, mut admitted) = (Instant::now(), None);
@@ -175,6 +187,10 @@ impl WriteShare {
         if let Some(admitted) = admitted {
             if timeout(limits::WRITE_WAIT_MAX, admitted).await.is_err() {
                 self.window.lock().force(ticket);
+            }
+            let rest = self.window.lock().rest(Instant::now());
+            if !rest.is_zero() {
+                sleep(rest).await;
             }
             turn.began = Instant::now();
         }

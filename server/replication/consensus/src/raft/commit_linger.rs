@@ -5,8 +5,8 @@
 //! commit index or a later one, so it can replace such a request.
 //!
 //! Watches and reads on the follower need the commit. So it waits only after many commits in a row were soon followed
-//! by entries, and only until one wait runs out. The follower's own writes never wait: the leader's answer tells it of
-//! their commit.
+//! by entries, and each wait that runs out cancels as many. The follower's own writes never wait: the leader's answer
+//! tells it of their commit.
 
 use std::pin::Pin;
 
@@ -38,7 +38,7 @@ struct Linger<S, T> {
     is_only_commit: fn(&T) -> bool,
     /// When the last request was sent, if it carried only a commit.
     sent_alone_at: Option<Instant>,
-    /// The number of commits in a row that were soon followed by entries.
+    /// The number of recent commits that were soon followed by entries, less those that failed waits have cancelled.
     streak: u32,
     /// Moving one timer ahead is cheaper than starting a new one for each commit.
     timer: Pin<Box<Sleep>>,
@@ -68,11 +68,12 @@ impl<S: Stream<Item = T> + Unpin, T> Linger<S, T> {
                     None => break,
                 },
                 () = &mut self.timer => {
-                    self.streak = 0;
-                    break;
+                    self.streak -= limits::COMMIT_LINGER_STREAK_MIN;
+                    return Some(request);
                 }
             }
         }
+        self.streak = limits::COMMIT_LINGER_STREAK_MAX.min(self.streak + 1);
         Some(request)
     }
 }
@@ -122,6 +123,13 @@ mod tests {
         let streak = "e1".repeat(STREAK);
         let script = format!("{streak}e23.e4e5e");
         assert_eq!(sent(&script).await, streak + "e..3...e4e5e");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_long_streak_outlasts_two_pauses_but_not_three() {
+        let script = "e1".repeat(10 * STREAK) + "e2.e3e4.e5.e6e";
+        let streak = "e1".repeat(STREAK) + &"e".repeat(9 * STREAK);
+        assert_eq!(sent(&script).await, streak + "e..2...ee..4...e..5...e6e");
     }
 
     #[tokio::test(start_paused = true)]

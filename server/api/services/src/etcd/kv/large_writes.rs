@@ -91,6 +91,24 @@ pub(super) async fn rehearse(
     }
 }
 
+/// Charges an answer that has arrived whole. Only the retry table and older leaders give a long one.
+///
+/// Waiting would free no memory. So an answer that does not fit is dropped if its client can ask for it again, and is
+/// sent otherwise.
+pub(super) fn charge_whole(
+    held: &mut Held,
+    outcome: &Outcome,
+    has_retry_id: bool,
+) -> Result<(), Status> {
+    let bytes = outcome.encoded_len();
+    // The answer exists twice: decoded and encoded.
+    let fits = held.resize(2 * bytes.saturating_sub(mvcc::SHORT_ANSWER_BYTES_MAX));
+    if !fits && has_retry_id && bytes <= mvcc::ANSWER_BYTES_MAX {
+        return Err(status::group(&GroupError::TimedOut));
+    }
+    Ok(())
+}
+
 /// Reads the answer to a write that has taken effect. So no error may say that nothing has changed.
 pub(super) async fn read_answer(
     reads: &LargeReads,

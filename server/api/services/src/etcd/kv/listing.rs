@@ -14,7 +14,10 @@
 //!   compaction past the revision ends the response with etcd's error.
 //! - Any order but ascending keys needs the whole range at once. `large_reads.rs` bounds that memory.
 
-use std::sync::{Arc, Weak};
+use std::{
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use bytes::{BufMut, Bytes};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
@@ -22,6 +25,7 @@ use holdfast_consensus::{
     group::{Group, GroupError},
     raft::Pin,
 };
+use holdfast_host::cpu_time;
 use holdfast_mvcc::{Listing, ReadError, Revisions, validate};
 use holdfast_proto::{
     etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader},
@@ -48,6 +52,8 @@ pub(super) struct Pinned {
     pub(super) pin: Pin,
     /// The number of Raft snapshots that the replica had installed before the read began.
     pub(super) snapshots_installed: u64,
+    /// How long the call has waited for its keyspace's share.
+    pub(super) waited: Duration,
 }
 
 /// Reads the remaining chunks of a large range response.
@@ -62,6 +68,7 @@ struct Cursor {
     /// Dropping this sender ends the task that owns the pin.
     _unpin: oneshot::Sender<()>,
     snapshots_installed: u64,
+    waited: Duration,
 }
 
 impl Cursor {
@@ -82,6 +89,7 @@ impl Cursor {
             pin: Arc::downgrade(&pin),
             _unpin: unpin,
             snapshots_installed: pinned.snapshots_installed,
+            waited: pinned.waited,
         };
         holdfast_host::task::spawn(async move {
             let _ = tokio::time::timeout(limits::LISTING_PIN_MAX, ended).await;
@@ -105,8 +113,8 @@ impl Cursor {
         let stopped = || status::group(&GroupError::Stopped("it ended during a read".into()));
         let group = self.group.upgrade().ok_or_else(stopped)?;
         let (pin, installed) = (self.pin.clone(), self.snapshots_installed);
-        let start = self.listing.clone();
-        let read = Arc::new(move |reading: &Reading| {
+        let (start, payer) = (self.listing.clone(), group.clone());
+        let read = move |reading: &Reading| {
             let (mut listing, pin) = (start.clone(), pin.upgrade());
             let (published, view, _pin) = group.read_pinned();
             let is_pinned =
@@ -119,9 +127,13 @@ impl Cursor {
             };
             drop(pin);
             chunk.map(|kvs| (kvs, listing))
-        });
+        };
+        let timed = Arc::new(move |reading: &Reading| cpu_time::measure(|| read(reading)));
         let held = self.reads.nothing(self.owner.clone());
-        let (chunk, held) = self.reads.run_on_thread(held, false, read).await?;
+        let ((chunk, walk), held) = self.reads.run_on_thread(held, false, timed).await?;
+        payer
+            .pay_for_read(walk, held.bytes(), &mut self.waited)
+            .await;
         let (kvs, listing) = chunk.map_err(|error| large_reads::refused(&error))?;
         self.unsent.hold(held);
         self.listing = listing;

@@ -34,6 +34,7 @@ struct Replica {
     applied: u64,
     pending: usize,
     waiting: usize,
+    reads_delayed: u64,
     revision: i64,
     compact_revision: i64,
     /// The replica's size. `None` if the store cannot be read.
@@ -67,6 +68,7 @@ impl Replica {
             applied: published.index.unwrap_or(0),
             pending: group.proposals_in_flight(),
             waiting: group.writes_waiting(),
+            reads_delayed: group.reads_delayed(),
             revision: published.revisions.current,
             compact_revision: published.revisions.compact.max(0),
             bytes: shared.store().size_bytes().ok(),
@@ -136,6 +138,12 @@ const GAUGES: &[Gauge] = &[
         &[],
         "Writes that wait on the leader, because the keyspace uses all its fair share.",
         |r| Some(r.waiting as f64),
+    ),
+    (
+        "reads_delayed",
+        &[],
+        "Large reads that have waited for the keyspace's fair share since the replica started.",
+        |r| Some(r.reads_delayed as f64),
     ),
     (
         "revision",

@@ -3,6 +3,9 @@
 //! The window is the keyspace's share of the budget, plus an extra. Writes that cross a long link or wait for a slow
 //! sync delay no other keyspace, and the extra makes room for them. It grows while commits take no longer than
 //! distance and disks explain, and shrinks otherwise.
+//!
+//! A write that is larger than the window cannot be split. So the writes that waited behind it rest for as long as its
+//! work took, which leaves half of the time to the other keyspaces.
 
 #[cfg(test)]
 mod tests;
@@ -61,6 +64,7 @@ pub(super) struct Window<Waker> {
     queue: BTreeMap<Ticket, Waker>,
     tickets: u64,
     disks: DiskTime,
+    rests_until: Instant,
 }
 
 impl<Waker> Window<Waker> {
@@ -74,6 +78,7 @@ impl<Waker> Window<Waker> {
             queue: BTreeMap::new(),
             tickets: 0,
             disks: DiskTime::new(Duration::MAX, now),
+            rests_until: now,
         }
     }
 
@@ -83,6 +88,15 @@ impl<Waker> Window<Waker> {
 
     pub(super) fn waiting(&self) -> usize {
         self.queue.len()
+    }
+
+    pub(super) fn is_limited(&self) -> bool {
+        self.share.is_some()
+    }
+
+    /// Returns how long a write that has just left the queue must rest before it is appended.
+    pub(super) fn rest(&self, now: Instant) -> Duration {
+        self.rests_until.saturating_duration_since(now)
     }
 
     pub(super) fn set_share(&mut self, share: Option<u64>) {
@@ -120,7 +134,7 @@ impl<Waker> Window<Waker> {
         self.admit(None);
     }
 
-    /// Adapts the extra to the commit of a write that has not left yet.
+    /// Adapts the extra and the rest to the commit of a write that has not left yet.
     pub(super) fn measure(&mut self, Ticket { cost, .. }: Ticket, commit: Commit, now: Instant) {
         // Followers report only very slow disks. Others show as time that neither distance nor work explains.
         let work = limits::WRITE_BUDGET_WORK_MAX * (1 + cost / self.budget) as u32;
@@ -129,9 +143,14 @@ impl<Waker> Window<Waker> {
         self.disks
             .record(commit.sync.max(unexplained), is_loaded, now);
 
+        if self.share.is_some_and(|share| cost > share + self.extra) {
+            let waited = commit.round_trip + self.disks.unloaded;
+            self.rests_until = now + commit.took.saturating_sub(waited).min(work);
+        }
+
         // A write needs one round trip, and waits for the running sync and for its own. One more of each is allowed.
         let target = 2 * commit.round_trip + 3 * self.disks.unloaded;
-        if commit.took > target {
+        if commit.took > target || target <= limits::FAST_COMMIT_MAX {
             self.extra = self.extra.saturating_sub(cost / 4);
         } else if self.extra >= self.demand {
             // The extra is not in use, so this commit does not show that more would be harmless.

@@ -151,7 +151,7 @@ impl Held {
         }
     }
 
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         let (Charge::Inside(bytes) | Charge::Outside(bytes)) = self.charge;
         bytes
     }

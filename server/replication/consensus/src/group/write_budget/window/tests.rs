@@ -91,6 +91,7 @@ fn play(path: Path, (writers, bytes): (usize, u64), share: Option<u64>) -> Outco
             outcome = Outcome::default();
         }
         for ticket in waiting.drain(..waiting.len() - window.waiting()) {
+            let now = now + window.rest(now);
             free_at = free_at.max(now) + Duration::from_nanos(NANOS_PER_BYTE * ticket.cost);
             outcome.queue_max = outcome.queue_max.max(free_at - now);
             let disk = ms(path.sync_ms * u64::from(now > start + ms(1_000)));
@@ -138,6 +139,15 @@ fn a_busy_keyspace_keeps_the_shared_queue_short_unless_it_is_alone() {
     }
 }
 
+#[test]
+fn only_writes_that_exceed_the_share_leave_the_queue_empty_half_of_the_time() {
+    for (load, expected) in LOADS.into_iter().zip([1.0, 1.0, 0.5]) {
+        let [alone, beside] = [None, Some(BUDGET)].map(|share| play(Path::default(), load, share));
+        let ratio = beside.commits as f64 / alone.commits as f64;
+        assert!((ratio - expected).abs() < 0.05, "{load:?}: {ratio}");
+    }
+}
+
 fn assert_keeps_half_its_rate(path: Path, load: (usize, u64)) {
     let [alone, beside] = [None, Some(BUDGET)].map(|share| play(path, load, share));
     let case = format!("{path:?}, {load:?}: {alone:?}, {beside:?}");
@@ -156,6 +166,25 @@ fn far_peers_and_slow_disks_widen_the_window() {
             assert_keeps_half_its_rate(path, load);
         }
     }
+}
+
+#[test]
+fn near_peers_and_fast_disks_do_not_widen_the_window() {
+    let now = Instant::now();
+    let mut window = Window::new(BUDGET, now);
+    window.set_share(Some(BUDGET));
+    let tickets = [(); 2].map(|()| window.enter(BUDGET, || ()));
+    let [round_trip, sync, took] = [1, 2, 3].map(Duration::from_millis);
+    window.measure(
+        tickets[0],
+        Commit {
+            took,
+            round_trip,
+            sync,
+        },
+        now,
+    );
+    assert_eq!(window.extra, 0);
 }
 
 /// The work on a write of 1 MB hides such a disk.
