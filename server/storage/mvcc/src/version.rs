@@ -312,17 +312,17 @@ mod tests {
         };
         let inside = |request| {
             let inner = txn(request);
-            has_ranges(&Op::Txn(txn(Request::RequestTxn(inner))))
+            can_outgrow_request(&Op::Txn(txn(Request::RequestTxn(inner))))
         };
         let range = |range_end: &'static str| RangeRequest {
             key: "a".into(),
             range_end: range_end.into(),
             ..Default::default()
         };
-        assert!(has_ranges(&Op::DeleteRange(delete(true, "z"))));
+        assert!(can_outgrow_request(&Op::DeleteRange(delete(true, "z"))));
         assert!(inside(Request::RequestDeleteRange(delete(true, "z"))));
         assert!(inside(Request::RequestRange(range("z"))));
-        assert!(has_ranges(&Op::DeleteRange(delete(false, "z"))));
+        assert!(can_outgrow_request(&Op::DeleteRange(delete(false, "z"))));
         assert!(!inside(Request::RequestDeleteRange(delete(true, ""))));
         assert!(!inside(Request::RequestRange(range(""))));
         assert!(!inside(Request::RequestPut(PutRequest::default())));
