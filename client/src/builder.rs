@@ -300,6 +300,7 @@ impl ClientBuilder {
 
     /// Creates a [`Relay`] for the calls of other clients, without waiting for the cluster. Must be called within a tokio
     /// runtime. The user, the keyspace and the timeout come with each call, so those settings have no effect.
+    #[doc(hidden)]
     pub fn relay(mut self) -> Result<Relay> {
         self.transport.login = None;
         // A caller that does not read its large response must not use up the window of the other callers.

@@ -37,6 +37,7 @@ use crate::{
     endpoint::{Endpoint, EndpointStatus, ServerKind, Transport},
     error::Error,
     peak::Peak,
+    verdict::is_hang_up,
 };
 
 pub(crate) struct Settings {
@@ -152,6 +153,17 @@ impl Cluster {
 
     pub(crate) fn last_failure(&self) -> Option<Error> {
         self.last_failure.lock().clone()
+    }
+
+    /// Adds a hint to the error of an attempt, if the endpoint behaved like a TLS port that gets plain text.
+    pub(crate) fn hint_at_tls(&self, error: Error, status: &tonic::Status) -> Error {
+        // Once a node has answered without TLS, a crash is the likelier cause.
+        let has_answered = self.kind() != ServerKind::Unknown;
+        if has_answered || self.transport().dialer.is_secure() || !is_hang_up(status) {
+            return error;
+        }
+        let hint = "the endpoint may require TLS, but this client connects without it";
+        error.with_cause(Some(hint.into()))
     }
 
     pub(crate) fn endpoints(&self) -> Arc<[Arc<Endpoint>]> {

@@ -1,7 +1,4 @@
-//! Client library of Holdfast.
-//!
-//! It offers several endpoints, failover, deadlines and safe retries of writes. It uses the etcd v3 API, so it also
-//! works with etcd, except for the safe retries.
+//! Reads, writes and watches the keys of a Holdfast cluster. Start with [`Client`].
 //!
 //! ```no_run
 //! # async fn example() -> holdfast_client::Result<()> {
@@ -19,10 +16,18 @@
 //! # Ok(()) }
 //! ```
 //!
-//! # Coordination
+//! The client fails over between nodes, and retries writes so that each takes effect at most once. It uses the etcd v3
+//! API, so it also works with etcd, except for those retries. If the nodes use TLS, call [`ClientBuilder::tls`].
+//!
+//! A write that fails may still have been applied. Check [`Error::effect`] before you repeat it.
+//!
+//! # Common tasks
 //!
 //! | task | start with | example in `examples/` |
 //! | --- | --- | --- |
+//! | Read, modify and write a key | [`Client::update`] | |
+//! | Write several keys atomically | [`Client::txn`] | |
+//! | Keep a copy of a prefix | [`Client::list_then_watch`] | |
 //! | Follow changes, across failovers | [`Client::watch`], [`WatchStream`] | `watch.rs` |
 //! | Keep keys only while a process lives | [`Client::lease_grant`], [`LeaseKeeper`] | `lease.rs` |
 //! | Exclude other processes, with fencing | [`Client::lock`], [`Lock`] | `lock.rs` |
@@ -61,20 +66,18 @@
 //! [`Client::endpoints`] and [`Client::zone`] return what a client has detected. Clones of a client share all state,
 //! and separate clients share none.
 //!
-//! # Internals
-//!
-//! ```text
-//!  Client ── Get, Put, Delete, Txn … (kv, txn) ──▶ call: attempts, backoff, deadline ─▶ call/round: parallel attempts
-//!                                                    │         │            │
-//!                                        sessions: retry ids   │            verdict, error: effect known?
-//!                                        leader: leader hint    │            budget: may it be sent again?
-//!                                                              ▼
-//!                                        cluster: which endpoint, discovery, probes, hangs
-//!                                                    │                     │
-//!                                        distance: round trips    endpoint: connections, breaker
-//! ```
-//!
 //! The background tasks log to the tracing target `holdfast_client`.
+
+// The path of a request through the modules:
+//
+//  Client ── Get, Put, Delete, Txn … (kv, txn) ──▶ call: attempts, backoff, deadline ─▶ call/round: parallel attempts
+//                                                    │         │            │
+//                                        sessions: retry ids   │            verdict, error: effect known?
+//                                        leader: leader hint    │            budget: may it be sent again?
+//                                                              ▼
+//                                        cluster: which endpoint, discovery, probes, hangs
+//                                                    │                     │
+//                                        distance: round trips    endpoint: connections, breaker
 
 mod auth;
 mod backup;
@@ -97,6 +100,7 @@ mod keyspaces;
 mod kv;
 mod leader;
 mod lease;
+mod list_watch;
 mod lock;
 mod maintenance;
 mod membership;
@@ -104,12 +108,16 @@ mod monitor;
 mod namespace;
 mod peak;
 mod placement;
+pub mod proto;
+// Only `holdfast proxy` needs it. It stays public for existing callers.
+#[doc(hidden)]
 pub mod relay;
 mod rollouts;
 mod rpc;
 mod sessions;
 mod stale;
 mod txn;
+mod update;
 mod uplink;
 mod verdict;
 mod watch;
@@ -134,10 +142,12 @@ pub use holdfast_tls::{FileError as TlsFileError, Files as TlsFiles};
 pub use key_range::prefix_end;
 pub use kv::{Binding, Compact, Delete, Get, Put, SortOrder, SortTarget, Unbound};
 pub use lease::{LeaseGrant, LeaseKeeper, LeaseTimeToLive};
+pub use list_watch::{ListWatch, ListWatchMessage};
 pub use lock::Lock;
 pub use stale::{StaleGet, StaleRead};
 pub use txn::{Compare, CompareTo, Op, Txn};
 pub use watch::{Watch, WatchFilterType, WatchStream};
 
-/// The protobuf messages and gRPC services of the API.
-pub use holdfast_proto as proto;
+#[cfg(doctest)]
+#[doc = include_str!("../README.md")]
+struct Readme;

@@ -211,6 +211,13 @@ pub(crate) fn judge_relayed(status: &Status) -> Verdict {
     }
 }
 
+/// Returns whether the endpoint accepted the connection, and then closed it or answered in another protocol.
+pub(crate) fn is_hang_up(status: &Status) -> bool {
+    let causes = std::iter::successors(status.source(), |&cause| cause.source());
+    let mut of_http = causes.filter_map(|cause| cause.downcast_ref::<hyper::Error>());
+    of_http.any(|error| !error.is_timeout())
+}
+
 /// Classifies a transport failure: the connection could not be made, or it broke.
 fn judge_transport(status: &Status, source: &(dyn StdError + 'static)) -> Verdict {
     let code = status.code();

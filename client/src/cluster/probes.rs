@@ -115,7 +115,7 @@ async fn learn_from(
         }
         Err(status) => {
             let error = judge(&status).into_error(Effect::None, endpoint.url.clone(), 1);
-            *cluster.last_failure.lock() = Some(error);
+            *cluster.last_failure.lock() = Some(cluster.hint_at_tls(error, &status));
             None
         }
     }

@@ -13,6 +13,8 @@ mod overload;
 mod retry;
 mod routing;
 mod stale;
+mod tls_hint;
+mod update;
 mod watch;
 
 // The programs in `api` name each other from the root of the crate.

@@ -577,8 +577,13 @@ impl Kv for Service {
         Ok(Response::new(pb::DeleteRangeResponse::default()))
     }
 
-    async fn txn(&self, _: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        Err(Status::unimplemented("mock"))
+    /// Meets the scripted fate like an empty put. Its comparisons always fail.
+    async fn txn(
+        &self,
+        request: Request<pb::TxnRequest>,
+    ) -> Result<Response<pb::TxnResponse>, Status> {
+        let answer = self.put(request.map(|_| Default::default())).await?;
+        Ok(answer.map(|_| Default::default()))
     }
 
     async fn compact(

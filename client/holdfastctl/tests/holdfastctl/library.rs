@@ -1,5 +1,7 @@
 //! The library's watches, leases, locks, elections and namespaces. `needs_etcd` runs the same checks against etcd.
 
+mod patterns;
+
 use std::{pin::pin, time::Duration};
 
 use holdfast_client::{Client, Compare, Delete, ErrorKind, Get, LeaseKeeper, Op, Put, Txn};
@@ -35,6 +37,10 @@ pub fn check_all(endpoint: &str) {
             election(client.namespace("election/")),
             expiry(client.namespace("expiry/")),
         );
+        // A node that lags could still serve the compacted revisions, so use only one.
+        let one_node = Client::builder().endpoints([endpoint]).discover(false);
+        let one_node = one_node.timeout(TIMEOUT).connect_timeout(TIMEOUT);
+        patterns::check(&one_node.connect().await.unwrap()).await;
     };
     let runtime = Runtime::new().unwrap();
     runtime.block_on(async { timeout(TIMEOUT, checks).await.unwrap() });

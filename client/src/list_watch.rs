@@ -1,0 +1,143 @@
+//! Lists the keys of a prefix and then watches them, without a gap between the two.
+//!
+//! ```text
+//!   list at revision R ──▶ watch from R + 1 ──▶ events, events, …
+//!          ▲                                          │
+//!          └────── the next revision is compacted ────┘
+//! ```
+
+use bytes::Bytes;
+use holdfast_proto::mvccpb::{Event, KeyValue};
+
+use crate::{
+    client::Client,
+    error::{ErrorKind, Result},
+    key_range::prefix_end,
+    watch::WatchStream,
+};
+
+/// A list is read in pages, so that the client's timeout does not limit its size.
+const PAGE_KEYS: i64 = 1000;
+
+impl Client {
+    /// Reports all keys that start with `prefix`, and then their changes. The first [`ListWatch::message`] reads them.
+    ///
+    /// ```no_run
+    /// # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
+    /// use holdfast_client::ListWatchMessage;
+    ///
+    /// let mut jobs = client.list_then_watch("jobs/");
+    /// loop {
+    ///     match jobs.message().await? {
+    ///         ListWatchMessage::Listed { kvs, .. } => println!("all jobs: {kvs:?}"),
+    ///         ListWatchMessage::Changed { events } => println!("changes: {events:?}"),
+    ///     }
+    /// }
+    /// # }
+    /// ```
+    pub fn list_then_watch(&self, prefix: impl Into<Bytes>) -> ListWatch {
+        ListWatch {
+            client: self.clone(),
+            prefix: prefix.into(),
+            state: State::Unlisted,
+        }
+    }
+}
+
+/// The keys of a prefix and their changes, from [`Client::list_then_watch`]. Dropping it cancels the watch.
+///
+/// - The first message is a list. Another list comes only if changes were compacted before they could be reported.
+/// - After a list, no change is missed or repeated, even if nodes fail.
+/// - A caller that applies each message has the keys exactly as they were at one revision.
+#[derive(Debug)]
+#[must_use = "nothing is read until message() is awaited"]
+pub struct ListWatch {
+    client: Client,
+    prefix: Bytes,
+    state: State,
+}
+
+#[derive(Debug)]
+enum State {
+    Unlisted,
+    Unwatched { next_revision: i64 },
+    Watching(WatchStream),
+}
+
+/// What a [`ListWatch`] reports.
+#[derive(Clone, Debug, PartialEq)]
+pub enum ListWatchMessage {
+    /// All keys of the prefix. They replace what was reported before: a key that is missing has been deleted.
+    Listed {
+        /// The key-value pairs, ascending by key.
+        kvs: Vec<KeyValue>,
+        /// The revision at which they were read.
+        revision: i64,
+    },
+    /// The next changes.
+    Changed {
+        /// The events of one or more whole revisions, oldest first.
+        events: Vec<Event>,
+    },
+}
+
+impl ListWatch {
+    /// Waits for the next message. After an error, or if the future is dropped, the next call continues without a loss.
+    pub async fn message(&mut self) -> Result<ListWatchMessage> {
+        loop {
+            match self.step().await {
+                Ok(Some(message)) => return Ok(message),
+                Ok(None) => {}
+                Err(error) => match error.kind() {
+                    ErrorKind::Compacted | ErrorKind::WatchCompacted { .. } => {
+                        self.state = State::Unlisted
+                    }
+                    _ => return Err(error),
+                },
+            }
+        }
+    }
+
+    async fn step(&mut self) -> Result<Option<ListWatchMessage>> {
+        match &mut self.state {
+            State::Unlisted => {
+                let (kvs, revision) = self.list().await?;
+                let next_revision = revision + 1;
+                self.state = State::Unwatched { next_revision };
+                Ok(Some(ListWatchMessage::Listed { kvs, revision }))
+            }
+            State::Unwatched { next_revision } => {
+                let watch = self.client.watch(self.prefix.clone()).prefix();
+                self.state = State::Watching(watch.start_revision(*next_revision).await?);
+                Ok(None)
+            }
+            State::Watching(watch) => {
+                let Some(response) = watch.message().await? else {
+                    // The watch has ended with an error, which an earlier call returned.
+                    let next_revision = watch.next_revision();
+                    self.state = State::Unwatched { next_revision };
+                    return Ok(None);
+                };
+                let events = response.events;
+                Ok((!events.is_empty()).then_some(ListWatchMessage::Changed { events }))
+            }
+        }
+    }
+
+    /// Reads all pages at the revision of the first one, and returns that revision too.
+    async fn list(&self) -> Result<(Vec<KeyValue>, i64)> {
+        let all = self.client.get(self.prefix.clone()).prefix();
+        let mut page = all.limit(PAGE_KEYS).await?;
+        let revision = page.header.unwrap_or_default().revision;
+        let mut kvs = page.kvs;
+        while page.more
+            && let Some(last) = kvs.last()
+        {
+            let after_last = [&last.key[..], b"\0"].concat();
+            let rest = self.client.range(after_last, prefix_end(&self.prefix));
+            page = rest.revision(revision).limit(PAGE_KEYS).await?;
+            kvs.append(&mut page.kvs);
+        }
+        Ok((kvs, revision))
+    }
+}

@@ -1,0 +1,71 @@
+//! Read-modify-write of one key, as a transaction that compares the key's revision.
+
+use bytes::Bytes;
+use holdfast_proto::mvccpb::KeyValue;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    call::backoff,
+    client::Client,
+    error::{Effect, Error, Result},
+    kv::Put,
+    txn::Compare,
+};
+
+impl Client {
+    /// Replaces the value of `key` with the result of `change`, without overwriting a concurrent write.
+    ///
+    /// `change` gets the current key-value pair, if the key exists. It returns the new value, or `None` to write
+    /// nothing. It runs again whenever another writer was faster. This method returns the result of its last run. The
+    /// key keeps its lease.
+    ///
+    /// ```no_run
+    /// # async fn example(client: holdfast_client::Client) -> holdfast_client::Result<()> {
+    /// let claim = client.update("jobs/1", |job| (job?.value == "waiting").then_some("running"));
+    /// if claim.await?.is_some() {
+    ///     println!("this process runs the job");
+    /// }
+    /// # Ok(()) }
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Each request has the client's timeout. If conflicts last longer than that timeout, the call fails with
+    /// [`DeadlineExceeded`](crate::ErrorKind::DeadlineExceeded), and has written nothing.
+    ///
+    /// One call applies the change at most once, unless you have enabled
+    /// [`retry_unprotected_writes`](crate::ClientBuilder::retry_unprotected_writes). After an error with
+    /// [`Effect::Unknown`], a second call may apply it a second time.
+    pub async fn update<V: Clone + Into<Bytes>>(
+        &self,
+        key: impl Into<Bytes>,
+        mut change: impl FnMut(Option<&KeyValue>) -> Option<V>,
+    ) -> Result<Option<V>> {
+        let key = key.into();
+        let started = Instant::now();
+        let mut conflicts = 0;
+        loop {
+            let current = self.get(key.clone()).first().await?;
+            let Some(value) = change(current.as_ref()) else {
+                return Ok(None);
+            };
+            let put = Put::new(key.clone(), value.clone());
+            let (revision, put) = match current {
+                Some(current) => (current.mod_revision, put.ignore_lease()),
+                None => (0, put),
+            };
+            let unchanged = Compare::mod_revision(key.clone()).equal(revision);
+            // Only a failed comparison is repeated. After an error, the next read could return this very write.
+            let write = self.txn().when([unchanged]).and_then([put]).await?;
+            if write.succeeded {
+                return Ok(Some(value));
+            }
+            conflicts += 1;
+            if started.elapsed() >= self.timeout() {
+                let error = Error::deadline(self.timeout(), None, Effect::None, conflicts);
+                return Err(error.with_cause(Some("other writers kept changing the key".into())));
+            }
+            sleep(backoff(conflicts)).await;
+        }
+    }
+}
