@@ -6,6 +6,7 @@
 mod getting_started;
 mod markdown;
 mod programs;
+mod recipes;
 mod reference;
 mod rust_sample;
 mod terminal;
@@ -72,7 +73,7 @@ fn run_page(page: &str, terminal: &mut Terminal) {
         println!("{page}: {sample:?}");
         match sample {
             Sample::Config(text) => check_config(&text, terminal),
-            // The tests in `docs/programs.rs` run the sample programs.
+            // The tests in `docs/programs.rs` and `docs/recipes.rs` run the sample programs.
             Sample::Program { .. } => {}
             Sample::Command { line, output } => {
                 let printed = run_command(line, terminal);

@@ -9,9 +9,16 @@ use super::{
 };
 use crate::harness::{MACHINE, repository, run};
 
-/// Returns the program in this language. The manual has only one, so none is left untested.
-fn program(wanted: &str) -> String {
-    let all = pages().into_iter().flat_map(|page| samples(&page));
+const CONNECT: &str = "docs/connect.md";
+pub const RECIPES: &str = "docs/recipes.md";
+
+fn program(language: &str) -> String {
+    program_of(CONNECT, language)
+}
+
+/// Returns the program in this language. A page has only one, so none is left untested.
+pub fn program_of(page: &str, wanted: &str) -> String {
+    let all = samples(page).into_iter();
     let mut found = Vec::from_iter(all.filter_map(|sample| match sample {
         Sample::Program { language, text } if language == wanted => Some(text),
         _ => None,
@@ -20,12 +27,12 @@ fn program(wanted: &str) -> String {
     found.remove(0)
 }
 
-fn endpoint(terminal: &Terminal) -> String {
+pub fn endpoint(terminal: &Terminal) -> String {
     terminal.run("printf %s $HOLDFAST_ENDPOINTS")
 }
 
 /// Runs a command with the environment of the test, which tells the tools where their libraries are.
-fn run_tool(terminal: &Terminal, line: &str) -> String {
+pub fn run_tool(terminal: &Terminal, line: &str) -> String {
     let mut command = Command::new("bash");
     command.args(["-c", line]).current_dir(terminal.directory());
     let output = command
@@ -40,6 +47,18 @@ fn run_tool(terminal: &Terminal, line: &str) -> String {
 fn assert_greeting(terminal: &Terminal, language: &str) {
     let stored = terminal.run("holdfastctl get greeting");
     assert_eq!(stored, format!("greeting\nhello from {language}\n"));
+}
+
+#[test]
+fn no_page_has_an_untested_program() {
+    for page in pages().iter().filter(|page| *page != CONNECT) {
+        for sample in samples(page) {
+            if let Sample::Program { language, .. } = sample {
+                let is_recipe = page == RECIPES && ["go", "python", "rust"].contains(&&*language);
+                assert!(is_recipe, "{page} has a program in {language}");
+            }
+        }
+    }
 }
 
 #[test]
