@@ -39,7 +39,7 @@ use crate::{
     users::UserArgs,
 };
 use anyhow::{Context, bail};
-use clap::{Parser, Subcommand};
+use clap::{Arg, Parser, Subcommand};
 
 /// Exit code for errors of the harness itself.
 const EXIT_ERROR: u8 = 2;
@@ -70,6 +70,19 @@ Examples:
   holdfast-jepsen suite smoke --list
 ";
 
+const RUN_EXAMPLE: &str = "\
+Examples:
+  holdfast-jepsen run --nemesis kill-one --time 5s";
+
+/// Leaves only the options of a first run in `run -h`.
+fn shorten_run_help(option: Arg) -> Arg {
+    let common = [
+        "workload", "exec", "nemesis", "time", "seed", "nodes", "target", "out",
+    ];
+    let is_common = option.get_long().is_some_and(|name| common.contains(&name));
+    option.hide_short_help(!is_common)
+}
+
 #[derive(Parser)]
 #[command(
     name = "holdfast-jepsen",
@@ -91,6 +104,7 @@ struct Cli {
 #[derive(Subcommand)]
 enum Command {
     /// Run one workload, or a program of your own, with faults
+    #[command(mut_args = shorten_run_help, after_help = RUN_EXAMPLE)]
     Run {
         #[command(flatten)]
         scenario: Box<Scenario>,

@@ -1,5 +1,7 @@
 //! The command line: the list of commands, and how the arguments of the process are parsed.
 
+mod help;
+
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand, parser::ValueSource};
 use clap_complete::Shell;
 
@@ -27,15 +29,12 @@ use crate::{
         watch::WatchArgs,
         what_if::WhatIfArgs,
     },
-    exit,
     output::Format,
 };
 
 /// Read and write keys, inspect a Holdfast cluster and run benchmarks
 #[derive(Debug, Parser)]
-#[command(name = "holdfastctl", version, after_help = exit::HELP)]
-// The width is fixed, because line breaks for a narrow terminal would split the examples.
-#[command(term_width = 80)]
+#[command(name = "holdfastctl", version)]
 pub struct Args {
     #[command(flatten)]
     pub global: Global,
@@ -46,7 +45,7 @@ pub struct Args {
 impl Args {
     /// Parses the command line and the environment. An empty variable counts as not set.
     pub fn from_process() -> Self {
-        let command = Self::command().mut_args(|arg| {
+        let command = help::arrange(Self::command()).mut_args(|arg| {
             let value = arg.get_env().and_then(std::env::var_os);
             if value.is_some_and(|value| value.is_empty()) {
                 arg.env(None)

@@ -34,7 +34,7 @@ pub struct Options {
     #[arg(long, default_value = "1")]
     smaller: NonZeroUsize,
     /// How long a rate is measured
-    #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "60s", value_parser = holdfast_units::time)]
     window: Duration,
 }
 

@@ -38,7 +38,7 @@ pub struct Options {
     #[arg(long, default_value = "3")]
     rounds: NonZeroUsize,
     /// Length of a round of `fan-out` and `keep-alive`
-    #[arg(long, default_value = "4s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "4s", value_parser = holdfast_units::time)]
     duration: Duration,
     /// Connections for watches and keep-alives, each with one stream
     #[arg(long, default_value = "30")]
@@ -65,7 +65,7 @@ pub struct Options {
     #[arg(long, default_value = "100000")]
     idle_watches: NonZeroUsize,
     /// Shortest time for which the watcher of `stalled` reads nothing
-    #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "60s", value_parser = holdfast_units::time)]
     stall: Duration,
 }
 

@@ -52,7 +52,7 @@ pub struct Options {
     #[arg(long, default_value_t = 100)]
     requests: usize,
     /// Start no further sequence after this time
-    #[arg(long, value_parser = humantime::parse_duration)]
+    #[arg(long, value_parser = holdfast_units::time)]
     time: Option<Duration>,
     /// Pairs of servers that run at the same time
     #[arg(long, default_value = "10")]

@@ -20,10 +20,10 @@ pub const MEBIBYTE: f64 = 1024.0 * 1024.0;
 #[derive(Args)]
 pub struct Settling {
     /// A cluster has settled when it is idle and its state keeps its size for this long
-    #[arg(long, default_value = "10s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "10s", value_parser = holdfast_units::time)]
     quiet_for: Duration,
     /// Longest wait for a cluster to settle
-    #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "60s", value_parser = holdfast_units::time)]
     settle_max: Duration,
 }
 

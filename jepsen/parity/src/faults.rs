@@ -71,7 +71,7 @@ pub struct Options {
     )]
     endpoints: Vec<Endpoints>,
     /// Fail if a writer that lists its own zone or the proxy waits longer between two writes to Holdfast
-    #[arg(long, default_value = "500ms", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "500ms", value_parser = holdfast_units::time)]
     gap_max: Duration,
 }
 

@@ -38,7 +38,7 @@ pub struct Options {
     #[arg(long, value_name = "PATH", default_value = "target/holdfast-go-client")]
     go_client: PathBuf,
     /// The pause of each of its workers between two calls
-    #[arg(long, default_value = "10ms", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "10ms", value_parser = holdfast_units::time)]
     pause: Duration,
     /// Use the defaults of etcd's client, not the settings of docs/connect.md
     #[arg(long)]

@@ -41,13 +41,13 @@ pub struct Options {
     #[arg(long, default_value_t = 300)]
     keyspaces: usize,
     /// How long idle CPU is measured
-    #[arg(long, default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "60s", value_parser = holdfast_units::time)]
     idle: Duration,
     /// How often a node is killed
     #[arg(long, default_value_t = 1)]
     kills: usize,
     /// Then create, fill and drop keyspaces for this long, while other keyspaces are written
-    #[arg(long, value_parser = humantime::parse_duration)]
+    #[arg(long, value_parser = holdfast_units::time)]
     churn: Option<Duration>,
     /// Further flags for every node
     #[arg(last = true)]

@@ -44,7 +44,7 @@ pub struct Options {
     #[arg(long, default_value = "2")]
     rounds: NonZeroUsize,
     /// How long one round is measured
-    #[arg(long, default_value = "6s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "6s", value_parser = holdfast_units::time)]
     duration: Duration,
 }
 

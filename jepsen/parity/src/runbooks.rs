@@ -48,7 +48,7 @@ pub struct Options {
     #[arg(long, default_value = "4")]
     jobs: NonZeroUsize,
     /// Time for which a failing command is repeated
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = holdfast_units::time)]
     patience: Duration,
     /// Print the sequences instead of playing them
     #[arg(long)]

@@ -59,7 +59,7 @@ pub struct Options {
     #[arg(long, default_value = "5")]
     rounds: NonZeroUsize,
     /// Length of a round of puts
-    #[arg(long, default_value = "3s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "3s", value_parser = holdfast_units::time)]
     duration: Duration,
     /// Gets whose disk reads are counted. The same number of gets warms the cache first
     #[arg(long, default_value = "50000")]

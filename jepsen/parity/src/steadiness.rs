@@ -29,7 +29,7 @@ pub struct Options {
     #[command(flatten)]
     ctl: Ctl,
     /// Duration of the load
-    #[arg(long, default_value = "300s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "300s", value_parser = holdfast_units::time)]
     duration: Duration,
 }
 

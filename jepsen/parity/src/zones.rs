@@ -53,7 +53,7 @@ pub struct Options {
     #[arg(long, default_value = "3")]
     rounds: NonZeroUsize,
     /// Duration of each measurement
-    #[arg(long, default_value = "3s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "3s", value_parser = holdfast_units::time)]
     duration: Duration,
     /// Draw the first size and the last load into this file, with the leader opposite the longest link
     #[arg(long, value_name = "FILE")]

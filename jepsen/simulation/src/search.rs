@@ -22,7 +22,7 @@ pub struct Options {
     #[arg(long, default_value = "10000")]
     seeds: NonZeroU64,
     /// Start no further seed after this time, such as 1m
-    #[arg(long, value_parser = humantime::parse_duration)]
+    #[arg(long, value_parser = holdfast_units::time)]
     time: Option<Duration>,
     /// The number of seeds that run at once [default: one per core]
     #[arg(long)]

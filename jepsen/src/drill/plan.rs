@@ -29,7 +29,7 @@ impl TryFrom<String> for Time {
     type Error = &'static str;
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
-        let time = humantime::parse_duration(&text)
+        let time = holdfast_units::time(&text)
             .ok()
             .filter(|it| *it <= TIME_MAX);
         time.map(Self)

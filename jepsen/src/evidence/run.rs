@@ -125,7 +125,7 @@ impl FromStr for Expected {
                 "true-incidents" => expected.true_incidents = true,
                 _ => {
                     let (name, time) = word.split_once('=').unwrap_or((word, ""));
-                    let time = humantime::parse_duration(time).ok();
+                    let time = holdfast_units::time(time).ok();
                     let ms = time.and_then(|time| u64::try_from(time.as_millis()).ok());
                     let ms = ms.filter(|ms| *ms > 0);
                     match (format!("{name}=").as_str(), ms) {

@@ -30,7 +30,7 @@ pub struct ProgramArgs {
     #[arg(long, value_name = "PREFIX", requires = "exec")]
     pub exec_prefix: Option<String>,
     /// How long the program may run on after --time. Then it gets SIGTERM
-    #[arg(long, value_name = "TIME", requires = "exec", default_value = "30s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", requires = "exec", default_value = "30s", value_parser = holdfast_units::time)]
     pub exec_grace: Duration,
     /// Make the run invalid if the harness sees unsafe behaviour of the program
     #[arg(long, requires = "exec")]

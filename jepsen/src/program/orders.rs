@@ -71,9 +71,7 @@ impl Order {
             return Err(format!("--exec-prefix allows only {allowed}"));
         }
         let hold = match details.hold {
-            Some(text) => {
-                humantime::parse_duration(&text).map_err(|error| format!("hold: {error}"))?
-            }
+            Some(text) => holdfast_units::time(&text).map_err(|error| format!("hold: {error}"))?,
             None => HOLD_DEFAULT,
         };
         Ok(Self { fault, keys, hold })

@@ -418,14 +418,12 @@ pub(crate) fn quote(word: &str) -> String {
 
 /// Parses a duration such as `500ms`, `60s` or `5m`. It must be above zero and at most one week.
 pub fn parse_time(text: &str) -> Result<Duration, String> {
-    match humantime::parse_duration(text) {
+    match holdfast_units::time(text) {
         Ok(time) if !time.is_zero() && time <= TIME_MAX => Ok(time),
         Ok(_) => Err(format!(
             "`{text}` must be more than zero and a week at most"
         )),
-        Err(e) => Err(format!(
-            "`{text}` must be a time such as 500ms, 60s or 5m: {e}"
-        )),
+        Err(_) => Err(format!("`{text}` must be a time such as 500ms, 60s or 5m")),
     }
 }
 

@@ -201,6 +201,8 @@ fn start_command() -> Command {
         .expect("the default configuration has a form in TOML");
     let mut command = help::with_samples(Command::new("start"), help::START_SAMPLES)
         .about("Run a node")
+        .after_help(help::START_SHORT_ENDING)
+        .after_long_help(help::START_LONG_ENDING)
         .long_about(help::START)
         .arg(etcd_tips::cluster_state())
         .arg(
@@ -227,8 +229,12 @@ fn start_command() -> Command {
             .visible_aliases(config::etcd::alias(setting.flag))
             .value_name(setting.kind.placeholder())
             .action(action)
-            .help_heading(heading(setting.section))
-            .help(help(setting, &defaults));
+            .help_heading(heading(setting.section));
+        let description = help(setting, &defaults);
+        let arg = match help::summary(setting.flag) {
+            Some(summary) => arg.help(summary).long_help(description),
+            None => arg.help(description).hide_short_help(true),
+        };
         command = command.arg(match setting.kind {
             Kind::Switch => arg.num_args(0..=1).default_missing_value("true"),
             _ => arg.allow_hyphen_values(true),
@@ -242,6 +248,12 @@ fn heading(section: &'static str) -> &'static str {
         "node" => "This node [node]",
         "cluster" => "Cluster [cluster]",
         "tls" => "TLS [tls]",
+        "auth" => "Authentication [auth]",
+        "audit" => "Audit log [audit]",
+        "clients" => "Clients [clients]",
+        "compaction" => "Compaction [compaction]",
+        "console" => "Web console [console]",
+        "traces" => "Traces [traces]",
         "raft" => "Replication [raft]",
         "limits" => "Limits [limits]",
         "storage" => "Storage [storage]",
@@ -329,6 +341,16 @@ mod tests {
     use holdfast_server::config::load;
 
     use super::*;
+
+    #[test]
+    fn the_short_help_of_start_has_the_required_flags_and_fits_on_two_screens() {
+        let help = start_command().term_width(100).render_help().to_string();
+        assert!(help.lines().count() <= 60, "{help}");
+        assert!(help.contains("Examples:"), "{help}");
+        for required in SETTINGS.iter().filter(|it| it.default == Some("")) {
+            assert!(help.contains(&format!("--{} <", required.flag)), "{help}");
+        }
+    }
 
     #[test]
     fn the_command_line_of_a_dev_node_is_a_valid_configuration() {

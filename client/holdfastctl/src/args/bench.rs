@@ -49,7 +49,7 @@ pub struct ZonesArgs {
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub concurrency: u16,
     /// Size of the values in bytes
-    #[arg(long, default_value_t = 256, value_name = "BYTES")]
+    #[arg(long, default_value_t = 256, value_parser = holdfast_units::size::<usize>, value_name = "BYTES")]
     pub value_size: usize,
 }
 
@@ -73,7 +73,7 @@ pub struct BenchArgs {
     #[arg(long, default_value = "1s", value_parser = duration, value_name = "TIME")]
     pub warmup: Duration,
     /// Size of the values in bytes
-    #[arg(long, default_value_t = 256, value_name = "BYTES")]
+    #[arg(long, default_value_t = 256, value_parser = holdfast_units::size::<usize>, value_name = "BYTES")]
     pub value_size: usize,
     /// Number of keys
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..))]

@@ -2,25 +2,20 @@
 
 use std::time::Duration;
 
-/// Parses a positive duration such as `300ms`, `5s`, `2m`, `1h` or `7d`. A number without a unit means seconds.
+const YEAR: Duration = Duration::from_secs(365 * 86_400);
+
+/// Parses a positive duration such as `300ms`, `5s`, `1h30m` or `7d`. A number without a unit means seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit_ms = match &text[digits.len()..] {
-        "ms" => 1.0,
-        "" | "s" => 1_000.0,
-        "m" => 60_000.0,
-        "h" => 3_600_000.0,
-        "d" => 86_400_000.0,
-        unit => return Err(format!("unknown unit {unit:?}; use ms, s, m, h or d")),
-    };
-    let number: f64 = digits
-        .parse()
-        .map_err(|_| format!("{digits:?} is not a number"))?;
-    let seconds = number * unit_ms / 1000.0;
-    match Duration::try_from_secs_f64(seconds) {
-        Ok(duration) if !duration.is_zero() && seconds <= 86_400.0 * 365.0 => Ok(duration),
-        _ => Err("must be above zero and at most a year".into()),
+    // Among the settings of a node, `M` is a month in a retention and a minute elsewhere.
+    if text.contains('M') {
+        return Err("the unit M is ambiguous; write m for minutes, or d for days".into());
     }
+    let time = holdfast_units::time_or_number(text, Duration::from_secs(1))
+        .map_err(|error| error.to_string())?;
+    if time.is_zero() || time > YEAR {
+        return Err("must be above zero and at most a year".into());
+    }
+    Ok(time)
 }
 
 /// Refuses a list. Every command takes `--zone`, so a mistyped `--zones` would otherwise be ignored.
@@ -35,24 +30,7 @@ pub fn one_zone(text: &str) -> Result<String, String> {
 
 /// Parses a size in bytes, such as `500`, `64KiB` or `1.5GiB`.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit: u64 = match &text[digits.len()..] {
-        "" | "B" => 1,
-        "KiB" => 1 << 10,
-        "MiB" => 1 << 20,
-        "GiB" => 1 << 30,
-        "TiB" => 1 << 40,
-        unit => return Err(format!("unknown unit {unit:?}; use KiB, MiB, GiB or TiB")),
-    };
-    let digits = digits.trim_end();
-    let number = digits.parse::<f64>().ok().filter(|number| *number >= 0.0);
-    let number = number.ok_or_else(|| format!("{digits:?} is not a size"))?;
-    let bytes = number * unit as f64;
-    if bytes < u64::MAX as f64 {
-        Ok(bytes.round() as u64)
-    } else {
-        Err("the size is too large".into())
-    }
+    holdfast_units::size(text).map_err(|error| error.to_string())
 }
 
 /// Parses a decimal number, or a hexadecimal one that starts with `0x`.
@@ -85,6 +63,7 @@ mod tests {
 
     #[test]
     fn sizes() {
+        assert_eq!(bytes("512Mi"), Ok(512 << 20));
         assert_eq!(bytes("0"), Ok(0));
         assert_eq!(bytes("64KiB"), Ok(65_536));
         assert_eq!(bytes("1.5 GiB"), Ok(3 << 29));
@@ -109,8 +88,9 @@ mod tests {
         assert_eq!(duration("300ms"), Ok(Duration::from_millis(300)));
         assert_eq!(duration("5"), Ok(Duration::from_secs(5)));
         assert_eq!(duration("1.5m"), Ok(Duration::from_secs(90)));
+        assert_eq!(duration("1h30m"), Ok(Duration::from_secs(5400)));
         assert_eq!(duration("7d"), duration("168h"));
-        for wrong in ["", "s", "0s", "-1s", "5w", "nan", "inf", "1e300h"] {
+        for wrong in ["", "s", "0s", "-1s", "5M", "53w", "nan", "inf", "1e300h"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }
     }

@@ -2,7 +2,32 @@ use super::*;
 
 #[test]
 fn the_command_line_is_well_formed() {
-    Args::command().debug_assert();
+    help::arrange(Args::command()).debug_assert();
+}
+
+fn help_for(flag: &str) -> String {
+    let parsed = help::arrange(Args::command()).try_get_matches_from(["holdfastctl", flag]);
+    parsed.unwrap_err().to_string()
+}
+
+#[test]
+fn each_command_is_in_one_group_of_the_help() {
+    let help = help_for("--help");
+    for command in Args::command().get_subcommands() {
+        let name = command.get_name();
+        let entries = help.matches(&format!("\n  {name}  ")).count();
+        assert_eq!(entries, usize::from(!command.is_hide_set()), "{name}");
+    }
+}
+
+#[test]
+fn the_short_help_fits_on_a_screen_and_the_long_help_has_the_rest() {
+    let short = help_for("-h");
+    assert!(short.lines().count() <= 45, "{short}");
+    for part in ["lease, lock, elect", "--endpoints", "Examples:"] {
+        assert!(short.contains(part), "{part}: {short}");
+    }
+    assert!(help_for("--help").contains("--password-file"));
 }
 
 #[test]

@@ -103,7 +103,7 @@ fn point(text: &str) -> Result<At, String> {
 /// Also returns the age in milliseconds, if the point is given as one.
 fn point_and_age(text: &str) -> Result<(At, Option<u64>), String> {
     let text = text.trim();
-    match (text.parse(), humantime::parse_duration(text)) {
+    match (text.parse(), holdfast_units::time(text)) {
         (Ok(revision @ 1..), _) => Ok((At::Revision(revision), None)),
         (Err(_), Ok(age)) => {
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);

@@ -11,9 +11,11 @@ fn run_examples(cluster: &Cluster, command: &str) -> bool {
         let ran = cluster.until_ok(script);
         assert!(!ran.stderr.contains("warning"), "{script}: {ran:?}");
     }
-    let list = help.lines().skip_while(|line| *line != "Commands:").skip(1);
-    let names: Vec<&str> = list
-        .take_while(|line| !line.is_empty())
+    let lists = help
+        .split("\n\n")
+        .filter(|part| part.starts_with("Commands"));
+    let names: Vec<&str> = lists
+        .flat_map(str::lines)
         .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
         .filter(|name| !["", "help"].contains(name))
         .collect();
@@ -31,6 +33,8 @@ mod slow {
     #[ignore = "slow"]
     fn every_example_runs() {
         let cluster = Cluster::start_with_backup(&THREE_ZONES, true);
+        let short = cluster.output("holdfastctl -h");
+        cluster.until_ok(short.split_once("\nExamples:\n").unwrap().1);
         run_examples(&cluster, "holdfastctl");
         // The example of the last command writes this file.
         cluster.output("test -s holdfastctl.bash");

@@ -53,7 +53,7 @@ pub struct Options {
     #[arg(long, default_value = "5")]
     megabytes: NonZeroU32,
     /// Length of a round. After each, the history is compacted up to the round before
-    #[arg(long, default_value = "20s", value_parser = humantime::parse_duration)]
+    #[arg(long, default_value = "20s", value_parser = holdfast_units::time)]
     round: Duration,
     /// Number of rounds
     #[arg(long, default_value = "5")]

@@ -79,7 +79,7 @@ impl Shape {
 }
 
 fn parse_value_bytes(text: &str) -> Result<usize, String> {
-    match text.parse() {
+    match holdfast_units::size(text) {
         Ok(bytes) if bytes <= 1_000_000 => Ok(bytes),
         _ => Err(format!("`{text}` must be 0 to 1000000 bytes")),
     }

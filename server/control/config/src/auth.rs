@@ -75,7 +75,7 @@ impl AuthConfig {
                 ("pub-key", file) => public_key = Some(file.into()),
                 ("priv-key", file) => private_key = Some(file.into()),
                 ("ttl", time) => {
-                    let time = humantime::parse_duration(time).ok();
+                    let time = holdfast_units::time(time).ok();
                     ttl = time
                         .filter(|time| time.as_secs() > 0)
                         .ok_or("needs a ttl of 1s or more")?;

@@ -61,7 +61,7 @@ impl BackupConfig {
     /// Parses `keep`. The error describes the accepted form.
     pub fn keep(&self) -> Result<BackupKeep, &'static str> {
         let text = self.keep.trim();
-        match (text.parse(), humantime::parse_duration(text)) {
+        match (text.parse(), holdfast_units::time(text)) {
             (Ok(count @ 1..), _) => Ok(BackupKeep::Bases(count)),
             (Err(_), Ok(period)) if !period.is_zero() => Ok(BackupKeep::Period(period)),
             _ => Err("must be a time such as 7d, or a number of full copies of 1 or more"),

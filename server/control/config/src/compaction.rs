@@ -50,7 +50,7 @@ impl CompactionConfig {
             (CompactionMode::Periodic, hours) => {
                 let hours = hours.map(|hours| Duration::from_secs(hours.saturating_mul(3600)));
                 let period = hours
-                    .or_else(|_| humantime::parse_duration(text))
+                    .or_else(|_| holdfast_units::time(text))
                     .map_err(|_| "must be a number of hours, or a time such as 30m")?;
                 let ms = period.as_nanos().div_ceil(1_000_000);
                 policy.period_ms = u64::try_from(ms).unwrap_or(u64::MAX);

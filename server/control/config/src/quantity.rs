@@ -2,7 +2,7 @@
 //!
 //! A bare integer means bytes or milliseconds. Sizes accept only binary units, because `MB` is ambiguous.
 
-use std::fmt::Display;
+use std::{fmt::Display, time::Duration};
 
 const BYTE_UNITS: [(&str, u64); 5] = [
     ("B", 1),
@@ -26,28 +26,18 @@ pub const MS_FORM: &str = "a time such as 50 (milliseconds), 50ms, 1.5s or 2m";
 
 /// Parses a size in bytes. `None` if the text is invalid or not a whole number of bytes.
 pub(crate) fn parse_bytes(text: &str) -> Option<u64> {
-    match text.trim().strip_suffix('i') {
-        // Kubernetes writes `512Mi`.
-        Some(start) => parse(&format!("{start}iB"), &BYTE_UNITS),
-        None => parse(text, &BYTE_UNITS),
-    }
+    holdfast_units::whole_size(text).ok()
 }
 
 /// Parses a time in milliseconds. `None` if the text is invalid or not a whole number of milliseconds.
 ///
 /// A time may have several parts with units, such as `1m30s`, as in etcd's flags.
 pub fn parse_ms(text: &str) -> Option<u64> {
-    if !text.contains(char::is_alphabetic) {
-        return parse(text, &MS_UNITS);
-    }
-    let (mut rest, mut sum) = (text.trim(), 0_u64);
-    while !rest.is_empty() {
-        let unit = rest.find(char::is_alphabetic)?;
-        let after = rest[unit..].trim_start_matches(char::is_alphabetic);
-        sum = sum.checked_add(parse(rest.strip_suffix(after)?, &MS_UNITS)?)?;
-        rest = after;
-    }
-    Some(sum)
+    // These settings ignore case, so `5M` is five minutes.
+    let text = text.to_ascii_lowercase();
+    let time = holdfast_units::time_or_number(&text, Duration::from_millis(1)).ok()?;
+    let ms = u64::try_from(time.as_millis()).ok()?;
+    (Duration::from_millis(ms) == time).then_some(ms)
 }
 
 /// Formats a size in the largest unit of which it is a whole or half multiple: `1.5 MiB`.
@@ -58,37 +48,6 @@ pub fn format_bytes(bytes: u64) -> String {
 /// Formats a time in the largest unit of which it is a whole or half multiple: `1.5s`.
 pub(crate) fn format_ms(ms: u64) -> String {
     format(ms, &MS_UNITS, "")
-}
-
-/// Parses a number with an optional unit. The default unit is the first of `units`.
-fn parse(text: &str, units: &[(&str, u64)]) -> Option<u64> {
-    let text = text.trim();
-    let end = text
-        .find(|c: char| !c.is_ascii_digit() && c != '.')
-        .unwrap_or(text.len());
-    let (number, unit) = (&text[..end], text[end..].trim());
-    let factor = match unit {
-        "" => units[0].1,
-        unit => {
-            units
-                .iter()
-                .find(|(name, _)| name.eq_ignore_ascii_case(unit))?
-                .1
-        }
-    };
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, "0"));
-    // Nine digits are finer than any unit here needs, and keep the product within 128 bits.
-    if whole.is_empty() || fraction.is_empty() || fraction.len() > 9 {
-        return None;
-    }
-    let scale = 10u128.pow(u32::try_from(fraction.len()).ok()?);
-    let digits =
-        u128::from(whole.parse::<u64>().ok()?) * scale + u128::from(fraction.parse::<u64>().ok()?);
-    let product = digits * u128::from(factor);
-    if !product.is_multiple_of(scale) {
-        return None;
-    }
-    u64::try_from(product / scale).ok()
 }
 
 fn format(value: u64, units: &[(&str, u64)], gap: &str) -> String {
@@ -202,6 +161,8 @@ mod tests {
             ("512Mi", 512 << 20),
             ("1 GiB", 1 << 30),
             ("7B", 7),
+            ("1.", 1),
+            (".5MiB", 512 << 10),
         ] {
             assert_eq!(parse_bytes(text), Some(bytes), "{text}");
         }
@@ -212,8 +173,6 @@ mod tests {
             "1,5MiB",
             "16 MB",
             "1.0001B",
-            "1.",
-            ".5MiB",
             "1..2B",
             "99999999999999999999",
             "18446744073709551615 KiB",
@@ -229,6 +188,8 @@ mod tests {
             ("50ms", 50),
             ("1.5s", 1500),
             ("2m", 120_000),
+            ("2M", 120_000),
+            ("5 days", 432_000_000),
             ("1 h", 3_600_000),
             ("1m30s", 90_000),
             ("1h0m0.5s", 3_600_500),
@@ -236,7 +197,7 @@ mod tests {
             assert_eq!(parse_ms(text), Some(ms), "{text}");
         }
         for text in [
-            "", "ms", "1.5ms", "0.0001s", "5 days", "50us", "1m30", "1m s", "1 2s",
+            "", "ms", "1.5ms", "0.0001s", "5 moons", "50us", "1m30", "1m s", "1 2s",
         ] {
             assert_eq!(parse_ms(text), None, "{text}");
         }

@@ -15,8 +15,13 @@ pub const START: &str = "\
 Run a node.
 
 A flag overrides an environment variable, which overrides the configuration file. Sizes are bytes, or have \
-a unit: 64KiB, 1.5MiB, 1GiB. Times are milliseconds, or have a unit: 50ms, 1.5s, 2m.
+a unit: 64KiB, 1.5MiB, 1GiB. Times are milliseconds, or have a unit: 50ms, 1.5s, 1h30m.";
 
+pub const START_SHORT_ENDING: &str = "\
+`holdfast start --help` has all settings, such as TLS, backups and limits.
+`holdfast init` writes the settings and certificates for a whole cluster.";
+
+pub const START_LONG_ENDING: &str = "\
 On SIGTERM or SIGINT, the node transfers leadership and stops. After a second signal or 10 seconds, it \
 exits at once with code 5.";
 
@@ -90,6 +95,20 @@ pub const COMPLETIONS_SAMPLES: &str = "\
 Examples:
   holdfast completions bash
 ";
+
+/// Returns the text of a flag in `holdfast start -h`, which shows only what a first cluster needs.
+pub fn summary(flag: &str) -> Option<&'static str> {
+    Some(match flag {
+        "id" => "Number of this node; required without --join",
+        "zone" => "Failure domain, such as a data centre; required",
+        "data-dir" => "Directory for the data of this node; required",
+        "client-addr" => "Where to listen for clients",
+        "peer-addr" => "Where to listen for other nodes",
+        "join" => "Client URLs of a running cluster to join",
+        "initial-cluster" => "All nodes of a new cluster",
+        _ => return None,
+    })
+}
 
 /// Ends the help of a command with samples.
 ///

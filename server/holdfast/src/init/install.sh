@@ -27,6 +27,8 @@ check_path() {
   done
 }
 
+is_running() { [ "$(systemctl show --property MainPID --value holdfast)" != 0 ]; }
+
 # A share may deny access to root.
 as_holdfast() { setpriv --reuid holdfast --regid "$(id -g holdfast)" --init-groups "$@"; }
 
@@ -69,7 +71,8 @@ for file in holdfast.toml certs/ca.pem; do
   cmp -s $file /etc/holdfast/$file && continue
   is_changed=true
   # `holdfast init --renew` adds these lines to older settings.
-  added=$(grep -Ex '(client|peer)_crl_file = "/etc/holdfast/certs/revoked.crl"' $file | grep -svxFf /etc/holdfast/$file) &&
+  [ -e /etc/holdfast/$file ] &&
+    added=$(grep -Ex '(client|peer)_crl_file = "/etc/holdfast/certs/revoked.crl"' $file | grep -vxFf /etc/holdfast/$file) &&
     [ "$(grep -vxF "$added" $file)" = "$(cat /etc/holdfast/$file)" ] && continue
   for dir in "$data" "$(setting "$installed" node data_dir)"; do
     [ -e "$dir/identity.json" ] || continue
@@ -98,6 +101,14 @@ case $backups in
     writable="$data -$backups" ;;
 esac
 
+if ! is_running; then
+  outcome="Started the node"
+elif $is_changed; then
+  outcome="Restarted the node"
+else
+  outcome="The node keeps running"
+fi
+
 # A node reads its settings only when it starts.
 if $is_changed; then systemctl stop holdfast; fi
 install -d -m 755 /etc/holdfast /etc/holdfast/certs $dropins
@@ -118,7 +129,10 @@ systemctl daemon-reload
 systemctl enable --now --no-block holdfast
 # The unit restarts a failed node after 5 s, so the check comes before that.
 sleep 3
-if [ "$(systemctl show --property MainPID --value holdfast)" = 0 ]; then
+if ! is_running; then
   echo "error: the node has stopped after its start; see journalctl -u holdfast" >&2
   exit 1
 fi
+echo "Installed the settings and certificates of ${PWD##*/} in /etc/holdfast."
+echo "$outcome, with its data in $data. It also starts at boot."
+echo "To see whether it serves clients, run: journalctl -u holdfast"

@@ -15,7 +15,14 @@ id() { echo 0; }
 sleep() { :; }
 setpriv() { shift 5; [ "$2" != -w ] || [ ! -e "$ROOT/read-only" ] || return 1; "$@"; }
 stat() { [ "$3" = "$ROOT/share" ] && [ -e "$ROOT/mounted" ] && echo 1 || echo 2; }
-systemctl() { echo "$*" >>"$ROOT/calls"; [ "$1" != show ] || { [ -e "$ROOT/dies" ] && echo 0 || echo 7; }; }
+systemctl() {
+  echo "$*" >>"$ROOT/calls"
+  case $1 in
+    stop) rm -f "$ROOT/runs" ;;
+    enable) [ -e "$ROOT/dies" ] || touch "$ROOT/runs" ;;
+    show) [ -e "$ROOT/runs" ] && echo 7 || echo 0 ;;
+  esac
+}
 "#;
 
 /// The machine of `node-1`.
@@ -47,7 +54,7 @@ impl Host {
         self.write(file, &self.read(file).replace(from, to));
     }
 
-    /// Runs a copy of the folder's script, checks its exit code, and returns its standard error.
+    /// Runs a copy of the folder's script, checks its exit code, and returns its report or its error.
     fn install(&self, args: &[&str], code: i32) -> String {
         let root = self.0.0.path().to_str().unwrap();
         let moved = |file: &str| {
@@ -83,6 +90,11 @@ impl Host {
             .output()
             .unwrap();
         assert_eq!(output.status.code(), Some(code), "{output:?}");
+        if code == 0 {
+            assert!(output.stderr.is_empty(), "{output:?}");
+            return String::from_utf8(output.stdout).unwrap();
+        }
+        assert!(output.stdout.is_empty(), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     }
 
@@ -94,6 +106,16 @@ impl Host {
         assert!(error.contains(why), "{error}");
         assert!(before == state(), "{why}: the machine has changed");
     }
+}
+
+#[test]
+fn a_successful_install_says_what_it_did() {
+    let _shared = MACHINE.read();
+    let host = Host::new(THREE);
+    assert!(host.install(&[], 0).contains("Started the node"));
+    assert!(host.install(&[], 0).contains("The node keeps running"));
+    host.edit("client_addr = \"10.0.0.1", "client_addr = \"0.0.0.0");
+    assert!(host.install(&[], 0).contains("Restarted the node"));
 }
 
 #[test]

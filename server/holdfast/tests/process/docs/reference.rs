@@ -46,7 +46,7 @@ impl Help {
         let mut lines = &Vec::from_iter(rest.lines())[..];
         let mut lists = Vec::new();
         while let [heading, first, ..] = lines
-            && (*heading == "Commands:" || first.trim_start().starts_with(['-', '<', '[']))
+            && (heading.starts_with("Commands") || first.trim_start().starts_with(['-', '<', '[']))
             && let Some(heading) = heading.strip_suffix(':')
         {
             let is_inside = |line: &&&str| line.is_empty() || line.starts_with(' ');
@@ -116,7 +116,7 @@ fn describe(path: &[&str], common: &BTreeSet<(String, String)>) -> String {
                 continue;
             }
             let mut cell = prose(&format!("`{name}`"));
-            if heading == "Commands" {
+            if heading.starts_with("Commands") {
                 cell = format!("[{cell}](#{}-{name})", path.join("-"));
                 commands.push(name.as_str());
             } else if path.len() == 1 {
