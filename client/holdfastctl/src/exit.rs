@@ -106,10 +106,10 @@ impl Failure {
         }
     }
 
-    /// Returns whether a node took the connection, and then closed it.
+    /// Returns whether a node closed the connection as a TLS port does when it gets plain text.
     pub fn is_hang_up(&self) -> bool {
         // After its retries, an error has the last failure only as text.
-        matches!(self, Failure::Request(error) if error.to_string().contains("connection lost"))
+        matches!(self, Failure::Request(error) if error.to_string().contains("may require TLS"))
     }
 
     /// Returns whether the reader of the output has closed the pipe, as `head` does. This is not reported as an error.
