@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "all of this program is a test")]
 
 mod features;
+mod ignored;
 mod imports;
 mod settings;
 mod tidy;

@@ -57,10 +57,10 @@ const EMPTY_NAMES: &[&str] = &[
 ];
 
 /// A file of the repository.
-struct Text {
+pub struct Text {
     /// Relative to the root of the repository, with `/` as the separator.
-    path: String,
-    text: String,
+    pub path: String,
+    pub text: String,
 }
 
 impl Text {
@@ -103,7 +103,7 @@ impl Text {
     }
 }
 
-fn root() -> PathBuf {
+pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
         .canonicalize()
@@ -144,7 +144,7 @@ fn texts(endings: &[&str]) -> Vec<Text> {
     found
 }
 
-fn rust() -> Vec<Text> {
+pub fn rust() -> Vec<Text> {
     texts(&[".rs"])
 }
 
