@@ -143,8 +143,11 @@ impl<Waker> Window<Waker> {
         self.disks
             .record(commit.sync.max(unexplained), is_loaded, now);
 
-        if self.share.is_some_and(|share| cost > share + self.extra) {
-            let waited = commit.round_trip + self.disks.unloaded;
+        // Longer waits for peers and disks already leave time to the other keyspaces.
+        let waited = commit.round_trip + self.disks.unloaded;
+        if 2 * waited <= limits::FAST_COMMIT_MAX
+            && self.share.is_some_and(|share| cost > share + self.extra)
+        {
             self.rests_until = now + commit.took.saturating_sub(waited).min(work);
         }
 
