@@ -21,11 +21,11 @@ def check_counter(client: Etcd3Client) -> None:
     """Send each receipt twice at once, like a retry beside its first attempt."""
 
     def count(call: int) -> None:
-        increment(connect(), "counter", f"receipts/{call // 2}")
+        increment(connect(), "zähler", f"gezählt/{call // 2}")
 
     with ThreadPoolExecutor(10) as pool:
         list(pool.map(count, range(10)))
-    assert client.get("counter") == [b"5"]
+    assert client.get("zähler".encode()) == [b"5"]
 
 
 def check_watch(client: Etcd3Client) -> None:
@@ -74,7 +74,7 @@ def check_exclusion(client: Etcd3Client) -> None:
     def append(letter: str) -> bool:
         own = connect()
         return put_locked(
-            own, "lock", "word", lambda: own.get("word")[0].decode() + letter
+            own, "tür", "word", lambda: own.get("word")[0].decode() + letter
         )
 
     client.put("word", "")
