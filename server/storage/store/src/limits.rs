@@ -33,6 +33,11 @@ pub const LOAD_RUNS_MAX: u32 = 8;
 /// Bytes of a received snapshot that are collected into one batch, unless one chunk is larger. At the bound: the
 /// batch goes to the engine.
 pub const LOAD_BYTES_MAX: u64 = 4 * MIB;
+/// The cache of a database that is copied into another. Each record is read once, and a larger cache would not fit
+/// beside the new database's in the smallest limit of memory.
+pub const IMPORT_CACHE_BYTES: u64 = 8 * MIB;
+/// Most open tables of a database that is copied into another. At the bound: an unused one is closed.
+pub const IMPORT_OPEN_TABLES_MAX: usize = 128;
 /// Time between two progress messages while a state is copied into another database.
 pub const IMPORT_PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -27,9 +27,14 @@ use crate::{
     sled_engine::{self, Sled},
 };
 
-/// Returns the opener of the engine with this name, or `None` if the name is unknown.
+const SLED: Sled = Sled {
+    cache_bytes: limits::IMPORT_CACHE_BYTES,
+};
+
+/// Returns an opener for one pass over a database of the engine with this name, or `None` if the name is unknown.
 pub(super) fn opener(engine: &str) -> Option<Arc<dyn OpenEngine>> {
-    let openers: [Arc<dyn OpenEngine>; 2] = [Arc::new(Sled::default()), Arc::new(Lsm::default())];
+    let lsm = Lsm::new(limits::IMPORT_CACHE_BYTES, limits::IMPORT_OPEN_TABLES_MAX);
+    let openers: [Arc<dyn OpenEngine>; 2] = [Arc::new(SLED), Arc::new(lsm)];
     openers.into_iter().find(|opener| opener.name() == engine)
 }
 
@@ -115,7 +120,7 @@ fn open_existing(dir: &Path) -> Result<Box<dyn Engine>, EngineError> {
             reason: "the file is missing, but CURRENT names it".into(),
         });
     }
-    Sled::default().open(dir)
+    SLED.open(dir)
 }
 
 /// Removes the per-group databases after the copy made by [`older_layout`] has become current. It also finishes a
