@@ -40,6 +40,19 @@ const CHECKS: [(Topic, &str, &str); 4] = [
     (Topic::Members, "members", "no change is under way"),
 ];
 
+/// The features of the last build of release 0.1. They do not prevent going back to it.
+const FEATURES_OF_LAST_RELEASE: [&str; 9] = [
+    "members",
+    "restore",
+    "replace",
+    "user-keyspaces",
+    "keyspace-zones",
+    "roles",
+    "revision-times",
+    "undo",
+    "value-files",
+];
+
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub enum UpgradeCommand {
     /// Check nodes, replicas, quorums and versions; exit with code 6 if there is a problem
@@ -76,14 +89,17 @@ impl Version {
         } else {
             newer.0 - older.0 == 1 && newer.1 == 0
         };
+        let new_features: Vec<&str> = (enabled_features.iter().map(String::as_str))
+            .filter(|name| !FEATURES_OF_LAST_RELEASE.contains(name))
+            .collect();
         if !are_neighbours {
             Some(format!(
                 "{self} to {to} skips a release; go one minor version at a time"
             ))
-        } else if to_release < from_release && !enabled_features.is_empty() {
+        } else if to_release < from_release && !new_features.is_empty() {
             Some(format!(
                 "{to} is older than {self}, and may lack these enabled features: {}",
-                enabled_features.join(", ")
+                new_features.join(", ")
             ))
         } else {
             None
@@ -252,7 +268,7 @@ mod tests {
             let [from, to] = [from, to].map(|text| Version::parse(text).unwrap());
             from.obstacle(to, features).is_none()
         };
-        let enabled = ["members".to_owned()];
+        let enabled = ["members", "value-files", "rights"].map(str::to_owned);
         for to in ["0.2.0", "v0.2.9", "0.3", "0.3.1-rc.1", "1.0.0"] {
             assert!(can_go("0.2.1", to, &enabled), "{to}");
         }
@@ -260,6 +276,7 @@ mod tests {
             assert!(!can_go("0.2.1", to, &[]), "{to}");
         }
         assert!(can_go("0.2.1", "0.1.0", &[]));
+        assert!(can_go("0.2.1", "0.1.0", &enabled[..2]));
         assert!(!can_go("0.2.1", "0.1.0", &enabled));
         for wrong in ["", "1", "1.x", "1.2.3.4", "latest"] {
             assert!(Version::parse(wrong).is_err(), "{wrong}");
