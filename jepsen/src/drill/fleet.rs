@@ -126,7 +126,7 @@ pub(super) fn names(nodes: &BTreeSet<NodeId>) -> String {
 /// Explains why the first request to a node has failed.
 fn no_answer(node: NodeId, error: &holdfast_client::Error) -> anyhow::Error {
     // After its retries, an error has the last failure only as text.
-    let is_hang_up = error.to_string().contains("connection lost");
+    let is_hang_up = error.to_string().contains("may require TLS");
     if is_hang_up && crate::tls::client_flags().is_empty() {
         return anyhow!(
             "node {node} hangs up, as a node with TLS does: {error}; give --cacert, --cert and --key, \
