@@ -126,7 +126,7 @@ fn texts(endings: &[&str]) -> Vec<Text> {
                 if !is_hidden
                     && !is_recorded
                     && !path.join("CACHEDIR.TAG").exists()
-                    && !GENERATED.contains(&&*name)
+                    && !GENERATED.iter().any(|name| path == root.join(name))
                 {
                     directories.push(path);
                 }
