@@ -117,8 +117,14 @@ impl Cluster {
 
     /// Connects a client that prefers the zone of node `near`.
     pub async fn client(&self, near: u64) -> Client {
-        self.connect(near, |client| client.timeout(REQUEST_TIMEOUT))
-            .await
+        // On a busy machine, a node can miss the default time for a ping. That would fail a call that cannot be repeated.
+        let (ping_after, ping_timeout) = (Duration::from_millis(500), Duration::from_secs(5));
+        self.connect(near, |client| {
+            client
+                .timeout(REQUEST_TIMEOUT)
+                .keepalive(ping_after, ping_timeout)
+        })
+        .await
     }
 
     /// Like [`Self::client`], but the client never retries, as etcd's client does not.
