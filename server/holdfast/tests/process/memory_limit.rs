@@ -195,6 +195,29 @@ mod slow {
 
     #[test]
     #[ignore = "slow"]
+    fn sled_and_lsm_tree_replace_each_other_within_the_limit() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_of(rng, 1, least_memory).await;
+            // Values of this size pass through the caches of both engines.
+            for first in (0..40_000).step_by(100) {
+                let put = |number| put_request(format!("k{number:05}"), vec![7; 3_000]);
+                let puts = (first..first + 100).map(put).map(Request::RequestPut);
+                succeeds(cluster.node(1).kv().txn(txn_request(puts))).await;
+            }
+            for engine in [EngineName::Sled, EngineName::LsmTree] {
+                let node = cluster.node_mut(1);
+                node.stop().await;
+                node.configure(|config| config.storage.engine = engine);
+                cluster.start_all_and_wait().await;
+                let last = succeeds(cluster.node(1).kv().range(get_request("k39999"))).await;
+                assert_eq!(last.count, 1);
+                assert_within_limit(cluster.node(1));
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
     fn sled_takes_more_data_than_the_limit() {
         run(async |rng| {
             let cluster = Cluster::start_of(rng, 1, |config| {
