@@ -165,6 +165,24 @@ mod slow {
         );
     }
 
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_0_2_0_opens_whole() {
+        opens_whole_with("0.2.0", &["default", "orders"], 40_000, EngineName::LsmTree);
+    }
+
+    /// It has a journal, and its large values lie outside of sled's pages.
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_0_2_0_opens_whole_with_sled() {
+        opens_whole_with(
+            "0.2.0-sled",
+            &["default", "orders"],
+            100_000,
+            EngineName::Sled,
+        );
+    }
+
     /// The roster in this recording has the old ports, so the test also changes the address of every node.
     #[test]
     #[ignore = "slow"]

@@ -1,4 +1,4 @@
-//! Recorded snapshots, archives and a data directory of the commits d88dfa2, 8d4d06a8 and 32f224f2 can still be read completely.
+//! Recorded snapshots, archives and a data directory of d88dfa2 and each later release can still be read completely.
 //! `testdata/record-backups` recorded them. Earlier releases had no backups.
 //!
 //! Each has two keyspaces with the same keys.
@@ -22,6 +22,8 @@ struct Recording {
     /// That revision in the encrypted backups.
     encrypted_at: i64,
     has_users_in_backups: bool,
+    /// A restore can tell whether its archives are complete.
+    has_manifest: bool,
 }
 
 /// Its revisions have 16 digits.
@@ -30,6 +32,7 @@ const D88DFA2: Recording = Recording {
     plain_at: 1_798_370_501_100_424,
     encrypted_at: 1_798_370_496_734_667,
     has_users_in_backups: false,
+    has_manifest: false,
 };
 
 const OF_8D4D06A8: Recording = Recording {
@@ -37,6 +40,7 @@ const OF_8D4D06A8: Recording = Recording {
     plain_at: 9_456_182_240_566,
     encrypted_at: 9_456_181_457_030,
     has_users_in_backups: true,
+    has_manifest: false,
 };
 
 const OF_32F224F2: Recording = Recording {
@@ -44,6 +48,15 @@ const OF_32F224F2: Recording = Recording {
     plain_at: 9_465_314_753_892,
     encrypted_at: 9_465_313_880_744,
     has_users_in_backups: true,
+    has_manifest: false,
+};
+
+const OF_0_2_0: Recording = Recording {
+    file: "0.2.0-backups.tar.gz",
+    plain_at: 9_473_332_530_859,
+    encrypted_at: 9_473_331_632_115,
+    has_users_in_backups: true,
+    has_manifest: true,
 };
 
 fn unpack(cluster: &Cluster, recording: &Recording, names: &[&str]) {
@@ -125,7 +138,8 @@ fn assert_warnings(said: &str, name: &str, recording: &Recording) {
         "{name}: {said}"
     );
     let lacks_manifest = said.contains("cannot be checked");
-    assert_eq!(lacks_manifest, name.ends_with("-archive"), "{name}: {said}");
+    let is_older_archive = name.ends_with("-archive") && !recording.has_manifest;
+    assert_eq!(lacks_manifest, is_older_archive, "{name}: {said}");
 }
 
 /// Starts a new cluster from each backup of a recording, and checks it.
@@ -217,6 +231,11 @@ fn a_directory_of_32f224f2_keeps_its_users_and_its_archive() {
     directory_opens_whole(&OF_32F224F2);
 }
 
+#[test]
+fn a_directory_of_0_2_0_keeps_its_users_and_its_archive() {
+    directory_opens_whole(&OF_0_2_0);
+}
+
 fn directory_opens_whole(recording: &Recording) {
     let plain_at = recording.plain_at;
     run(async |rng| {
@@ -255,5 +274,12 @@ mod slow {
     fn the_snapshots_and_archives_of_earlier_releases_start_a_cluster() {
         backups_start_a_cluster(&D88DFA2);
         backups_start_a_cluster(&OF_8D4D06A8);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_snapshots_and_archives_of_0_2_0_are_restored_in_both_ways() {
+        backups_are_restored_whole(&OF_0_2_0);
+        backups_start_a_cluster(&OF_0_2_0);
     }
 }
