@@ -316,8 +316,8 @@ impl<'a, R: Rpc> Call<'a, R> {
                     self.update_outcome(class, &verdict);
                     let adds_no_load = adds_no_load(&verdict, &sent);
                     let url = sent.to.url.clone();
-                    let error = verdict.into_error(self.effect(), url, self.attempts);
-                    let error = self.core.cluster.hint_at_tls(error, &status);
+                    let cluster = &self.core.cluster;
+                    let error = cluster.error_of(verdict, self.effect(), url, self.attempts);
                     let error = error.with_status(status);
                     if !again {
                         return Err(error);

@@ -340,7 +340,7 @@ impl Client {
                 } else {
                     verdict.effect
                 };
-                Err(verdict.into_error(effect, url, 1))
+                Err(self.cluster().error_of(verdict, effect, url, 1))
             }
             Err(_) => Err(Error::deadline(
                 self.limits.timeout,

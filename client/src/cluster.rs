@@ -35,9 +35,9 @@ use crate::{
     discovery::Discovery,
     distance,
     endpoint::{Endpoint, EndpointStatus, ServerKind, Transport},
-    error::Error,
+    error::{Effect, Error},
     peak::Peak,
-    verdict::is_hang_up,
+    verdict::Verdict,
 };
 
 pub(crate) struct Settings {
@@ -155,11 +155,21 @@ impl Cluster {
         self.last_failure.lock().clone()
     }
 
-    /// Adds a hint to the error of an attempt, if the endpoint behaved like a TLS port that gets plain text.
-    pub(crate) fn hint_at_tls(&self, error: Error, status: &tonic::Status) -> Error {
+    /// Converts the verdict of the last attempt into the request's error. `effect` must cover all attempts.
+    ///
+    /// The error has a hint if the endpoint behaved like a TLS port that gets plain text.
+    pub(crate) fn error_of(
+        &self,
+        verdict: Verdict,
+        effect: Effect,
+        endpoint: Arc<str>,
+        attempts: u32,
+    ) -> Error {
+        let is_hang_up = verdict.is_hang_up;
+        let error = verdict.into_error(effect, endpoint, attempts);
         // Once a node has answered without TLS, a crash is the likelier cause.
         let has_answered = self.kind() != ServerKind::Unknown;
-        if has_answered || self.transport().dialer.is_secure() || !is_hang_up(status) {
+        if has_answered || self.transport().dialer.is_secure() || !is_hang_up {
             return error;
         }
         let hint = "the endpoint may require TLS, but this client connects without it";

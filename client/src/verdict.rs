@@ -31,12 +31,14 @@ pub(crate) struct Verdict {
     /// retry id has taken effect.
     pub(crate) settled: bool,
     pub(crate) fault: Fault,
+    /// The endpoint accepted the connection, and then closed it or answered in another protocol.
+    pub(crate) is_hang_up: bool,
     /// The server's explanation, if the error's `ErrorKind` variant has no field for a message.
     cause: Option<Box<str>>,
 }
 
 impl Verdict {
-    /// Converts the verdict of the last attempt into the request's error. `effect` must cover all attempts.
+    /// Converts the verdict into an error. Requests use `Cluster::error_of`, which can add a hint.
     pub(crate) fn into_error(self, effect: Effect, endpoint: Arc<str>, attempts: u32) -> Error {
         Error::of_attempt(self.kind, self.code, effect, endpoint, attempts).with_cause(self.cause)
     }
@@ -88,6 +90,7 @@ pub(crate) fn judge(status: &Status) -> Verdict {
         again,
         settled: false,
         fault,
+        is_hang_up: false,
         cause: None,
     };
     if said == Some(outcome::CLIENT_UNKNOWN.as_bytes()) {
@@ -211,8 +214,7 @@ pub(crate) fn judge_relayed(status: &Status) -> Verdict {
     }
 }
 
-/// Returns whether the endpoint accepted the connection, and then closed it or answered in another protocol.
-pub(crate) fn is_hang_up(status: &Status) -> bool {
+fn is_hang_up(status: &Status) -> bool {
     let causes = std::iter::successors(status.source(), |&cause| cause.source());
     let mut of_http = causes.filter_map(|cause| cause.downcast_ref::<hyper::Error>());
     of_http.any(|error| !error.is_timeout())
@@ -250,6 +252,7 @@ fn judge_transport(status: &Status, source: &(dyn StdError + 'static)) -> Verdic
         again: true,
         settled: false,
         fault,
+        is_hang_up: is_hang_up(status),
         cause: None,
     }
 }

@@ -154,7 +154,8 @@ impl<R: Rpc> Call<'_, R> {
             self.blame(&sent, verdict.fault);
             self.counting.failed(&sent.to.url, &status);
             self.update_outcome(class, &verdict);
-            self.last = Some(verdict.into_error(self.effect(), sent.to.url.clone(), self.attempts));
+            let (cluster, url) = (&self.core.cluster, sent.to.url.clone());
+            self.last = Some(cluster.error_of(verdict, self.effect(), url, self.attempts));
             if !self.core.cluster.has_fresh(&self.tried) {
                 // Allow the endpoints that failed to be tried again, but not those that still have an attempt in
                 // flight.

@@ -114,8 +114,8 @@ async fn learn_from(
             Some(discovered.round_trip)
         }
         Err(status) => {
-            let error = judge(&status).into_error(Effect::None, endpoint.url.clone(), 1);
-            *cluster.last_failure.lock() = Some(cluster.hint_at_tls(error, &status));
+            let error = cluster.error_of(judge(&status), Effect::None, endpoint.url.clone(), 1);
+            *cluster.last_failure.lock() = Some(error);
             None
         }
     }

@@ -319,7 +319,7 @@ impl Watcher {
         let is_local =
             verdict.fault != Fault::None || matches!(verdict.kind, ErrorKind::Unsupported(_));
         let again = verdict.again || is_local && has_fresh;
-        let error = verdict.into_error(Effect::None, sent.to.url.clone(), self.failures);
+        let error = cluster.error_of(verdict, Effect::None, sent.to.url.clone(), self.failures);
         if !again {
             return Err(error);
         }

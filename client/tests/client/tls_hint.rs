@@ -35,6 +35,13 @@ async fn a_request_of_a_lazy_client_gives_the_hint() {
 }
 
 #[tokio::test]
+async fn a_request_for_one_endpoint_gives_the_hint() {
+    let client = port_that_hangs_up().await.connect_lazy().unwrap();
+    let error = client.status(&client.endpoints()[0].url).await.unwrap_err();
+    assert!(error.to_string().contains(HINT), "{error}");
+}
+
+#[tokio::test]
 async fn a_closed_port_gives_no_hint() {
     let reserved = TcpSocket::new_v4().unwrap();
     reserved.bind("127.0.0.1:0".parse().unwrap()).unwrap();
