@@ -28,6 +28,18 @@ pub fn one_zone(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
+/// Parses the time to live of a lease into seconds. The server judges a plain number, as it does for etcdctl.
+pub fn ttl(text: &str) -> Result<i64, String> {
+    if let Ok(seconds) = text.parse() {
+        return Ok(seconds);
+    }
+    let time = duration(text)?;
+    if time.subsec_nanos() != 0 {
+        return Err("must be a whole number of seconds".into());
+    }
+    Ok(time.as_secs() as i64)
+}
+
 /// Parses a size in bytes, such as `500`, `64KiB` or `1.5GiB`.
 pub fn bytes(text: &str) -> Result<u64, String> {
     holdfast_units::size(text).map_err(|error| error.to_string())
@@ -60,6 +72,13 @@ pub fn lease_id(text: &str) -> Result<i64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_ttl_is_a_time_in_whole_seconds() {
+        assert_eq!(ttl("1h30m"), Ok(5_400));
+        assert_eq!(ttl("9000000000"), Ok(9_000_000_000));
+        assert!(ttl("1500ms").is_err());
+    }
 
     #[test]
     fn sizes() {

@@ -8,7 +8,7 @@ use holdfast_client::{
 use serde_json::{Value, json};
 
 use crate::{
-    args::lease_id,
+    args::{lease_id, ttl},
     encoding::Encoding,
     exit::{Code, Failure},
     output::{self, Format, Screen},
@@ -18,7 +18,8 @@ use crate::{
 pub enum LeaseCommand {
     /// Create a lease
     Grant {
-        /// Time to live in seconds
+        /// Time to live, in seconds or with a unit
+        #[arg(value_parser = ttl)]
         ttl: i64,
     },
     /// End a lease and delete its keys

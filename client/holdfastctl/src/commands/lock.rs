@@ -15,6 +15,7 @@ use tokio::{
 
 use super::kv;
 use crate::{
+    args::ttl,
     exit::{Code, Failure, warn},
     output::{Format, Screen},
     signals::Signals,
@@ -27,7 +28,7 @@ pub struct LockArgs {
     /// Run this program with the lock, then release it [default: hold it until Ctrl-C]
     command: Vec<OsString>,
     /// Seconds after which the lock is released if this process dies
-    #[arg(long, default_value_t = 10, value_name = "SECONDS")]
+    #[arg(long, default_value_t = 10, value_parser = ttl, value_name = "SECONDS")]
     ttl: i64,
 }
 
@@ -48,7 +49,7 @@ pub struct ElectArgs {
     #[arg(long, conflicts_with = "proposal")]
     count: Option<u64>,
     /// Seconds after which the leadership ends if this process dies
-    #[arg(long, default_value_t = 60, value_name = "SECONDS")]
+    #[arg(long, default_value_t = 60, value_parser = ttl, value_name = "SECONDS")]
     ttl: i64,
 }
 
