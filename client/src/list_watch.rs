@@ -46,7 +46,8 @@ impl Client {
 
 /// The keys of a prefix and their changes, from [`Client::list_then_watch`]. Dropping it cancels the watch.
 ///
-/// - The first message is a list. Another list comes only if changes were compacted before they could be reported.
+/// - The first message is a list. Another list comes only if changes were compacted before they could be reported,
+///   or after [`ErrorKind::KeyspaceNotFound`].
 /// - After a list, no change is missed or repeated, even if nodes fail.
 /// - A caller that applies each message has the keys exactly as they were at one revision.
 #[derive(Debug)]
@@ -60,6 +61,7 @@ pub struct ListWatch {
 #[derive(Debug)]
 enum State {
     Unlisted,
+    Listing { kvs: Vec<KeyValue>, revision: i64 },
     Unwatched { next_revision: i64 },
     Watching(WatchStream),
 }
@@ -92,6 +94,11 @@ impl ListWatch {
                     ErrorKind::Compacted | ErrorKind::WatchCompacted { .. } => {
                         self.state = State::Unlisted
                     }
+                    ErrorKind::KeyspaceNotFound(_) => {
+                        // A new keyspace with this name starts again at revision 1.
+                        self.state = State::Unlisted;
+                        return Err(error);
+                    }
                     _ => return Err(error),
                 },
             }
@@ -101,10 +108,20 @@ impl ListWatch {
     async fn step(&mut self) -> Result<Option<ListWatchMessage>> {
         match &mut self.state {
             State::Unlisted => {
-                let (kvs, revision) = self.list().await?;
-                let next_revision = revision + 1;
-                self.state = State::Unwatched { next_revision };
-                Ok(Some(ListWatchMessage::Listed { kvs, revision }))
+                let all = self.client.get(self.prefix.clone()).prefix();
+                let page = all.limit(PAGE_KEYS).await?;
+                let revision = page.header.unwrap_or_default().revision;
+                Ok(self.after_page(page.kvs, revision, page.more))
+            }
+            State::Listing { kvs, revision } => {
+                let last = kvs.last().expect("a list continues only after a key");
+                let after_last = [&last.key[..], b"\0"].concat();
+                let rest = self.client.range(after_last, prefix_end(&self.prefix));
+                let revision = *revision;
+                let page = rest.revision(revision).limit(PAGE_KEYS).await?;
+                kvs.extend(page.kvs);
+                let kvs = std::mem::take(kvs);
+                Ok(self.after_page(kvs, revision, page.more))
             }
             State::Unwatched { next_revision } => {
                 let watch = self.client.watch(self.prefix.clone()).prefix();
@@ -124,20 +141,19 @@ impl ListWatch {
         }
     }
 
-    /// Reads all pages at the revision of the first one, and returns that revision too.
-    async fn list(&self) -> Result<(Vec<KeyValue>, i64)> {
-        let all = self.client.get(self.prefix.clone()).prefix();
-        let mut page = all.limit(PAGE_KEYS).await?;
-        let revision = page.header.unwrap_or_default().revision;
-        let mut kvs = page.kvs;
-        while page.more
-            && let Some(last) = kvs.last()
-        {
-            let after_last = [&last.key[..], b"\0"].concat();
-            let rest = self.client.range(after_last, prefix_end(&self.prefix));
-            page = rest.revision(revision).limit(PAGE_KEYS).await?;
-            kvs.append(&mut page.kvs);
+    /// Returns the list if it is complete. Otherwise keeps its keys, so that a dropped future loses at most one page.
+    fn after_page(
+        &mut self,
+        kvs: Vec<KeyValue>,
+        revision: i64,
+        has_more: bool,
+    ) -> Option<ListWatchMessage> {
+        if has_more && !kvs.is_empty() {
+            self.state = State::Listing { kvs, revision };
+            return None;
         }
-        Ok((kvs, revision))
+        let next_revision = revision + 1;
+        self.state = State::Unwatched { next_revision };
+        Some(ListWatchMessage::Listed { kvs, revision })
     }
 }

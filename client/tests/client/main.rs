@@ -7,6 +7,7 @@ mod api;
 mod copies;
 mod failover;
 mod lease;
+mod list_watch;
 #[path = "../mock/mod.rs"]
 mod mock;
 mod overload;

@@ -556,9 +556,10 @@ impl Kv for Service {
             .collect();
         let mut answer = Response::new(pb::RangeResponse {
             header,
+            // A page has one key, so only a direct successor can continue a list.
+            more: state.data.contains_key(&[&key[..], b"\0"].concat()),
             count: kvs.len() as i64,
             kvs,
-            more: false,
         });
         if self.world.holdfast && serializable {
             let metadata = answer.metadata_mut();

@@ -1,0 +1,55 @@
+//! How a list-then-watch continues after an interruption. The tests of `holdfastctl` run it against real nodes.
+
+use std::time::Duration;
+
+use holdfast_client::{ErrorKind, ListWatchMessage};
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::mock::{Mock, PATIENCE};
+
+#[tokio::test]
+async fn a_list_arrives_although_no_call_waits_for_all_its_pages() {
+    let mock = Mock::holdfast(&["a"]);
+    let client = mock.client().await;
+    let keys = Vec::from_iter((0..10).map(|zeros| format!("k{}", "\0".repeat(zeros))));
+    for key in &keys {
+        client.put(key.clone(), "").await.unwrap();
+    }
+    let page_time = Duration::from_millis(20);
+    mock.world.read_delays.lock().insert(1, page_time);
+
+    let mut watch = client.list_then_watch("k");
+    let impatient_calls = async {
+        loop {
+            if let Ok(message) = timeout(5 * page_time, watch.message()).await {
+                return message.unwrap();
+            }
+        }
+    };
+    let message = timeout(PATIENCE, impatient_calls).await.unwrap();
+    let ListWatchMessage::Listed { kvs, .. } = message else {
+        panic!("{message:?}");
+    };
+    assert_eq!(Vec::from_iter(kvs.into_iter().map(|kv| kv.key)), keys);
+}
+
+#[tokio::test]
+async fn a_keyspace_that_was_dropped_is_listed_again() {
+    let mock = Mock::holdfast(&["a"]);
+    let mut watch = mock.client().await.list_then_watch("k");
+    watch.message().await.unwrap();
+    let drop_keyspace = async {
+        let call = mock.world.accept_watch(1).await;
+        let dropped = Status::not_found("holdfast: the keyspace does not exist");
+        call.responses.send(Err(dropped)).await.unwrap();
+    };
+    let error = tokio::join!(watch.message(), drop_keyspace).0.unwrap_err();
+    assert!(
+        matches!(error.kind(), ErrorKind::KeyspaceNotFound(_)),
+        "{error}"
+    );
+
+    let message = timeout(PATIENCE, watch.message()).await.unwrap().unwrap();
+    assert!(matches!(message, ListWatchMessage::Listed { .. }));
+}
