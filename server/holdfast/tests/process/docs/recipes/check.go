@@ -73,6 +73,15 @@ func checkLock(ctx context.Context, client *clientv3.Client) {
 	}
 	expect(must(PutLocked(ctx, client, "lock", "report", loseLock)), "false")
 	expect(string(must(client.Get(ctx, "report")).Kvs[0].Value), "new")
+
+	// The lock is also released if the context ends during the work.
+	ending, end := context.WithCancel(ctx)
+	defer end()
+	_, err := PutLocked(ending, client, "lock", "report", func() string {
+		end()
+		return "late"
+	})
+	expect(err, "context canceled")
 	expect(must(client.Get(ctx, "lock/", clientv3.WithPrefix())).Count, "0")
 }
 

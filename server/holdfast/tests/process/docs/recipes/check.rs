@@ -54,4 +54,8 @@ pub async fn lock(client: &Client) {
     let is_written = put_locked(client, "lock", "report", lose_lock).await;
     assert!(!is_written.unwrap());
     assert_eq!(value(client, "report").await, "new");
+
+    let last = put_locked(client, "lock", "report", async { "last".to_owned() });
+    assert!(last.await.unwrap());
+    assert_eq!(client.get("lock/").prefix().await.unwrap().count, 0);
 }

@@ -59,9 +59,10 @@ pub async fn put_locked(
     work: impl Future<Output = String>,
 ) -> Result<bool> {
     let lease = client.lease_grant(20).keep_alive().await?;
-    // Dropping the lock releases it. If that fails, the lease expires.
     let lock = client.lock(lock.to_owned(), &lease).await?;
     let put = Put::new(key.to_owned(), work.await);
     let write = client.txn().when([lock.fence()]).and_then([put]).await?;
+    // Wait for the release, because the program may exit next. If it fails, the lease expires.
+    let _ = lock.unlock().await;
     Ok(write.succeeded)
 }
