@@ -7,7 +7,7 @@ use std::time::Duration;
 use holdfast_client::{
     Client, ErrorKind, Get, Op, Password, Permission, PermissionType, Put, Txn, WatchStream,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::script::{BALLAST, Outcome, Script};
 
@@ -19,6 +19,9 @@ const FOREIGN: &str = "guest/foreign";
 const REVOKED_WITHIN: Duration = Duration::from_secs(5);
 /// How long a node may take to end a watch or to send an event.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+/// How long a grant is repeated, and the pause between its attempts.
+const GRANTED_WITHIN: Duration = Duration::from_secs(30);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// Checks that no transaction bypasses a permission. Also checks that a watch ends with its permission, even on a node
 /// that was paused during the revocation.
@@ -51,13 +54,7 @@ pub(super) async fn permission_ends(script: &mut Script<'_>) -> Outcome {
     script.held("no transaction got past a permission".to_owned());
 
     let paused = script.pause(3).await?;
-    // Remove the read right with a write-only grant. Unlike a revocation, a grant is safe to retry during an election.
-    let only_write = Permission {
-        perm_type: PermissionType::Write.into(),
-        key: OWN.into(),
-        ..Permission::default()
-    };
-    root.role_grant_permission(GUEST, only_write).await?;
+    end_right_to_read(&root).await?;
     sleep(REVOKED_WITHIN).await;
     root.put(OWN, "after the revocation").await?;
     script.end(paused).await?;
@@ -69,6 +66,27 @@ pub(super) async fn permission_ends(script: &mut Script<'_>) -> Outcome {
     }
     script.held("every watch ended with its permission".to_owned());
     Ok(())
+}
+
+/// Replaces the guest's permission with one for writes only.
+///
+/// The request may go to the paused node. The client does not repeat a grant, because a late copy could undo a
+/// revocation. No revocation follows here.
+async fn end_right_to_read(root: &Client) -> Outcome {
+    let only_write = Permission {
+        perm_type: PermissionType::Write.into(),
+        key: OWN.into(),
+        ..Permission::default()
+    };
+    let deadline = Instant::now() + GRANTED_WITHIN;
+    loop {
+        match root.role_grant_permission(GUEST, only_write.clone()).await {
+            Err(error) if error.is_retryable() && Instant::now() < deadline => {
+                sleep(RETRY_PAUSE).await;
+            }
+            result => return Ok(result?),
+        }
+    }
 }
 
 async fn check_forbidden_txns(script: &Script<'_>, guest: &Client) -> Outcome {
