@@ -191,6 +191,9 @@ pub enum ErrorKind {
     /// The key of a lock or of a candidate in an election has been deleted.
     #[error("the lock or the leadership is lost: its key has been deleted")]
     LockLost,
+    /// [`Client::update`](crate::Client::update) lost against other writers until this timeout was over.
+    #[error("other writers kept changing the key for {0:?}")]
+    Contended(Duration),
 }
 
 fn last_cause(last: &Option<Box<Error>>) -> String {
@@ -325,6 +328,7 @@ impl Error {
                 | Unreachable(_)
                 | Disconnected(_)
                 | DeadlineExceeded { .. }
+                | Contended(_)
         )
     }
 

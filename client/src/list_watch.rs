@@ -50,6 +50,8 @@ impl Client {
 ///   or after [`ErrorKind::KeyspaceNotFound`].
 /// - After a list, no change is missed or repeated, even if nodes fail.
 /// - A caller that applies each message has the keys exactly as they were at one revision.
+///
+/// It cannot notice that its keyspace was dropped and created again while it had no connection.
 #[derive(Debug)]
 #[must_use = "nothing is read until message() is awaited"]
 pub struct ListWatch {
@@ -94,7 +96,7 @@ impl ListWatch {
                     ErrorKind::Compacted | ErrorKind::WatchCompacted { .. } => {
                         self.state = State::Unlisted
                     }
-                    ErrorKind::KeyspaceNotFound(_) => {
+                    ErrorKind::KeyspaceNotFound(_) | ErrorKind::FutureRevision => {
                         // A new keyspace with this name starts again at revision 1.
                         self.state = State::Unlisted;
                         return Err(error);

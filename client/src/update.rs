@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     call::backoff,
     client::Client,
-    error::{Effect, Error, Result},
+    error::{Effect, Error, ErrorKind, Result},
     kv::Put,
     txn::Compare,
 };
@@ -31,7 +31,7 @@ impl Client {
     /// # Errors
     ///
     /// Each request has the client's timeout. If conflicts last longer than that timeout, the call fails with
-    /// [`DeadlineExceeded`](crate::ErrorKind::DeadlineExceeded), and has written nothing.
+    /// [`ErrorKind::Contended`], and has written nothing.
     ///
     /// One call applies the change at most once, unless you have enabled
     /// [`retry_unprotected_writes`](crate::ClientBuilder::retry_unprotected_writes). After an error with
@@ -62,8 +62,8 @@ impl Client {
             }
             conflicts += 1;
             if started.elapsed() >= self.timeout() {
-                let error = Error::deadline(self.timeout(), None, Effect::None, conflicts);
-                return Err(error.with_cause(Some("other writers kept changing the key".into())));
+                let kind = ErrorKind::Contended(self.timeout());
+                return Err(Error::new(kind, Effect::None));
             }
             sleep(backoff(conflicts)).await;
         }

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use holdfast_client::{ErrorKind, ListWatchMessage};
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::mock::{Mock, PATIENCE};
+use crate::mock::{Mock, PATIENCE, State, until};
 
 #[tokio::test]
 async fn a_list_arrives_although_no_call_waits_for_all_its_pages() {
@@ -52,4 +53,27 @@ async fn a_keyspace_that_was_dropped_is_listed_again() {
 
     let message = timeout(PATIENCE, watch.message()).await.unwrap().unwrap();
     assert!(matches!(message, ListWatchMessage::Listed { .. }));
+}
+
+#[tokio::test]
+async fn a_list_starts_again_if_its_keyspace_is_replaced_between_two_pages() {
+    let mock = Mock::holdfast(&["a"]);
+    let client = mock.client().await;
+    client.put("k", "").await.unwrap();
+    client.put("k\0", "").await.unwrap();
+    let mut watch = client.list_then_watch("k");
+    let mut first_call = Box::pin(watch.message());
+    mock.world.take_reads();
+    // The call is not polled once the first page is read, so it cannot ask for the second.
+    until("the first page is read", || {
+        let state = mock.world.state.lock();
+        !state.reads.is_empty() || first_call.as_mut().now_or_never().is_some()
+    })
+    .await;
+    *mock.world.state.lock() = State::default();
+
+    let error = first_call.await.unwrap_err();
+    assert!(matches!(error.kind(), ErrorKind::FutureRevision), "{error}");
+    let message = watch.message().await.unwrap();
+    assert!(matches!(message, ListWatchMessage::Listed { kvs, .. } if kvs.is_empty()));
 }

@@ -21,10 +21,8 @@ async fn conflicts_end_at_the_timeout() {
     let mock = Mock::holdfast(&["a"]);
     let client = mock.client().await.with_timeout(Duration::from_secs(3));
     let error = client.update("k", |_| Some("v")).await.unwrap_err();
-    assert!(
-        matches!(error.kind(), ErrorKind::DeadlineExceeded { .. }),
-        "{error}"
-    );
+    assert!(matches!(error.kind(), ErrorKind::Contended(_)), "{error}");
+    assert!(error.is_retryable() && !error.is_unavailable());
     assert_eq!(error.effect(), Effect::None);
     assert!(mock.world.seen().len() > 1);
 }

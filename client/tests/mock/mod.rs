@@ -527,9 +527,8 @@ impl Kv for Service {
         &self,
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
-        let pb::RangeRequest {
-            key, serializable, ..
-        } = request.into_inner();
+        let request = request.into_inner();
+        let (key, serializable) = (request.key, request.serializable);
         let delay = self.world.read_delays.lock().get(&self.id).copied();
         if let Some(delay) = delay {
             let cancelled = CountCancelled(&self.world.reads_cancelled);
@@ -542,6 +541,10 @@ impl Kv for Service {
         *state.reads.entry(self.id).or_default() += 1;
         if self.world.damaged.lock().contains(&self.id) {
             return Err(Status::internal("a checksum does not match"));
+        }
+        if request.revision > state.revision {
+            let message = "etcdserver: mvcc: required revision is a future revision";
+            return Err(Status::out_of_range(message));
         }
         let kvs: Vec<KeyValue> = state
             .data
