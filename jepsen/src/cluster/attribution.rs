@@ -7,7 +7,7 @@
 //! Guarantees:
 //!
 //! - A connection is attributed to a node only if the node's process holds its other end now. Nothing is guessed.
-//! - If the kernel supports [`sock_diag`], the cost of a lookup does not grow with the number of sockets on the
+//! - If the kernel supports `sock_diag`, the cost of a lookup does not grow with the number of sockets on the
 //!   machine. This matters because nodes reconnect after a timeout: each retry would make the next lookup slower.
 
 use std::{

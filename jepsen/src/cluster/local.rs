@@ -11,7 +11,7 @@
 //!
 //! - Nodes advertise the addresses of their proxies, so only the harness bypasses the proxies.
 //! - Dropping the cluster kills all nodes before it returns.
-//! - `dir/cluster.log` lists the connections that the proxies refused, in addition to the events of the [`Machine`].
+//! - `dir/cluster.log` lists the connections that the proxies refused, in addition to the events of the `Machine`.
 
 mod faults;
 mod launch;

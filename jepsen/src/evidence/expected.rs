@@ -9,7 +9,7 @@
 //! ```
 //!
 //! - Every new term counts as an election, even if the same node wins or no node wins.
-//! - [`may_depose`](crate::nemesis::radius::may_depose) defines which leaders a fault may depose. The fault does not
+//! - [`may_depose`] defines which leaders a fault may depose. The fault does not
 //!   excuse the loss of any other leader.
 //! - `serving` checks that a majority takes writes while a fault lasts.
 //! - `unaffected` checks that the loss of a zone does not affect the keyspaces of other zones.

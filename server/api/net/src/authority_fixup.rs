@@ -19,7 +19,7 @@
 //!   (RFC 7541, 4.1), and the tables must stay equal.
 //! - The new value names the first endpoint of the list, so the host name can still select a keyspace.
 //! - Bytes that this module does not understand reach the library unchanged.
-//! - At most one frame of [`FRAME_BYTES_MAX`] is buffered.
+//! - At most one frame of `FRAME_BYTES_MAX` is buffered.
 
 use std::{
     io,

@@ -7,10 +7,10 @@
 //! ```
 //!
 //! Any program can open many connections and send nothing. So a connection is unverified until it has shown that it
-//! speaks the protocol. On the client port, it must finish the HTTP handshake ([`handshake`]). On the peer port, it
+//! speaks the protocol. On the client port, it must finish the HTTP handshake (`handshake`). On the peer port, it
 //! must carry a call that a member has signed ([`Admission::mark_verified`]).
 //!
-//! [`opening`] terminates TLS, so the layers above read plain bytes. It also hands the connections of failure detectors
+//! `opening` terminates TLS, so the layers above read plain bytes. It also hands the connections of failure detectors
 //! to the detector's [`ConnectionSender`]. These then no longer count towards the limit.
 //!
 //! Guarantees:

@@ -11,8 +11,8 @@
 //! A certificate with `CA:TRUE` lets its holder issue one with any name. So a certificate that a client or a node may
 //! have signed belongs to a member only if that member serves with a certificate of the same signer.
 //!
-//! Clients may have certificates of the same CA. [`newcomers`] and [`proof`] keep them from joining, and
-//! [`clients`] reports those that the peer port does not refuse in its handshake.
+//! Clients may have certificates of the same CA. `newcomers` and `proof` keep them from joining, and
+//! `clients` reports those that the peer port does not refuse in its handshake.
 
 mod clients;
 mod newcomers;

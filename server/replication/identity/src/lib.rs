@@ -18,7 +18,7 @@
 //! recorded the old incarnation and report it to the node.
 //!
 //! The same rule applies to a node whose log does not match its identity, and to an old copy of the whole directory.
-//! [`log_owner`], [`boot`] and [`records`] explain how these cases are detected.
+//! `log_owner`, `boot` and `records` explain how these cases are detected.
 
 mod boot;
 mod checksum;
