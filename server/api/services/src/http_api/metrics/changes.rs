@@ -30,7 +30,7 @@ fn settings(context: &ServiceContext) -> Vec<MetricFamily> {
     let options = Opts::new("holdfast_setting_info", help);
     let gauges = IntGaugeVec::new(options, &["setting", "value"]).expect(VALID);
     for (setting, value) in &values {
-        gauges.with_label_values(&[setting, value.as_str()]).set(1);
+        gauges.with_label_values(&[*setting, value.as_str()]).set(1);
     }
     gauges.collect()
 }
