@@ -140,7 +140,10 @@ fn unread_answers_delay_only_the_large_answers_of_their_keyspace() {
 }
 
 mod slow {
+    use holdfast_testing::wait::holds_in;
+
     use super::*;
+    use crate::harness::until;
 
     #[test]
     #[ignore = "slow"]
@@ -208,7 +211,15 @@ mod slow {
                 let node = cluster.node_mut(1);
                 node.stop().await;
                 node.configure(|config| config.storage.engine = engine);
-                cluster.start_all_and_wait().await;
+                let logged_before = node.log().len();
+                node.start();
+                // A debug build copies about 1 MB a second on a busy machine.
+                until("the state is copied", 10 * PATIENCE, async || {
+                    let log = cluster.node(1).log().split_off(logged_before);
+                    holds_in(log.contains("state copied into another database"), log)
+                })
+                .await;
+                cluster.until_leaders().await;
                 let last = succeeds(cluster.node(1).kv().range(get_request("k39999"))).await;
                 assert_eq!(last.count, 1);
                 assert_within_limit(cluster.node(1));
