@@ -208,7 +208,7 @@ pub(super) const BUGS: &[Bug] = &[
     bug(
         "txn-not-atomic",
         "a compaction removes what a transaction wrote after its first write",
-        "bank-compact",
+        "bank-idle-accounts",
     ),
     bug(
         "unknown-client-trusted",
@@ -290,6 +290,7 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         "counter-evictions-moving" => (CounterRetry, "pause-one,move-leader", evictions, usual),
         "counter-snapshot" => (CounterRetry, "kill-one", short_log, usual),
         "bank-compact" => (Bank, "compact", &[][..], quick),
+        "bank-idle-accounts" => (Bank, "compact,defrag", &[][..], quick),
         "stale-pause" => (Stale, "pause-one", &[][..], usual),
         "watch-kill-leader" => (Watch, "kill-leader", &[][..], usual),
         "backup-kill-leader" => (Watch, "kill-leader", &[][..], usual),
@@ -311,6 +312,12 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         "keyspaces-zone-cut+slow" => (3, 3, 9),
         _ => (3, 0, 10),
     };
+    let defaults = Scenario::default();
+    let (keys, rate) = match name {
+        // Garbage is removed some time after a compaction. A lost version shows only if none has replaced it by then.
+        "bank-idle-accounts" => (Some(100), 100.0),
+        _ => (defaults.keys, defaults.rate),
+    };
     let backup = name.starts_with("backup-");
     Ok(Scenario {
         backup,
@@ -320,6 +327,8 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         zones: Some(3),
         keyspaces,
         concurrency,
+        keys,
+        rate,
         workload,
         nemesis: nemesis.to_owned(),
         // Some bugs appear only when the faults of two nemeses overlap.
@@ -329,7 +338,7 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         hold: Duration::from_millis(pace.1),
         timeout: Duration::from_secs(if workload.retries() { 10 } else { 2 }),
         server_arg: args.iter().map(ToString::to_string).collect(),
-        ..Default::default()
+        ..defaults
     })
 }
 
