@@ -47,7 +47,7 @@ impl Client {
 /// The keys of a prefix and their changes, from [`Client::list_then_watch`]. Dropping it cancels the watch.
 ///
 /// - The first message is a list. Another list comes only if changes were compacted before they could be reported,
-///   or after [`ErrorKind::KeyspaceNotFound`].
+///   or after [`ErrorKind::KeyspaceNotFound`] or [`ErrorKind::FutureRevision`].
 /// - After a list, no change is missed or repeated, even if nodes fail.
 /// - A caller that applies each message has the keys exactly as they were at one revision.
 ///
