@@ -22,7 +22,7 @@ use std::{
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{GeneralName, GeneralSubtree};
@@ -149,7 +149,7 @@ impl Authority {
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = usages;
         params.use_authority_key_identifier_extension = true;
-        let pair = KeyPair::generate().map_err(failed)?;
+        let pair = new_key().map_err(failed)?;
         let signed = params.signed_by(&pair, &self.issuer).map_err(failed)?;
         self.record_issue(&cert, &signed.pem())?;
         write(&key, &pair.serialize_pem(), 0o600)?;
@@ -170,7 +170,7 @@ pub fn write_self_signed(
     let mut params = params(name, hosts, until).map_err(failed)?;
     params.is_ca = IsCa::ExplicitNoCa;
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    let pair = KeyPair::generate().map_err(failed)?;
+    let pair = new_key().map_err(failed)?;
     let signed = params.self_signed(&pair).map_err(failed)?;
     write(key, &pair.serialize_pem(), 0o600)?;
     write(cert, &signed.pem(), 0o644)
@@ -211,7 +211,7 @@ fn create(dir: &Path) -> Result<(), FileError> {
     fs::create_dir_all(dir).map_err(|error| FileError::new(dir, error))?;
     let (cert, key) = paths(dir, CA);
     let failed = |error| FileError::new(&cert, error);
-    let pair = KeyPair::generate().map_err(failed)?;
+    let pair = new_key().map_err(failed)?;
     // Put a part of the public key into the CA's name, so that two CAs in one bundle are easy to tell apart.
     let id = pair.public_key_raw().iter().rev().take(4);
     let id: String = id.map(|byte| format!("{byte:02x}")).collect();
@@ -222,6 +222,11 @@ fn create(dir: &Path) -> Result<(), FileError> {
     let signed = params.self_signed(&pair).map_err(failed)?;
     write(&key, &pair.serialize_pem(), 0o600)?;
     write(&cert, &signed.pem(), 0o644)
+}
+
+/// rcgen's default is P-384, which makes each handshake several times slower.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 fn params(
@@ -256,6 +261,22 @@ mod tests {
     use rcgen::{GeneralSubtree::DnsName, NameConstraints};
 
     use super::*;
+
+    #[test]
+    fn all_new_keys_are_on_the_curve_p256() {
+        let dir = tempfile::tempdir().unwrap();
+        let until = SystemTime::now() + VALIDITY;
+        let authority = Authority::open(dir.path()).unwrap();
+        authority.issue("client", Holder::Client, until).unwrap();
+        let (cert, key) = paths(dir.path(), "alone");
+        write_self_signed(&cert, &key, "alone", Vec::new(), until).unwrap();
+
+        for name in [CA, "client", "alone"] {
+            let (_, key) = paths(dir.path(), name);
+            let pair = KeyPair::from_pem(&fs::read_to_string(key).unwrap()).unwrap();
+            assert_eq!(pair.algorithm(), &PKCS_ECDSA_P256_SHA256, "{name}");
+        }
+    }
 
     #[test]
     fn the_shared_name_of_nodes_is_left_out_below_a_ca_that_may_not_issue_it() {
