@@ -6,7 +6,10 @@ pub(crate) use holdfast_host::limits::SICK_AFTER;
 pub(crate) use holdfast_keyspace::limits::*;
 
 /// Old revisions that the system keyspace keeps. At the bound: it is compacted.
-pub const SYSTEM_REVISIONS_MAX: i64 = 1_000;
+///
+/// No operator can free their space, and during an incident each holds some kilobytes. They only spare a node that
+/// lags a read of the whole registry.
+pub const SYSTEM_REVISIONS_MAX: i64 = 200;
 
 /// Longest wait for a leaving node to stop its group. At the bound: the node is removed anyway. So it may be fixed.
 pub const MEMBER_STOPS_WITHIN: Duration = Duration::from_secs(3);
