@@ -85,6 +85,9 @@ pub const APPLY_CHUNK_ENTRIES_MAX: usize = 256;
 /// Most bytes of the writes and answers in one chunk of applied entries, unless a single entry has more. At the bound:
 /// the answers are sent, and applying waits for space in the memory tables.
 pub const APPLY_CHUNK_BYTES_MAX: u64 = MIB;
+/// Most bytes of keys and values in an answer that a leader builds for a follower of an older version. Its copies must
+/// fit into the smallest limit of memory. At the bound: the follower gets the answer only from its own replica.
+pub const FOLLOWER_ANSWER_BYTES_MAX: usize = 8 * MIB as usize;
 /// Most bytes per entry, on average, that wait in memory to be applied. openraft holds about 2,000 entries. At the bound:
 /// each command is read again when its turn comes.
 pub const APPLY_PREFETCH_ENTRY_BYTES_MAX: u64 = 8 * 1024;

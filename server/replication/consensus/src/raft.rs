@@ -107,7 +107,7 @@ pub(crate) use self::{
     lease_observer::LeaseEvent,
     propose::ProposeError,
     read_index::{ReadClaim, ReadIndexAck},
-    state_machine::{Published, TAKES_LONG_ANSWER},
+    state_machine::{Published, TAKES_LONG_ANSWER, takes_long_answer},
     sync_time::SyncTime,
 };
 use holdfast_host::{StallMonitor, disk_space::DiskSpace};

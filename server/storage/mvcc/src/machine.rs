@@ -43,6 +43,8 @@ pub struct Applied {
 pub enum Asker {
     /// A caller waits for the whole answer.
     Waiting,
+    /// A caller waits for an answer with up to this many bytes of keys and values. A longer one may be cut.
+    Within(usize),
     /// A caller waits for a short answer. It reads a longer one later, with [`crate::answer_at`].
     Short,
     /// No caller waits on this replica, so the answer is built only if the retry table stores it.
@@ -174,6 +176,7 @@ impl StateMachine {
         let room = match (asker, remembered) {
             (Asker::Waiting, _) => Room::UNLIMITED,
             // Every replica must know whether the retry table keeps the answer.
+            (Asker::Within(bytes), _) => Room(Some(bytes.max(ANSWER_BYTES_MAX))),
             (_, Some(_)) => Room(Some(ANSWER_BYTES_MAX)),
             (Asker::Short, None) => Room(Some(SHORT_ANSWER_BYTES_MAX)),
             (Asker::Absent, None) => Room(None),

@@ -9,7 +9,7 @@ use super::{
     copies::Binding,
     offer::{Attempt, Offer, UNKNOWN_REQUEST},
 };
-use crate::raft::ReadIndexError;
+use crate::raft::{ReadIndexError, takes_long_answer};
 
 impl Group {
     /// Answers a forwarded request. It is never forwarded again: the sender decides where to retry.
@@ -60,14 +60,18 @@ impl Group {
 
     async fn forwarded_command(&self, command: bytes::Bytes, term: Option<u64>) -> Reply {
         // Reject an unknown command from a newer node. Once in the log, it would stop the group on this node.
-        let offer = match mvcc::decode(command.clone()) {
-            Ok(decoded) => Offer::with_encoding(&decoded, command),
+        let (offer, ticket) = match mvcc::decode(command.clone()) {
+            Ok(decoded) => (Offer::with_encoding(&decoded, command), decoded.ticket),
             Err(unknown) => return error(Kind::Unsupported, None, &unknown.to_string()),
         };
         let Some(_place) = self.admission.enter(offer.command.len()) else {
             return error(Kind::Overloaded, None, "");
         };
         match self.offer_here(&offer, term).await {
+            // The sender would not understand a cut answer. After this error, it looks for the outcome in its own log.
+            Attempt::Done(done) if done.answer.result.is_none() && !takes_long_answer(ticket) => {
+                error(Kind::UnknownOutcome, None, "")
+            }
             Attempt::Done(done) => Reply::Applied(peer::Applied {
                 term: done.term,
                 index: done.index,

@@ -35,7 +35,7 @@ use openraft::{
 use prost::Message;
 use tokio::sync::watch;
 
-pub(crate) use self::long_answer::TAKES_LONG_ANSWER;
+pub(crate) use self::long_answer::{TAKES_LONG_ANSWER, takes_long_answer};
 pub use self::{
     checkpoint::Checkpoint,
     long_answer::LongAnswer,

@@ -121,6 +121,7 @@ proptest! {
         sizes in prop::collection::vec(value_bytes(), 7),
         requests in prop::collection::vec(request(), 1..5),
         has_retry_id: bool,
+        bytes_max in 0..200_000_usize,
     ) {
         let grant = Op::LeaseGrant(LeaseGrantRequest { id: LEASE, ttl: 60 });
         let puts = (0..).zip(sizes).map(|(number, bytes)| Op::Put(put(number, bytes)));
@@ -131,12 +132,15 @@ proptest! {
         let client_id = if has_retry_id { "client" } else { "" }.into();
         let command = Command { client_id, request_seq: 1, ..untracked(op.clone()) };
         let before = machine.revisions();
-        let [short, absent] = [Asker::Short, Asker::Absent]
+        let [short, absent, within] = [Asker::Short, Asker::Absent, Asker::Within(bytes_max)]
             .map(|asker| machine.clone().apply_for(&state, 10, &command, asker).unwrap());
         let whole = machine.apply(&state, 10, &command).unwrap();
         prop_assert!(short.writes == whole.writes && absent.writes == whole.writes);
         prop_assert_eq!(short.is_cut, whole.answer.encoded_len() > SHORT_ANSWER_BYTES_MAX);
         prop_assert!(short.is_cut || short.answer == whole.answer);
+        prop_assert!(within.writes == whole.writes);
+        prop_assert!(within.is_cut || within.answer == whole.answer);
+        prop_assert!(!within.is_cut || whole.answer.encoded_len() > bytes_max);
 
         state.write(whole.writes);
         let revoke = Op::LeaseRevoke(LeaseRevokeRequest { id: LEASE });

@@ -55,7 +55,7 @@ impl GroupStateMachine {
             for (position, command) in commands.into_iter().enumerate() {
                 let ticket = command.ticket;
                 let is_own = ticket.is_some_and(|it| self.shared.awaited.has_issued(&it));
-                let asker = long_answer::asker(ticket, is_own || responder.is_some());
+                let asker = long_answer::asker(ticket, is_own, responder.is_some());
                 let answer = match self.apply_small(id, &command, asker)? {
                     Some(answer) => answer,
                     None => {

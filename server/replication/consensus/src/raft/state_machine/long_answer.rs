@@ -7,7 +7,7 @@
 //! ```
 //!
 //! So a leader builds and sends no long answer for a follower. Older versions neither set nor know the mark: they ask
-//! for whole answers, and give them.
+//! for whole answers, and give them. They get those up to [`limits::FOLLOWER_ANSWER_BYTES_MAX`].
 
 use std::{fmt, sync::Arc};
 
@@ -16,16 +16,27 @@ use holdfast_proto::command::{Ticket, command::Op};
 use holdfast_store::state::View;
 
 use super::shared::{Pin, SharedState};
+use crate::limits;
 
 /// The bit in a ticket's number which says that the proposer takes a [`LongAnswer`]. No replica counts that far.
 pub(crate) const TAKES_LONG_ANSWER: u64 = 1 << 48;
 
+/// Returns whether the proposer of a command knows what to do with a cut answer.
+pub(crate) fn takes_long_answer(ticket: Option<Ticket>) -> bool {
+    ticket.is_some_and(|ticket| ticket.number & TAKES_LONG_ANSWER != 0)
+}
+
 /// Returns how much of a command's answer this replica builds while it applies the command.
-pub(super) fn asker(ticket: Option<Ticket>, answers_it: bool) -> Asker {
-    if !answers_it {
+///
+/// `is_own` means that this replica has issued the ticket, and `replies` that it has appended the command as leader.
+pub(super) fn asker(ticket: Option<Ticket>, is_own: bool, replies: bool) -> Asker {
+    if !is_own && !replies {
         Asker::Absent
-    } else if ticket.is_some_and(|ticket| ticket.number & TAKES_LONG_ANSWER != 0) {
+    } else if takes_long_answer(ticket) {
         Asker::Short
+    } else if ticket.is_some() && !is_own {
+        // The issuer of the ticket also builds the answer itself.
+        Asker::Within(limits::FOLLOWER_ANSWER_BYTES_MAX)
     } else {
         Asker::Waiting
     }
