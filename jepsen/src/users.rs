@@ -18,6 +18,8 @@ const ROOT: &str = "root";
 const LOAD: &str = "load";
 /// Interval at which the harness renews its authentication token. It is much shorter than a token's lifetime.
 const TOKEN_RENEWED_AFTER: Duration = Duration::from_secs(60);
+/// How long the announcement of a node is repeated. It counts towards the time limit of the join.
+const ANNOUNCED_WITHIN: Duration = Duration::from_secs(30);
 
 static ARGS: OnceLock<UserArgs> = OnceLock::new();
 static JWT_KEY_FILE: OnceLock<PathBuf> = OnceLock::new();
@@ -178,7 +180,9 @@ pub async fn announce(endpoints: Vec<String>, peer_url: &str) -> Result<(), Erro
     if RUN.lock().password.is_none() {
         return Ok(());
     }
-    let mut client = Client::builder().endpoints(endpoints);
+    let mut client = Client::builder()
+        .endpoints(endpoints)
+        .timeout(ANNOUNCED_WITHIN);
     if let Some((name, password)) = operator() {
         client = client.user(name, password);
     }
