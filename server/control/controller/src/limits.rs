@@ -7,8 +7,8 @@ pub(crate) use holdfast_keyspace::limits::*;
 
 /// Old revisions that the system keyspace keeps. At the bound: it is compacted.
 ///
-/// No operator can free their space, and during an incident each holds some kilobytes. They only spare a node that
-/// lags a read of the whole registry.
+/// No operator can free their space, and during an incident each holds some kilobytes. A node that is further behind
+/// reads the whole registry instead of its changes.
 pub const SYSTEM_REVISIONS_MAX: i64 = 200;
 
 /// Longest wait for a leaving node to stop its group. At the bound: the node is removed anyway. So it may be fixed.
