@@ -113,7 +113,13 @@ async fn the_zone_that_is_given_serves_while_it_can() {
 async fn two_clients_in_two_zones_share_nothing() {
     let mut mock = Mock::holdfast(&["zone-a", "zone-b", "zone-c"]);
     let a = mock.connect(Client::builder().zone("zone-a")).await;
-    let b = mock.connect(Client::builder().zone("zone-b")).await;
+    let quiet = Client::builder().refresh_interval(NEVER);
+    let b = mock.connect(quiet.zone("zone-b")).await;
+    // `connect` does not wait for every node. If its first contact fails, `b` opens the breaker by itself.
+    until("b has met the node", || {
+        b.endpoints()[0].round_trip.is_some()
+    })
+    .await;
     mock.nodes[0].kill();
     a.get("k").await.expect("served elsewhere");
     assert_eq!(a.endpoints()[0].breaker, BreakerState::Open);
