@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use holdfast_client::proto::v1::SetSwitchRequest;
+use holdfast_client::{Error, ErrorKind, proto::v1::SetSwitchRequest};
 use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 use tokio::time::{Instant, sleep};
 
@@ -27,7 +27,7 @@ pub(super) async fn flip(active: &ActiveFaults, rng: &mut StdRng) -> Result<Inje
     while flips.len() < FLIPS {
         match flip_one(active, rng).await {
             Ok(flip) => flips.push(flip),
-            Err(error) if Instant::now() >= deadline => {
+            Err(error) if is_unsupported(&error) || Instant::now() >= deadline => {
                 let why = format!("only {} of {FLIPS} flips: {error}", flips.len());
                 return Err(FaultError::Skipped(why));
             }
@@ -36,6 +36,12 @@ pub(super) async fn flip(active: &ActiveFaults, rng: &mut StdRng) -> Result<Inje
         sleep(PAUSE).await;
     }
     Ok(Injected::new(Vec::new(), flips.join(", "), Healing::None))
+}
+
+/// Returns whether the server has no switches, so that waiting cannot help.
+fn is_unsupported(error: &anyhow::Error) -> bool {
+    let kind = error.downcast_ref::<Error>().map(Error::kind);
+    matches!(kind, Some(ErrorKind::Unsupported(_)))
 }
 
 /// Flips one switch of a working node, in its zone or in all. Returns a description of the flip.
