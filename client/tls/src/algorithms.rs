@@ -1,4 +1,4 @@
-//! The signature algorithms, for handshakes, certificates and revocation lists.
+//! The algorithms for handshakes, certificates and revocation lists.
 //!
 //! They are those of ring, and ECDSA with SHA-512.
 
@@ -10,7 +10,13 @@ use std::sync::{Arc, LazyLock};
 use rustls::{
     CertificateError, DigitallySignedStruct, Error,
     client::danger::HandshakeSignatureValid,
-    crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms, ring},
+    crypto::{
+        self, CryptoProvider, WebPkiSupportedAlgorithms,
+        ring::{
+            self,
+            kx_group::{SECP256R1, SECP384R1, X25519},
+        },
+    },
     pki_types::{CertificateDer, SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer},
 };
 use webpki::RawPublicKeyEntity;
@@ -26,6 +32,8 @@ const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 #[allow(deprecated, reason = "the other provider needs a much longer build")]
 pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let mut provider = ring::default_provider();
+    // A handshake uses the first group that fits, and P-384 costs far more CPU time than the others.
+    provider.kx_groups = vec![X25519, SECP256R1, SECP384R1];
     let all = &mut provider.signature_verification_algorithms.all;
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]
     {
