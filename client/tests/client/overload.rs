@@ -8,7 +8,7 @@ use std::{
 use holdfast_client::{BreakerState, Client, Effect, EndpointStatus, Error, ErrorKind};
 use tonic::Status;
 
-use crate::mock::{Fate, Mock, no_leader, until};
+use crate::mock::{Fate, Mock, no_leader, patient, until};
 
 /// Starts `writes` concurrent puts at once. The returned future waits for them and gives their errors.
 fn write_at_once(client: &Client, writes: usize) -> impl Future<Output = Vec<Error>> + use<> {
@@ -27,7 +27,7 @@ fn write_at_once(client: &Client, writes: usize) -> impl Future<Output = Vec<Err
 #[tokio::test]
 async fn an_overloaded_cluster_is_not_asked_much_more_often() {
     let mock = Mock::holdfast(&["a", "b", "c"]);
-    let client = mock.client().await;
+    let client = mock.connect(patient()).await;
     mock.world
         .script(|_| Fate::Refused(Status::resource_exhausted("etcdserver: too many requests")));
     let begun = Instant::now();
@@ -67,7 +67,7 @@ fn too_many(ms: u64) -> Fate {
 #[tokio::test]
 async fn a_rate_limited_keyspace_opens_no_breaker_and_spends_no_shared_budget() {
     let mock = Mock::holdfast(&["home", "away"]);
-    let client = mock.connect(Client::builder().zone("home")).await;
+    let client = mock.connect(patient().zone("home")).await;
     let orders = client.keyspace("orders").expect("a valid name");
     mock.world.script(|write| match write.keyspace {
         Some(_) => too_many(1),
@@ -109,11 +109,7 @@ async fn a_node_is_not_asked_before_the_time_that_it_states() {
 #[tokio::test]
 async fn requests_fail_over_from_a_dead_node_regardless_of_the_budget() {
     let mut mock = Mock::holdfast(&["home", "away"]);
-    let builder = Client::builder()
-        .zone("home")
-        .timeout(Duration::from_secs(60))
-        .slow_after(Duration::from_secs(60));
-    let client = mock.connect(builder).await;
+    let client = mock.connect(patient().zone("home")).await;
     client.put("k", "v").await.expect("put");
     mock.world.script(|write| match (write.node, write.retry) {
         (1, false) => Fate::Silence,

@@ -11,7 +11,7 @@ use std::{
 use holdfast_client::{BreakerState, Client, Effect, ErrorKind, ServerKind};
 use tonic::Status;
 
-use crate::mock::{Fate, Mock, leader_changed, no_leader, until};
+use crate::mock::{Fate, Mock, leader_changed, no_leader, patient, until};
 
 /// Returns the URL of each endpoint in use, and whether it gets requests.
 fn known(client: &Client) -> Vec<(String, bool)> {
@@ -235,7 +235,7 @@ async fn any_other_refusal_leaves_the_outcome_unknown() {
 #[tokio::test]
 async fn numbers_in_flight_stay_within_the_window_of_the_server() {
     let mock = Mock::holdfast(&["a", "b"]);
-    let client = mock.client().await;
+    let client = mock.connect(patient()).await;
     // The mock delays the second write of every client id, so that id may use only 127 further sequence numbers.
     mock.world.script(|write| match write.seq {
         2 => Fate::Held,
@@ -275,7 +275,7 @@ async fn numbers_in_flight_stay_within_the_window_of_the_server() {
 #[tokio::test]
 async fn a_client_registers_once_in_each_keyspace_before_its_first_write() {
     let mock = Mock::holdfast(&["a", "b"]);
-    let client = mock.client().await;
+    let client = mock.connect(patient()).await;
     let registered = || mock.world.state.lock().registered.clone();
     client.get("k").await.expect("get");
     assert!(registered().is_empty(), "reads need no id");

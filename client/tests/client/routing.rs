@@ -11,7 +11,7 @@ use holdfast_client::{
 };
 use holdfast_testing::wait;
 
-use crate::mock::{Fate, Mock, PATIENCE, no_leader, until};
+use crate::mock::{Fate, Mock, PATIENCE, no_leader, patient, until};
 
 const MS: Duration = Duration::from_millis(1);
 /// A timeout so long that a request which waits for it fails the test.
@@ -113,8 +113,7 @@ async fn the_zone_that_is_given_serves_while_it_can() {
 async fn two_clients_in_two_zones_share_nothing() {
     let mut mock = Mock::holdfast(&["zone-a", "zone-b", "zone-c"]);
     let a = mock.connect(Client::builder().zone("zone-a")).await;
-    let quiet = Client::builder().refresh_interval(NEVER);
-    let b = mock.connect(quiet.zone("zone-b")).await;
+    let b = mock.connect(patient().zone("zone-b")).await;
     // `connect` does not wait for every node. If its first contact fails, `b` opens the breaker by itself.
     until("b has met the node", || {
         b.endpoints()[0].round_trip.is_some()
@@ -331,15 +330,15 @@ async fn a_hedged_read_is_answered_by_the_faster_node() {
 #[tokio::test]
 async fn writes_are_not_hedged_and_reads_only_when_asked() {
     let mock = Mock::holdfast(&["home", "away"]);
-    let all = mock
-        .connect(Client::builder().zone("home").hedge_after(MS))
-        .await;
+    let all = mock.connect(patient().zone("home").hedge_after(MS)).await;
     *mock.world.round_trips.lock() = HashMap::from([(1, 50 * MS)]);
     all.put("k", "v").await.expect("put");
     assert_eq!(mock.world.seen().len(), 1);
+    mock.world.read_delays.lock().insert(1, NEVER);
     all.get("k").await.expect("get");
+    mock.world.read_delays.lock().clear();
     assert_eq!(mock.world.take_reads().get(&2), Some(&1), "hedged");
-    let none = mock.connect(Client::builder().zone("home")).await;
+    let none = mock.connect(patient().zone("home")).await;
     none.get("k").await.expect("get");
     assert_eq!(mock.world.take_reads().get(&2), None);
 }
