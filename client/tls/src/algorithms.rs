@@ -32,7 +32,7 @@ const RSA_BYTES: std::ops::RangeInclusive<usize> = 256..=1024;
 #[allow(deprecated, reason = "the other provider needs a much longer build")]
 pub(crate) static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let mut provider = ring::default_provider();
-    // A handshake uses the first group that fits, and P-384 costs far more CPU time than the others.
+    // A client sends a key for the first curve. P-384 costs far more CPU time than the others.
     provider.kx_groups = vec![X25519, SECP256R1, SECP384R1];
     let all = &mut provider.signature_verification_algorithms.all;
     #[cfg(any(target_arch = "x86_64", target_arch = "aarch64"))]

@@ -14,7 +14,7 @@ use std::{
 
 use parking_lot::RwLock;
 use rustls::{
-    ClientConfig, CommonState, RootCertStore, ServerConfig,
+    ClientConfig, CommonState, RootCertStore,
     pki_types::{CertificateDer, UnixTime},
     server::Acceptor,
     sign::{CertifiedKey, SingleCertAndKey},
@@ -27,7 +27,7 @@ use crate::{
     certificate::{Certificate, parse_whole},
     error::{FileError, KEYS, REMEDY, explain_refusal, has_given_up},
     pem,
-    protocols::Protocols,
+    protocols::{Protocols, ServerConfigs},
     revocation::{Revocation, Revocations},
     verifier::{Authorities, Purpose, ServerVerifier, Verifies, unsupported_key},
 };
@@ -271,7 +271,11 @@ impl Credentials {
             protocols.is_some_and(|all| all.eq([PEER_URL_PROTOCOL]))
         };
         let peers = peers.filter(|_| asks_for_url);
-        let config = peers.unwrap_or(self).loaded.read().server.clone();
+        let config = {
+            let curves = started.client_hello().named_groups().unwrap_or_default();
+            let loaded = peers.unwrap_or(self).loaded.read();
+            loaded.server.as_ref().map(|all| all.for_client(curves))
+        };
         let mut config = config.ok_or_else(|| io::Error::other("a server needs a certificate"))?;
         if peers.is_some() {
             Arc::make_mut(&mut config).alpn_protocols = vec![PEER_URL_PROTOCOL.to_vec()];
@@ -373,7 +377,7 @@ struct Loaded {
     texts: Texts,
     chain: Vec<Certificate>,
     authorities: Arc<Authorities>,
-    server: Option<Arc<ServerConfig>>,
+    server: Option<ServerConfigs>,
     to_host: Arc<ClientConfig>,
     to_any: Arc<ClientConfig>,
     to_unverified: Arc<ClientConfig>,
@@ -405,8 +409,7 @@ impl Loaded {
             texts,
             chain: chain.unwrap_or_default(),
             authorities,
-            server: identity
-                .map(|identity| Arc::new(protocols.server_config(of_clients, identity))),
+            server: identity.map(|identity| protocols.server_configs(of_clients, identity)),
             to_host: Arc::new(to_host),
             to_any: Arc::new(to_any),
             to_unverified: Arc::new(to_unverified),

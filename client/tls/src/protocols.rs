@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use rustls::{
-    ClientConfig, ProtocolVersion, ServerConfig, SignatureAlgorithm, SupportedCipherSuite,
+    ClientConfig, NamedGroup, ProtocolVersion, ServerConfig, SignatureAlgorithm,
+    SupportedCipherSuite,
     client::Resumption,
-    crypto::CryptoProvider,
+    crypto::{CryptoProvider, SupportedKxGroup},
     server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::SingleCertAndKey,
 };
@@ -80,8 +81,21 @@ impl Protocols {
         config
     }
 
-    pub(crate) fn server_config(
+    pub(crate) fn server_configs(
         &self,
+        of_clients: Option<Arc<Authorities>>,
+        identity: Arc<SingleCertAndKey>,
+    ) -> ServerConfigs {
+        let configs = self.provider.kx_groups.iter().map(|&curve| {
+            let config = self.server_config(curve, of_clients.clone(), identity.clone());
+            (curve.name(), Arc::new(config))
+        });
+        ServerConfigs(configs.collect())
+    }
+
+    fn server_config(
+        &self,
+        curve: &'static dyn SupportedKxGroup,
         of_clients: Option<Arc<Authorities>>,
         identity: Arc<SingleCertAndKey>,
     ) -> ServerConfig {
@@ -89,7 +103,9 @@ impl Protocols {
             Some(authorities) => authorities,
             None => WebPkiClientVerifier::no_client_auth(),
         };
-        let mut config = ServerConfig::builder_with_provider(self.provider.clone())
+        let mut provider = CryptoProvider::clone(&self.provider);
+        provider.kx_groups = vec![curve];
+        let mut config = ServerConfig::builder_with_provider(Arc::new(provider))
             .with_protocol_versions(&self.versions())
             .expect(HAS_SUITES)
             .with_client_cert_verifier(verifier)
@@ -100,5 +116,21 @@ impl Protocols {
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         config
+    }
+}
+
+/// A server's configuration for each curve of the key exchange. There is at least one.
+///
+/// With a choice of curves, rustls takes P-384. Most clients have sent a key for another one, so each of their
+/// handshakes would need one more round trip.
+pub(crate) struct ServerConfigs(Vec<(NamedGroup, Arc<ServerConfig>)>);
+
+impl ServerConfigs {
+    /// Returns the configuration for the first supported curve in a client's list.
+    pub(crate) fn for_client(&self, offered: &[NamedGroup]) -> Arc<ServerConfig> {
+        let with_curve = |wanted| self.0.iter().find(|(curve, _)| curve == wanted);
+        // Without a common curve, any configuration sends the right alert.
+        let (_, config) = offered.iter().find_map(with_curve).unwrap_or(&self.0[0]);
+        config.clone()
     }
 }

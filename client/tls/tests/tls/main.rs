@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "all of this program is a test")]
 
+mod curves;
 mod files;
 mod recipes;
 mod revocation;

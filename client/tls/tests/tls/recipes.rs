@@ -30,11 +30,11 @@ struct Other {
 }
 
 #[allow(deprecated, reason = "the other provider needs a much longer build")]
-fn provider() -> Arc<CryptoProvider> {
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-fn chain(name: &str) -> Vec<CertificateDer<'static>> {
+pub fn chain(name: &str) -> Vec<CertificateDer<'static>> {
     let text = recipe(&format!("{name}.pem")).as_bytes();
     Vec::from_iter(CertificateDer::pem_slice_iter(text).map(Result::unwrap))
 }

@@ -48,18 +48,6 @@ async fn the_last_common_name_counts() {
 }
 
 #[tokio::test]
-async fn the_key_exchange_uses_a_fast_curve() {
-    let dir = tempfile::tempdir().unwrap();
-    Ca::new(dir.path(), "ca").issue("node", "node", Usage::Both, &["localhost"]);
-    let node = load(dir.path(), "node", "ca");
-    let client = Dialer::ToHost(node.clone());
-    let (socket, accepted) = sockets().await;
-    let (served, _dialed) = tokio::join!(node.accept(accepted), client.secure("localhost", socket));
-    let group = served.unwrap().get_ref().1.negotiated_key_exchange_group();
-    assert_eq!(group.unwrap().name(), rustls::NamedGroup::X25519);
-}
-
-#[tokio::test]
 async fn a_server_needs_a_certificate_for_its_host() {
     let dir = tempfile::tempdir().unwrap();
     Ca::new(dir.path(), "ca").issue("node", "node", Usage::Both, &["localhost"]);
