@@ -14,6 +14,7 @@ mod overload;
 mod retry;
 mod routing;
 mod stale;
+mod timers;
 mod tls_hint;
 mod update;
 mod watch;

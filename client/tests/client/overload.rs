@@ -8,7 +8,10 @@ use std::{
 use holdfast_client::{BreakerState, Client, Effect, EndpointStatus, Error, ErrorKind};
 use tonic::Status;
 
-use crate::mock::{Fate, Mock, no_leader, patient, until};
+use crate::{
+    mock::{Fate, Mock, no_leader, until},
+    timers::patient,
+};
 
 /// Starts `writes` concurrent puts at once. The returned future waits for them and gives their errors.
 fn write_at_once(client: &Client, writes: usize) -> impl Future<Output = Vec<Error>> + use<> {

@@ -11,7 +11,10 @@ use std::{
 use holdfast_client::{BreakerState, Client, Effect, ErrorKind, ServerKind};
 use tonic::Status;
 
-use crate::mock::{Fate, Mock, leader_changed, no_leader, patient, until};
+use crate::{
+    mock::{Fate, Mock, leader_changed, no_leader, until},
+    timers::patient,
+};
 
 /// Returns the URL of each endpoint in use, and whether it gets requests.
 fn known(client: &Client) -> Vec<(String, bool)> {

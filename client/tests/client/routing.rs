@@ -11,7 +11,10 @@ use holdfast_client::{
 };
 use holdfast_testing::wait;
 
-use crate::mock::{Fate, Mock, PATIENCE, no_leader, patient, until};
+use crate::{
+    mock::{Fate, Mock, PATIENCE, no_leader, until},
+    timers::patient,
+};
 
 const MS: Duration = Duration::from_millis(1);
 /// A timeout so long that a request which waits for it fails the test.

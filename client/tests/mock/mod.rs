@@ -59,18 +59,6 @@ use tonic::{
 /// The timeout of each wait in a test. It is shorter than the client timeouts that tests set to disable a timer.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Configures a client whose timers do not fire during a test. The mock shares the client's thread, so a burst of
-/// requests on a busy machine would otherwise look like a node that hangs.
-pub fn patient() -> ClientBuilder {
-    let never = 3 * PATIENCE;
-    Client::builder()
-        .timeout(never)
-        .slow_after(never)
-        .hang_after(never)
-        .keepalive(never, never)
-        .refresh_interval(never)
-}
-
 /// Waits until `holds` returns true.
 pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     wait::until(what, PATIENCE, async || wait::holds(holds())).await;
