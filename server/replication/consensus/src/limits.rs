@@ -228,8 +228,6 @@ pub const POLL_GROUPS_MAX: usize = 1024;
 pub const POLL_WAIT_MIN: Duration = Duration::from_millis(60);
 /// Longest timeout for a voter's answer to a poll, plus four round trips.
 pub const POLL_WAIT_MAX: Duration = Duration::from_secs(2);
-/// Longest interval between two failover checks. One check covers all groups of a node.
-pub const FAILOVER_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The most groups of a node for which a check of all is cheap. At the bound: new groups are checked apart.
 pub const FAILOVER_FEW_GROUPS_MAX: usize = 16;
 /// A failover check that is this late shows that the node was paused. The node then verifies that it still leads.

@@ -25,7 +25,8 @@ pub struct Facts {
 #[derive(Clone, Debug, Default)]
 pub struct Work {
     /// The nodes for which work waits, each with a number that changes when it moves. On a leader, these are the
-    /// followers that lack entries. On a follower, it is the leader, while writes wait for its answer.
+    /// followers that lack entries, each with its last index. On a follower, it is the leader, while writes wait for its
+    /// answer.
     pub waiting: Vec<(NodeId, u64)>,
     /// On a leader: its commit index.
     pub committed: u64,

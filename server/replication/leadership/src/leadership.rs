@@ -187,7 +187,7 @@ impl Leadership {
         match &mut self.state {
             State::Leading(tenure) => {
                 self.campaigns = 0;
-                tenure.observe(view, &self.progress);
+                tenure.observe(facts, &self.progress);
             }
             State::Campaigning(cause, since) if view.now >= given_up_at(*since, view.pace) => {
                 self.state = doubting(*cause, view.now);
@@ -347,7 +347,11 @@ impl Leadership {
                 Decision::Led(leader) => {
                     // The doubt ends at the next step, if Raft hears that leader.
                     doubt.cause = Cause::Unheard(leader);
+                    // It may be unable to tell this node when it resigns, so a far one is asked as often as a near one.
+                    let round_trip = facts.view.condition(leader, |it| it.round_trip);
                     limits::POLL_PAUSE_MAX
+                        .saturating_sub(round_trip)
+                        .max(limits::STANDSTILL_CHECK_EVERY)
                 }
                 Decision::ElectionUnderWay => pace.settles_within().min(limits::POLL_PAUSE_MAX),
                 _ => doubt.polls.pause(pace),

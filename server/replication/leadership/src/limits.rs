@@ -40,6 +40,8 @@ pub const SUSPICION_SETTLES_WITHIN: Duration = Duration::from_millis(200);
 
 // ---- progress -----------------------------------------------------------------------------------
 
+/// Longest interval between two failover checks. One check covers all groups of a node.
+pub const FAILOVER_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Interval between two failover checks while work waits. After one without progress, plus a round trip, the link is
 /// probed.
 pub const STANDSTILL_CHECK_EVERY: Duration = Duration::from_millis(250);
@@ -99,3 +101,5 @@ pub const LAPSE_REMEMBERED_MAX: Duration = Duration::from_secs(120);
 // A stall is noticed before a hand-over is due, and the hand-over has time to finish.
 const _: () = assert!(WELL_STALL_MAX.as_millis() < SICK_AFTER.as_millis());
 const _: () = assert!(SICK_AFTER.as_millis() < SICK_OVERDUE_AFTER.as_millis());
+// A leader without waiting work never has a standstill.
+const _: () = assert!(FAILOVER_CHECK_EVERY.as_millis() < COMMIT_STANDSTILL_MAX.as_millis());

@@ -35,6 +35,22 @@ struct Backlog {
     /// The uncommitted bytes at the start of the period.
     first_bytes: u64,
     bytes: u64,
+    /// Commits have waited for a voter that lacked committed entries. Another leader would have to send those too.
+    has_awaited_catch_up: bool,
+}
+
+impl Backlog {
+    /// Returns how much of the period is not the leader's fault.
+    ///
+    /// The slowest commit may be one large write. But if as many bytes again have queued up behind it, the link carries
+    /// less than the clients write. Each commit is then a larger batch than the last, and so always the slowest.
+    fn excused(&self) -> Duration {
+        let has_doubled = self.bytes > 2 * self.first_bytes;
+        if has_doubled && !self.has_awaited_catch_up {
+            return Duration::ZERO;
+        }
+        self.longest_gap
+    }
 }
 
 impl Progress {
@@ -90,7 +106,14 @@ impl Progress {
             longest_gap: Duration::ZERO,
             first_bytes: work.uncommitted_bytes,
             bytes: 0,
+            has_awaited_catch_up: false,
         });
+        let is_current = |voter| {
+            let is_behind =
+                |&(node, index): &(NodeId, u64)| node == voter && index < work.committed;
+            !view.suspects(voter) && !work.waiting.iter().any(is_behind)
+        };
+        backlog.has_awaited_catch_up |= !view.voters.is_quorum(is_current);
         backlog.bytes = work.uncommitted_bytes;
         let (committed, committed_at) = backlog.committed;
         backlog.longest_gap = backlog.longest_gap.max(clock - committed_at);
@@ -111,8 +134,7 @@ impl Progress {
             .map_or(Duration::ZERO, |(_, since)| self.clock - *since)
     }
 
-    /// Returns how long commits have been overdue without a break. The slowest commit is left out, because it may be
-    /// one large write.
+    /// Returns how long commits have been overdue without a break, and without an excuse.
     pub(crate) fn backlog(&self) -> Duration {
         planted!(MovingBytesExcuseBacklog => return Duration::ZERO);
         // A burst of writes drains by itself. Another leader would have to send it all again.
@@ -120,6 +142,6 @@ impl Progress {
             .backlog
             .as_ref()
             .filter(|it| it.bytes >= it.first_bytes);
-        lasting.map_or(Duration::ZERO, |it| self.clock - it.since - it.longest_gap)
+        lasting.map_or(Duration::ZERO, |it| self.clock - it.since - it.excused())
     }
 }

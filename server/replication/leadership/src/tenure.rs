@@ -89,9 +89,10 @@ impl Tenure {
     }
 
     /// Moves to the phase that the facts demand.
-    pub(crate) fn observe(&mut self, view: &View, progress: &Progress) {
+    pub(crate) fn observe(&mut self, facts: &Facts, progress: &Progress) {
+        let view = &facts.view;
         self.phase = match self.phase {
-            Phase::Serving | Phase::Preparing => match failing(view, progress) {
+            Phase::Serving | Phase::Preparing => match failing(facts, progress) {
                 Some(failing) if others_do_better(view, failing) => Phase::GivingWay(failing),
                 _ => self.phase,
             },
@@ -266,7 +267,8 @@ fn fitter_voters(view: &View, progress: &Progress) -> Vec<NodeId> {
 }
 
 /// Returns how this leader fails to make progress, if it does.
-fn failing(view: &View, progress: &Progress) -> Option<Failing> {
+fn failing(facts: &Facts, progress: &Progress) -> Option<Failing> {
+    let (view, timers) = (&facts.view, &facts.surroundings);
     // A commit can wait for several syncs in a row, but for only one round trip, because bytes that arrive count.
     let of_disks = Pace {
         sync: view.pace.sync,
@@ -276,7 +278,12 @@ fn failing(view: &View, progress: &Progress) -> Option<Failing> {
         + view.pace.round_trip
         + 2 * of_disks.two_steps()
         + view.pace.grace();
-    if progress.standstill(view.me()) >= patience {
+    let mut standstill = progress.standstill(view.me());
+    // A leader can notice one check late that work waits. Unanswered heartbeats show that the fault is older.
+    if timers.quorum_age >= Some(patience.max(timers.heard_age_max)) {
+        standstill += limits::FAILOVER_CHECK_EVERY;
+    }
+    if standstill >= patience {
         return Some(Failing::Standstill);
     }
     (progress.backlog() >= patience).then_some(Failing::Backlog)

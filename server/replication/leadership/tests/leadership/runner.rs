@@ -5,6 +5,8 @@
 //! | `wait MS` | Time passes. The node gets only the ticks that it asks for, and one each second |
 //! | `load MS APPEND COMMIT` | The same, while bytes move, and entries are appended and committed at these intervals |
 //! | `append COUNT` | The leader appends entries, and nothing moves |
+//! | `commit COUNT`, `behind N...` | It commits entries; or these followers have none |
+//! | `far N MS` | The round trip to N |
 //! | `voters COUNT`, `arbiter N`, `prefer N...` | The members, and placement's order |
 //! | `elect N`, `vote N` | In the next term, N has won, or has only this node's vote |
 //! | `silent N BY...`, `gone N BY...`, `cut N M` | Suspicions of the failure detectors |
@@ -91,6 +93,9 @@ fn change_facts(node: &mut Node, name: &str, numbers: &[u64]) -> Result<(), Stri
     let now = node.now;
     match (name, numbers) {
         ("append", &[count]) => node.work.appended += count,
+        ("commit", &[count]) => node.work.committed += count,
+        ("behind", followers) => node.work.waiting = followers.iter().map(|it| (*it, 0)).collect(),
+        ("far", &[peer, ms]) => node.condition(peer).round_trip = Duration::from_millis(ms),
         ("voters", &[count]) => node.voters = Voters::new(1..=count),
         ("arbiter", &[arbiter]) => node.preferences.arbiters.push(arbiter),
         ("prefer", order) => node.preferences.order = order.to_vec(),
