@@ -34,7 +34,8 @@ pub struct Work {
     pub appended: u64,
     /// On a leader: the size of the entries that are not committed.
     pub uncommitted_bytes: u64,
-    /// On a leader: a number that changes when bytes of entries or snapshots reach a follower.
+    /// On a leader: the bytes of all groups' entries that have reached its followers, plus one for each chunk of a
+    /// snapshot.
     pub arrived: u64,
 }
 

@@ -19,6 +19,7 @@
 //! The other files describe and measure. Votes compare logs, and no read depends on a lease. So a wrong decision costs
 //! only an election.
 
+mod backlog;
 mod election;
 mod event;
 mod facts;

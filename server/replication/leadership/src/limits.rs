@@ -46,7 +46,8 @@ pub const FAILOVER_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// probed.
 pub const STANDSTILL_CHECK_EVERY: Duration = Duration::from_millis(250);
 /// Longest time in which a leader commits nothing and no byte reaches a follower, plus a round trip and four syncs. At
-/// the bound: it gives way. The same bound holds for the time in which its commits stay overdue.
+/// the bound: it gives way. The same bound holds for the time in which its commits stay overdue. A standstill
+/// counts from one check earlier if the heartbeats go unanswered too.
 pub const COMMIT_STANDSTILL_MAX: Duration = Duration::from_millis(2_500);
 /// An entry is overdue if it is not committed after this time, plus twice the pace.
 pub const COMMIT_OVERDUE_AFTER: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use std::{
 
 use holdfast_planted::planted;
 
-use crate::{Facts, NodeId, limits};
+use crate::{Facts, NodeId, backlog::Backlog, limits};
 
 /// The progress of one replica's work.
 ///
@@ -22,35 +22,6 @@ pub(crate) struct Progress {
     /// Uncommitted indexes, each with the time at which it was the last in the log. The oldest comes first.
     appended: VecDeque<(u64, Duration)>,
     backlog: Option<Backlog>,
-}
-
-/// A period in which the oldest uncommitted entry has always been overdue.
-#[derive(Debug)]
-struct Backlog {
-    since: Duration,
-    /// The commit index, and since when it has stood there.
-    committed: (u64, Duration),
-    /// The longest time between two commits.
-    longest_gap: Duration,
-    /// The uncommitted bytes at the start of the period.
-    first_bytes: u64,
-    bytes: u64,
-    /// Commits have waited for a voter that lacked committed entries. Another leader would have to send those too.
-    has_awaited_catch_up: bool,
-}
-
-impl Backlog {
-    /// Returns how much of the period is not the leader's fault.
-    ///
-    /// The slowest commit may be one large write. But if as many bytes again have queued up behind it, the link carries
-    /// less than the clients write. Each commit is then a larger batch than the last, and so always the slowest.
-    fn excused(&self) -> Duration {
-        let has_doubled = self.bytes > 2 * self.first_bytes;
-        if has_doubled && !self.has_awaited_catch_up {
-            return Duration::ZERO;
-        }
-        self.longest_gap
-    }
 }
 
 impl Progress {
@@ -100,26 +71,8 @@ impl Progress {
             self.backlog = None;
             return;
         }
-        let backlog = self.backlog.get_or_insert(Backlog {
-            since: clock,
-            committed: (work.committed, clock),
-            longest_gap: Duration::ZERO,
-            first_bytes: work.uncommitted_bytes,
-            bytes: 0,
-            has_awaited_catch_up: false,
-        });
-        let is_current = |voter| {
-            let is_behind =
-                |&(node, index): &(NodeId, u64)| node == voter && index < work.committed;
-            !view.suspects(voter) && !work.waiting.iter().any(is_behind)
-        };
-        backlog.has_awaited_catch_up |= !view.voters.is_quorum(is_current);
-        backlog.bytes = work.uncommitted_bytes;
-        let (committed, committed_at) = backlog.committed;
-        backlog.longest_gap = backlog.longest_gap.max(clock - committed_at);
-        if committed != work.committed {
-            backlog.committed = (work.committed, clock);
-        }
+        let backlog = self.backlog.get_or_insert(Backlog::new(clock, work));
+        backlog.measure(clock, view, work);
     }
 
     /// Returns the nodes for which work waits.
@@ -137,11 +90,7 @@ impl Progress {
     /// Returns how long commits have been overdue without a break, and without an excuse.
     pub(crate) fn backlog(&self) -> Duration {
         planted!(MovingBytesExcuseBacklog => return Duration::ZERO);
-        // A burst of writes drains by itself. Another leader would have to send it all again.
-        let lasting = self
-            .backlog
-            .as_ref()
-            .filter(|it| it.bytes >= it.first_bytes);
-        lasting.map_or(Duration::ZERO, |it| self.clock - it.since - it.excused())
+        let backlog = self.backlog.as_ref();
+        backlog.map_or(Duration::ZERO, |it| it.unexcused(self.clock))
     }
 }

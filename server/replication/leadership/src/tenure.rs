@@ -41,7 +41,7 @@ enum Phase {
 enum Failing {
     /// It commits nothing, and no byte reaches a follower.
     Standstill,
-    /// It commits, but more slowly than writes arrive.
+    /// Its bytes move, but more slowly than writes arrive.
     Backlog,
 }
 

@@ -6,6 +6,7 @@
 //! | `load MS APPEND COMMIT` | The same, while bytes move, and entries are appended and committed at these intervals |
 //! | `append COUNT` | The leader appends entries, and nothing moves |
 //! | `commit COUNT`, `behind N...` | It commits entries; or these followers have none |
+//! | `arrive BYTES` | Bytes of another group reach the followers |
 //! | `far N MS` | The round trip to N |
 //! | `voters COUNT`, `arbiter N`, `prefer N...` | The members, and placement's order |
 //! | `elect N`, `vote N` | In the next term, N has won, or has only this node's vote |
@@ -94,6 +95,7 @@ fn change_facts(node: &mut Node, name: &str, numbers: &[u64]) -> Result<(), Stri
     match (name, numbers) {
         ("append", &[count]) => node.work.appended += count,
         ("commit", &[count]) => node.work.committed += count,
+        ("arrive", &[bytes]) => node.work.arrived += bytes,
         ("behind", followers) => node.work.waiting = followers.iter().map(|it| (*it, 0)).collect(),
         ("far", &[peer, ms]) => node.condition(peer).round_trip = Duration::from_millis(ms),
         ("voters", &[count]) => node.voters = Voters::new(1..=count),
