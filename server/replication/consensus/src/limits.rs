@@ -228,6 +228,8 @@ pub const POLL_GROUPS_MAX: usize = 1024;
 pub const POLL_WAIT_MIN: Duration = Duration::from_millis(60);
 /// Longest timeout for a voter's answer to a poll, plus four round trips.
 pub const POLL_WAIT_MAX: Duration = Duration::from_secs(2);
+/// Time for which a slow answer to a poll lengthens the timeouts. A healthy group sends no poll that could correct it.
+pub const POLL_TIME_KEPT_FOR: Duration = Duration::from_secs(15);
 /// The most groups of a node for which a check of all is cheap. At the bound: new groups are checked apart.
 pub const FAILOVER_FEW_GROUPS_MAX: usize = 16;
 /// A failover check that is this late shows that the node was paused. The node then verifies that it still leads.

@@ -154,7 +154,7 @@ impl Failover {
         for (node, peer) in peers.iter() {
             let told = peer.conditions.recent(peer.round_trip.mean, now);
             let condition = Condition {
-                round_trip: peer.answers_after(),
+                round_trip: peer.answers_after(now),
                 restarted_at: peer.restarted_at,
                 last_stall: peer.last_stall,
                 ..decode(&told, short_peers.contains(node))

@@ -6,7 +6,7 @@ use holdfast_detector::RoundTripTimes;
 use holdfast_host::Part;
 
 use super::{Failover, conditions::Exchange, link_probe::LinkProbe};
-use crate::raft::NodeId;
+use crate::{limits, raft::NodeId};
 
 /// The state of one peer.
 #[derive(Default)]
@@ -19,8 +19,8 @@ pub(super) struct Peer {
     suspected: bool,
     /// The recent round-trip time to the peer, as measured by the failure detector.
     pub(super) round_trip: RoundTripTimes,
-    /// How long the peer took to answer the last poll about a suspected leader.
-    pub(super) answered_after: Duration,
+    /// When the peer last answered a poll about a suspected leader, and how long it took.
+    pub(super) last_answer: Option<(Instant, Duration)>,
     /// The number of consecutive polls about a suspected leader that the peer did not answer in time.
     pub(super) missed: u32,
     pub(super) conditions: Exchange,
@@ -29,8 +29,13 @@ pub(super) struct Peer {
 
 impl Peer {
     /// Returns how long the peer is expected to take to answer a poll.
-    pub(super) fn answers_after(&self) -> Duration {
-        self.round_trip.mean.max(self.answered_after)
+    pub(super) fn answers_after(&self, now: Instant) -> Duration {
+        match self.last_answer {
+            Some((at, took)) if now < at + limits::POLL_TIME_KEPT_FOR => {
+                self.round_trip.mean.max(took)
+            }
+            _ => self.round_trip.mean,
+        }
     }
 }
 
@@ -65,5 +70,22 @@ impl Failover {
         let of_voters = voters.iter().filter_map(|voter| peers.get(voter));
         let round_trips = of_voters.map(|peer| peer.round_trip.floor);
         round_trips.max().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_answer_does_not_lengthen_the_timeouts_for_ever() {
+        let (now, took) = (Instant::now(), Duration::from_secs(2));
+        let peer = Peer {
+            last_answer: Some((now, took)),
+            ..Peer::default()
+        };
+        assert_eq!(peer.answers_after(now), took);
+        let later = now + limits::POLL_TIME_KEPT_FOR;
+        assert_eq!(peer.answers_after(later), peer.round_trip.mean);
     }
 }

@@ -123,15 +123,15 @@ impl Failover {
 
     /// Polls one peer about all suspected groups in which it votes.
     async fn ask(&self, node: NodeId, elections: Vec<peer::Standing>) -> Vec<peer::SurveyMessage> {
+        let begun = Instant::now();
         let timeout = {
             let peers = self.peers.lock();
             let peer = peers.get(&node);
             let (round_trip, missed) =
-                peer.map_or((Duration::ZERO, 0), |p| (p.answers_after(), p.missed));
+                peer.map_or((Duration::ZERO, 0), |p| (p.answers_after(begun), p.missed));
             let backoff = limits::POLL_WAIT_MIN * 2_u32.pow(missed.min(6));
             backoff.min(limits::POLL_WAIT_MAX) + 4 * round_trip
         };
-        let begun = Instant::now();
         let parts = elections.chunks(limits::POLL_GROUPS_MAX).map(|part| {
             let message = self.message(part.to_vec());
             self.transport.survey(node, message, timeout)
@@ -146,7 +146,8 @@ impl Failover {
             peer.missed = peer.missed.saturating_add(1);
         } else {
             peer.missed = 0;
-            peer.answered_after = begun.elapsed().min(limits::POLL_WAIT_MAX);
+            let took = begun.elapsed().min(limits::POLL_WAIT_MAX);
+            peer.last_answer = Some((Instant::now(), took));
         }
         answers
     }
