@@ -1,6 +1,10 @@
 //! A second process frees the memory of a killed node, and never outlives its node for long.
 
-use std::{fs, net::TcpStream, os::unix::fs::FileTypeExt};
+use std::{
+    fs,
+    net::TcpStream,
+    os::unix::fs::{FileTypeExt, MetadataExt},
+};
 
 use crate::harness::{Cluster, Node, PATIENCE, run, signal, until};
 
@@ -30,12 +34,15 @@ fn teardown_of(node: &Node) -> u32 {
     children[0]
 }
 
-/// Opens each pipe of a process for writing. The process then reads no end of file while the result lives.
+/// Opens the pipes of a process for writing. The process then reads no end of file while the result lives.
 fn hold_pipes_open(pid: u32) -> Vec<fs::File> {
+    // The process also inherits pipes from whatever started the tests, and those may belong to another user.
+    let user = fs::metadata(format!("/proc/{pid}")).unwrap().uid();
+    let is_own_pipe = |file: fs::Metadata| file.file_type().is_fifo() && file.uid() == user;
     let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).unwrap();
     let paths = descriptors.map(|entry| entry.unwrap().path());
     paths
-        .filter(|path| fs::metadata(path).unwrap().file_type().is_fifo())
+        .filter(|path| is_own_pipe(fs::metadata(path).unwrap()))
         .map(|path| fs::File::options().write(true).open(path).unwrap())
         .collect()
 }
