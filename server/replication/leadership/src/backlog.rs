@@ -1,4 +1,4 @@
-//! Tells a leader whose link carries less than its clients write from one whose commits are slow for a passing reason.
+//! Decides whether overdue commits mean that the leader's link is overloaded, or have a reason that will pass.
 
 use std::time::Duration;
 

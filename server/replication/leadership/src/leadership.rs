@@ -347,7 +347,7 @@ impl Leadership {
                 Decision::Led(leader) => {
                     // The doubt ends at the next step, if Raft hears that leader.
                     doubt.cause = Cause::Unheard(leader);
-                    // It may be unable to tell this node when it resigns, so a far one is asked as often as a near one.
+                    // A firewall can block its resignation, so a far leader is polled as often as a near one.
                     let round_trip = facts.view.condition(leader, |it| it.round_trip);
                     limits::POLL_PAUSE_MAX
                         .saturating_sub(round_trip)
