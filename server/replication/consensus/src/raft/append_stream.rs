@@ -19,6 +19,8 @@
 //!   long, the stream ends at the first request for entries that must be purged.
 //! - **No request is read after the answers have ended.** openraft purges as soon as it learns of the end, so a later
 //!   request could find its entries gone.
+//! - **The first error is the last answer.** When openraft closes a replication, it reads the answers to their end and
+//!   ignores errors. An error that repeats would occupy a thread forever.
 
 use std::{
     pin::Pin,
@@ -166,6 +168,7 @@ pub(super) async fn open(
             silences,
             progress,
             flow,
+            has_ended: false,
         }),
         Err(e) => {
             flow.end_requests();
@@ -271,25 +274,20 @@ impl Stream for Requests {
 
 /// The peer's answers on an append stream, in the order of the requests.
 pub(super) struct Answers {
-    answers: BoxStream<Result<peer::AppendResponse, TransportError>>,
+    answers: BoxStream<Answer>,
     silences: Silences,
     progress: Arc<Progress>,
     flow: Arc<Flow>,
     timer: Pin<Box<Sleep>>,
+    has_ended: bool,
 }
 
-impl Stream for Answers {
-    type Item = Result<peer::AppendResponse, TransportError>;
+type Answer = Result<peer::AppendResponse, TransportError>;
 
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+impl Answers {
+    /// Polls for the peer's next answer, or for a reason to wait no longer.
+    fn poll_answer(&mut self, context: &mut Context<'_>) -> Poll<Option<Answer>> {
         if let Poll::Ready(answer) = self.answers.as_mut().poll_next(context) {
-            match &answer {
-                Some(Ok(_)) => {
-                    self.flow.answered();
-                    self.silences.end();
-                }
-                Some(Err(_)) | None => self.flow.end_requests(),
-            }
             // The peer ends its answers normally after the requests end. openraft needs an error to restart
             // replication.
             if answer.is_none() && self.flow.waits_since(context.waker()).is_err() {
@@ -300,18 +298,33 @@ impl Stream for Answers {
         let since = match self.flow.waits_since(context.waker()) {
             Ok(Some(since)) => since,
             Ok(None) => return Poll::Pending,
-            Err(LeftBehind) => {
-                self.flow.end_requests();
-                return Poll::Ready(Some(Err(self.silences.leave_behind())));
-            }
+            Err(LeftBehind) => return Poll::Ready(Some(Err(self.silences.leave_behind()))),
         };
         let due = self.silences.due(since, &self.progress);
         if self.timer.deadline() != due {
             self.timer.as_mut().reset(due);
         }
         std::task::ready!(self.timer.as_mut().poll(context));
-        self.flow.end_requests();
         Poll::Ready(Some(Err(self.silences.give_up())))
+    }
+}
+
+impl Stream for Answers {
+    type Item = Answer;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Answer>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        let answer = std::task::ready!(self.poll_answer(context));
+        if let Some(Ok(_)) = answer {
+            self.flow.answered();
+            self.silences.end();
+        } else {
+            self.flow.end_requests();
+            self.has_ended = true;
+        }
+        Poll::Ready(answer)
     }
 }
 

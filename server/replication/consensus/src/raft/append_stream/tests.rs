@@ -109,6 +109,7 @@ async fn a_peer_that_confirms_nothing_is_given_up_and_no_request_is_read_after_t
         let error = error.unwrap().unwrap_err().to_string();
         let read_then = read.load(Ordering::Relaxed);
         assert!(error.contains("nothing was confirmed for"), "{error}");
+        assert!(within_a_minute("end", answers.next()).await.is_none());
         assert!(begun.elapsed() >= Duration::from_millis(50));
         assert_eq!(silences.in_a_row.load(Ordering::Relaxed), in_a_row);
         assert!(read_then > 0, "requests waited");
@@ -170,6 +171,7 @@ async fn a_peer_that_is_too_slow_is_left_behind_at_the_first_entry_that_must_be_
     let error = within_a_minute("end", answers.next()).await;
     let error = error.unwrap().unwrap_err().to_string();
     assert!(error.contains("too far behind"), "{error}");
+    assert!(within_a_minute("end", answers.next()).await.is_none());
     assert_eq!(peers.taken.load(Ordering::Relaxed), 1);
 }
 
