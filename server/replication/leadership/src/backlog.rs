@@ -23,6 +23,8 @@ pub(crate) struct Backlog {
     carried: u64,
     /// The next commit waits for a voter that lacked committed entries. Another leader would have to send those too.
     awaits_catch_up: bool,
+    /// At some time in the period, no quorum worked. The backlog then grows on any link.
+    lacked_quorum: bool,
 }
 
 impl Backlog {
@@ -47,7 +49,11 @@ impl Backlog {
                 *self = Self::new(clock, work);
             }
         }
-        self.awaits_catch_up |= !has_current_quorum(view, work);
+        if view.voters.is_quorum(|voter| view.works(voter)) {
+            self.awaits_catch_up |= !has_current_quorum(view, work);
+        } else {
+            self.lacked_quorum = true;
+        }
 
         let rise = work.uncommitted_bytes.saturating_sub(self.bytes);
         self.largest_rise = self.largest_rise.max(rise);
@@ -63,7 +69,7 @@ impl Backlog {
             return Duration::ZERO;
         }
         // Under overload, each commit is a larger batch than the last, and so always the slowest.
-        if self.outgrows_link() && !self.awaits_catch_up {
+        if self.outgrows_link() && !self.awaits_catch_up && !self.lacked_quorum {
             return clock - self.since;
         }
         // The slowest commit may be one large write.
