@@ -2,6 +2,7 @@
 
 use std::{
     num::{NonZeroU64, NonZeroUsize},
+    os::unix::process::{CommandExt, ExitStatusExt},
     process::Command,
     sync::atomic::{AtomicU64, Ordering},
     thread,
@@ -12,6 +13,9 @@ use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 
 use crate::liveness::Outage;
+
+/// The CPU time after which a seed has failed. A busy loop stops the simulated time, so no check within the run sees it.
+const SEED_CPU_SECONDS_MAX: libc::rlim_t = 300;
 
 #[derive(Args)]
 pub struct Options {
@@ -76,11 +80,31 @@ fn run_seed(seed: u64, options: &Options) -> Result<()> {
     if let Some(outage) = options.outage.and_then(|it| it.to_possible_value()) {
         arguments += &format!(" --outage {}", outage.get_name());
     }
+    limit_cpu_time(&mut command);
     let output = command.args(arguments.split(' ')).output()?;
+    ensure!(
+        output.status.signal() != Some(libc::SIGXCPU),
+        "seed {seed} did not end within its CPU time; `holdfast-simulation {arguments} --trace` repeats it"
+    );
     ensure!(
         output.status.success(),
         "seed {seed} failed; `holdfast-simulation {arguments} --trace` repeats it\n{}",
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat())
     );
     Ok(())
+}
+
+fn limit_cpu_time(command: &mut Command) {
+    let limit = libc::rlimit {
+        rlim_cur: SEED_CPU_SECONDS_MAX,
+        rlim_max: SEED_CPU_SECONDS_MAX + 1,
+    };
+    // SAFETY: between fork and exec, this makes one system call with a valid pointer, and neither locks nor allocates.
+    unsafe {
+        command.pre_exec(move || {
+            // The call fails only if a lower limit is in place, which serves as well.
+            libc::setrlimit(libc::RLIMIT_CPU, &raw const limit);
+            Ok(())
+        });
+    }
 }
