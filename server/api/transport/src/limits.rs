@@ -64,8 +64,7 @@ pub const PEER_ATTEMPT_SHARED_FOR: Duration = Duration::from_millis(30);
 /// HTTP/2 flow control window of each stream to a peer. The sender waits when it is full.
 pub const PEER_STREAM_WINDOW_BYTES: u32 = 8 * MIB as u32;
 /// HTTP/2 flow control window of each peer connection, shared by its streams. A stalled stream holds only its own
-/// window, so other streams proceed until 64 have stalled. A stalled append stream is also closed. Only received,
-/// unread bytes use memory.
+/// window, so other streams proceed until 64 have stalled. Only received, unread bytes use memory.
 pub const PEER_CONNECTION_WINDOW_BYTES: u32 = 64 * PEER_STREAM_WINDOW_BYTES;
 
 /// HTTP/2 flow control window of a forwarded read while many others are in flight. The windows of all such reads fit

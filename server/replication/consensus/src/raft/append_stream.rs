@@ -148,6 +148,7 @@ pub(super) async fn open(
             unanswered: 0,
             since: Instant::now(),
             answers: None,
+            requests: None,
         }),
     });
     // The peer accepts the stream only after the whole first request has arrived.
@@ -195,6 +196,8 @@ struct Waiting {
     since: Instant,
     /// Wakes the stream of answers when a request starts waiting or the peer is left behind.
     answers: Option<Waker>,
+    /// Wakes the transport when the requests end. It would otherwise keep its stream to the peer open forever.
+    requests: Option<Waker>,
 }
 
 impl Flow {
@@ -202,6 +205,10 @@ impl Flow {
         // Drop the stream outside the lock, because dropping it may wake other tasks.
         let requests = self.requests.lock().take();
         drop(requests);
+        let transport = self.waiting.lock().requests.take();
+        if let Some(transport) = transport {
+            transport.wake();
+        }
     }
 
     /// Marks the peer as too far behind, which ends the stream of answers with an error.
@@ -256,7 +263,10 @@ impl Stream for Requests {
         let Some(requests) = guard.as_mut() else {
             return Poll::Ready(None);
         };
-        let request = std::task::ready!(requests.as_mut().poll_next(context));
+        let Poll::Ready(request) = requests.as_mut().poll_next(context) else {
+            self.0.waiting.lock().requests = Some(context.waker().clone());
+            return Poll::Pending;
+        };
         let Some(request) = request else {
             return Poll::Ready(None);
         };

@@ -120,6 +120,21 @@ async fn a_peer_that_confirms_nothing_is_given_up_and_no_request_is_read_after_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_transport_that_waits_for_a_request_learns_of_the_end() {
+    let peers = Peers::default();
+    let silences = Silences::new(1, SILENT, Duration::from_millis(50));
+    let requests = stream::iter([peer::AppendRequest::default()]).chain(stream::pending());
+    let answers = open(&peers, silences, Arc::default(), Box::pin(requests)).await;
+    let mut answers = answers.unwrap();
+    let error = within_a_minute("end", answers.next()).await;
+    error.unwrap().unwrap_err();
+    until("the transport drops the requests", || {
+        Arc::strong_count(&answers.flow) == 1
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_slow_peer_is_not_a_silent_one_and_an_idle_stream_stays_open() {
     let peers = Peers::default();
     let silence = Duration::from_secs(2);
