@@ -128,7 +128,7 @@ async fn a_transport_that_waits_for_a_request_learns_of_the_end() {
     let mut answers = answers.unwrap();
     let error = within_a_minute("end", answers.next()).await;
     error.unwrap().unwrap_err();
-    until("the transport drops the requests", || {
+    until("end of the requests in the transport", || {
         Arc::strong_count(&answers.flow) == 1
     })
     .await;
