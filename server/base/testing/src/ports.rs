@@ -6,22 +6,36 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     hash::{BuildHasher, RandomState},
-    net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
+    io,
+    net::{Ipv4Addr, SocketAddr, UdpSocket},
     ops::Range,
     sync::{Mutex, PoisonError},
 };
+
+use tokio::net::TcpSocket;
 
 /// The ports to draw from. They are below the ephemeral range, so no outgoing connection takes a stopped server's port.
 const PORTS: Range<u16> = 10_000..32_000;
 /// The most ports that stay claimed. Each takes a file descriptor. At the bound: the oldest claim is released.
 const CLAIMS_MAX: usize = 128;
 
+/// Binds a TCP socket, which fails if the address is in use.
+///
+/// The socket does not listen. A child process that another thread is starting keeps a copy of it for a moment, and a
+/// listening copy would block the server that gets the port.
+fn probe(address: SocketAddr) -> io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
 /// Claims a port. Returns `false` if it is in use or already claimed.
 fn claim(port: u16) -> bool {
     static CLAIMS: Mutex<VecDeque<UdpSocket>> = Mutex::new(VecDeque::new());
-    let address = (Ipv4Addr::LOCALHOST, port);
+    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let claim = UdpSocket::bind(address).ok();
-    let Some(claim) = claim.filter(|_| TcpListener::bind(address).is_ok()) else {
+    let Some(claim) = claim.filter(|_| probe(address).is_ok()) else {
         return false;
     };
     let mut claims = CLAIMS.lock().unwrap_or_else(PoisonError::into_inner);
@@ -64,7 +78,18 @@ pub fn draw_ports(count: u16, mut draw: impl FnMut(Range<u16>) -> u16) -> u16 {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_probe_that_stays_open_blocks_no_server() {
+        let address = free_address();
+        let _copy_in_a_child = probe(address).unwrap();
+        let _server = TcpListener::bind(address).unwrap();
+        assert!(probe(address).is_err());
+    }
 
     #[test]
     fn a_port_that_another_process_has_claimed_is_skipped() {
