@@ -258,6 +258,9 @@ pub const CONDITION_KEPT_FOR: Duration = Duration::from_secs(5);
 /// Most entries that a voter may lack and still be considered for the leadership. If it lacks more, another voter is
 /// chosen, or none.
 pub const HAND_OVER_LAG_ENTRIES_MAX: u64 = 1_000;
+/// Most bytes that a successor is trusted to receive in time, beyond what it has just shown. At the bound: it must
+/// catch up once more before the transfer begins.
+pub const HAND_OVER_UNPROVEN_BYTES_MAX: u64 = 32 * KIB;
 /// Most leaderships that a node transfers by itself at a time. At the bound: further transfers wait.
 pub const HAND_OVERS_MAX: usize = 16;
 /// A replica counts as degraded after a stall of this length. That is before a stalled leader transfers its leadership,

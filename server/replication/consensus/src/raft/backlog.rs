@@ -31,6 +31,14 @@ impl RaftGroup {
         }
     }
 
+    /// Returns the size of the entries in the log that `follower` has not acknowledged.
+    pub(crate) fn bytes_lacked_by(&self, follower: NodeId) -> u64 {
+        let status = self.status();
+        let matched = status.matched.get(&follower).copied().flatten();
+        self.log
+            .bytes_of(matched.unwrap_or(0) + 1..status.last_log_index + 1)
+    }
+
     /// Waits until `follower` has the entry at `index`, or this node no longer leads.
     pub(crate) async fn until_replicated(&self, follower: NodeId, index: u64) {
         let mut metrics = self.raft.metrics();

@@ -4,7 +4,10 @@
 //! a voter that reaches a quorum and keeps up with the log. If it does not finish in time, this leader reports that it
 //! no longer leads, and the others elect a leader.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeMap,
+    time::{Duration, Instant},
+};
 
 use holdfast_detector::Evidence;
 use holdfast_leadership::{Event, Weakness};
@@ -137,22 +140,25 @@ impl Elector {
         among: &[NodeId],
         deadline: Instant,
     ) -> Result<Vec<NodeId>, HandOverError> {
+        let last_at_start = self.raft.status().last_log_index;
+        let near = last_at_start.saturating_sub(limits::HAND_OVER_LAG_ENTRIES_MAX);
         loop {
             self.check_leads()?;
             planted!(ArbiterPassesBlindly => return Ok(Vec::from_iter(among.first().copied())));
             planted!(LeaderReturnedLagging => return Ok(among.to_vec()));
             let last = self.raft.status().last_log_index;
-            let near = self.electable_with(
-                last.saturating_sub(limits::HAND_OVER_LAG_ENTRIES_MAX),
-                among,
-            );
-            let Some(best) = self.view().successor(near) else {
+            let Some(best) = self.view().successor(self.electable_with(near, among)) else {
                 break;
             };
+            let lacked = |node: &NodeId| (*node, self.raft.bytes_lacked_by(*node));
+            let round_bytes: BTreeMap<NodeId, u64> = among.iter().map(lacked).collect();
             let replicated = self.raft.until_replicated(best, last);
             let _ = tokio::time::timeout(self.step_wait(deadline), replicated).await;
             let ready = self.electable_with(last, among);
-            if !ready.is_empty() {
+            let gets_rest = |node: &NodeId| {
+                round_vouches_for_rest(round_bytes[node], self.raft.bytes_lacked_by(*node))
+            };
+            if !ready.is_empty() && ready.iter().all(gets_rest) {
                 return Ok(ready);
             }
             if left(deadline).is_zero() {
@@ -181,5 +187,24 @@ impl Elector {
             .filter(has_entry)
             .filter(may_win)
             .collect()
+    }
+}
+
+/// Returns whether a round of catching up shows that the writes that arrived during it can be sent quickly too.
+///
+/// If they are much larger, they need a round of their own. A transfer would wait for them, and serve no read meanwhile.
+fn round_vouches_for_rest(round_bytes: u64, rest_bytes: u64) -> bool {
+    rest_bytes <= 2 * round_bytes + limits::HAND_OVER_UNPROVEN_BYTES_MAX
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_sudden_large_write_needs_another_round() {
+        assert!(round_vouches_for_rest(0, 5_000));
+        assert!(round_vouches_for_rest(4_000_000, 6_000_000));
+        assert!(!round_vouches_for_rest(200, 650_000));
     }
 }
