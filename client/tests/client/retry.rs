@@ -147,7 +147,7 @@ async fn the_deadline_holds_and_tells_the_last_failure() {
     mock.world.script(|_| no_leader());
     let limit = Duration::from_millis(300);
     // If the deadline passes during an attempt, the effect is correctly unknown. On a busy machine, it may take several
-    // tries until several attempts fit, and the deadline passes between two of them.
+    // tries until the deadline passes between two attempts.
     let mut tries = 0;
     let error = loop {
         let begun = Instant::now();
@@ -159,10 +159,10 @@ async fn the_deadline_holds_and_tells_the_last_failure() {
         let took = begun.elapsed();
         assert!(took >= limit && took < limit * 5, "{took:?}");
         tries += 1;
-        if error.effect() == Effect::None && error.attempts() > 3 {
+        if error.effect() == Effect::None {
             break error;
         }
-        assert!(tries < 20, "no retries, or an unknown effect: {error:?}");
+        assert!(tries < 20, "nothing was appended by any attempt: {error:?}");
     };
     let ErrorKind::DeadlineExceeded {
         last: Some(last), ..
@@ -171,6 +171,7 @@ async fn the_deadline_holds_and_tells_the_last_failure() {
         panic!("{error:?}")
     };
     assert!(matches!(last.kind(), ErrorKind::NoLeader));
+    assert!(error.attempts() > 3, "{error:?}");
 
     mock.world.script(|_| Fate::Silence);
     let error = client
