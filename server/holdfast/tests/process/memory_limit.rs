@@ -32,8 +32,12 @@ fn least_memory(config: &mut Config) {
     config.limits.memory_bytes = LIMIT_MIB << 20;
 }
 
+fn peak_mib(node: &Node) -> u64 {
+    (node.memory_kib("VmHWM") - node.memory_kib("RssFile")) / 1024
+}
+
 fn assert_within_limit(node: &Node) {
-    let peak_mib = (node.memory_kib("VmHWM") - node.memory_kib("RssFile")) / 1024;
+    let peak_mib = peak_mib(node);
     assert!(peak_mib <= LIMIT_MIB, "{peak_mib} MiB");
 }
 
@@ -222,7 +226,9 @@ mod slow {
                 cluster.until_leaders().await;
                 let last = succeeds(cluster.node(1).kv().range(get_request("k39999"))).await;
                 assert_eq!(last.count, 1);
-                assert_within_limit(cluster.node(1));
+                // With an engine's default cache, the peak is near the limit, and exceeds it only with some data.
+                let peak_mib = peak_mib(cluster.node(1));
+                assert!(peak_mib <= LIMIT_MIB * 3 / 4, "{peak_mib} MiB");
             }
         });
     }
