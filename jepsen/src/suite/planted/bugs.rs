@@ -108,7 +108,7 @@ pub(super) const BUGS: &[Bug] = &[
     bug(
         "leader-returned-lagging",
         "leadership moves home at once, to a node that lacks entries, and its log is treated as complete",
-        "keyspaces-zone-cut+slow",
+        "keyspaces-thin-link",
     ),
     bug(
         "lease-ends-early",
@@ -268,8 +268,8 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
     // Voters need a few seconds to move, and the replaced voters need time to elect their own leader.
     let moves = (6_000, 1_000, 60);
     let (quick, long) = ((1_000, 1_000, 40), (1_000, 1_000, 80));
-    // A long run is needed, because a leader only rarely moves to its home zone while that zone is slow.
-    let rare = (1_000, 1_000, 120);
+    // A link is thin for most of the run, so most moves of a leader happen while a node lags.
+    let thin = (500, 3_000, 120);
     let (workload, nemesis, args, pace) = match name {
         "set-power-stalled" => (Set, "power-stalled", &[][..], usual),
         "register-kill-leader-last" => (Register, "kill-leader-last", &[][..], long),
@@ -297,8 +297,8 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         "lease-kill-leader" => (Lease, "kill-leader", &[][..], slow),
         "lock-kill-leader" => (Lock, "kill-leader", &[][..], usual),
         "keyspaces-by-host" => (Register, "kill-one", &[][..], usual),
-        // A zone that was cut off lacks entries, and gets them late if it is slow too.
-        "keyspaces-zone-cut+slow" => (Register, "zone-cut,zone-slow", &[][..], rare),
+        // Latency alone would delay a transfer of the leadership as much as the entries that were sent before it.
+        "keyspaces-thin-link" => (Register, "move-leader,slow-bandwidth", &[][..], thin),
         "keyspaces-move" => (Register, "move-home", &[][..], moves),
         "keyspaces-move-short-log" => (Register, "move-home", short_log, moves),
         _ => bail!("unknown scenario for planted bugs: {name}"),
@@ -309,15 +309,19 @@ pub(super) fn scenario(name: &str) -> Result<Scenario> {
         // node.
         "keyspaces-by-host" => (6, 3, 36),
         "keyspaces-move" | "keyspaces-move-short-log" => (6, 3, 18),
-        "keyspaces-zone-cut+slow" => (3, 3, 9),
+        "keyspaces-thin-link" => (3, 3, 9),
         _ => (3, 0, 10),
     };
-    let defaults = Scenario::default();
+    let mut defaults = Scenario::default();
     let (keys, rate) = match name {
         // Garbage is removed some time after a compaction. A lost version shows only if none has replaced it by then.
         "bank-idle-accounts" => (Some(100), 100.0),
         _ => (defaults.keys, defaults.rate),
     };
+    if name == "keyspaces-thin-link" {
+        // The writes must fill the link, so that the node behind it lags.
+        defaults.shape.value_bytes = 4_000;
+    }
     let backup = name.starts_with("backup-");
     Ok(Scenario {
         backup,
