@@ -91,7 +91,7 @@ async fn heal_one(dir: &Path, healed: &mut Healed) -> io::Result<()> {
     let Some(left) = left.filter(|left| !left.open.is_empty()) else {
         return Ok(());
     };
-    if let Some(harness) = left.harness.filter(Identity::runs) {
+    if let Some(harness) = left.harness.filter(Identity::can_act) {
         healed.left.push(format!(
             "{}: the run goes on as process {}; interrupt it, and it heals by itself",
             dir.display(),

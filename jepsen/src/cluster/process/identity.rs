@@ -50,6 +50,13 @@ impl Identity {
         same && !matches!(state, None | Some('Z' | 'X'))
     }
 
+    /// Returns whether the process can still do something. A killed one cannot, although it runs until the kernel has
+    /// released its memory and mounts.
+    pub fn can_act(&self) -> bool {
+        // In this order, a process that vanishes between the two checks counts as ended.
+        !was_killed(self.pid) && self.runs()
+    }
+
     /// Sends SIGKILL to this process, and never to another one with the same id. Does nothing if it has exited.
     ///
     /// # Errors
@@ -99,6 +106,15 @@ fn stat(pid: u32) -> io::Result<String> {
     Ok(after_name.unwrap_or_default().to_owned())
 }
 
+/// Returns whether a process got SIGKILL. That signal stays pending until the process is reaped.
+fn was_killed(pid: u32) -> bool {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    let pending = status.lines().find_map(|line| line.strip_prefix("ShdPnd:"));
+    pending
+        .and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok())
+        .is_some_and(|mask| mask & (1 << (libc::SIGKILL - 1)) != 0)
+}
+
 /// Returns the start time of a process, which is field 22 of `/proc/PID/stat`.
 fn started(pid: u32) -> io::Result<u64> {
     let fields = stat(pid)?;
@@ -126,5 +142,20 @@ mod tests {
             ..own
         };
         assert!(!before_reboot.runs());
+    }
+
+    #[test]
+    fn a_process_cannot_act_from_the_moment_that_it_is_killed() {
+        let mut child = std::process::Command::new("sleep")
+            .arg("60")
+            .spawn()
+            .unwrap();
+        let process = Identity::of(child.id()).unwrap();
+        assert!(process.can_act());
+        child.kill().unwrap();
+        assert!(!process.can_act());
+        assert!(was_killed(process.pid));
+        child.wait().unwrap();
+        assert!(!process.can_act());
     }
 }
