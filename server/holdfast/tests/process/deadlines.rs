@@ -11,6 +11,7 @@ use crate::{
     crashes::steps::ensure,
     harness::{Cluster, Node, PATIENCE, Wire, run, until, within},
     http::client::Http,
+    integrity::metric,
     protocol::requests::{
         PUT, RANGE, assert_refused, get_request, put_request, succeeds, with_timeout,
     },
@@ -158,7 +159,10 @@ mod slow {
                 let node = cluster.node(left);
                 until("no leader is named", PATIENCE, async || {
                     let leader = named_leader(node).await?;
-                    ensure(leader == 0, &leader)
+                    ensure(leader == 0, &leader)?;
+                    // `Status` gives up after a fixed time. A node that is short of CPU waits longer for its quorum.
+                    let has_leader = metric(node, "etcd_server_has_leader").await;
+                    ensure(has_leader == 0.0, &has_leader)
                 })
                 .await;
                 let wire = Wire::connect(node).await;

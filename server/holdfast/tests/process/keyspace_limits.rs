@@ -16,7 +16,7 @@ use crate::{
     harness::{Cluster, Node, PATIENCE, run, until},
     http::client::Http,
     protocol::requests::{
-        assert_refused, delete_request, in_keyspace, put_request, serializable_get,
+        assert_refused, delete_request, in_keyspace, put_request, serializable_get, with_timeout,
     },
 };
 
@@ -241,9 +241,9 @@ fn a_put_of_a_raised_size_limit_reaches_all_replicas() {
         })
         .await;
         let mut kv = cluster.node(cluster.follower().await).kv();
-        kv.put(put_request("key", vec![b'v'; BYTES - 16]))
-            .await
-            .unwrap();
+        // A debug build on a busy machine can need more than the default timeout.
+        let largest = put_request("key", vec![b'v'; BYTES - 16]);
+        kv.put(with_timeout(largest, PATIENCE)).await.unwrap();
         let refused = kv.put(put_request("key", vec![b'v'; BYTES])).await;
         assert_refused(
             refused,
