@@ -41,8 +41,8 @@ fn unread() -> (Stdio, Option<PipeReader>) {
 /// Runs all nodes under load with the standard error from `outlet`, kills the leader, and stops the others.
 async fn serves_elects_and_stops(rng: &mut StdRng, outlet: Outlet) {
     let mut cluster = Cluster::start_with(rng, |config| {
-        // Verbose logging fills the queues of log lines. A line for each frame would starve a slow machine.
-        config.log.level = "debug,h2=info".to_string();
+        // Verbose logging fills the queues of log lines.
+        config.log.level = "debug".to_string();
     })
     .await;
     let mut readers = BTreeMap::new();
