@@ -11,7 +11,7 @@ use std::{
 
 use rand::rngs::StdRng;
 
-use crate::harness::{Cluster, PATIENCE, run, until};
+use crate::harness::{Cluster, PATIENCE, run_alone, until};
 
 /// Makes a node's standard error. The reader, if any, must stay open while the node runs.
 type Outlet = fn() -> (Stdio, Option<PipeReader>);
@@ -92,13 +92,14 @@ fn read_all(mut reader: PipeReader, into: &Mutex<Vec<u8>>) {
     }
 }
 
+// These run alone, because a debug build that logs everything needs much CPU time even for its heartbeats.
 mod slow {
     use super::*;
 
     #[test]
     #[ignore = "slow"]
     fn a_standard_error_that_was_closed_costs_only_lines() {
-        run(async |rng| {
+        run_alone(async |rng| {
             serves_elects_and_stops(rng, closed).await;
         });
     }
@@ -106,7 +107,7 @@ mod slow {
     #[test]
     #[ignore = "slow"]
     fn a_standard_error_on_a_full_disk_costs_only_lines() {
-        run(async |rng| {
+        run_alone(async |rng| {
             serves_elects_and_stops(rng, full).await;
         });
     }
@@ -114,7 +115,7 @@ mod slow {
     #[test]
     #[ignore = "slow"]
     fn an_unread_standard_error_costs_only_lines() {
-        run(async |rng| {
+        run_alone(async |rng| {
             serves_elects_and_stops(rng, unread).await;
         });
     }
