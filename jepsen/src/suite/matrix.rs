@@ -1,9 +1,9 @@
 //! The scenarios of the suites.
 //!
-//! - `smoke`: one scenario per kind of fault, a few seconds each; about three minutes.
-//! - `quick`: every workload, every family of faults; about twelve minutes. `watch`, `lease`, `lock` and `election`
-//!   run beside every scenario.
-//! - `full`: every workload under every family and their combinations; about an hour.
+//! - `smoke`: one scenario per kind of fault, a few seconds each.
+//! - `quick`: every workload, every family of faults. `watch`, `lease`, `lock` and `election` run beside every
+//!   scenario.
+//! - `full`: every workload under every family and their combinations.
 
 mod line;
 
@@ -19,15 +19,15 @@ use crate::{cluster::target::Target, nemesis::Incident, workload::Workload};
 /// A list of scenarios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Suite {
-    /// A few scenarios, for checking a change; about three minutes
+    /// A few scenarios, for checking a change
     Smoke,
-    /// Every workload and every family of faults; about twelve minutes
+    /// Every workload and every family of faults
     Quick,
-    /// Every workload with every family of faults, and combinations; about an hour
+    /// Every workload with every family of faults, and combinations
     Full,
-    /// Incidents known from other systems, which Holdfast must survive without an operator; under fifteen minutes
+    /// Incidents known from other systems, which Holdfast must survive without an operator
     Healing,
-    /// Each seed draws a set-up, a workload and faults; under a minute for each seed
+    /// Each seed draws a set-up, a workload and faults
     Mixed,
     /// Tests the harness: it must find bugs planted in Holdfast. Needs cargo and a checkout
     Planted,
