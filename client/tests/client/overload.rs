@@ -30,7 +30,9 @@ fn write_at_once(client: &Client, writes: usize) -> impl Future<Output = Vec<Err
 #[tokio::test]
 async fn an_overloaded_cluster_is_not_asked_much_more_often() {
     let mock = Mock::holdfast(&["a", "b", "c"]);
-    let client = mock.connect(patient()).await;
+    // Some calls wait for the retry budget until their timeout, so the test lasts this long.
+    let timeout = Duration::from_secs(10);
+    let client = mock.connect(patient().timeout(timeout)).await;
     mock.world
         .script(|_| Fate::Refused(Status::resource_exhausted("etcdserver: too many requests")));
     let begun = Instant::now();
