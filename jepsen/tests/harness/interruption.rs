@@ -104,30 +104,6 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_signal_heals_the_faults_and_writes_the_results() {
-    let existing = Existing::start().await;
-    let file = existing.file("existing.toml", "");
-    for (name, number) in [("hup", libc::SIGHUP), ("quit", libc::SIGQUIT)] {
-        let out = existing.dir.path().join(name);
-        let mut run = existing.run(&file, &out);
-        // Close the output pipes, as when the terminal is closed.
-        drop((run.stdout.take(), run.stderr.take()));
-        signal(&run, number);
-        // `timeout` sends its signal twice. The pause keeps the kernel from merging the two.
-        std::thread::sleep(Duration::from_millis(5));
-        signal(&run, number);
-        let status = run.wait().unwrap();
-        assert_eq!(status.code(), Some(2), "{name}");
-        assert_eq!(count_paused(&existing.pids), 0, "{name}");
-        let results = fs::read_to_string(out.join("results.json")).unwrap();
-        assert!(results.contains("it was interrupted"), "{name}: {results}");
-        assert!(out.join("report.html").exists(), "{name}");
-        expect_nothing_broken(&out);
-    }
-    existing.cluster.shut_down().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn the_faults_of_a_killed_harness_are_healed_from_its_journal() {
     let existing = Existing::start().await;
     let file = existing.file("existing.toml", "");
@@ -146,27 +122,6 @@ async fn the_faults_of_a_killed_harness_are_healed_from_its_journal() {
     assert!(healed.status.success(), "{healed:?}");
     assert!(text(&healed.stdout).contains("is paused: mended by `resume`"));
     assert_eq!(count_paused(&existing.pids), 0);
-    existing.cluster.shut_down().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_second_signal_ends_at_once_and_says_what_is_left_broken() {
-    let existing = Existing::start().await;
-    let file = existing.file("slow.toml", "sleep 25; ");
-    let out = existing.dir.path().join("twice");
-    let run = existing.run(&file, &out);
-    signal(&run, libc::SIGTERM);
-    wait("healing begins", || history_has(&out, "heal"));
-    // Within 250 ms, a signal counts as a duplicate of the first.
-    std::thread::sleep(Duration::from_millis(300));
-    signal(&run, libc::SIGTERM);
-    let ended = run.wait_with_output().unwrap();
-    assert_eq!(ended.status.code(), Some(2));
-    let printed = text(&ended.stderr);
-    assert!(printed.contains("left broken: node "), "{printed}");
-    assert!(printed.contains("is paused"), "{printed}");
-    let advice = format!("holdfast-jepsen heal {}", out.display());
-    assert!(printed.contains(&advice), "{printed}");
     existing.cluster.shut_down().await;
 }
 
@@ -248,5 +203,56 @@ mod needs_netns {
         }
         assert_eq!(nodes::namespaces_of(harness), Vec::<String>::new());
         expect_nothing_broken(dir.path());
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn every_signal_heals_the_faults_and_writes_the_results() {
+        let existing = Existing::start().await;
+        let file = existing.file("existing.toml", "");
+        for (name, number) in [("hup", libc::SIGHUP), ("quit", libc::SIGQUIT)] {
+            let out = existing.dir.path().join(name);
+            let mut run = existing.run(&file, &out);
+            // Close the output pipes, as when the terminal is closed.
+            drop((run.stdout.take(), run.stderr.take()));
+            signal(&run, number);
+            // `timeout` sends its signal twice. The pause keeps the kernel from merging the two.
+            std::thread::sleep(Duration::from_millis(5));
+            signal(&run, number);
+            let status = run.wait().unwrap();
+            assert_eq!(status.code(), Some(2), "{name}");
+            assert_eq!(count_paused(&existing.pids), 0, "{name}");
+            let results = fs::read_to_string(out.join("results.json")).unwrap();
+            assert!(results.contains("it was interrupted"), "{name}: {results}");
+            assert!(out.join("report.html").exists(), "{name}");
+            expect_nothing_broken(&out);
+        }
+        existing.cluster.shut_down().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    #[ignore = "slow"]
+    async fn a_second_signal_ends_at_once_and_says_what_is_left_broken() {
+        let existing = Existing::start().await;
+        let file = existing.file("slow.toml", "sleep 25; ");
+        let out = existing.dir.path().join("twice");
+        let run = existing.run(&file, &out);
+        signal(&run, libc::SIGTERM);
+        wait("healing begins", || history_has(&out, "heal"));
+        // Within 250 ms, a signal counts as a duplicate of the first.
+        std::thread::sleep(Duration::from_millis(300));
+        signal(&run, libc::SIGTERM);
+        let ended = run.wait_with_output().unwrap();
+        assert_eq!(ended.status.code(), Some(2));
+        let printed = text(&ended.stderr);
+        assert!(printed.contains("left broken: node "), "{printed}");
+        assert!(printed.contains("is paused"), "{printed}");
+        let advice = format!("holdfast-jepsen heal {}", out.display());
+        assert!(printed.contains(&advice), "{printed}");
+        existing.cluster.shut_down().await;
     }
 }

@@ -114,19 +114,6 @@ fn a_counter_in_json_and_in_another_keyspace_is_found_each_time() {
 }
 
 #[test]
-fn accepted_and_harmless_findings_pass_and_leave_no_data() {
-    let dir = tempdir().unwrap();
-    let script = format!("{COUNTS_TWICE}; order lost-answer; put same; put same");
-    let (code, results) = run_script(dir.path(), &script, "--accept-unsafe repeated-update:x");
-    assert_eq!(
-        (code, hazards(&results)),
-        (0, ["repeated-update", "repeated-write"].into())
-    );
-    assert!(junit(dir.path()).contains(r#"failures="0" errors="0""#));
-    assert!(!dir.path().join("run/node-1").exists());
-}
-
-#[test]
 fn orders_end_a_lease_and_compact_a_watch_in_another_keyspace() {
     let dir = tempdir().unwrap();
     let script = r#"
@@ -251,6 +238,20 @@ mod slow {
         );
         assert!(results["faults"]["total"]["seen"].as_u64() > Some(0));
         assert_eq!(hazards(&results), [].into());
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn accepted_and_harmless_findings_pass_and_leave_no_data() {
+        let dir = tempdir().unwrap();
+        let script = format!("{COUNTS_TWICE}; order lost-answer; put same; put same");
+        let (code, results) = run_script(dir.path(), &script, "--accept-unsafe repeated-update:x");
+        assert_eq!(
+            (code, hazards(&results)),
+            (0, ["repeated-update", "repeated-write"].into())
+        );
+        assert!(junit(dir.path()).contains(r#"failures="0" errors="0""#));
+        assert!(!dir.path().join("run/node-1").exists());
     }
 }
 

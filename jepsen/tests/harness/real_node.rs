@@ -328,32 +328,6 @@ async fn lose_power_while_starting(seed: u64) -> TakenBack {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_failed_sync_stops_the_node_and_costs_no_acknowledged_write() {
-    let mut node = Node::serving().await;
-    let client = node.client(Client::builder().timeout(Duration::from_secs(10)));
-    client.put("before", "1").await.unwrap();
-    let fault = SyncFault {
-        fail: true,
-        ..SyncFault::default()
-    };
-    node.preload.set_syncs(NODE, fault).unwrap();
-    let refused = client.put("meanwhile", "1").await;
-    assert!(refused.is_err(), "{refused:?}");
-    until("the node exits", async || {
-        node.has_ended().ok_or_else(|| node.log())
-    })
-    .await;
-    println!("{}", node.log());
-    node.kill();
-    node.preload.take_back_unsynced(NODE).unwrap();
-    node.preload.set_syncs(NODE, SyncFault::default()).unwrap();
-    node.start();
-    let found = node.contents().await.unwrap();
-    assert_eq!(found.get(b"before".as_slice()).unwrap(), b"1");
-    assert_eq!(found.get(b"meanwhile".as_slice()), None);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_serves_while_its_wall_clock_jumps() {
     let mut node = Node::serving().await;
     let client = node.client(Client::builder());
@@ -395,18 +369,6 @@ async fn damaged(
     node.start();
     let served = node.contents().await.map(|found| found.len());
     (damage, served)
-}
-
-#[test]
-fn a_torn_last_record_is_dropped() {
-    for seed in 0..seeds() {
-        let (damage, served) = run(damaged(seed, |dir, rng| {
-            tear_last_record(dir, rng).unwrap()
-        }));
-        assert_eq!(damage.hit, Hit::LastRecord, "seed {seed}: {damage}");
-        println!("seed {seed}: {damage}: {served:?}");
-        assert!(served.unwrap() >= 39, "seed {seed}: {damage}");
-    }
 }
 
 mod slow {
@@ -461,5 +423,45 @@ mod slow {
         }
         // With slow syncs, a write is nearly always unsynced, so the power cuts must have undone some.
         assert!(lost_while_slow > 0, "nothing was ever unsynced");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    #[ignore = "slow"]
+    async fn a_failed_sync_stops_the_node_and_costs_no_acknowledged_write() {
+        let mut node = Node::serving().await;
+        let client = node.client(Client::builder().timeout(Duration::from_secs(10)));
+        client.put("before", "1").await.unwrap();
+        let fault = SyncFault {
+            fail: true,
+            ..SyncFault::default()
+        };
+        node.preload.set_syncs(NODE, fault).unwrap();
+        let refused = client.put("meanwhile", "1").await;
+        assert!(refused.is_err(), "{refused:?}");
+        until("the node exits", async || {
+            node.has_ended().ok_or_else(|| node.log())
+        })
+        .await;
+        println!("{}", node.log());
+        node.kill();
+        node.preload.take_back_unsynced(NODE).unwrap();
+        node.preload.set_syncs(NODE, SyncFault::default()).unwrap();
+        node.start();
+        let found = node.contents().await.unwrap();
+        assert_eq!(found.get(b"before".as_slice()).unwrap(), b"1");
+        assert_eq!(found.get(b"meanwhile".as_slice()), None);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_torn_last_record_is_dropped() {
+        for seed in 0..seeds() {
+            let (damage, served) = run(damaged(seed, |dir, rng| {
+                tear_last_record(dir, rng).unwrap()
+            }));
+            assert_eq!(damage.hit, Hit::LastRecord, "seed {seed}: {damage}");
+            println!("seed {seed}: {damage}: {served:?}");
+            assert!(served.unwrap() >= 39, "seed {seed}: {damage}");
+        }
     }
 }

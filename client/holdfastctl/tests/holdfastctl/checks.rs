@@ -12,61 +12,6 @@ fn a_zone_with_two_of_three_voters_holds_a_quorum() {
     assert_eq!(ran.stdout.matches("no quorum").count(), 3, "{ran:?}");
 }
 
-#[test]
-fn a_keyspace_over_its_quota_fails_the_check_until_it_has_space() {
-    let cluster = Cluster::start(&THREE_ZONES);
-    let check = "holdfastctl status --check";
-    let until_full = || {
-        cluster.until(check, |ran| {
-            ran.code == 6 && ran.stdout.contains("bytes_max")
-        })
-    };
-    cluster.output("holdfastctl keyspace create small --bytes-max 64KiB");
-    let put = "head -c 20000 /dev/zero | holdfastctl --keyspace small put k";
-    cluster.until(put, |ran| ran.stderr.contains("space exceeded"));
-    until_full();
-    // From here on, `status --check` must reflect each change of the quota without a further put.
-    cluster.output("holdfastctl keyspace alter small --bytes-max 1MiB");
-    cluster.until_ok(check);
-    cluster.output("holdfastctl keyspace alter small --bytes-max 32KiB");
-    until_full();
-    let deleted = cluster.json("holdfastctl --keyspace small del k -o json");
-    let revision = &deleted["header"]["revision"];
-    cluster.output(&format!("holdfastctl --keyspace small compact {revision}"));
-    cluster.until_ok(check);
-}
-
-#[test]
-fn endpoints_of_two_clusters_are_reported_with_both_ids() {
-    let (first, second) = (Cluster::start(&THREE_ZONES), Cluster::start(&["a"]));
-    let count = "holdfastctl get '' --prefix --count-only -o json";
-    let ids = [&first, &second].map(|c| c.json(count)["header"]["cluster_id"].to_string());
-    let both = format!("{},{}", first.endpoint(1), second.endpoint(1));
-    for (code, command) in [
-        (0, "put a v"),
-        (0, "put b v"),
-        (6, "status --check"),
-        (6, "what-if --lose 3 --check"),
-        (2, "bench put"),
-        (2, "bench zones"),
-    ] {
-        let ran = first.exits(code, &format!("holdfastctl --endpoints {both} {command}"));
-        assert!(ids.iter().all(|id| ran.stderr.contains(id)), "{ran:?}");
-    }
-    assert_eq!(first.json(count)["count"], 2);
-    assert_eq!(second.json(count)["count"], 0);
-}
-
-#[test]
-fn status_shows_the_warnings_of_a_node_that_answers_only_at_the_given_endpoint() {
-    let mut cluster = Cluster::start(&THREE_ZONES);
-    let wrong = cluster.advertise_wrongly(1);
-    cluster.until_ok(&format!("holdfastctl member list | grep {wrong}"));
-    cluster.until_ok("holdfastctl user add root:secret");
-    cluster.until_ok("holdfastctl auth enable");
-    cluster.until_ok("holdfastctl --user root:secret status | grep 'node 1.*peer port has no TLS'");
-}
-
 mod slow {
     use super::*;
 
@@ -93,5 +38,65 @@ mod slow {
             assert!(ran.stdout.contains("no quorum"), "{ran:?}");
         }
         cluster.until_ok("holdfastctl what-if --lose node-2 --check");
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_keyspace_over_its_quota_fails_the_check_until_it_has_space() {
+        let cluster = Cluster::start(&THREE_ZONES);
+        let check = "holdfastctl status --check";
+        let until_full = || {
+            cluster.until(check, |ran| {
+                ran.code == 6 && ran.stdout.contains("bytes_max")
+            })
+        };
+        cluster.output("holdfastctl keyspace create small --bytes-max 64KiB");
+        let put = "head -c 20000 /dev/zero | holdfastctl --keyspace small put k";
+        cluster.until(put, |ran| ran.stderr.contains("space exceeded"));
+        until_full();
+        // From here on, `status --check` must reflect each change of the quota without a further put.
+        cluster.output("holdfastctl keyspace alter small --bytes-max 1MiB");
+        cluster.until_ok(check);
+        cluster.output("holdfastctl keyspace alter small --bytes-max 32KiB");
+        until_full();
+        let deleted = cluster.json("holdfastctl --keyspace small del k -o json");
+        let revision = &deleted["header"]["revision"];
+        cluster.output(&format!("holdfastctl --keyspace small compact {revision}"));
+        cluster.until_ok(check);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn endpoints_of_two_clusters_are_reported_with_both_ids() {
+        let (first, second) = (Cluster::start(&THREE_ZONES), Cluster::start(&["a"]));
+        let count = "holdfastctl get '' --prefix --count-only -o json";
+        let ids = [&first, &second].map(|c| c.json(count)["header"]["cluster_id"].to_string());
+        let both = format!("{},{}", first.endpoint(1), second.endpoint(1));
+        for (code, command) in [
+            (0, "put a v"),
+            (0, "put b v"),
+            (6, "status --check"),
+            (6, "what-if --lose 3 --check"),
+            (2, "bench put"),
+            (2, "bench zones"),
+        ] {
+            let ran = first.exits(code, &format!("holdfastctl --endpoints {both} {command}"));
+            assert!(ids.iter().all(|id| ran.stderr.contains(id)), "{ran:?}");
+        }
+        assert_eq!(first.json(count)["count"], 2);
+        assert_eq!(second.json(count)["count"], 0);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn status_shows_the_warnings_of_a_node_that_answers_only_at_the_given_endpoint() {
+        let mut cluster = Cluster::start(&THREE_ZONES);
+        let wrong = cluster.advertise_wrongly(1);
+        cluster.until_ok(&format!("holdfastctl member list | grep {wrong}"));
+        cluster.until_ok("holdfastctl user add root:secret");
+        cluster.until_ok("holdfastctl auth enable");
+        cluster.until_ok(
+            "holdfastctl --user root:secret status | grep 'node 1.*peer port has no TLS'",
+        );
     }
 }

@@ -176,47 +176,52 @@ fn coordination_works_on_holdfast() {
     check_all(&Cluster::start(&THREE_ZONES).endpoint(2));
 }
 
-#[test]
-fn a_watch_and_a_waiting_lock_survive_their_node() {
-    let mut cluster = Cluster::start(&THREE_ZONES);
-    let endpoint = cluster.endpoint(3);
-    let runtime = Runtime::new().unwrap();
-    let scenario = async {
-        let builder = Client::builder().endpoints([&endpoint]).zone("zone-c");
-        let client = builder.timeout(TIMEOUT / 4).connect().await.unwrap();
-        let lease = lease(&client).await;
-        let held = client.lock("l", &lease).await.unwrap();
-        let watch = client.watch("k").start_revision(held.revision());
-        let mut watch = watch.await.unwrap();
-        let mut waiter = pin!(client.lock("l", &lease));
-        let writes = async {
-            until_keys(&client, "l/", 2).await;
-            let mut written = Vec::new();
-            for n in 0..40 {
-                if n == 20 {
-                    tokio::task::block_in_place(|| cluster.stop_node(3));
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_watch_and_a_waiting_lock_survive_their_node() {
+        let mut cluster = Cluster::start(&THREE_ZONES);
+        let endpoint = cluster.endpoint(3);
+        let runtime = Runtime::new().unwrap();
+        let scenario = async {
+            let builder = Client::builder().endpoints([&endpoint]).zone("zone-c");
+            let client = builder.timeout(TIMEOUT / 4).connect().await.unwrap();
+            let lease = lease(&client).await;
+            let held = client.lock("l", &lease).await.unwrap();
+            let watch = client.watch("k").start_revision(held.revision());
+            let mut watch = watch.await.unwrap();
+            let mut waiter = pin!(client.lock("l", &lease));
+            let writes = async {
+                until_keys(&client, "l/", 2).await;
+                let mut written = Vec::new();
+                for n in 0..40 {
+                    if n == 20 {
+                        tokio::task::block_in_place(|| cluster.stop_node(3));
+                    }
+                    let put = client.put("k", n.to_string()).await.unwrap();
+                    written.push(put.header.unwrap().revision);
                 }
-                let put = client.put("k", n.to_string()).await.unwrap();
-                written.push(put.header.unwrap().revision);
+                written
+            };
+            let written = tokio::select! {
+                written = writes => written,
+                early = &mut waiter => panic!("{early:?}"),
+            };
+            let mut seen = Vec::new();
+            while seen.last() != written.last() {
+                let events = watch.message().await.unwrap().unwrap().events;
+                seen.extend(
+                    events
+                        .into_iter()
+                        .map(|event| event.kv.unwrap().mod_revision),
+                );
             }
-            written
+            assert_eq!(seen, written);
+            held.unlock().await.unwrap();
+            waiter.await.unwrap().unlock().await.unwrap();
         };
-        let written = tokio::select! {
-            written = writes => written,
-            early = &mut waiter => panic!("{early:?}"),
-        };
-        let mut seen = Vec::new();
-        while seen.last() != written.last() {
-            let events = watch.message().await.unwrap().unwrap().events;
-            seen.extend(
-                events
-                    .into_iter()
-                    .map(|event| event.kv.unwrap().mod_revision),
-            );
-        }
-        assert_eq!(seen, written);
-        held.unlock().await.unwrap();
-        waiter.await.unwrap().unlock().await.unwrap();
-    };
-    runtime.block_on(async { timeout(TIMEOUT, scenario).await.unwrap() });
+        runtime.block_on(async { timeout(TIMEOUT, scenario).await.unwrap() });
+    }
 }

@@ -207,50 +207,6 @@ fn a_mirror_notices_a_source_that_has_gone_back() {
     pair.output("grep 'has gone back' warnings");
 }
 
-#[test]
-fn a_watch_that_moves_to_the_destination_is_not_silent() {
-    let cluster = Cluster::start(&THREE_ZONES);
-    cluster.output("holdfastctl keyspace create copy; holdfastctl keyspace create shared");
-    cluster.output("holdfastctl --keyspace shared put other 1");
-    let put = cluster.json("for n in 1 2 3 4; do holdfastctl put a/k $n; done >/dev/null; holdfastctl put a/k 5 -o json");
-    let seen = put["header"]["revision"].as_i64().unwrap();
-    let mirror = |keyspace: &str, options: &str| {
-        let to = format!("{} --dest-keyspace {keyspace}", cluster.endpoint(1));
-        cluster.exits(0, &format!("holdfastctl mirror {to} --once {options}"))
-    };
-    let revision = |keyspace: &str| {
-        let found = cluster.json(&format!(
-            "holdfastctl --keyspace {keyspace} get a/k -o json"
-        ));
-        found["header"]["revision"].as_i64().unwrap()
-    };
-    let assert_compacted = |keyspace: &str| {
-        let watch = format!(
-            "timeout 20 holdfastctl --keyspace {keyspace} watch a/k --rev {}",
-            seen + 1
-        );
-        let ran = cluster.exits(1, &watch);
-        assert!(ran.stderr.contains("compacted"), "{ran:?}");
-    };
-    mirror("copy", "");
-    assert_compacted("copy");
-    let raised = revision("copy");
-    assert!(raised < 100_000_000_000_000, "{raised}");
-    mirror("copy", "");
-    assert_eq!(revision("copy"), raised, "one jump is enough");
-
-    // The mirror compacts a destination that also has other keys only if the user requests it.
-    let ran = mirror("shared", "--prefix a/");
-    assert!(ran.stderr.contains("--raise-revision always"), "{ran:?}");
-    assert_eq!(revision("shared"), 3);
-    mirror("shared", "--prefix a/ --raise-revision always");
-    assert_compacted("shared");
-    assert_eq!(
-        cluster.output("holdfastctl --keyspace shared get other"),
-        "other\n1\n"
-    );
-}
-
 mod slow {
     use super::*;
 
@@ -268,5 +224,50 @@ mod slow {
             target: format!("{} --dest-keyspace copy", cluster.endpoint(1)),
         };
         pair.check_all();
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_watch_that_moves_to_the_destination_is_not_silent() {
+        let cluster = Cluster::start(&THREE_ZONES);
+        cluster.output("holdfastctl keyspace create copy; holdfastctl keyspace create shared");
+        cluster.output("holdfastctl --keyspace shared put other 1");
+        let put = cluster.json("for n in 1 2 3 4; do holdfastctl put a/k $n; done >/dev/null; holdfastctl put a/k 5 -o json");
+        let seen = put["header"]["revision"].as_i64().unwrap();
+        let mirror = |keyspace: &str, options: &str| {
+            let to = format!("{} --dest-keyspace {keyspace}", cluster.endpoint(1));
+            cluster.exits(0, &format!("holdfastctl mirror {to} --once {options}"))
+        };
+        let revision = |keyspace: &str| {
+            let found = cluster.json(&format!(
+                "holdfastctl --keyspace {keyspace} get a/k -o json"
+            ));
+            found["header"]["revision"].as_i64().unwrap()
+        };
+        let assert_compacted = |keyspace: &str| {
+            let watch = format!(
+                "timeout 20 holdfastctl --keyspace {keyspace} watch a/k --rev {}",
+                seen + 1
+            );
+            let ran = cluster.exits(1, &watch);
+            assert!(ran.stderr.contains("compacted"), "{ran:?}");
+        };
+        mirror("copy", "");
+        assert_compacted("copy");
+        let raised = revision("copy");
+        assert!(raised < 100_000_000_000_000, "{raised}");
+        mirror("copy", "");
+        assert_eq!(revision("copy"), raised, "one jump is enough");
+
+        // The mirror compacts a destination that also has other keys only if the user requests it.
+        let ran = mirror("shared", "--prefix a/");
+        assert!(ran.stderr.contains("--raise-revision always"), "{ran:?}");
+        assert_eq!(revision("shared"), 3);
+        mirror("shared", "--prefix a/ --raise-revision always");
+        assert_compacted("shared");
+        assert_eq!(
+            cluster.output("holdfastctl --keyspace shared get other"),
+            "other\n1\n"
+        );
     }
 }

@@ -14,134 +14,6 @@ fn states(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
-fn member_commands_print_what_etcdctl_prints() {
-    let mut cluster = Cluster::start(&["zone-a"]);
-    let (client, first, peer) = (free_address(), free_address(), free_address());
-    let added = cluster.output(&format!(
-        "holdfastctl member add db2 --learner --peer-urls http://{first}"
-    ));
-    assert!(
-        added.starts_with("Member                2 added to cluster "),
-        "{added}"
-    );
-    assert!(
-        added.contains(&format!(",db2=http://{first}\"\n")),
-        "{added}"
-    );
-    let update = format!("holdfastctl member update 2 --peer-urls http://{peer} -w json");
-    let peer_urls = &cluster.json(&update)["members"][1]["peerURLs"];
-    assert_eq!(*peer_urls, json!([format!("http://{peer}")]));
-    cluster.exits(1, "holdfastctl member promote 2");
-    cluster.join("zone-a", client, peer);
-    cluster.until("holdfastctl member promote 2", |ran| {
-        ran.stdout.contains("2 promoted in cluster")
-    });
-    cluster.until("holdfastctl member remove 2", |ran| {
-        ran.stdout.contains("2 removed from cluster")
-    });
-    cluster.exits(1, "holdfastctl member remove ff");
-}
-
-#[test]
-fn a_rolling_restart_stops_at_the_first_problem() {
-    let mut cluster = Cluster::start(&["zone-c", "zone-a", "zone-b"]);
-    let restart = "holdfastctl rolling-restart --settle 1ms";
-    let plan = cluster.json(&format!(
-        "{restart} --dry-run --command 'touch ran' -o json"
-    ));
-    let order = plan["nodes"].as_array().unwrap().iter().map(|n| &n["id"]);
-    assert!(order.eq(&[json!(2), json!(3), json!(1)]), "{plan}");
-
-    let command = r#"'echo "$NODE_ID $NODE_NAME $NODE_ZONE $NODE_HOST" >> seen; exit 9'"#;
-    let failed = cluster.exits(9, &format!("{restart} --command {command}"));
-    assert_eq!(cluster.output("cat seen"), "2 node-2 zone-a 127.0.0.1\n");
-    assert!(
-        failed.stderr.contains("--nodes node-2,node-3,node-1"),
-        "{failed:?}"
-    );
-    let idle = format!("{restart} --grace 500ms --nodes node-3 --command true");
-    cluster.until(&idle, |ran| {
-        ran.code == 1 && ran.stderr.contains("node-3 did not restart")
-    });
-
-    cluster.stop_node(3);
-    let sick = cluster.exits(
-        6,
-        &format!("{restart} --grace 200ms --nodes node-1,node-2 --command 'touch ran'"),
-    );
-    assert!(sick.stderr.contains("node-3 "), "{sick:?}");
-    cluster.output("test ! -e ran");
-    let all = format!(r#"{restart} --grace 200ms --command 'exit "1$NODE_ID"'"#);
-    // The node that is down goes first.
-    cluster.until(&all, |ran| ran.code == 13);
-    let check = cluster.exits(6, "holdfastctl upgrade check");
-    assert!(
-        check.stdout.contains("nodes\tproblem\tnode-3 "),
-        "{check:?}"
-    );
-}
-
-#[test]
-fn a_node_outside_the_zones_of_a_keyspace_has_no_complaint() {
-    let cluster = Cluster::start(&["a", "b", "c", "d"]);
-    cluster.until_ok("holdfastctl keyspace create orders --zones a,b,c");
-    cluster.until("holdfastctl --keyspace orders status", |ran| {
-        ran.stdout.contains("round trip") && !ran.stdout.contains("complains")
-    });
-}
-
-#[test]
-fn a_standby_site_gets_its_copy_back_and_can_be_lost() {
-    let mut cluster = Cluster::start(&["main", "main", "main", "standby", "standby"]);
-    cluster.until_ok("holdfastctl keyspace alter default --zones main");
-    cluster.until("holdfastctl status --check -o table", |ran| {
-        ran.code == 0 && ran.stdout.contains("main has the only copies of default")
-    });
-
-    cluster.until_ok("holdfastctl autopilot pause --for 10m");
-    cluster.until_ok("holdfastctl keyspace alter default --zones ''");
-    cluster.until("holdfastctl status --check", |ran| {
-        ran.code == 6 && ran.stdout.contains("its loss would lose the data")
-    });
-    cluster.until_ok("holdfastctl autopilot resume");
-    cluster.until("holdfastctl status --check -o json", |ran| {
-        let compact = String::from_iter(ran.stdout.split_whitespace());
-        ran.code == 0 && !compact.contains(r#""voters":[1,2,3]"#)
-    });
-
-    cluster.until_ok("holdfastctl what-if --lose standby --check");
-    cluster.exits(6, "holdfastctl what-if --lose main --check");
-    cluster.stop_node(4);
-    cluster.stop_node(5);
-    cluster.until_ok("holdfastctl put key value");
-}
-
-#[test]
-fn a_voter_of_a_keyspace_without_a_quorum_can_go_only_after_that_keyspace() {
-    // Commands go to node 1, so it must survive.
-    let mut cluster = Cluster::start(&["b", "b", "a", "a", "c"]);
-    // On a loaded machine, an attempt can time out and still take effect.
-    let create = "holdfastctl keyspace create local --home a --survive node";
-    cluster.until(create, |ran| {
-        ran.code == 0 || ran.stderr.contains("exists already")
-    });
-    cluster.stop_node(3);
-    cluster.stop_node(4);
-    cluster.until("holdfastctl node list", |ran| {
-        ran.stdout.matches("down").count() == 2
-    });
-    let remove = "holdfastctl node remove node-3 --force";
-    let is_refusal = |stderr: &str| stderr.contains(r#""local" has 1 working voters of 3"#);
-    cluster.until(remove, |ran| is_refusal(&ran.stderr));
-    cluster.exits(1, remove);
-    let drop = "holdfastctl keyspace drop local --confirm local --force";
-    cluster.until(drop, |ran| {
-        ran.code == 0 || ran.stderr.contains("does not exist")
-    });
-    cluster.until_ok(remove);
-}
-
-#[test]
 fn the_removal_of_a_node_that_never_started_is_recorded_under_its_name() {
     let cluster = Cluster::start(&["a"]);
     let peer = free_address();
@@ -212,5 +84,138 @@ mod slow {
         cluster.until("holdfastctl events --kind autopilot --since 1h", |ran| {
             ran.stdout.contains("paused") && ran.stdout.contains("resumed")
         });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn member_commands_print_what_etcdctl_prints() {
+        let mut cluster = Cluster::start(&["zone-a"]);
+        let (client, first, peer) = (free_address(), free_address(), free_address());
+        let added = cluster.output(&format!(
+            "holdfastctl member add db2 --learner --peer-urls http://{first}"
+        ));
+        assert!(
+            added.starts_with("Member                2 added to cluster "),
+            "{added}"
+        );
+        assert!(
+            added.contains(&format!(",db2=http://{first}\"\n")),
+            "{added}"
+        );
+        let update = format!("holdfastctl member update 2 --peer-urls http://{peer} -w json");
+        let peer_urls = &cluster.json(&update)["members"][1]["peerURLs"];
+        assert_eq!(*peer_urls, json!([format!("http://{peer}")]));
+        cluster.exits(1, "holdfastctl member promote 2");
+        cluster.join("zone-a", client, peer);
+        cluster.until("holdfastctl member promote 2", |ran| {
+            ran.stdout.contains("2 promoted in cluster")
+        });
+        cluster.until("holdfastctl member remove 2", |ran| {
+            ran.stdout.contains("2 removed from cluster")
+        });
+        cluster.exits(1, "holdfastctl member remove ff");
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_rolling_restart_stops_at_the_first_problem() {
+        let mut cluster = Cluster::start(&["zone-c", "zone-a", "zone-b"]);
+        let restart = "holdfastctl rolling-restart --settle 1ms";
+        let plan = cluster.json(&format!(
+            "{restart} --dry-run --command 'touch ran' -o json"
+        ));
+        let order = plan["nodes"].as_array().unwrap().iter().map(|n| &n["id"]);
+        assert!(order.eq(&[json!(2), json!(3), json!(1)]), "{plan}");
+
+        let command = r#"'echo "$NODE_ID $NODE_NAME $NODE_ZONE $NODE_HOST" >> seen; exit 9'"#;
+        let failed = cluster.exits(9, &format!("{restart} --command {command}"));
+        assert_eq!(cluster.output("cat seen"), "2 node-2 zone-a 127.0.0.1\n");
+        assert!(
+            failed.stderr.contains("--nodes node-2,node-3,node-1"),
+            "{failed:?}"
+        );
+        let idle = format!("{restart} --grace 500ms --nodes node-3 --command true");
+        cluster.until(&idle, |ran| {
+            ran.code == 1 && ran.stderr.contains("node-3 did not restart")
+        });
+
+        cluster.stop_node(3);
+        let sick = cluster.exits(
+            6,
+            &format!("{restart} --grace 200ms --nodes node-1,node-2 --command 'touch ran'"),
+        );
+        assert!(sick.stderr.contains("node-3 "), "{sick:?}");
+        cluster.output("test ! -e ran");
+        let all = format!(r#"{restart} --grace 200ms --command 'exit "1$NODE_ID"'"#);
+        // The node that is down goes first.
+        cluster.until(&all, |ran| ran.code == 13);
+        let check = cluster.exits(6, "holdfastctl upgrade check");
+        assert!(
+            check.stdout.contains("nodes\tproblem\tnode-3 "),
+            "{check:?}"
+        );
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_outside_the_zones_of_a_keyspace_has_no_complaint() {
+        let cluster = Cluster::start(&["a", "b", "c", "d"]);
+        cluster.until_ok("holdfastctl keyspace create orders --zones a,b,c");
+        cluster.until("holdfastctl --keyspace orders status", |ran| {
+            ran.stdout.contains("round trip") && !ran.stdout.contains("complains")
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_standby_site_gets_its_copy_back_and_can_be_lost() {
+        let mut cluster = Cluster::start(&["main", "main", "main", "standby", "standby"]);
+        cluster.until_ok("holdfastctl keyspace alter default --zones main");
+        cluster.until("holdfastctl status --check -o table", |ran| {
+            ran.code == 0 && ran.stdout.contains("main has the only copies of default")
+        });
+
+        cluster.until_ok("holdfastctl autopilot pause --for 10m");
+        cluster.until_ok("holdfastctl keyspace alter default --zones ''");
+        cluster.until("holdfastctl status --check", |ran| {
+            ran.code == 6 && ran.stdout.contains("its loss would lose the data")
+        });
+        cluster.until_ok("holdfastctl autopilot resume");
+        cluster.until("holdfastctl status --check -o json", |ran| {
+            let compact = String::from_iter(ran.stdout.split_whitespace());
+            ran.code == 0 && !compact.contains(r#""voters":[1,2,3]"#)
+        });
+
+        cluster.until_ok("holdfastctl what-if --lose standby --check");
+        cluster.exits(6, "holdfastctl what-if --lose main --check");
+        cluster.stop_node(4);
+        cluster.stop_node(5);
+        cluster.until_ok("holdfastctl put key value");
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_voter_of_a_keyspace_without_a_quorum_can_go_only_after_that_keyspace() {
+        // Commands go to node 1, so it must survive.
+        let mut cluster = Cluster::start(&["b", "b", "a", "a", "c"]);
+        // On a loaded machine, an attempt can time out and still take effect.
+        let create = "holdfastctl keyspace create local --home a --survive node";
+        cluster.until(create, |ran| {
+            ran.code == 0 || ran.stderr.contains("exists already")
+        });
+        cluster.stop_node(3);
+        cluster.stop_node(4);
+        cluster.until("holdfastctl node list", |ran| {
+            ran.stdout.matches("down").count() == 2
+        });
+        let remove = "holdfastctl node remove node-3 --force";
+        let is_refusal = |stderr: &str| stderr.contains(r#""local" has 1 working voters of 3"#);
+        cluster.until(remove, |ran| is_refusal(&ran.stderr));
+        cluster.exits(1, remove);
+        let drop = "holdfastctl keyspace drop local --confirm local --force";
+        cluster.until(drop, |ran| {
+            ran.code == 0 || ran.stderr.contains("does not exist")
+        });
+        cluster.until_ok(remove);
     }
 }

@@ -25,44 +25,6 @@ use crate::{
 /// The first bytes of every HTTP/2 connection (RFC 9113, section 3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-#[test]
-fn garbage_on_the_ports_does_not_disturb_a_node() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let load = cluster.load(8).await;
-        load.until_more(100).await;
-        for node in &cluster.nodes {
-            for port in [node.config.node.client_addr, node.config.node.peer_addr] {
-                for begins in [b"".as_slice(), HTTP2_PREFACE, b"GET / HTTP/1.1\r\n\r\n"] {
-                    let mut garbage = vec![0; 64 * 1024];
-                    rng.fill_bytes(&mut garbage);
-                    let mut outsider = TcpStream::connect(port).await.unwrap();
-                    // The node may close the connection at any moment.
-                    let _ = outsider.write_all(begins).await;
-                    let _ = outsider.write_all(&garbage).await;
-                    let _ = outsider.shutdown().await;
-                    let mut answer = Vec::new();
-                    let hung_up = outsider.read_to_end(&mut answer);
-                    let hung_up = tokio::time::timeout(PATIENCE, hung_up).await;
-                    assert!(hung_up.is_ok(), "{port} keeps an outsider waiting");
-                }
-            }
-        }
-        load.until_more(100).await;
-        let history = load.stop().await;
-        history.assert_no_failures();
-        for node in &mut cluster.nodes {
-            node.check_alive().unwrap();
-            assert!(
-                !node.log().contains("panicked"),
-                "node {} panicked",
-                node.id
-            );
-        }
-        cluster.verify(&history).await;
-    });
-}
-
 /// Metadata of a message between nodes.
 #[derive(Clone, Copy)]
 struct Signature {
@@ -82,52 +44,6 @@ impl Signature {
         metadata.insert("holdfast-to-node", self.to.into());
         request
     }
-}
-
-#[test]
-fn a_node_gets_no_copy_of_a_keyspace_whose_zones_exclude_it() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let mut settings = with_replicas(3);
-        let zones = cluster.nodes.iter().map(|it| it.config.node.zone.clone());
-        settings.zones = zones.collect();
-        let new = cluster.add_node(rng, "far");
-        cluster.node_mut(new).start();
-        let (holder, far) = (cluster.node(1), cluster.node(new));
-        far.until_event("member", "joined as member 4").await;
-        let client = cluster.client(1).await;
-        client.create_keyspace("orders", settings).await.unwrap();
-        let group_id = client.describe_keyspace("orders").await.unwrap().0.group_id;
-
-        let as_far = Signature {
-            cluster: holder.identity("cluster_id"),
-            from: 4,
-            incarnation: far.identity("incarnation"),
-            to: 1,
-        };
-        let mut peer = PeerClient::new(channel(&holder.peer_url()));
-        let fetch = |group_id| as_far.sign(FetchSnapshotRequest { group_id });
-        succeeds(peer.fetch_snapshot(fetch(2))).await;
-        // The group may not run on node 1 yet.
-        let fetch_orders = async || peer.fetch_snapshot(fetch(group_id)).await;
-        until_code(Code::PermissionDenied, fetch_orders).await;
-
-        // The zone in the request does not count.
-        let learner = NewMember {
-            node_id: 4,
-            zone: holder.config.node.zone.clone(),
-            peer_url: far.peer_url(),
-            client_url: far.client_url(),
-        };
-        let add = as_far.sign(ChangeMembersRequest {
-            group_id,
-            voters: vec![1, 2, 3],
-            learners: vec![],
-            change: Some(Change::AddLearner(learner)),
-        });
-        let why = succeeds(peer.change_members(add)).await.refused_because;
-        assert!(why.contains("zones of the keyspace exclude"), "{why:?}");
-    });
 }
 
 #[test]
@@ -225,36 +141,6 @@ fn peer_messages_with_a_wrong_sender_or_receiver_are_refused() {
     });
 }
 
-#[test]
-fn a_node_of_another_cluster_is_refused() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let history = cluster.write(8, 100).await;
-        let config = foreign_config(&cluster);
-        let mut other = Node::new(config);
-        other.start();
-        until("the foreign node logs the refusal", PATIENCE, async || {
-            other.check_alive()?;
-            let log = other.log();
-            let is_refused =
-                log.contains("refuses this node") && log.contains("cluster ID mismatch");
-            is_refused.then_some(()).ok_or(log)
-        })
-        .await;
-        let reply = other.groups().await.unwrap();
-        assert!(
-            reply.groups.is_empty(),
-            "it takes part in nothing: {reply:?}"
-        );
-        for node in &cluster.nodes {
-            node.until_line(0, &["refused a peer of another cluster"])
-                .await;
-        }
-        other.stop().await;
-        cluster.verify(&history).await;
-    });
-}
-
 /// Returns the configuration of a node of another cluster, whose member list includes the nodes of `cluster`.
 fn foreign_config(cluster: &Cluster) -> Config {
     let mut config = cluster.node(1).config.clone();
@@ -273,45 +159,6 @@ fn foreign_config(cluster: &Cluster) -> Config {
     config
 }
 
-#[test]
-fn a_data_directory_of_another_process_node_or_cluster_is_refused() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let history = cluster.write(8, 100).await;
-        let own = cluster.node(2).config.clone();
-
-        // Node 2 is still using the directory.
-        let mut second = cluster.node(2).on_other_ports();
-        refuses_to_start(&mut second, &["in use", "node.data_dir"]).await;
-
-        cluster.node_mut(2).kill9();
-        let mut other_node = cluster.node(3).config.clone();
-        cluster.node_mut(3).kill9();
-        other_node.node.data_dir = own.node.data_dir.clone();
-        let mut other = Node::new(other_node);
-        let says = [
-            "belongs to node 2",
-            "node.id is 3",
-            "choose another node.data_dir",
-        ];
-        refuses_to_start(&mut other, &says).await;
-
-        let mut other_cluster = own.clone();
-        other_cluster.cluster.name = "another".to_string();
-        let mut other = Node::new(other_cluster);
-        let says = [
-            "belongs to cluster \"holdfast\"",
-            "cluster.name is \"another\"",
-        ];
-        refuses_to_start(&mut other, &says).await;
-
-        // The refused starts have damaged no data.
-        cluster.node_mut(2).start();
-        cluster.start_and_wait(3).await;
-        cluster.verify(&history).await;
-    });
-}
-
 /// Starts the node, and asserts that it exits with an error that contains every text in `says`.
 async fn refuses_to_start(node: &mut Node, says: &[&str]) {
     let before = node.log().len();
@@ -321,5 +168,166 @@ async fn refuses_to_start(node: &mut Node, says: &[&str]) {
     assert!(!status.success(), "it must not run: {log}");
     for what in says {
         assert!(log.contains(what), "{what:?} is not in: {log}");
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn garbage_on_the_ports_does_not_disturb_a_node() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let load = cluster.load(8).await;
+            load.until_more(100).await;
+            for node in &cluster.nodes {
+                for port in [node.config.node.client_addr, node.config.node.peer_addr] {
+                    for begins in [b"".as_slice(), HTTP2_PREFACE, b"GET / HTTP/1.1\r\n\r\n"] {
+                        let mut garbage = vec![0; 64 * 1024];
+                        rng.fill_bytes(&mut garbage);
+                        let mut outsider = TcpStream::connect(port).await.unwrap();
+                        // The node may close the connection at any moment.
+                        let _ = outsider.write_all(begins).await;
+                        let _ = outsider.write_all(&garbage).await;
+                        let _ = outsider.shutdown().await;
+                        let mut answer = Vec::new();
+                        let hung_up = outsider.read_to_end(&mut answer);
+                        let hung_up = tokio::time::timeout(PATIENCE, hung_up).await;
+                        assert!(hung_up.is_ok(), "{port} keeps an outsider waiting");
+                    }
+                }
+            }
+            load.until_more(100).await;
+            let history = load.stop().await;
+            history.assert_no_failures();
+            for node in &mut cluster.nodes {
+                node.check_alive().unwrap();
+                assert!(
+                    !node.log().contains("panicked"),
+                    "node {} panicked",
+                    node.id
+                );
+            }
+            cluster.verify(&history).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_gets_no_copy_of_a_keyspace_whose_zones_exclude_it() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let mut settings = with_replicas(3);
+            let zones = cluster.nodes.iter().map(|it| it.config.node.zone.clone());
+            settings.zones = zones.collect();
+            let new = cluster.add_node(rng, "far");
+            cluster.node_mut(new).start();
+            let (holder, far) = (cluster.node(1), cluster.node(new));
+            far.until_event("member", "joined as member 4").await;
+            let client = cluster.client(1).await;
+            client.create_keyspace("orders", settings).await.unwrap();
+            let group_id = client.describe_keyspace("orders").await.unwrap().0.group_id;
+
+            let as_far = Signature {
+                cluster: holder.identity("cluster_id"),
+                from: 4,
+                incarnation: far.identity("incarnation"),
+                to: 1,
+            };
+            let mut peer = PeerClient::new(channel(&holder.peer_url()));
+            let fetch = |group_id| as_far.sign(FetchSnapshotRequest { group_id });
+            succeeds(peer.fetch_snapshot(fetch(2))).await;
+            // The group may not run on node 1 yet.
+            let fetch_orders = async || peer.fetch_snapshot(fetch(group_id)).await;
+            until_code(Code::PermissionDenied, fetch_orders).await;
+
+            // The zone in the request does not count.
+            let learner = NewMember {
+                node_id: 4,
+                zone: holder.config.node.zone.clone(),
+                peer_url: far.peer_url(),
+                client_url: far.client_url(),
+            };
+            let add = as_far.sign(ChangeMembersRequest {
+                group_id,
+                voters: vec![1, 2, 3],
+                learners: vec![],
+                change: Some(Change::AddLearner(learner)),
+            });
+            let why = succeeds(peer.change_members(add)).await.refused_because;
+            assert!(why.contains("zones of the keyspace exclude"), "{why:?}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_of_another_cluster_is_refused() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let history = cluster.write(8, 100).await;
+            let config = foreign_config(&cluster);
+            let mut other = Node::new(config);
+            other.start();
+            until("the foreign node logs the refusal", PATIENCE, async || {
+                other.check_alive()?;
+                let log = other.log();
+                let is_refused =
+                    log.contains("refuses this node") && log.contains("cluster ID mismatch");
+                is_refused.then_some(()).ok_or(log)
+            })
+            .await;
+            let reply = other.groups().await.unwrap();
+            assert!(
+                reply.groups.is_empty(),
+                "it takes part in nothing: {reply:?}"
+            );
+            for node in &cluster.nodes {
+                node.until_line(0, &["refused a peer of another cluster"])
+                    .await;
+            }
+            other.stop().await;
+            cluster.verify(&history).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_data_directory_of_another_process_node_or_cluster_is_refused() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let history = cluster.write(8, 100).await;
+            let own = cluster.node(2).config.clone();
+
+            // Node 2 is still using the directory.
+            let mut second = cluster.node(2).on_other_ports();
+            refuses_to_start(&mut second, &["in use", "node.data_dir"]).await;
+
+            cluster.node_mut(2).kill9();
+            let mut other_node = cluster.node(3).config.clone();
+            cluster.node_mut(3).kill9();
+            other_node.node.data_dir = own.node.data_dir.clone();
+            let mut other = Node::new(other_node);
+            let says = [
+                "belongs to node 2",
+                "node.id is 3",
+                "choose another node.data_dir",
+            ];
+            refuses_to_start(&mut other, &says).await;
+
+            let mut other_cluster = own.clone();
+            other_cluster.cluster.name = "another".to_string();
+            let mut other = Node::new(other_cluster);
+            let says = [
+                "belongs to cluster \"holdfast\"",
+                "cluster.name is \"another\"",
+            ];
+            refuses_to_start(&mut other, &says).await;
+
+            // The refused starts have damaged no data.
+            cluster.node_mut(2).start();
+            cluster.start_and_wait(3).await;
+            cluster.verify(&history).await;
+        });
     }
 }

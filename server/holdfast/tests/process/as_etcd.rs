@@ -124,80 +124,6 @@ fn ask(mut socket: impl Read + Write, request: &str) -> String {
 }
 
 #[test]
-fn learners_join_a_founder_without_its_token_and_all_restart_with_other_flags() {
-    run(async |_| {
-        let workdir = Workdir::new();
-        let (dir, all) = (workdir.path(), ["cp-1", "cp-2", "cp-3"].map(Machine::new));
-        let mut processes = vec![all[0].start(dir, "--initial-cluster-token first")];
-        all[0].put("first").await;
-        let cluster = ClusterClient::new(channel(&all[0].client_url));
-        for (index, machine) in all.iter().enumerate().skip(1) {
-            let flags = initial_cluster(&all[..=index]) + " --initial-cluster-state existing";
-            assert_eq!(machine.start(dir, &flags).exit_code(), 1);
-            let log = fs::read_to_string(dir.join(format!("{}.log", machine.name))).unwrap();
-            assert!(log.contains("first run `etcdctl member add"), "{log}");
-
-            let request = MemberAddRequest {
-                peer_ur_ls: vec![machine.peer_url.clone()],
-                is_learner: true,
-            };
-            let added = cluster.clone().member_add(request).await.unwrap();
-            let id = added.into_inner().member.unwrap().id;
-            processes.push(machine.start(dir, &flags));
-            let promote = async || {
-                cluster
-                    .clone()
-                    .member_promote(MemberPromoteRequest { id })
-                    .await
-            };
-            until_ok("the learner is promoted", promote).await;
-        }
-        all[0].until_lists(&all).await;
-
-        // A learner gets no replica. Installers replace a member whose status has an error.
-        let spare = Machine::new("cp-4");
-        let request = MemberAddRequest {
-            peer_ur_ls: vec![spare.peer_url.clone()],
-            is_learner: true,
-        };
-        let id = cluster
-            .clone()
-            .member_add(request)
-            .await
-            .unwrap()
-            .into_inner()
-            .member
-            .unwrap()
-            .id;
-        let flags =
-            initial_cluster(all.iter().chain([&spare])) + " --initial-cluster-state existing";
-        let process = spare.start(dir, &flags);
-        until("the spare is a healthy learner", PATIENCE, async || {
-            let status = MaintenanceClient::new(channel(&spare.client_url))
-                .status(StatusRequest {})
-                .await;
-            let status = status.map_err(|it| it.to_string())?.into_inner();
-            holds_in(status.is_learner && status.errors.is_empty(), status)
-        })
-        .await;
-        drop(process);
-        cluster
-            .clone()
-            .member_remove(MemberRemoveRequest { id })
-            .await
-            .unwrap();
-
-        // An upgrade by kubeadm lists each member alone, and drops the state `existing`.
-        processes.clear();
-        processes.extend(all.iter().map(|it| it.start(dir, &initial_cluster([it]))));
-        all[2].put("second").await;
-        all[1].until_lists(&all).await;
-        let keys = all[0].client().await.get("").prefix().await.unwrap();
-        assert_eq!(keys.count, 2);
-    });
-}
-
-#[test]
 fn founders_with_lists_in_any_order_form_one_cluster_that_reports_the_newest_version() {
     run(async |_| {
         let workdir = Workdir::new();
@@ -285,4 +211,83 @@ fn systemd_and_haproxy_learn_when_a_node_serves_and_a_unix_socket_works() {
         assert_eq!(heard().unwrap(), "STOPPING=1");
         assert!(!socket.exists());
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn learners_join_a_founder_without_its_token_and_all_restart_with_other_flags() {
+        run(async |_| {
+            let workdir = Workdir::new();
+            let (dir, all) = (workdir.path(), ["cp-1", "cp-2", "cp-3"].map(Machine::new));
+            let mut processes = vec![all[0].start(dir, "--initial-cluster-token first")];
+            all[0].put("first").await;
+            let cluster = ClusterClient::new(channel(&all[0].client_url));
+            for (index, machine) in all.iter().enumerate().skip(1) {
+                let flags = initial_cluster(&all[..=index]) + " --initial-cluster-state existing";
+                assert_eq!(machine.start(dir, &flags).exit_code(), 1);
+                let log = fs::read_to_string(dir.join(format!("{}.log", machine.name))).unwrap();
+                assert!(log.contains("first run `etcdctl member add"), "{log}");
+
+                let request = MemberAddRequest {
+                    peer_ur_ls: vec![machine.peer_url.clone()],
+                    is_learner: true,
+                };
+                let added = cluster.clone().member_add(request).await.unwrap();
+                let id = added.into_inner().member.unwrap().id;
+                processes.push(machine.start(dir, &flags));
+                let promote = async || {
+                    cluster
+                        .clone()
+                        .member_promote(MemberPromoteRequest { id })
+                        .await
+                };
+                until_ok("the learner is promoted", promote).await;
+            }
+            all[0].until_lists(&all).await;
+
+            // A learner gets no replica. Installers replace a member whose status has an error.
+            let spare = Machine::new("cp-4");
+            let request = MemberAddRequest {
+                peer_ur_ls: vec![spare.peer_url.clone()],
+                is_learner: true,
+            };
+            let id = cluster
+                .clone()
+                .member_add(request)
+                .await
+                .unwrap()
+                .into_inner()
+                .member
+                .unwrap()
+                .id;
+            let flags =
+                initial_cluster(all.iter().chain([&spare])) + " --initial-cluster-state existing";
+            let process = spare.start(dir, &flags);
+            until("the spare is a healthy learner", PATIENCE, async || {
+                let status = MaintenanceClient::new(channel(&spare.client_url))
+                    .status(StatusRequest {})
+                    .await;
+                let status = status.map_err(|it| it.to_string())?.into_inner();
+                holds_in(status.is_learner && status.errors.is_empty(), status)
+            })
+            .await;
+            drop(process);
+            cluster
+                .clone()
+                .member_remove(MemberRemoveRequest { id })
+                .await
+                .unwrap();
+
+            // An upgrade by kubeadm lists each member alone, and drops the state `existing`.
+            processes.clear();
+            processes.extend(all.iter().map(|it| it.start(dir, &initial_cluster([it]))));
+            all[2].put("second").await;
+            all[1].until_lists(&all).await;
+            let keys = all[0].client().await.get("").prefix().await.unwrap();
+            assert_eq!(keys.count, 2);
+        });
+    }
 }

@@ -155,18 +155,6 @@ fn fails(output: &Output, code: i32, text: &str) {
 }
 
 #[test]
-fn a_cluster_with_an_arbiter_and_a_reader_gets_ready_and_serves_through_the_reader() {
-    let _shared = MACHINE.read();
-    let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(40));
-    let dev = Dev::start(dir.path(), port, &["--arbiter", "--reader"]);
-    put(port + 30);
-    dev.signal(libc::SIGTERM);
-    let (status, lines) = dev.finish();
-    assert!(status.success(), "{lines:?}");
-    assert!(lines.iter().any(|it| it.contains("zone-d (reader)")));
-}
-
-#[test]
 fn arguments_that_make_no_sense_are_refused() {
     let _shared = MACHINE.read();
     let dir = tempfile::tempdir().unwrap();
@@ -419,5 +407,18 @@ mod slow {
         let _alone = MACHINE.write();
         let runtime = tokio::runtime::Runtime::new().unwrap();
         runtime.block_on(check_delays());
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_cluster_with_an_arbiter_and_a_reader_gets_ready_and_serves_through_the_reader() {
+        let _shared = MACHINE.read();
+        let (dir, port) = (tempfile::tempdir().unwrap(), free_ports(40));
+        let dev = Dev::start(dir.path(), port, &["--arbiter", "--reader"]);
+        put(port + 30);
+        dev.signal(libc::SIGTERM);
+        let (status, lines) = dev.finish();
+        assert!(status.success(), "{lines:?}");
+        assert!(lines.iter().any(|it| it.contains("zone-d (reader)")));
     }
 }

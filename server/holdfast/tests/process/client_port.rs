@@ -131,80 +131,6 @@ fn without_a_quorum_a_node_takes_clients_only_if_it_has_data() {
 }
 
 #[test]
-fn a_removed_member_sends_its_clients_away_and_says_why() {
-    run(async |rng| {
-        let (mut cluster, metrics) = (Cluster::down(rng, |_| {}), free_address());
-        cluster.node_mut(2).config.node.listen_metrics_urls = vec![format!("http://{metrics}")];
-        cluster.start_all_and_wait().await;
-        let remove = async |id| {
-            until("a removal", PATIENCE, async || {
-                let request = RemoveMemberRequest { id, force: true };
-                let removed = cluster.node(1).membership().remove_member(request).await;
-                removed.map_err(|status| status.to_string())
-            })
-            .await
-        };
-
-        let node = cluster.node(3);
-        let mut connection = GoConnection::ready(node).await;
-        let sent_away = async {
-            let first = connection.next(GOAWAY).await.unwrap();
-            (first, connection.next(GOAWAY).await.unwrap())
-        };
-        let (_, (first, second)) = tokio::join!(remove(3), sent_away);
-        assert_eq!(first[..4], i32::MAX.to_be_bytes(), "calls in flight go on");
-        assert_eq!(second[..4], [0; 4]);
-        cluster.until_stays_out(3, "was removed").await;
-        GoConnection::assert_never_ready(node).await;
-        let (status, why) = get(node.config.node.client_addr, "/readyz").await;
-        assert!(status == 503 && why.contains("was removed"), "{why}");
-        let mut json = connect(node.config.node.client_addr).await;
-        let request = b"POST /v3/cluster/member/list HTTP/1.1\r\nContent-Length: 0\r\n\r\n";
-        json.write_all(request).await.unwrap();
-        assert!(json.read_u8().await.is_err(), "the connection is closed");
-
-        remove(2).await;
-        until("the client port closes", PATIENCE, async || {
-            let connected = TcpStream::connect(cluster.node(2).config.node.client_addr).await;
-            holds_in(connected.is_err(), connected)
-        })
-        .await;
-        let (status, why) = get(metrics, "/readyz").await;
-        assert!(status == 503 && why.contains("was removed"), "{why}");
-        let (_, text) = get(metrics, "/metrics").await;
-        assert!(text.contains("\nholdfast_node_stays_out 1"), "{text}");
-    });
-}
-
-#[test]
-fn writes_at_the_followers_succeed_while_the_leader_stops() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        for _ in 0..3 {
-            let leader = cluster.leader().await;
-            let (writes, mut writers) = (watch::Sender::new(Some(0)), JoinSet::new());
-            for id in cluster.others(leader).repeat(16) {
-                let (mut kv, writes) = (cluster.node(id).kv(), writes.clone());
-                writers.spawn(async move {
-                    while writes.borrow().is_some() {
-                        kv.put(put()).await.unwrap();
-                        writes.send_modify(|count| *count = count.map(|count| count + 1));
-                    }
-                });
-            }
-            let mut counts = writes.subscribe();
-            let has_begun = counts.wait_for(|count| *count > Some(100));
-            drop(timeout(PATIENCE, has_begun).await.unwrap());
-            assert!(cluster.node_mut(leader).term().await.success());
-            writes.send_replace(None);
-            writers.join_all().await;
-            cluster.start_and_wait(leader).await;
-            GoConnection::ready(cluster.node(leader)).await;
-        }
-    });
-}
-
-#[test]
 fn the_metrics_port_answers_before_the_node_has_a_member_id() {
     run(async |rng| {
         let (mut cluster, metrics) = (single_node(rng, |_| {}), free_address());
@@ -233,4 +159,84 @@ fn the_metrics_port_answers_before_the_node_has_a_member_id() {
         let mut http = Http::to(metrics).await.unwrap();
         assert_eq!(http.send("POST", "/v3/kv/put", JSON_PUT).await, 404);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_removed_member_sends_its_clients_away_and_says_why() {
+        run(async |rng| {
+            let (mut cluster, metrics) = (Cluster::down(rng, |_| {}), free_address());
+            cluster.node_mut(2).config.node.listen_metrics_urls = vec![format!("http://{metrics}")];
+            cluster.start_all_and_wait().await;
+            let remove = async |id| {
+                until("a removal", PATIENCE, async || {
+                    let request = RemoveMemberRequest { id, force: true };
+                    let removed = cluster.node(1).membership().remove_member(request).await;
+                    removed.map_err(|status| status.to_string())
+                })
+                .await
+            };
+
+            let node = cluster.node(3);
+            let mut connection = GoConnection::ready(node).await;
+            let sent_away = async {
+                let first = connection.next(GOAWAY).await.unwrap();
+                (first, connection.next(GOAWAY).await.unwrap())
+            };
+            let (_, (first, second)) = tokio::join!(remove(3), sent_away);
+            assert_eq!(first[..4], i32::MAX.to_be_bytes(), "calls in flight go on");
+            assert_eq!(second[..4], [0; 4]);
+            cluster.until_stays_out(3, "was removed").await;
+            GoConnection::assert_never_ready(node).await;
+            let (status, why) = get(node.config.node.client_addr, "/readyz").await;
+            assert!(status == 503 && why.contains("was removed"), "{why}");
+            let mut json = connect(node.config.node.client_addr).await;
+            let request = b"POST /v3/cluster/member/list HTTP/1.1\r\nContent-Length: 0\r\n\r\n";
+            json.write_all(request).await.unwrap();
+            assert!(json.read_u8().await.is_err(), "the connection is closed");
+
+            remove(2).await;
+            until("the client port closes", PATIENCE, async || {
+                let connected = TcpStream::connect(cluster.node(2).config.node.client_addr).await;
+                holds_in(connected.is_err(), connected)
+            })
+            .await;
+            let (status, why) = get(metrics, "/readyz").await;
+            assert!(status == 503 && why.contains("was removed"), "{why}");
+            let (_, text) = get(metrics, "/metrics").await;
+            assert!(text.contains("\nholdfast_node_stays_out 1"), "{text}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn writes_at_the_followers_succeed_while_the_leader_stops() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            for _ in 0..3 {
+                let leader = cluster.leader().await;
+                let (writes, mut writers) = (watch::Sender::new(Some(0)), JoinSet::new());
+                for id in cluster.others(leader).repeat(16) {
+                    let (mut kv, writes) = (cluster.node(id).kv(), writes.clone());
+                    writers.spawn(async move {
+                        while writes.borrow().is_some() {
+                            kv.put(put()).await.unwrap();
+                            writes.send_modify(|count| *count = count.map(|count| count + 1));
+                        }
+                    });
+                }
+                let mut counts = writes.subscribe();
+                let has_begun = counts.wait_for(|count| *count > Some(100));
+                drop(timeout(PATIENCE, has_begun).await.unwrap());
+                assert!(cluster.node_mut(leader).term().await.success());
+                writes.send_replace(None);
+                writers.join_all().await;
+                cluster.start_and_wait(leader).await;
+                GoConnection::ready(cluster.node(leader)).await;
+            }
+        });
+    }
 }

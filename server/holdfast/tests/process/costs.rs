@@ -37,78 +37,6 @@ fn stored_bytes(node: &Node) -> u64 {
 }
 
 #[test]
-fn defrag_answers_when_the_space_of_deleted_values_is_free() {
-    run(async |rng| {
-        let (cluster, client) = filled(rng).await;
-        let node = cluster.node(1);
-        client.defragment(&node.client_url()).await.unwrap();
-        assert!(stored_bytes(node) > (VALUES * VALUE_BYTES) as u64);
-
-        let deleted = client.delete("large/").prefix().await.unwrap();
-        let revision = deleted.header.unwrap().revision;
-        client.compact(revision).await.unwrap();
-        client.defragment(&node.client_url()).await.unwrap();
-        assert!(stored_bytes(node) < MIB, "{}", stored_bytes(node));
-    });
-}
-
-#[test]
-fn defrag_frees_the_space_of_a_node_that_lacks_the_named_keyspace() {
-    run(async |rng| {
-        let (cluster, _, others) = elsewhere::start(rng).await;
-        let node = cluster.node(others[0]);
-        let orders = elsewhere::only_through(node);
-        let default = orders.keyspace("default").unwrap();
-        let mut value = vec![0; MIB as usize];
-        rng.fill(&mut value[..]);
-        default.put("large", value).await.unwrap();
-        // A defragmentation waits only a second for the node to catch up.
-        default.get("large").keys_only().await.unwrap();
-        default.defragment(&node.client_url()).await.unwrap();
-        assert!(stored_bytes(node) > MIB);
-
-        let deleted = default.delete("large").await.unwrap();
-        default
-            .compact(deleted.header.unwrap().revision)
-            .await
-            .unwrap();
-        // The read waits until this node has applied the compaction.
-        default.get("large").await.unwrap();
-        orders.defragment(&node.client_url()).await.unwrap();
-        assert!(stored_bytes(node) < MIB / 2, "{}", stored_bytes(node));
-    });
-}
-
-#[test]
-fn an_answer_that_cannot_fit_is_refused_before_the_write() {
-    run(async |rng| {
-        let (_cluster, client) = filled(rng).await;
-        let too_large = "would take more than 32 MiB of memory";
-        let sorted = client
-            .get("large/")
-            .prefix()
-            .sort(SortTarget::Value, SortOrder::Descend);
-        let refusal = sorted.await;
-        assert_eq!(refusal.as_ref().unwrap_err().attempts(), 1);
-        assert_error(refusal, too_large);
-        assert_error(client.delete("large/").prefix().prev_kv().await, too_large);
-
-        let last = client.get("large/").prefix().limit(1);
-        let last = last
-            .sort(SortTarget::Key, SortOrder::Descend)
-            .await
-            .unwrap();
-        assert_eq!(last.kvs[0].key, "large/9");
-        let keys = client.get("large/").prefix().keys_only().await.unwrap();
-        assert_eq!(keys.kvs.len(), VALUES);
-        let part = client.delete("large/1").prefix().prev_kv().await.unwrap();
-        assert_eq!(part.prev_kvs.len(), 11);
-        let rest = client.delete("large/").prefix().await.unwrap();
-        assert_eq!(rest.deleted as usize, VALUES - 11);
-    });
-}
-
-#[test]
 fn a_node_reports_its_limit_and_the_budgets_that_follow() {
     run(async |rng| {
         let limit = 512 * MIB;
@@ -220,6 +148,81 @@ mod slow {
             assert_eq!(refusal.message(), "etcdserver: too many requests");
             let left = client.get("large/").prefix().keys_only().await.unwrap();
             assert_eq!(left.kvs.len(), VALUES - 22);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn defrag_answers_when_the_space_of_deleted_values_is_free() {
+        run(async |rng| {
+            let (cluster, client) = filled(rng).await;
+            let node = cluster.node(1);
+            client.defragment(&node.client_url()).await.unwrap();
+            assert!(stored_bytes(node) > (VALUES * VALUE_BYTES) as u64);
+
+            let deleted = client.delete("large/").prefix().await.unwrap();
+            let revision = deleted.header.unwrap().revision;
+            client.compact(revision).await.unwrap();
+            client.defragment(&node.client_url()).await.unwrap();
+            assert!(stored_bytes(node) < MIB, "{}", stored_bytes(node));
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn defrag_frees_the_space_of_a_node_that_lacks_the_named_keyspace() {
+        run(async |rng| {
+            let (cluster, _, others) = elsewhere::start(rng).await;
+            let node = cluster.node(others[0]);
+            let orders = elsewhere::only_through(node);
+            let default = orders.keyspace("default").unwrap();
+            let mut value = vec![0; MIB as usize];
+            rng.fill(&mut value[..]);
+            default.put("large", value).await.unwrap();
+            // A defragmentation waits only a second for the node to catch up.
+            default.get("large").keys_only().await.unwrap();
+            default.defragment(&node.client_url()).await.unwrap();
+            assert!(stored_bytes(node) > MIB);
+
+            let deleted = default.delete("large").await.unwrap();
+            default
+                .compact(deleted.header.unwrap().revision)
+                .await
+                .unwrap();
+            // The read waits until this node has applied the compaction.
+            default.get("large").await.unwrap();
+            orders.defragment(&node.client_url()).await.unwrap();
+            assert!(stored_bytes(node) < MIB / 2, "{}", stored_bytes(node));
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_answer_that_cannot_fit_is_refused_before_the_write() {
+        run(async |rng| {
+            let (_cluster, client) = filled(rng).await;
+            let too_large = "would take more than 32 MiB of memory";
+            let sorted = client
+                .get("large/")
+                .prefix()
+                .sort(SortTarget::Value, SortOrder::Descend);
+            let refusal = sorted.await;
+            assert_eq!(refusal.as_ref().unwrap_err().attempts(), 1);
+            assert_error(refusal, too_large);
+            assert_error(client.delete("large/").prefix().prev_kv().await, too_large);
+
+            let last = client.get("large/").prefix().limit(1);
+            let last = last
+                .sort(SortTarget::Key, SortOrder::Descend)
+                .await
+                .unwrap();
+            assert_eq!(last.kvs[0].key, "large/9");
+            let keys = client.get("large/").prefix().keys_only().await.unwrap();
+            assert_eq!(keys.kvs.len(), VALUES);
+            let part = client.delete("large/1").prefix().prev_kv().await.unwrap();
+            assert_eq!(part.prev_kvs.len(), 11);
+            let rest = client.delete("large/").prefix().await.unwrap();
+            assert_eq!(rest.deleted as usize, VALUES - 11);
         });
     }
 }

@@ -38,45 +38,6 @@ fn the_leader_is_killed_under_load() {
     });
 }
 
-/// A leader must not waste its time on connection attempts to a dead node.
-#[test]
-fn connection_attempts_to_a_dead_node_are_rate_limited() {
-    const WATCHED: Duration = Duration::from_secs(3);
-    /// Both groups replicate and send heartbeats. Each of these four loops pauses for at least 50 ms.
-    const ATTEMPTS_PER_SECOND_MAX: u32 = 4 * 20;
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let away = cluster.follower().await;
-        cluster.node_mut(away).kill9();
-        let load = cluster.load(WRITERS).await;
-        load.until_more(SOME).await;
-        // A listener on the dead node's port counts connections and closes them.
-        let listener = TcpListener::bind(cluster.node(away).config.node.peer_addr)
-            .await
-            .unwrap();
-        let mut attempts = 0;
-        let begun = Instant::now();
-        while begun.elapsed() < WATCHED {
-            let left = WATCHED.saturating_sub(begun.elapsed());
-            if let Ok(accepted) = timeout(left, listener.accept()).await {
-                drop(accepted.unwrap());
-                attempts += 1;
-            }
-        }
-        drop(listener);
-        let history = load.stop().await;
-        history.assert_no_failures();
-        println!("node {away} was dialed {attempts} times in {WATCHED:?}");
-        assert!(attempts > 0, "no node tries to reconnect");
-        assert!(
-            attempts <= ATTEMPTS_PER_SECOND_MAX * WATCHED.as_secs() as u32,
-            "{attempts} attempts"
-        );
-        cluster.start_and_wait(away).await;
-        cluster.verify(&history).await;
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -148,6 +109,46 @@ mod slow {
                 !history.unknown.is_empty(),
                 "the kill interrupted some writes"
             );
+            cluster.verify(&history).await;
+        });
+    }
+
+    /// A leader must not waste its time on connection attempts to a dead node.
+    #[test]
+    #[ignore = "slow"]
+    fn connection_attempts_to_a_dead_node_are_rate_limited() {
+        const WATCHED: Duration = Duration::from_secs(3);
+        /// Both groups replicate and send heartbeats. Each of these four loops pauses for at least 50 ms.
+        const ATTEMPTS_PER_SECOND_MAX: u32 = 4 * 20;
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let away = cluster.follower().await;
+            cluster.node_mut(away).kill9();
+            let load = cluster.load(WRITERS).await;
+            load.until_more(SOME).await;
+            // A listener on the dead node's port counts connections and closes them.
+            let listener = TcpListener::bind(cluster.node(away).config.node.peer_addr)
+                .await
+                .unwrap();
+            let mut attempts = 0;
+            let begun = Instant::now();
+            while begun.elapsed() < WATCHED {
+                let left = WATCHED.saturating_sub(begun.elapsed());
+                if let Ok(accepted) = timeout(left, listener.accept()).await {
+                    drop(accepted.unwrap());
+                    attempts += 1;
+                }
+            }
+            drop(listener);
+            let history = load.stop().await;
+            history.assert_no_failures();
+            println!("node {away} was dialed {attempts} times in {WATCHED:?}");
+            assert!(attempts > 0, "no node tries to reconnect");
+            assert!(
+                attempts <= ATTEMPTS_PER_SECOND_MAX * WATCHED.as_secs() as u32,
+                "{attempts} attempts"
+            );
+            cluster.start_and_wait(away).await;
             cluster.verify(&history).await;
         });
     }

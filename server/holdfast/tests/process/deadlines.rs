@@ -22,50 +22,6 @@ const DEADLINE: Duration = Duration::from_millis(500);
 const SLACK: Duration = Duration::from_millis(1_500);
 
 #[test]
-fn without_a_quorum_requests_end_by_their_deadline() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let mut history = cluster.write(64, 500).await;
-        history.assert_no_failures();
-        let left = cluster.leader().await;
-        cluster.kill_others(left);
-        let mut requests = JoinSet::new();
-        for n in 0..20 {
-            let key = format!("no-quorum-{n:02}");
-            let mut kv = cluster.node(left).kv();
-            requests.spawn(async move {
-                let request = with_timeout(put_request(key.clone(), key.clone()), DEADLINE);
-                let begun = Instant::now();
-                let answer = within(PATIENCE, kv.put(request)).await;
-                (key, answer, begun.elapsed())
-            });
-        }
-        while let Some(ended) = requests.join_next().await {
-            let (key, answer, elapsed) = ended.unwrap();
-            let status = answer.expect_err("one of three acknowledges nothing");
-            assert_ended(&status, elapsed);
-            history.unknown(&key, &key, &status.to_string());
-        }
-        let read = with_timeout(get_request("no-quorum-00"), DEADLINE);
-        let begun = Instant::now();
-        let status = within(PATIENCE, cluster.node(left).kv().range(read)).await;
-        let status = status.expect_err("a linearizable read needs a quorum");
-        assert_ended(&status, begun.elapsed());
-        // A serializable read needs no quorum.
-        let local = succeeds(cluster.node(left).kv().range(self::read(true))).await;
-        assert_eq!(local.kvs.len(), 1);
-
-        for id in cluster.others(left) {
-            cluster.node_mut(id).start();
-        }
-        cluster.until_leaders().await;
-        cluster.verify(&history).await;
-        history.extend(cluster.write(64, 200).await);
-        cluster.verify(&history).await;
-    });
-}
-
-#[test]
 fn a_stream_ends_at_its_deadline() {
     run(async |rng| {
         let cluster = Cluster::start_of(rng, 1, |_| {}).await;
@@ -219,6 +175,51 @@ mod slow {
                 let answer = wire.ask(RANGE, &read(false), &[HAS_LEADER, late]).await;
                 answer.unwrap();
             }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn without_a_quorum_requests_end_by_their_deadline() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let mut history = cluster.write(64, 500).await;
+            history.assert_no_failures();
+            let left = cluster.leader().await;
+            cluster.kill_others(left);
+            let mut requests = JoinSet::new();
+            for n in 0..20 {
+                let key = format!("no-quorum-{n:02}");
+                let mut kv = cluster.node(left).kv();
+                requests.spawn(async move {
+                    let request = with_timeout(put_request(key.clone(), key.clone()), DEADLINE);
+                    let begun = Instant::now();
+                    let answer = within(PATIENCE, kv.put(request)).await;
+                    (key, answer, begun.elapsed())
+                });
+            }
+            while let Some(ended) = requests.join_next().await {
+                let (key, answer, elapsed) = ended.unwrap();
+                let status = answer.expect_err("one of three acknowledges nothing");
+                assert_ended(&status, elapsed);
+                history.unknown(&key, &key, &status.to_string());
+            }
+            let read = with_timeout(get_request("no-quorum-00"), DEADLINE);
+            let begun = Instant::now();
+            let status = within(PATIENCE, cluster.node(left).kv().range(read)).await;
+            let status = status.expect_err("a linearizable read needs a quorum");
+            assert_ended(&status, begun.elapsed());
+            // A serializable read needs no quorum.
+            let local = succeeds(cluster.node(left).kv().range(self::read(true))).await;
+            assert_eq!(local.kvs.len(), 1);
+
+            for id in cluster.others(left) {
+                cluster.node_mut(id).start();
+            }
+            cluster.until_leaders().await;
+            cluster.verify(&history).await;
+            history.extend(cluster.write(64, 200).await);
+            cluster.verify(&history).await;
         });
     }
 }

@@ -114,23 +114,28 @@ async fn http_proxy(target: SocketAddr) -> String {
     url
 }
 
-#[test]
-fn a_peer_behind_an_http_proxy_is_alive_while_it_replicates() {
-    run(async |rng| {
-        let mut cluster = Cluster::down(rng, |_| {});
-        for id in 1..=3 {
-            let url = http_proxy(cluster.node(id).config.node.peer_addr).await;
-            let route = PeerRoute { id, url };
-            for node in cluster.nodes.iter_mut().filter(|node| node.id != id) {
-                node.configure(|it| it.node.peer_routes.push(route.clone()));
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_peer_behind_an_http_proxy_is_alive_while_it_replicates() {
+        run(async |rng| {
+            let mut cluster = Cluster::down(rng, |_| {});
+            for id in 1..=3 {
+                let url = http_proxy(cluster.node(id).config.node.peer_addr).await;
+                let route = PeerRoute { id, url };
+                for node in cluster.nodes.iter_mut().filter(|node| node.id != id) {
+                    node.configure(|it| it.node.peer_routes.push(route.clone()));
+                }
             }
-        }
-        cluster.start_all_and_wait().await;
-        for id in 1..=3 {
-            until_warnings(cluster.node(id), &["need plain TCP"; 2]).await;
-            all_report(&cluster, id, PeerState::Alive).await;
-        }
-        cluster.node_mut(3).kill9();
-        all_report(&cluster, 3, PeerState::Silent).await;
-    });
+            cluster.start_all_and_wait().await;
+            for id in 1..=3 {
+                until_warnings(cluster.node(id), &["need plain TCP"; 2]).await;
+                all_report(&cluster, id, PeerState::Alive).await;
+            }
+            cluster.node_mut(3).kill9();
+            all_report(&cluster, 3, PeerState::Silent).await;
+        });
+    }
 }

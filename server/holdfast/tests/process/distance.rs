@@ -74,92 +74,6 @@ async fn sent_bytes(cluster: &Cluster, from: u64, to: u64) -> usize {
     value.unwrap().parse().unwrap()
 }
 
-/// A put and a get through a follower must be faster than an answer from the distant leader could be. So a slow machine
-/// cannot make this test pass by mistake.
-#[test]
-fn a_follower_answers_before_the_leader_could_unless_its_switch_is_off() {
-    run(async |rng| {
-        let (cluster, _) = start(rng, [200, 200, 20]).await;
-        let home = KeyspaceSettings {
-            home: "zone-a".into(),
-            ..Default::default()
-        };
-        let client = cluster.stock_client(2).await;
-        client.create_keyspace("far", home).await.unwrap();
-        until_led_by(&cluster, "far", 1, 2, PATIENCE).await;
-        let client = client.keyspace("far").unwrap();
-        let put_and_get_ms = async || {
-            let start = Instant::now();
-            let put = client.put("key", "value").await.unwrap();
-            let put_ms = start.elapsed().as_millis();
-            assert_eq!(
-                client.get("key").await.unwrap().kvs[0].mod_revision,
-                put.header.unwrap().revision
-            );
-            (put_ms, start.elapsed().as_millis() - put_ms)
-        };
-        until("one round trip", PATIENCE, async || {
-            let (put_ms, get_ms) = put_and_get_ms().await;
-            holds_in(
-                (200..400).contains(&put_ms) && get_ms < 200,
-                (put_ms, get_ms),
-            )
-        })
-        .await;
-
-        let off = SetSwitchRequest {
-            mechanism: "follower-commit".into(),
-            zone: "zone-b".into(),
-            is_off: true,
-        };
-        client.set_switch(off).await.unwrap();
-        until("the switch is off", PATIENCE, async || {
-            let switches = client
-                .switches(&cluster.node(2).client_url())
-                .await
-                .unwrap();
-            holds_in(switches[0].is_off, &switches)
-        })
-        .await;
-        let (put_ms, get_ms) = put_and_get_ms().await;
-        assert!(put_ms >= 400 && get_ms >= 200, "{put_ms}, {get_ms}");
-    });
-}
-
-#[test]
-fn a_far_node_lists_a_step_of_a_roll_at_once_and_also_without_a_quorum() {
-    run(async |rng| {
-        let (mut cluster, _) = start(rng, [0, 200, 200]).await;
-        let [near, far] = [1, 3].map(|id| {
-            let client = Client::builder().endpoints([cluster.node(id).client_url()]);
-            client
-                .discover(false)
-                .timeout(PATIENCE)
-                .connect_lazy()
-                .unwrap()
-        });
-        let lists = async |step: u32| {
-            let events = far.events(None).await.unwrap().events;
-            holds_in(events.iter().any(|it| it.text == step.to_string()), events)
-        };
-        // A busy machine can make one step early or late by chance.
-        let mut step = 0;
-        until("five steps in a row", PATIENCE, async || {
-            for _ in 0..5 {
-                step += 1;
-                let recorded = near.record_roll("node-1", &step.to_string()).await;
-                recorded.map_err(|it| it.to_string())?;
-                lists(step).await?;
-            }
-            Ok(())
-        })
-        .await;
-
-        cluster.kill_others(3);
-        lists(step).await.unwrap();
-    });
-}
-
 #[test]
 fn commands_and_entries_cross_zones_compressed() {
     run(async |rng| {
@@ -265,6 +179,94 @@ mod slow {
             })
             .await;
             until_led_by(&cluster, "default", 2, 1, PATIENCE).await;
+        });
+    }
+
+    /// A put and a get through a follower must be faster than an answer from the distant leader could be. So a slow machine
+    /// cannot make this test pass by mistake.
+    #[test]
+    #[ignore = "slow"]
+    fn a_follower_answers_before_the_leader_could_unless_its_switch_is_off() {
+        run(async |rng| {
+            let (cluster, _) = start(rng, [200, 200, 20]).await;
+            let home = KeyspaceSettings {
+                home: "zone-a".into(),
+                ..Default::default()
+            };
+            let client = cluster.stock_client(2).await;
+            client.create_keyspace("far", home).await.unwrap();
+            until_led_by(&cluster, "far", 1, 2, PATIENCE).await;
+            let client = client.keyspace("far").unwrap();
+            let put_and_get_ms = async || {
+                let start = Instant::now();
+                let put = client.put("key", "value").await.unwrap();
+                let put_ms = start.elapsed().as_millis();
+                assert_eq!(
+                    client.get("key").await.unwrap().kvs[0].mod_revision,
+                    put.header.unwrap().revision
+                );
+                (put_ms, start.elapsed().as_millis() - put_ms)
+            };
+            until("one round trip", PATIENCE, async || {
+                let (put_ms, get_ms) = put_and_get_ms().await;
+                holds_in(
+                    (200..400).contains(&put_ms) && get_ms < 200,
+                    (put_ms, get_ms),
+                )
+            })
+            .await;
+
+            let off = SetSwitchRequest {
+                mechanism: "follower-commit".into(),
+                zone: "zone-b".into(),
+                is_off: true,
+            };
+            client.set_switch(off).await.unwrap();
+            until("the switch is off", PATIENCE, async || {
+                let switches = client
+                    .switches(&cluster.node(2).client_url())
+                    .await
+                    .unwrap();
+                holds_in(switches[0].is_off, &switches)
+            })
+            .await;
+            let (put_ms, get_ms) = put_and_get_ms().await;
+            assert!(put_ms >= 400 && get_ms >= 200, "{put_ms}, {get_ms}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_far_node_lists_a_step_of_a_roll_at_once_and_also_without_a_quorum() {
+        run(async |rng| {
+            let (mut cluster, _) = start(rng, [0, 200, 200]).await;
+            let [near, far] = [1, 3].map(|id| {
+                let client = Client::builder().endpoints([cluster.node(id).client_url()]);
+                client
+                    .discover(false)
+                    .timeout(PATIENCE)
+                    .connect_lazy()
+                    .unwrap()
+            });
+            let lists = async |step: u32| {
+                let events = far.events(None).await.unwrap().events;
+                holds_in(events.iter().any(|it| it.text == step.to_string()), events)
+            };
+            // A busy machine can make one step early or late by chance.
+            let mut step = 0;
+            until("five steps in a row", PATIENCE, async || {
+                for _ in 0..5 {
+                    step += 1;
+                    let recorded = near.record_roll("node-1", &step.to_string()).await;
+                    recorded.map_err(|it| it.to_string())?;
+                    lists(step).await?;
+                }
+                Ok(())
+            })
+            .await;
+
+            cluster.kill_others(3);
+            lists(step).await.unwrap();
         });
     }
 }

@@ -268,72 +268,6 @@ fn a_node_without_a_replica_answers_every_call_as_one_with_a_replica_does() {
     });
 }
 
-#[test]
-fn status_and_maintenance_calls_work_on_a_node_without_a_replica() {
-    run(async |rng| {
-        let (cluster, replicas, others) = start(rng).await;
-        let node = cluster.node(others[0]);
-        let nodes = format!("on nodes {replicas:?}");
-        let status = node.maintenance().status(orders(StatusRequest {})).await;
-        let status = status.unwrap().into_inner();
-        assert!(status.errors[0].contains(&nodes), "{status:?}");
-        let term = until("the term is known", PATIENCE, async || {
-            let seen = node.maintenance().status(orders(StatusRequest {})).await;
-            let seen = seen.unwrap().into_inner();
-            let is_known = seen.raft_term > 0 && replicas.contains(&seen.leader);
-            is_known
-                .then_some(seen.raft_term)
-                .ok_or(format!("{seen:?}"))
-        })
-        .await;
-        let to = MoveLeaderRequest {
-            target_id: replicas[0],
-        };
-        let refused = node.maintenance().move_leader(orders(to)).await;
-        assert_eq!(refused.unwrap_err().message(), "etcdserver: not leader");
-        let defragment = orders(DefragmentRequest {});
-        node.maintenance().defragment(defragment).await.unwrap();
-        let hash = HashKvRequest { revision: 0 };
-        let hashed = node.maintenance().hash_kv(orders(hash)).await.unwrap();
-        let by = hashed.into_inner().header.unwrap().member_id;
-        assert!(replicas.contains(&by), "node {by} has no replica");
-        let transfer = TransferLeaderRequest {
-            keyspace: ORDERS.to_owned(),
-            to_node: replicas[0],
-        };
-        let refused = node.admin().transfer_leader(transfer).await.unwrap_err();
-        assert!(refused.message().contains(&nodes), "{refused}");
-        let transfer = TransferLeaderRequest {
-            keyspace: "nope".to_owned(),
-            to_node: replicas[0],
-        };
-        let refused = node.admin().transfer_leader(transfer).await.unwrap_err();
-        assert_eq!(refused.code(), Code::NotFound, "{refused}");
-        until("the node answers for the keyspace", PATIENCE, async || {
-            let health = node.health("holdfast.keyspace.orders").await;
-            ensure(matches!(health, Ok(ServingStatus::Serving)), &health)
-        })
-        .await;
-        // `etcdctl endpoint health` and `etcdctl member list` send these requests.
-        let alarms = AlarmRequest::default();
-        node.maintenance().alarm(orders(alarms)).await.unwrap();
-        let linearizable = MemberListRequest { linearizable: true };
-        let members = ClusterClient::new(channel(&node.client_url()));
-        let members = { members }.member_list(orders(linearizable)).await;
-        let members = members.unwrap().into_inner();
-        assert_eq!(members.members.len(), 5);
-        assert!(members.header.unwrap().raft_term >= term);
-        // A node without a replica also knows that the keyspace is in use.
-        let client = only_through(node);
-        client.put("key", "1").await.unwrap();
-        let refused = client.drop_keyspace(ORDERS, ORDERS, false).await;
-        let refused = refused.unwrap_err();
-        assert!(refused.to_string().contains("is in use"), "{refused}");
-        client.drop_keyspace(ORDERS, ORDERS, true).await.unwrap();
-        until_error("does not exist", async || client.get("key").await).await;
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -433,6 +367,73 @@ mod slow {
             })
             .await;
             cluster.node(replicas[1]).resume();
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn status_and_maintenance_calls_work_on_a_node_without_a_replica() {
+        run(async |rng| {
+            let (cluster, replicas, others) = start(rng).await;
+            let node = cluster.node(others[0]);
+            let nodes = format!("on nodes {replicas:?}");
+            let status = node.maintenance().status(orders(StatusRequest {})).await;
+            let status = status.unwrap().into_inner();
+            assert!(status.errors[0].contains(&nodes), "{status:?}");
+            let term = until("the term is known", PATIENCE, async || {
+                let seen = node.maintenance().status(orders(StatusRequest {})).await;
+                let seen = seen.unwrap().into_inner();
+                let is_known = seen.raft_term > 0 && replicas.contains(&seen.leader);
+                is_known
+                    .then_some(seen.raft_term)
+                    .ok_or(format!("{seen:?}"))
+            })
+            .await;
+            let to = MoveLeaderRequest {
+                target_id: replicas[0],
+            };
+            let refused = node.maintenance().move_leader(orders(to)).await;
+            assert_eq!(refused.unwrap_err().message(), "etcdserver: not leader");
+            let defragment = orders(DefragmentRequest {});
+            node.maintenance().defragment(defragment).await.unwrap();
+            let hash = HashKvRequest { revision: 0 };
+            let hashed = node.maintenance().hash_kv(orders(hash)).await.unwrap();
+            let by = hashed.into_inner().header.unwrap().member_id;
+            assert!(replicas.contains(&by), "node {by} has no replica");
+            let transfer = TransferLeaderRequest {
+                keyspace: ORDERS.to_owned(),
+                to_node: replicas[0],
+            };
+            let refused = node.admin().transfer_leader(transfer).await.unwrap_err();
+            assert!(refused.message().contains(&nodes), "{refused}");
+            let transfer = TransferLeaderRequest {
+                keyspace: "nope".to_owned(),
+                to_node: replicas[0],
+            };
+            let refused = node.admin().transfer_leader(transfer).await.unwrap_err();
+            assert_eq!(refused.code(), Code::NotFound, "{refused}");
+            until("the node answers for the keyspace", PATIENCE, async || {
+                let health = node.health("holdfast.keyspace.orders").await;
+                ensure(matches!(health, Ok(ServingStatus::Serving)), &health)
+            })
+            .await;
+            // `etcdctl endpoint health` and `etcdctl member list` send these requests.
+            let alarms = AlarmRequest::default();
+            node.maintenance().alarm(orders(alarms)).await.unwrap();
+            let linearizable = MemberListRequest { linearizable: true };
+            let members = ClusterClient::new(channel(&node.client_url()));
+            let members = { members }.member_list(orders(linearizable)).await;
+            let members = members.unwrap().into_inner();
+            assert_eq!(members.members.len(), 5);
+            assert!(members.header.unwrap().raft_term >= term);
+            // A node without a replica also knows that the keyspace is in use.
+            let client = only_through(node);
+            client.put("key", "1").await.unwrap();
+            let refused = client.drop_keyspace(ORDERS, ORDERS, false).await;
+            let refused = refused.unwrap_err();
+            assert!(refused.to_string().contains("is in use"), "{refused}");
+            client.drop_keyspace(ORDERS, ORDERS, true).await.unwrap();
+            until_error("does not exist", async || client.get("key").await).await;
         });
     }
 }

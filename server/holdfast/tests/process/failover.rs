@@ -40,24 +40,6 @@ fn a_leader_that_is_killed_is_replaced_at_once() {
     });
 }
 
-/// An idle group holds no election, and serves the first write after the idle time.
-#[test]
-fn a_quiet_group_keeps_its_leader_and_serves_its_first_write() {
-    run_alone(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let leader = cluster.leader().await;
-        let before = cluster.node(leader).raft_term().await;
-        sleep(2 * TIMERS).await;
-        let begun = Instant::now();
-        let history = cluster.write(1, 1).await;
-        println!("the first write took {:?} at most", begun.elapsed());
-        history.assert_no_failures();
-        assert_eq!(cluster.leader().await, leader);
-        assert_eq!(cluster.node(leader).raft_term().await, before);
-        cluster.verify(&history).await;
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -107,6 +89,25 @@ mod slow {
             let took = running.elapsed();
             println!("all run, and {took:?} later all groups are led");
             assert!(took < TIMERS, "{took:?}");
+            cluster.verify(&history).await;
+        });
+    }
+
+    /// An idle group holds no election, and serves the first write after the idle time.
+    #[test]
+    #[ignore = "slow"]
+    fn a_quiet_group_keeps_its_leader_and_serves_its_first_write() {
+        run_alone(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let leader = cluster.leader().await;
+            let before = cluster.node(leader).raft_term().await;
+            sleep(2 * TIMERS).await;
+            let begun = Instant::now();
+            let history = cluster.write(1, 1).await;
+            println!("the first write took {:?} at most", begun.elapsed());
+            history.assert_no_failures();
+            assert_eq!(cluster.leader().await, leader);
+            assert_eq!(cluster.node(leader).raft_term().await, before);
             cluster.verify(&history).await;
         });
     }

@@ -63,20 +63,6 @@ async fn until_waiting(cluster: &Cluster, through: u64, wanted: impl Fn(u64) -> 
 }
 
 #[test]
-fn writes_wait_only_beside_a_keyspace_that_is_written() {
-    run(async |rng| {
-        let cluster = Cluster::start(rng).await;
-        create_keyspaces(&cluster).await;
-        for through in 1..=3 {
-            assert_eq!(burst(&cluster, through).await, 0);
-        }
-        for through in [1, 3] {
-            until_waiting(&cluster, through, |waiting| waiting > 0).await;
-        }
-    });
-}
-
-#[test]
 fn large_reads_wait_only_beside_a_keyspace_that_is_written() {
     run(async |rng| {
         let cluster = Cluster::start_with(rng, |config| config.node.worker_threads = 1).await;
@@ -132,6 +118,21 @@ mod slow {
                 Ok(())
             })
             .await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn writes_wait_only_beside_a_keyspace_that_is_written() {
+        run(async |rng| {
+            let cluster = Cluster::start(rng).await;
+            create_keyspaces(&cluster).await;
+            for through in 1..=3 {
+                assert_eq!(burst(&cluster, through).await, 0);
+            }
+            for through in [1, 3] {
+                until_waiting(&cluster, through, |waiting| waiting > 0).await;
+            }
         });
     }
 }

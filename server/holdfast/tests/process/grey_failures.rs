@@ -56,33 +56,6 @@ fn large_value(rng: &mut StdRng) -> Vec<u8> {
 }
 
 #[test]
-fn a_leader_that_drops_large_packets_is_replaced_and_status_names_its_links() {
-    run(async |rng| {
-        let (cluster, links) = start(rng, Role::Keep).await;
-        let client = cluster.stock_client(2).await;
-        for link in &links {
-            link.set(wrong_mtu());
-        }
-        until_written(&client, &large_value(rng)).await;
-
-        let names_link = async || {
-            let overview = client.placement_overview().await;
-            let keyspaces = overview.map_err(|error| error.to_string())?.keyspaces;
-            let mut risks = keyspaces.iter().flat_map(|keyspace| &keyspace.risks);
-            Ok::<_, String>(risks.any(|risk| risk.contains("nodes 1 and 2 drops large packets")))
-        };
-        for (is_broken, what) in [(true, "the risk"), (false, "the end of the risk")] {
-            until(what, PATIENCE, async || {
-                let is_right = names_link().await? == is_broken;
-                is_right.then_some(()).ok_or("not yet".to_owned())
-            })
-            .await;
-            links.iter().for_each(|link| link.set(LinkFault::default()));
-        }
-    });
-}
-
-#[test]
 fn the_node_that_reaches_all_takes_over_when_one_link_is_down() {
     run(async |rng| {
         let (cluster, links) = start(rng, Role::Keep).await;
@@ -99,38 +72,6 @@ fn the_node_that_reaches_all_takes_over_when_one_link_is_down() {
     });
 }
 
-#[test]
-fn both_sites_serve_while_only_the_arbiter_connects_them() {
-    run(async |rng| check_detour(rng, cut()).await);
-}
-
-#[test]
-fn both_sites_serve_while_only_the_arbiter_carries_large_packets() {
-    run(async |rng| check_detour(rng, wrong_mtu()).await);
-}
-
-#[test]
-fn a_site_without_the_leader_writes_although_its_nodes_are_nearer_than_the_arbiter() {
-    run(async |rng| {
-        let mut cluster = Cluster::new(rng, 5, |_| {});
-        cluster
-            .node_mut(5)
-            .configure(|it| it.node.role = Role::Arbiter);
-        let [between_sites, to_arbiter] = <[Arc<LinkState>; 2]>::default();
-        to_arbiter.set(LinkFault::distance(Duration::from_millis(10)));
-        for node in [3, 4] {
-            route_through(&mut cluster, node, 1, &between_sites).await;
-            route_through(&mut cluster, node, 2, &between_sites).await;
-            route_through(&mut cluster, node, 5, &to_arbiter).await;
-        }
-        cluster.start_all_and_wait().await;
-        cluster.make_leader(1).await;
-        let client = cluster.stock_client(3).await;
-        between_sites.set(cut());
-        until_written(&client, b"through the arbiter").await;
-    });
-}
-
 async fn check_detour(rng: &mut StdRng, between_sites: LinkFault) {
     let (cluster, links) = start(rng, Role::Arbiter).await;
     let clients = [cluster.stock_client(1).await, cluster.stock_client(2).await];
@@ -139,5 +80,74 @@ async fn check_detour(rng: &mut StdRng, between_sites: LinkFault) {
         let value = large_value(rng);
         until_written(client, &value).await;
         assert_eq!(client.get("key").await.unwrap().kvs[0].value, value);
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_leader_that_drops_large_packets_is_replaced_and_status_names_its_links() {
+        run(async |rng| {
+            let (cluster, links) = start(rng, Role::Keep).await;
+            let client = cluster.stock_client(2).await;
+            for link in &links {
+                link.set(wrong_mtu());
+            }
+            until_written(&client, &large_value(rng)).await;
+
+            let names_link = async || {
+                let overview = client.placement_overview().await;
+                let keyspaces = overview.map_err(|error| error.to_string())?.keyspaces;
+                let mut risks = keyspaces.iter().flat_map(|keyspace| &keyspace.risks);
+                Ok::<_, String>(
+                    risks.any(|risk| risk.contains("nodes 1 and 2 drops large packets")),
+                )
+            };
+            for (is_broken, what) in [(true, "the risk"), (false, "the end of the risk")] {
+                until(what, PATIENCE, async || {
+                    let is_right = names_link().await? == is_broken;
+                    is_right.then_some(()).ok_or("not yet".to_owned())
+                })
+                .await;
+                links.iter().for_each(|link| link.set(LinkFault::default()));
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn both_sites_serve_while_only_the_arbiter_connects_them() {
+        run(async |rng| check_detour(rng, cut()).await);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn both_sites_serve_while_only_the_arbiter_carries_large_packets() {
+        run(async |rng| check_detour(rng, wrong_mtu()).await);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_site_without_the_leader_writes_although_its_nodes_are_nearer_than_the_arbiter() {
+        run(async |rng| {
+            let mut cluster = Cluster::new(rng, 5, |_| {});
+            cluster
+                .node_mut(5)
+                .configure(|it| it.node.role = Role::Arbiter);
+            let [between_sites, to_arbiter] = <[Arc<LinkState>; 2]>::default();
+            to_arbiter.set(LinkFault::distance(Duration::from_millis(10)));
+            for node in [3, 4] {
+                route_through(&mut cluster, node, 1, &between_sites).await;
+                route_through(&mut cluster, node, 2, &between_sites).await;
+                route_through(&mut cluster, node, 5, &to_arbiter).await;
+            }
+            cluster.start_all_and_wait().await;
+            cluster.make_leader(1).await;
+            let client = cluster.stock_client(3).await;
+            between_sites.set(cut());
+            until_written(&client, b"through the arbiter").await;
+        });
     }
 }

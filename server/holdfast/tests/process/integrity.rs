@@ -70,60 +70,6 @@ async fn until_corrupt(node: &Node, expected: &[u64]) {
     .await;
 }
 
-#[test]
-fn two_that_disagree_raise_the_alarm_and_a_third_decides_against_the_leader() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        write_keys(&cluster).await;
-        for id in [3, 1] {
-            cluster.node_mut(id).term().await;
-        }
-        alter_key(cluster.node(1).data_dir(), "default", "key-29");
-        cluster.node_mut(1).start();
-        cluster.make_leader(1).await;
-        cluster
-            .until_logged(1, 0, &["no majority of the voters agrees"])
-            .await;
-        until_corrupt(cluster.node(1), &[1, 2]).await;
-        assert_eq!(total(&cluster, "quarantines_total").await, 0.0);
-
-        cluster.node_mut(3).start();
-        let lines = [
-            "differ from those on {2, 3}",
-            "leadership handed over",
-            REBUILT,
-        ];
-        cluster.until_logged(1, 0, &lines).await;
-        cluster.until_leaders().await;
-        cluster.same_hash(&[1, 2, 3]).await;
-        assert_eq!(value_at(cluster.node(1), "key-29").await.unwrap(), "good");
-        assert_eq!(total(&cluster, "quarantines_total").await, 1.0);
-    });
-}
-
-#[test]
-fn a_replica_of_the_system_keyspace_is_rebuilt_too() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let client = cluster.client(1).await;
-        let created = client.create_keyspace("orders", KeyspaceSettings::default());
-        created.await.unwrap();
-        cluster.groups += 1;
-        cluster.until_leaders().await;
-        cluster.until_caught_up(&[1, 2, 3]).await;
-        cluster.node_mut(2).term().await;
-        let dir = cluster.node(2).data_dir();
-        alter_key(dir, "system", "registry/keyspace/orders");
-        cluster.node_mut(2).start();
-        cluster.until_logged(2, 0, &[REBUILT]).await;
-        // The repaired node must pick up a new keyspace from the registry.
-        let created = client.create_keyspace("stock", KeyspaceSettings::default());
-        created.await.unwrap();
-        cluster.groups += 1;
-        cluster.until_leaders().await;
-    });
-}
-
 /// `HOLDFAST_TEST_RESTARTS` sets the number of restarts.
 #[test]
 fn compactions_leases_snapshots_and_crashes_raise_no_alarm() {
@@ -224,6 +170,62 @@ mod slow {
             assert_eq!(value_at(cluster.node(3), "key-17").await.unwrap(), "good");
             cluster.same_hash(&[1, 2, 3]).await;
             until_corrupt(cluster.node(3), &[]).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn two_that_disagree_raise_the_alarm_and_a_third_decides_against_the_leader() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            write_keys(&cluster).await;
+            for id in [3, 1] {
+                cluster.node_mut(id).term().await;
+            }
+            alter_key(cluster.node(1).data_dir(), "default", "key-29");
+            cluster.node_mut(1).start();
+            cluster.make_leader(1).await;
+            cluster
+                .until_logged(1, 0, &["no majority of the voters agrees"])
+                .await;
+            until_corrupt(cluster.node(1), &[1, 2]).await;
+            assert_eq!(total(&cluster, "quarantines_total").await, 0.0);
+
+            cluster.node_mut(3).start();
+            let lines = [
+                "differ from those on {2, 3}",
+                "leadership handed over",
+                REBUILT,
+            ];
+            cluster.until_logged(1, 0, &lines).await;
+            cluster.until_leaders().await;
+            cluster.same_hash(&[1, 2, 3]).await;
+            assert_eq!(value_at(cluster.node(1), "key-29").await.unwrap(), "good");
+            assert_eq!(total(&cluster, "quarantines_total").await, 1.0);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_replica_of_the_system_keyspace_is_rebuilt_too() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let client = cluster.client(1).await;
+            let created = client.create_keyspace("orders", KeyspaceSettings::default());
+            created.await.unwrap();
+            cluster.groups += 1;
+            cluster.until_leaders().await;
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            cluster.node_mut(2).term().await;
+            let dir = cluster.node(2).data_dir();
+            alter_key(dir, "system", "registry/keyspace/orders");
+            cluster.node_mut(2).start();
+            cluster.until_logged(2, 0, &[REBUILT]).await;
+            // The repaired node must pick up a new keyspace from the registry.
+            let created = client.create_keyspace("stock", KeyspaceSettings::default());
+            created.await.unwrap();
+            cluster.groups += 1;
+            cluster.until_leaders().await;
         });
     }
 }

@@ -58,57 +58,6 @@ fn one_node_grows_to_three_and_its_founder_heals() {
 }
 
 #[test]
-fn a_member_is_replaced_as_the_manual_of_etcd_says() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let load = cluster.load(2).await;
-        let mut etcd = ClusterClient::new(channel(&cluster.node(1).client_url()));
-        let new = cluster.add_node(rng, "zone-c");
-        let add = |url: String| MemberAddRequest {
-            peer_ur_ls: vec![url],
-            is_learner: true,
-        };
-        let added = succeeds(etcd.member_add(add("http://127.0.0.1:1".into()))).await;
-        assert_eq!((added.member.unwrap().id, added.members.len()), (4, 4));
-        let update = MemberUpdateRequest {
-            id: 4,
-            peer_ur_ls: vec![cluster.node(new).peer_url()],
-        };
-        etcd.member_update(update).await.unwrap();
-        let twice = fails(etcd.member_add(add(cluster.node(new).peer_url()))).await;
-        assert_eq!(twice.message(), "etcdserver: Peer URLs already exists");
-        let early = fails(etcd.member_promote(MemberPromoteRequest { id: 4 })).await;
-        assert!(early.message().ends_with("in sync with leader"), "{early}");
-
-        cluster.node_mut(new).start();
-        until_ok("the learner is promoted", async || {
-            etcd.member_promote(MemberPromoteRequest { id: 4 }).await
-        })
-        .await;
-        succeeds(etcd.member_remove(MemberRemoveRequest { id: 3 })).await;
-        let list = MemberListRequest { linearizable: true };
-        let members = succeeds(etcd.member_list(list)).await.members;
-        let names: Vec<_> = members
-            .iter()
-            .map(|member| (&*member.name, member.is_learner))
-            .collect();
-        assert_eq!(
-            names,
-            [("node-1", false), ("node-2", false), ("node-4", false)]
-        );
-        let again = fails(etcd.member_remove(MemberRemoveRequest { id: 3 })).await;
-        assert_eq!(again.message(), "etcdserver: member not found");
-        cluster.until_voters(new, &[1, 2, 4]).await;
-        cluster
-            .until_stays_out(3, "was removed from the cluster")
-            .await;
-        let history = load.stop().await;
-        history.assert_no_failures();
-        cluster.verify_on(&[1, 2, new], &history).await;
-    });
-}
-
-#[test]
 fn a_step_that_costs_a_quorum_is_refused_and_a_dead_node_may_go() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
@@ -148,41 +97,98 @@ fn a_step_that_costs_a_quorum_is_refused_and_a_dead_node_may_go() {
     });
 }
 
-#[test]
-fn one_node_or_all_get_new_peer_addresses_with_a_restart() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let history = cluster.write(8, 100).await;
-        for moved in [&[2][..], &[1, 2, 3]] {
-            let ports = [(); 3].map(|()| free_port());
-            let port = |id: u64| ports[id as usize - 1];
-            let change = |config: &mut Config| {
-                config.node.peer_addr.set_port(port(config.node.id));
-                // If only one node moves, the list of founders stays unchanged.
-                let members = config.cluster.members.iter_mut();
-                for member in members.filter(|_| moved.len() > 1) {
-                    member.peer_url = format!("http://127.0.0.1:{}", port(member.id));
-                }
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_member_is_replaced_as_the_manual_of_etcd_says() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let load = cluster.load(2).await;
+            let mut etcd = ClusterClient::new(channel(&cluster.node(1).client_url()));
+            let new = cluster.add_node(rng, "zone-c");
+            let add = |url: String| MemberAddRequest {
+                peer_ur_ls: vec![url],
+                is_learner: true,
             };
-            for id in moved {
-                cluster.node_mut(*id).kill9();
-                cluster.node_mut(*id).configure(change);
-            }
-            moved.iter().for_each(|id| cluster.node_mut(*id).start());
-            until("the addresses are on record", PATIENCE, async || {
-                let listed = cluster.node(3).members().await?;
-                let is_up = |node: &crate::harness::Node| {
-                    node.find_in(&listed).is_some_and(|status| status.is_up)
-                };
-                ensure(cluster.nodes.iter().all(is_up), &listed)
+            let added = succeeds(etcd.member_add(add("http://127.0.0.1:1".into()))).await;
+            assert_eq!((added.member.unwrap().id, added.members.len()), (4, 4));
+            let update = MemberUpdateRequest {
+                id: 4,
+                peer_ur_ls: vec![cluster.node(new).peer_url()],
+            };
+            etcd.member_update(update).await.unwrap();
+            let twice = fails(etcd.member_add(add(cluster.node(new).peer_url()))).await;
+            assert_eq!(twice.message(), "etcdserver: Peer URLs already exists");
+            let early = fails(etcd.member_promote(MemberPromoteRequest { id: 4 })).await;
+            assert!(early.message().ends_with("in sync with leader"), "{early}");
+
+            cluster.node_mut(new).start();
+            until_ok("the learner is promoted", async || {
+                etcd.member_promote(MemberPromoteRequest { id: 4 }).await
             })
             .await;
+            succeeds(etcd.member_remove(MemberRemoveRequest { id: 3 })).await;
+            let list = MemberListRequest { linearizable: true };
+            let members = succeeds(etcd.member_list(list)).await.members;
+            let names: Vec<_> = members
+                .iter()
+                .map(|member| (&*member.name, member.is_learner))
+                .collect();
+            assert_eq!(
+                names,
+                [("node-1", false), ("node-2", false), ("node-4", false)]
+            );
+            let again = fails(etcd.member_remove(MemberRemoveRequest { id: 3 })).await;
+            assert_eq!(again.message(), "etcdserver: member not found");
+            cluster.until_voters(new, &[1, 2, 4]).await;
             cluster
-                .node(3)
-                .until_event("member", &cluster.node(2).peer_url())
+                .until_stays_out(3, "was removed from the cluster")
                 .await;
-            cluster.until_leaders().await;
-        }
-        cluster.verify(&history).await;
-    });
+            let history = load.stop().await;
+            history.assert_no_failures();
+            cluster.verify_on(&[1, 2, new], &history).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn one_node_or_all_get_new_peer_addresses_with_a_restart() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let history = cluster.write(8, 100).await;
+            for moved in [&[2][..], &[1, 2, 3]] {
+                let ports = [(); 3].map(|()| free_port());
+                let port = |id: u64| ports[id as usize - 1];
+                let change = |config: &mut Config| {
+                    config.node.peer_addr.set_port(port(config.node.id));
+                    // If only one node moves, the list of founders stays unchanged.
+                    let members = config.cluster.members.iter_mut();
+                    for member in members.filter(|_| moved.len() > 1) {
+                        member.peer_url = format!("http://127.0.0.1:{}", port(member.id));
+                    }
+                };
+                for id in moved {
+                    cluster.node_mut(*id).kill9();
+                    cluster.node_mut(*id).configure(change);
+                }
+                moved.iter().for_each(|id| cluster.node_mut(*id).start());
+                until("the addresses are on record", PATIENCE, async || {
+                    let listed = cluster.node(3).members().await?;
+                    let is_up = |node: &crate::harness::Node| {
+                        node.find_in(&listed).is_some_and(|status| status.is_up)
+                    };
+                    ensure(cluster.nodes.iter().all(is_up), &listed)
+                })
+                .await;
+                cluster
+                    .node(3)
+                    .until_event("member", &cluster.node(2).peer_url())
+                    .await;
+                cluster.until_leaders().await;
+            }
+            cluster.verify(&history).await;
+        });
+    }
 }

@@ -33,108 +33,6 @@ async fn value(client: &Client, keyspace: &str) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn a_keyspace_is_dropped_permanently_and_its_name_can_be_reused() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let client = cluster.client(1).await;
-        let first = create(&client, "orders").await;
-        let orders = client.keyspace("orders").unwrap();
-        // Even an unused keyspace is dropped only if the confirmation repeats its name.
-        let refused = client.drop_keyspace("orders", "order", false).await;
-        assert_error(refused, "confirm = \"order\"");
-        orders.put("key", "1").await.unwrap();
-        let refused = client.drop_keyspace("orders", "orders", false).await;
-        assert_error(refused, "is in use");
-        assert_eq!(value(&client, "orders").await, Some(b"1".to_vec()));
-        // A node that is down drops the keyspace when it returns.
-        cluster.node_mut(3).kill9();
-        let dropped = client.drop_keyspace("orders", "orders", true).await;
-        dropped.unwrap();
-        let fresh = async || client.keyspace("orders").unwrap().get("key").await;
-        until_error("does not exist", fresh).await;
-        let health = async || cluster.node(1).health("holdfast.keyspace.orders").await;
-        until_code(Code::NotFound, health).await;
-        let second = create(&client, "orders").await;
-        assert!(second.group_id > first.group_id, "ids are never used again");
-        assert_eq!(
-            value(&client, "orders").await,
-            None,
-            "nothing of the first is left"
-        );
-        orders.put("key", "2").await.unwrap();
-        cluster.node_mut(3).start();
-        cluster.groups += 1;
-        cluster.until_leaders().await;
-        let runs_only_the_second = |it: &GroupsResponse| {
-            let runs = |id| it.groups.iter().any(|group| group.id == id);
-            runs(second.group_id) && !runs(first.group_id)
-        };
-        cluster.node(3).until_groups(runs_only_the_second).await;
-        assert_eq!(value(&client, "orders").await, Some(b"2".to_vec()));
-        let refused = client.drop_keyspace("nope", "nope", true).await;
-        assert_error(refused, "does not exist");
-    });
-}
-
-#[test]
-fn default_is_dropped_created_and_there_after_a_start_like_any_other() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let client = cluster.client(1).await;
-        create(&client, "orders").await;
-        // This put names no keyspace, like the put of a stock etcd client.
-        let put = async |id: u64| cluster.node(id).kv().put(put_request("key", "1")).await;
-        put(1).await.unwrap();
-        let refused = client.drop_keyspace("default", "default", false).await;
-        assert_error(refused, "is in use");
-        let dropped = client.drop_keyspace("default", "default", true).await;
-        dropped.unwrap();
-        let gone = async || {
-            for id in 1..=3 {
-                until("stock clients get NotFound", PATIENCE, async || {
-                    let status = put(id).await.err().ok_or("the put succeeded")?;
-                    let is_named = status.message().contains("\"default\"");
-                    ensure(status.code() == Code::NotFound && is_named, &status)
-                })
-                .await;
-            }
-        };
-        gone().await;
-        let names = client.keyspaces().await.unwrap();
-        assert_eq!(names.len(), 1, "{names:?}");
-        assert_eq!(value(&client, "orders").await, None, "others serve");
-        let again = create(&client, "default").await;
-        assert!(again.group_id > 2, "ids are never used again");
-        assert_eq!(value(&client, "default").await, None, "it is another one");
-        for id in 1..=3 {
-            put(id).await.unwrap();
-        }
-        let dropped = client.drop_keyspace("default", "default", true).await;
-        dropped.unwrap();
-        gone().await;
-        // A restart must not bring back `default`, although every node was founded with it.
-        cluster.kill_all();
-        cluster.start_all();
-        let client = cluster.client(2).await;
-        until_ok("the other keyspace serves", async || {
-            let orders = client.keyspace("orders").unwrap();
-            orders.get("key").await
-        })
-        .await;
-        for id in 1..=3 {
-            // Two nodes are enough for that read, so the third may still be starting.
-            cluster.node(id).until_group("orders", |_| true).await;
-            let reply = cluster
-                .node(id)
-                .until_groups(|it| it.groups.len() >= 2)
-                .await;
-            let names: Vec<_> = reply.groups.iter().map(|group| &*group.keyspace).collect();
-            assert_eq!(names, ["system", "orders"]);
-        }
-    });
-}
-
-#[test]
 fn invalid_names_and_settings_are_refused_with_the_reason() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
@@ -296,6 +194,110 @@ mod slow {
             let names: Vec<String> = keyspaces.into_iter().map(|k| k.name).collect();
             assert_eq!(names.len(), 11, "{names:?}");
             assert_eq!(names[0], "default");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_keyspace_is_dropped_permanently_and_its_name_can_be_reused() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let client = cluster.client(1).await;
+            let first = create(&client, "orders").await;
+            let orders = client.keyspace("orders").unwrap();
+            // Even an unused keyspace is dropped only if the confirmation repeats its name.
+            let refused = client.drop_keyspace("orders", "order", false).await;
+            assert_error(refused, "confirm = \"order\"");
+            orders.put("key", "1").await.unwrap();
+            let refused = client.drop_keyspace("orders", "orders", false).await;
+            assert_error(refused, "is in use");
+            assert_eq!(value(&client, "orders").await, Some(b"1".to_vec()));
+            // A node that is down drops the keyspace when it returns.
+            cluster.node_mut(3).kill9();
+            let dropped = client.drop_keyspace("orders", "orders", true).await;
+            dropped.unwrap();
+            let fresh = async || client.keyspace("orders").unwrap().get("key").await;
+            until_error("does not exist", fresh).await;
+            let health = async || cluster.node(1).health("holdfast.keyspace.orders").await;
+            until_code(Code::NotFound, health).await;
+            let second = create(&client, "orders").await;
+            assert!(second.group_id > first.group_id, "ids are never used again");
+            assert_eq!(
+                value(&client, "orders").await,
+                None,
+                "nothing of the first is left"
+            );
+            orders.put("key", "2").await.unwrap();
+            cluster.node_mut(3).start();
+            cluster.groups += 1;
+            cluster.until_leaders().await;
+            let runs_only_the_second = |it: &GroupsResponse| {
+                let runs = |id| it.groups.iter().any(|group| group.id == id);
+                runs(second.group_id) && !runs(first.group_id)
+            };
+            cluster.node(3).until_groups(runs_only_the_second).await;
+            assert_eq!(value(&client, "orders").await, Some(b"2".to_vec()));
+            let refused = client.drop_keyspace("nope", "nope", true).await;
+            assert_error(refused, "does not exist");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn default_is_dropped_created_and_there_after_a_start_like_any_other() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let client = cluster.client(1).await;
+            create(&client, "orders").await;
+            // This put names no keyspace, like the put of a stock etcd client.
+            let put = async |id: u64| cluster.node(id).kv().put(put_request("key", "1")).await;
+            put(1).await.unwrap();
+            let refused = client.drop_keyspace("default", "default", false).await;
+            assert_error(refused, "is in use");
+            let dropped = client.drop_keyspace("default", "default", true).await;
+            dropped.unwrap();
+            let gone = async || {
+                for id in 1..=3 {
+                    until("stock clients get NotFound", PATIENCE, async || {
+                        let status = put(id).await.err().ok_or("the put succeeded")?;
+                        let is_named = status.message().contains("\"default\"");
+                        ensure(status.code() == Code::NotFound && is_named, &status)
+                    })
+                    .await;
+                }
+            };
+            gone().await;
+            let names = client.keyspaces().await.unwrap();
+            assert_eq!(names.len(), 1, "{names:?}");
+            assert_eq!(value(&client, "orders").await, None, "others serve");
+            let again = create(&client, "default").await;
+            assert!(again.group_id > 2, "ids are never used again");
+            assert_eq!(value(&client, "default").await, None, "it is another one");
+            for id in 1..=3 {
+                put(id).await.unwrap();
+            }
+            let dropped = client.drop_keyspace("default", "default", true).await;
+            dropped.unwrap();
+            gone().await;
+            // A restart must not bring back `default`, although every node was founded with it.
+            cluster.kill_all();
+            cluster.start_all();
+            let client = cluster.client(2).await;
+            until_ok("the other keyspace serves", async || {
+                let orders = client.keyspace("orders").unwrap();
+                orders.get("key").await
+            })
+            .await;
+            for id in 1..=3 {
+                // Two nodes are enough for that read, so the third may still be starting.
+                cluster.node(id).until_group("orders", |_| true).await;
+                let reply = cluster
+                    .node(id)
+                    .until_groups(|it| it.groups.len() >= 2)
+                    .await;
+                let names: Vec<_> = reply.groups.iter().map(|group| &*group.keyspace).collect();
+                assert_eq!(names, ["system", "orders"]);
+            }
         });
     }
 }

@@ -94,31 +94,6 @@ fn a_lock_goes_to_each_contender_in_turn_across_a_failover() {
 }
 
 #[test]
-fn waiters_that_retry_through_different_nodes_and_give_up_leave_the_queue() {
-    run(async |rng| {
-        let cluster = Cluster::start(rng).await;
-        grant(cluster.node(1), "default", 30).await;
-        lock(cluster.node(1), 1).await.unwrap().unwrap();
-        let begun = Instant::now();
-        cluster.client(1).await.put("key", "").await.unwrap();
-        let write = begun.elapsed().min(Duration::from_millis(20));
-        let mut nodes = [1, 2, 3].map(|id| LockClient::new(cluster.node(id).channel()));
-        for lease in 2..=30 {
-            for _ in 0..3 {
-                let name = "job".into();
-                let timeout = write.mul_f64(rng.random_range(0.05..1.0));
-                let request = with_timeout(LockRequest { name, lease }, timeout);
-                nodes[rng.random_range(0..3)]
-                    .lock(request)
-                    .await
-                    .unwrap_err();
-            }
-        }
-        until_contenders(cluster.node(1), &["job/1"]).await;
-    });
-}
-
-#[test]
 fn a_call_that_gives_up_spares_a_waiter_and_a_holder_with_its_lease() {
     run(async |rng| {
         let cluster = Cluster::start_of(rng, 1, |_| {}).await;
@@ -255,6 +230,32 @@ mod slow {
             assert_eq!(deposed.message(), "election: not leader");
             let now = elections.leader(named()).await.unwrap().into_inner();
             assert_eq!(now.kv.unwrap().value, "c");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn waiters_that_retry_through_different_nodes_and_give_up_leave_the_queue() {
+        run(async |rng| {
+            let cluster = Cluster::start(rng).await;
+            grant(cluster.node(1), "default", 30).await;
+            lock(cluster.node(1), 1).await.unwrap().unwrap();
+            let begun = Instant::now();
+            cluster.client(1).await.put("key", "").await.unwrap();
+            let write = begun.elapsed().min(Duration::from_millis(20));
+            let mut nodes = [1, 2, 3].map(|id| LockClient::new(cluster.node(id).channel()));
+            for lease in 2..=30 {
+                for _ in 0..3 {
+                    let name = "job".into();
+                    let timeout = write.mul_f64(rng.random_range(0.05..1.0));
+                    let request = with_timeout(LockRequest { name, lease }, timeout);
+                    nodes[rng.random_range(0..3)]
+                        .lock(request)
+                        .await
+                        .unwrap_err();
+                }
+            }
+            until_contenders(cluster.node(1), &["job/1"]).await;
         });
     }
 }

@@ -59,27 +59,32 @@ fn the_log_reports_addresses_peers_and_leaders_and_a_stop_is_no_error() {
     });
 }
 
-#[test]
-fn both_sides_log_that_a_node_listens_on_ports_that_it_does_not_advertise() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let moved = cluster.follower().await;
-        let own = cluster.node(moved).config.clone();
-        cluster.node_mut(moved).term().await;
-        // The node misses these writes, so it cannot serve from its own state.
-        let written = cluster.write(4, 20).await;
-        written.assert_no_failures();
-        let member = own.this_member().unwrap();
-        let mut elsewhere = cluster.node(moved).on_other_ports();
-        let skip = elsewhere.log().len();
-        elsewhere.start();
-        let (peer, url) = (format!("peer={moved} "), member.peer_url.as_str());
-        for id in cluster.others(moved) {
-            let parts = ["a peer calls this node but cannot be reached", &peer, url];
-            cluster.node(id).until_line(0, &parts).await;
-        }
-        let listens_on = format!("listens_on={}", elsewhere.config.node.peer_addr);
-        let parts = ["WARN", "the group has no leader", &listens_on, url];
-        elsewhere.until_line(skip, &parts).await;
-    });
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn both_sides_log_that_a_node_listens_on_ports_that_it_does_not_advertise() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let moved = cluster.follower().await;
+            let own = cluster.node(moved).config.clone();
+            cluster.node_mut(moved).term().await;
+            // The node misses these writes, so it cannot serve from its own state.
+            let written = cluster.write(4, 20).await;
+            written.assert_no_failures();
+            let member = own.this_member().unwrap();
+            let mut elsewhere = cluster.node(moved).on_other_ports();
+            let skip = elsewhere.log().len();
+            elsewhere.start();
+            let (peer, url) = (format!("peer={moved} "), member.peer_url.as_str());
+            for id in cluster.others(moved) {
+                let parts = ["a peer calls this node but cannot be reached", &peer, url];
+                cluster.node(id).until_line(0, &parts).await;
+            }
+            let listens_on = format!("listens_on={}", elsewhere.config.node.peer_addr);
+            let parts = ["WARN", "the group has no leader", &listens_on, url];
+            elsewhere.until_line(skip, &parts).await;
+        });
+    }
 }

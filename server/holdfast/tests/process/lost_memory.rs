@@ -34,78 +34,6 @@ fn peers_detect_a_wiped_directory_even_after_their_own_restart() {
     });
 }
 
-/// Nodes 1 and 2 commit writes while node 3 is down. Node 2 then restarts without its log, so only node 1 has them.
-#[test]
-fn a_node_that_lost_its_log_stays_out_until_the_log_is_back() {
-    run(async |rng| {
-        let mut cluster = Cluster::start_with(rng, never_rejoin).await;
-        cluster.node_mut(3).kill9();
-        cluster.leader_among(&[1, 2]).await;
-        let mut history = cluster.write(8, 200).await;
-        history.assert_no_failures();
-        cluster.node_mut(1).kill9();
-        cluster.node_mut(2).kill9();
-        let log = cluster.node(2).data_dir().join("log");
-        let away = cluster.node(2).data_dir().join("log-unmounted");
-        std::fs::rename(&log, &away).unwrap();
-        let before = cluster.node(2).log().len();
-        cluster.node_mut(2).start();
-        cluster.node_mut(3).start();
-        cluster.until_stays_out(2, "its log is gone").await;
-        assert!(
-            std::fs::read_dir(&log).map_or(0, Iterator::count) == 0,
-            "no new log in the place of the old one"
-        );
-        let lines = ["stays out of the cluster"];
-        cluster.until_logged(2, before, &lines).await;
-        // `etcdctl` and `holdfastctl` show this status.
-        let status = succeeds(cluster.node(2).maintenance().status(StatusRequest {})).await;
-        assert_eq!(status.leader, 0);
-        let errors = status.errors.join("\n");
-        assert!(errors.contains("stays out"), "{errors:?}");
-        // Node 3 is the only intact voter that runs, so it must not win an election.
-        let begun = Instant::now();
-        while begun.elapsed() < WATCHED {
-            let reply = cluster.node(3).until_groups(|_| true).await;
-            assert!(
-                reply.groups.iter().all(|group| group.leader != 3),
-                "{reply:?}"
-            );
-            sleep(Duration::from_millis(50)).await;
-        }
-        cluster.node_mut(1).start();
-        cluster.leader_among(&[1, 3]).await;
-        cluster.verify_on(&[1, 3], &history).await;
-        cluster.write_more(&mut history, 8, 100).await;
-
-        // The log returns, as if its disk were mounted late.
-        cluster.node_mut(2).kill9();
-        let _ = std::fs::remove_dir_all(&log);
-        std::fs::rename(&away, &log).unwrap();
-        cluster.start_and_wait(2).await;
-        cluster.verify_on(&[1, 2, 3], &history).await;
-    });
-}
-
-/// The node's log is intact, but it belongs to another node.
-#[test]
-fn a_node_with_the_log_of_another_stays_out() {
-    run(async |rng| {
-        let mut cluster = Cluster::start_with(rng, never_rejoin).await;
-        let mut history = cluster.write(8, 100).await;
-        cluster.kill_all();
-        let log = |id: u64| cluster.node(id).data_dir().join("log");
-        let aside = cluster.dir().join("log-of-node-2");
-        std::fs::rename(log(2), &aside).unwrap();
-        copy_dir(&log(3), &log(2));
-        cluster.start_all();
-        cluster.until_stays_out(2, "another log").await;
-        cluster.leader_among(&[1, 3]).await;
-        cluster.write_more(&mut history, 8, 100).await;
-        cluster.verify_on(&[1, 3], &history).await;
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -172,6 +100,80 @@ mod slow {
             cluster.node_mut(wiped).kill9();
             cluster.node_mut(wiped).start();
             cluster.node(wiped).until_groups(stays_out).await;
+        });
+    }
+
+    /// Nodes 1 and 2 commit writes while node 3 is down. Node 2 then restarts without its log, so only node 1 has them.
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_that_lost_its_log_stays_out_until_the_log_is_back() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_with(rng, never_rejoin).await;
+            cluster.node_mut(3).kill9();
+            cluster.leader_among(&[1, 2]).await;
+            let mut history = cluster.write(8, 200).await;
+            history.assert_no_failures();
+            cluster.node_mut(1).kill9();
+            cluster.node_mut(2).kill9();
+            let log = cluster.node(2).data_dir().join("log");
+            let away = cluster.node(2).data_dir().join("log-unmounted");
+            std::fs::rename(&log, &away).unwrap();
+            let before = cluster.node(2).log().len();
+            cluster.node_mut(2).start();
+            cluster.node_mut(3).start();
+            cluster.until_stays_out(2, "its log is gone").await;
+            assert!(
+                std::fs::read_dir(&log).map_or(0, Iterator::count) == 0,
+                "no new log in the place of the old one"
+            );
+            let lines = ["stays out of the cluster"];
+            cluster.until_logged(2, before, &lines).await;
+            // `etcdctl` and `holdfastctl` show this status.
+            let status = succeeds(cluster.node(2).maintenance().status(StatusRequest {})).await;
+            assert_eq!(status.leader, 0);
+            let errors = status.errors.join("\n");
+            assert!(errors.contains("stays out"), "{errors:?}");
+            // Node 3 is the only intact voter that runs, so it must not win an election.
+            let begun = Instant::now();
+            while begun.elapsed() < WATCHED {
+                let reply = cluster.node(3).until_groups(|_| true).await;
+                assert!(
+                    reply.groups.iter().all(|group| group.leader != 3),
+                    "{reply:?}"
+                );
+                sleep(Duration::from_millis(50)).await;
+            }
+            cluster.node_mut(1).start();
+            cluster.leader_among(&[1, 3]).await;
+            cluster.verify_on(&[1, 3], &history).await;
+            cluster.write_more(&mut history, 8, 100).await;
+
+            // The log returns, as if its disk were mounted late.
+            cluster.node_mut(2).kill9();
+            let _ = std::fs::remove_dir_all(&log);
+            std::fs::rename(&away, &log).unwrap();
+            cluster.start_and_wait(2).await;
+            cluster.verify_on(&[1, 2, 3], &history).await;
+        });
+    }
+
+    /// The node's log is intact, but it belongs to another node.
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_with_the_log_of_another_stays_out() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_with(rng, never_rejoin).await;
+            let mut history = cluster.write(8, 100).await;
+            cluster.kill_all();
+            let log = |id: u64| cluster.node(id).data_dir().join("log");
+            let aside = cluster.dir().join("log-of-node-2");
+            std::fs::rename(log(2), &aside).unwrap();
+            copy_dir(&log(3), &log(2));
+            cluster.start_all();
+            cluster.until_stays_out(2, "another log").await;
+            cluster.leader_among(&[1, 3]).await;
+            cluster.write_more(&mut history, 8, 100).await;
+            cluster.verify_on(&[1, 3], &history).await;
         });
     }
 }

@@ -22,31 +22,6 @@ use crate::harness::run;
 /// The advice that a node prints when only an operator can tell which data directory holds the real cluster's data.
 const STEPS: &str = "Put the right data directory back";
 
-#[test]
-fn clones_of_running_nodes_change_nothing() {
-    run(async |rng| {
-        let mut site = Site::build(rng, Shape::of(3, 3)).await;
-        // Nothing is written between the copy and its start, so the data of a clone is up to date.
-        site.play(Mistake::LiveClone, &[1]).await;
-        site.play(Mistake::CloneWithSameUrls, &[0]).await;
-        site.play(Mistake::OldClone, &[0, 1, 2]).await;
-        site.finish().await;
-    });
-}
-
-#[test]
-fn a_quorum_of_old_copies_does_not_replace_newer_data() {
-    run(async |rng| {
-        let mut site = Site::build(rng, Shape::of(3, 3)).await;
-        site.play(Mistake::Old, &[0, 1, 2]).await;
-        // The cluster that runs on old copies gives this machine a new member id, so its real directory looks replaced.
-        site.play(Mistake::Empty, &[2]).await;
-        site.play(Mistake::PutBack, &[2]).await;
-        site.until_stays_out(2, "of another lineage").await;
-        site.finish().await;
-    });
-}
-
 mod slow {
     use super::*;
     use crate::harness::run_sequences;
@@ -157,6 +132,33 @@ mod slow {
             }
             site.play(Mistake::PutBack, &[1]).await;
             site.until_stays_out(2, STEPS).await;
+            site.finish().await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn clones_of_running_nodes_change_nothing() {
+        run(async |rng| {
+            let mut site = Site::build(rng, Shape::of(3, 3)).await;
+            // Nothing is written between the copy and its start, so the data of a clone is up to date.
+            site.play(Mistake::LiveClone, &[1]).await;
+            site.play(Mistake::CloneWithSameUrls, &[0]).await;
+            site.play(Mistake::OldClone, &[0, 1, 2]).await;
+            site.finish().await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_quorum_of_old_copies_does_not_replace_newer_data() {
+        run(async |rng| {
+            let mut site = Site::build(rng, Shape::of(3, 3)).await;
+            site.play(Mistake::Old, &[0, 1, 2]).await;
+            // The cluster that runs on old copies gives this machine a new member id, so its real directory looks replaced.
+            site.play(Mistake::Empty, &[2]).await;
+            site.play(Mistake::PutBack, &[2]).await;
+            site.until_stays_out(2, "of another lineage").await;
             site.finish().await;
         });
     }

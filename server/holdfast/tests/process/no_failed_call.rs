@@ -120,11 +120,6 @@ fn no_call_fails(fault: fn(&mut Cluster, u64)) {
 }
 
 #[test]
-fn no_call_fails_when_the_leader_is_killed() {
-    no_call_fails(|cluster, leader| cluster.node_mut(leader).kill9());
-}
-
-#[test]
 fn a_leader_that_hung_completes_the_writes_of_its_own_clients_once() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
@@ -174,5 +169,11 @@ mod slow {
     #[ignore = "slow"]
     fn no_call_fails_when_the_leader_hangs() {
         no_call_fails(|cluster, leader| cluster.node(leader).pause());
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn no_call_fails_when_the_leader_is_killed() {
+        no_call_fails(|cluster, leader| cluster.node_mut(leader).kill9());
     }
 }

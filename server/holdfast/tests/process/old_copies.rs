@@ -95,21 +95,6 @@ pub fn segments(data_dir: &Path) -> Vec<PathBuf> {
     segments
 }
 
-/// Two of three nodes can restart while the third stays down permanently.
-#[test]
-fn two_of_three_come_back_without_the_third() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let mut history = cluster.write(8, 100).await;
-        cluster.kill_all();
-        cluster.node_mut(1).start();
-        cluster.node_mut(2).start();
-        cluster.leader_among(&[1, 2]).await;
-        cluster.write_more(&mut history, 8, 100).await;
-        cluster.verify_on(&[1, 2], &history).await;
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -251,6 +236,22 @@ mod slow {
             let why = "more of group";
             stays_out_until_the_real_directory_is_back(&mut cluster, id, why, &aside, history)
                 .await;
+        });
+    }
+
+    /// Two of three nodes can restart while the third stays down permanently.
+    #[test]
+    #[ignore = "slow"]
+    fn two_of_three_come_back_without_the_third() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let mut history = cluster.write(8, 100).await;
+            cluster.kill_all();
+            cluster.node_mut(1).start();
+            cluster.node_mut(2).start();
+            cluster.leader_among(&[1, 2]).await;
+            cluster.write_more(&mut history, 8, 100).await;
+            cluster.verify_on(&[1, 2], &history).await;
         });
     }
 }

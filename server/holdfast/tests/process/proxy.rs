@@ -147,22 +147,6 @@ async fn next<T>(stream: &mut Streaming<T>) -> T {
     message.unwrap().unwrap()
 }
 
-/// One node would answer for all, so a canary would be compared with itself.
-#[test]
-fn commands_that_ask_each_node_refuse_a_proxy() {
-    run(async |rng| {
-        let cluster = Cluster::start(rng).await;
-        let proxy = Proxy::start(&cluster);
-        for line in ["switch off fast-path", "rolling-restart --command false"] {
-            let mut tool = Command::new(holdfast_testing::program("holdfastctl"));
-            tool.args(["--timeout", "20s", "--endpoints", &proxy.url()]);
-            let output = tool.args(line.split(' ')).output().unwrap();
-            let error = String::from_utf8(output.stderr).unwrap();
-            assert!(error.contains("not a proxy"), "{line}: {error}");
-        }
-    });
-}
-
 #[test]
 fn grpc_calls_get_the_answers_and_errors_of_a_node() {
     run(async |rng| {
@@ -390,4 +374,25 @@ fn a_misspelt_log_level_is_refused() {
     let refused = command.args(["--log-level", "inof"]).output().unwrap();
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
     assert!(String::from_utf8_lossy(&refused.stderr).contains("must be error, warn"));
+}
+
+mod slow {
+    use super::*;
+
+    /// One node would answer for all, so a canary would be compared with itself.
+    #[test]
+    #[ignore = "slow"]
+    fn commands_that_ask_each_node_refuse_a_proxy() {
+        run(async |rng| {
+            let cluster = Cluster::start(rng).await;
+            let proxy = Proxy::start(&cluster);
+            for line in ["switch off fast-path", "rolling-restart --command false"] {
+                let mut tool = Command::new(holdfast_testing::program("holdfastctl"));
+                tool.args(["--timeout", "20s", "--endpoints", &proxy.url()]);
+                let output = tool.args(line.split(' ')).output().unwrap();
+                let error = String::from_utf8(output.stderr).unwrap();
+                assert!(error.contains("not a proxy"), "{line}: {error}");
+            }
+        });
+    }
 }

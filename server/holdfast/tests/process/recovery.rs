@@ -137,129 +137,6 @@ async fn trial(rng: &mut StdRng, nodes: u64) -> usize {
     lost.len()
 }
 
-/// `HOLDFAST_TEST_RECOVERIES` sets the number of trials.
-#[test]
-fn the_stated_loss_contains_the_real_loss() {
-    let trials = std::env::var("HOLDFAST_TEST_RECOVERIES").map_or(1, |text| text.parse().unwrap());
-    run(async |rng| {
-        let mut with_loss = 0;
-        for number in 0..trials {
-            with_loss += usize::from(trial(rng, [5, 3][number % 2]).await > 0);
-        }
-        println!("{trials} trials, {with_loss} with lost writes, 0 outside the stated range");
-    });
-}
-
-#[test]
-fn a_lease_keeps_its_time_although_the_survivor_has_missed_its_keep_alive() {
-    const TTL: i64 = 30;
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let client = cluster.client(2).await;
-        let lease = client.lease_grant(TTL).await.unwrap().id;
-        // A new leader writes the remaining time to the log, every three seconds.
-        client.transfer_leader(0).await.unwrap();
-        until("two checkpoints", PATIENCE, async || {
-            let left = client.lease_time_to_live(lease).await.unwrap().ttl;
-            ensure(left < TTL - 7, &left)
-        })
-        .await;
-        cluster.node_mut(1).kill9();
-        let renewed_at = Instant::now();
-        client.lease_keep_alive_once(lease).await.unwrap();
-        cluster.node_mut(2).kill9();
-        cluster.node_mut(3).kill9();
-
-        let (is_ok, done) = recover(&cluster, &[1], &CONFIRM);
-        assert!(is_ok, "{done}");
-        cluster.node_mut(1).start();
-        let client = cluster.client(1).await;
-        let left = client.lease_time_to_live(lease).await.unwrap().ttl;
-        let passed = renewed_at.elapsed().as_secs() as i64 + 1;
-        assert!(left >= TTL - passed, "{left} s are left after {passed} s");
-    });
-}
-
-#[test]
-fn the_dead_return_as_new_members_of_the_recovered_cluster() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let client = cluster.client(1).await;
-        let created = client.create_keyspace("orders", KeyspaceSettings::default());
-        created.await.unwrap();
-        let orders = client.keyspace("orders").unwrap();
-        orders.put("order", "1").await.unwrap();
-        let mut history = cluster.write(8, 100).await;
-        cluster.groups += 1;
-        cluster.until_caught_up(&[1, 2, 3]).await;
-        let former_id = cluster.node(1).members().await.unwrap().cluster_id;
-        let (is_ok, refusal) = recover(&cluster, &[1], &CONFIRM);
-        assert!(!is_ok, "the node runs: {refusal}");
-        cluster.kill_all();
-        let (_, plan) = recover(&cluster, &[1, 2], &["--dry-run"]);
-        assert!(
-            plan.contains("orders: nothing is lost") && plan.contains("given up: node-3"),
-            "{plan}"
-        );
-        // An operator repeats the command if it is unclear whether it has finished.
-        for _ in 0..2 {
-            let (is_ok, done) = recover(&cluster, &[1], &CONFIRM);
-            assert!(is_ok, "{done}");
-        }
-        cluster.node_mut(1).start();
-        assert_ne!(cluster.until_voters(1, &[1]).await.cluster_id, former_id);
-        cluster
-            .node(1)
-            .until_event("recovery", "from members [1]")
-            .await;
-
-        // Nodes 2 and 3 form a quorum of the old cluster, but must join the recovered one.
-        cluster.node_mut(2).start();
-        cluster.node_mut(3).start();
-        cluster.until_voters(1, &[1, 104, 105]).await;
-        cluster.write_more(&mut history, 8, 100).await;
-        let orders = cluster.client(2).await.keyspace("orders").unwrap();
-        assert_eq!(orders.get("order").await.unwrap().kvs.len(), 1);
-        cluster.same_hash(&[1, 2, 3]).await;
-    });
-}
-
-/// `system` always gets a single voter, so three nodes show what happens to each keyspace without a quorum.
-#[test]
-fn a_full_node_leads_again_although_only_the_arbiter_had_the_longest_log() {
-    run(async |rng| {
-        let mut cluster = Cluster::down(rng, |_| {});
-        cluster
-            .node_mut(3)
-            .configure(|it| it.node.role = Role::Arbiter);
-        cluster.start_all_and_wait().await;
-        let client = cluster.client(2).await;
-        until("the role is recorded", PATIENCE, async || {
-            let listed = cluster.node(2).members().await?;
-            let members = listed.members.iter().flat_map(|it| &it.member);
-            let arbiters = members.filter(|it| it.role() == MemberRole::Arbiter);
-            holds_in(arbiters.count() == 1, &listed)
-        })
-        .await;
-        cluster.until_caught_up(&[1, 2, 3]).await;
-        cluster.node_mut(1).kill9();
-        client.put("late", "1").await.unwrap();
-        client.role_add("late").await.unwrap();
-        cluster.kill_others(1);
-
-        let (is_ok, done) = recover(&cluster, &[1, 3], &CONFIRM);
-        assert!(is_ok, "{done}");
-        cluster.node_mut(1).start();
-        cluster.node_mut(3).start();
-        cluster.until_voters(1, &[1, 3]).await;
-        let leads_all = |report: &GroupsResponse| report.groups.iter().all(|it| it.leader == 1);
-        cluster.node(1).until_groups(leads_all).await;
-        let client = cluster.client(1).await;
-        assert_eq!(client.get("late").await.unwrap().kvs.len(), 1);
-        assert_eq!(client.role_list().await.unwrap(), ["late"]);
-    });
-}
-
 #[test]
 fn the_plan_names_a_deleted_user_that_returns() {
     run(async |rng| {
@@ -294,41 +171,174 @@ fn the_plan_names_a_deleted_user_that_returns() {
     });
 }
 
-#[test]
-fn a_half_loaded_keyspace_still_waits_for_its_restore() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let begin = BeginRestoreRequest {
-            backup_revision: 5,
-            ..Default::default()
-        };
-        let load = async |cluster: &Cluster, finish| {
-            let client = cluster.client(1).await.keyspace("orders").unwrap();
-            let group_id = client.begin_restore(begin.clone()).await.unwrap().group_id;
-            let request = LoadRequest {
-                group_id,
-                finish,
+mod slow {
+    use super::*;
+
+    /// `HOLDFAST_TEST_RECOVERIES` sets the number of trials.
+    #[test]
+    #[ignore = "slow"]
+    fn the_stated_loss_contains_the_real_loss() {
+        let trials =
+            std::env::var("HOLDFAST_TEST_RECOVERIES").map_or(1, |text| text.parse().unwrap());
+        run(async |rng| {
+            let mut with_loss = 0;
+            for number in 0..trials {
+                with_loss += usize::from(trial(rng, [5, 3][number % 2]).await > 0);
+            }
+            println!("{trials} trials, {with_loss} with lost writes, 0 outside the stated range");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_lease_keeps_its_time_although_the_survivor_has_missed_its_keep_alive() {
+        const TTL: i64 = 30;
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let client = cluster.client(2).await;
+            let lease = client.lease_grant(TTL).await.unwrap().id;
+            // A new leader writes the remaining time to the log, every three seconds.
+            client.transfer_leader(0).await.unwrap();
+            until("two checkpoints", PATIENCE, async || {
+                let left = client.lease_time_to_live(lease).await.unwrap().ttl;
+                ensure(left < TTL - 7, &left)
+            })
+            .await;
+            cluster.node_mut(1).kill9();
+            let renewed_at = Instant::now();
+            client.lease_keep_alive_once(lease).await.unwrap();
+            cluster.node_mut(2).kill9();
+            cluster.node_mut(3).kill9();
+
+            let (is_ok, done) = recover(&cluster, &[1], &CONFIRM);
+            assert!(is_ok, "{done}");
+            cluster.node_mut(1).start();
+            let client = cluster.client(1).await;
+            let left = client.lease_time_to_live(lease).await.unwrap().ttl;
+            let passed = renewed_at.elapsed().as_secs() as i64 + 1;
+            assert!(left >= TTL - passed, "{left} s are left after {passed} s");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_dead_return_as_new_members_of_the_recovered_cluster() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let client = cluster.client(1).await;
+            let created = client.create_keyspace("orders", KeyspaceSettings::default());
+            created.await.unwrap();
+            let orders = client.keyspace("orders").unwrap();
+            orders.put("order", "1").await.unwrap();
+            let mut history = cluster.write(8, 100).await;
+            cluster.groups += 1;
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            let former_id = cluster.node(1).members().await.unwrap().cluster_id;
+            let (is_ok, refusal) = recover(&cluster, &[1], &CONFIRM);
+            assert!(!is_ok, "the node runs: {refusal}");
+            cluster.kill_all();
+            let (_, plan) = recover(&cluster, &[1, 2], &["--dry-run"]);
+            assert!(
+                plan.contains("orders: nothing is lost") && plan.contains("given up: node-3"),
+                "{plan}"
+            );
+            // An operator repeats the command if it is unclear whether it has finished.
+            for _ in 0..2 {
+                let (is_ok, done) = recover(&cluster, &[1], &CONFIRM);
+                assert!(is_ok, "{done}");
+            }
+            cluster.node_mut(1).start();
+            assert_ne!(cluster.until_voters(1, &[1]).await.cluster_id, former_id);
+            cluster
+                .node(1)
+                .until_event("recovery", "from members [1]")
+                .await;
+
+            // Nodes 2 and 3 form a quorum of the old cluster, but must join the recovered one.
+            cluster.node_mut(2).start();
+            cluster.node_mut(3).start();
+            cluster.until_voters(1, &[1, 104, 105]).await;
+            cluster.write_more(&mut history, 8, 100).await;
+            let orders = cluster.client(2).await.keyspace("orders").unwrap();
+            assert_eq!(orders.get("order").await.unwrap().kvs.len(), 1);
+            cluster.same_hash(&[1, 2, 3]).await;
+        });
+    }
+
+    /// `system` always gets a single voter, so three nodes show what happens to each keyspace without a quorum.
+    #[test]
+    #[ignore = "slow"]
+    fn a_full_node_leads_again_although_only_the_arbiter_had_the_longest_log() {
+        run(async |rng| {
+            let mut cluster = Cluster::down(rng, |_| {});
+            cluster
+                .node_mut(3)
+                .configure(|it| it.node.role = Role::Arbiter);
+            cluster.start_all_and_wait().await;
+            let client = cluster.client(2).await;
+            until("the role is recorded", PATIENCE, async || {
+                let listed = cluster.node(2).members().await?;
+                let members = listed.members.iter().flat_map(|it| &it.member);
+                let arbiters = members.filter(|it| it.role() == MemberRole::Arbiter);
+                holds_in(arbiters.count() == 1, &listed)
+            })
+            .await;
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            cluster.node_mut(1).kill9();
+            client.put("late", "1").await.unwrap();
+            client.role_add("late").await.unwrap();
+            cluster.kill_others(1);
+
+            let (is_ok, done) = recover(&cluster, &[1, 3], &CONFIRM);
+            assert!(is_ok, "{done}");
+            cluster.node_mut(1).start();
+            cluster.node_mut(3).start();
+            cluster.until_voters(1, &[1, 3]).await;
+            let leads_all = |report: &GroupsResponse| report.groups.iter().all(|it| it.leader == 1);
+            cluster.node(1).until_groups(leads_all).await;
+            let client = cluster.client(1).await;
+            assert_eq!(client.get("late").await.unwrap().kvs.len(), 1);
+            assert_eq!(client.role_list().await.unwrap(), ["late"]);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_half_loaded_keyspace_still_waits_for_its_restore() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let begin = BeginRestoreRequest {
+                backup_revision: 5,
                 ..Default::default()
             };
-            client.load(request).await.unwrap();
-            client
-        };
-        load(&cluster, false).await;
-        cluster.groups += 1;
-        // The survivor need not be in the quorum that has committed the load.
-        cluster.until_leaders().await;
-        cluster.until_caught_up(&[1, 2, 3]).await;
-        cluster.kill_all();
-        let (is_done, plan) = recover(&cluster, &[1], &CONFIRM);
-        assert!(
-            is_done && plan.contains("orders: the survivors have only a part"),
-            "{plan}"
-        );
-        assert!(!plan.contains("features"), "{plan}");
+            let load = async |cluster: &Cluster, finish| {
+                let client = cluster.client(1).await.keyspace("orders").unwrap();
+                let group_id = client.begin_restore(begin.clone()).await.unwrap().group_id;
+                let request = LoadRequest {
+                    group_id,
+                    finish,
+                    ..Default::default()
+                };
+                client.load(request).await.unwrap();
+                client
+            };
+            load(&cluster, false).await;
+            cluster.groups += 1;
+            // The survivor need not be in the quorum that has committed the load.
+            cluster.until_leaders().await;
+            cluster.until_caught_up(&[1, 2, 3]).await;
+            cluster.kill_all();
+            let (is_done, plan) = recover(&cluster, &[1], &CONFIRM);
+            assert!(
+                is_done && plan.contains("orders: the survivors have only a part"),
+                "{plan}"
+            );
+            assert!(!plan.contains("features"), "{plan}");
 
-        cluster.node_mut(1).start();
-        cluster.leader_among(&[1]).await;
-        // A keyspace that serves would refuse this restore, which replaces no data.
-        load(&cluster, true).await.put("a", "1").await.unwrap();
-    });
+            cluster.node_mut(1).start();
+            cluster.leader_among(&[1]).await;
+            // A keyspace that serves would refuse this restore, which replaces no data.
+            load(&cluster, true).await.put("a", "1").await.unwrap();
+        });
+    }
 }

@@ -202,21 +202,6 @@ fn the_retry_table_survives_the_death_of_the_leader() {
     });
 }
 
-#[test]
-fn the_retry_table_survives_a_restart_of_all_nodes() {
-    run(async |rng| {
-        let mut repeated = Repeated::new(Cluster::start(rng).await).await;
-        repeated.cluster.kill_all();
-        repeated.cluster.start_all_and_wait().await;
-        repeated.check("after all were killed").await;
-        for node in &mut repeated.cluster.nodes {
-            node.stop().await;
-        }
-        repeated.cluster.start_all_and_wait().await;
-        repeated.check("after all were stopped").await;
-    });
-}
-
 fn assert_unknown(status: &Status) {
     assert_eq!(status.code(), Code::FailedPrecondition, "{status:?}");
     let said = status.metadata().get(OUTCOME);
@@ -277,29 +262,6 @@ fn an_attempt_that_was_delayed_until_its_client_was_forgotten_takes_no_effect() 
     });
 }
 
-/// The limits of the retry table are replicated state. A later change of the configuration has no effect, so replicas
-/// with different configurations stay equal.
-#[test]
-fn the_bounds_of_the_table_are_those_that_the_keyspace_was_founded_with() {
-    run(async |rng| {
-        let mut cluster =
-            Cluster::start_with(rng, |config| config.limits.retry_clients_max = 2).await;
-        for node in &mut cluster.nodes {
-            node.stop().await;
-            node.configure(|config| config.limits.retry_clients_max = 100);
-        }
-        cluster.start_all_and_wait().await;
-        let node = cluster.node(1);
-        let first = Sender::register(node).await;
-        put(node, &first, put_of("k", "1")).await.unwrap();
-        for _ in 0..2 {
-            Sender::register(node).await;
-        }
-        let refused = put(node, &first.again(), put_of("k", "1")).await;
-        assert_unknown(&refused.unwrap_err());
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -336,6 +298,46 @@ mod slow {
             repeated
                 .check("on a leader that came from a snapshot")
                 .await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_retry_table_survives_a_restart_of_all_nodes() {
+        run(async |rng| {
+            let mut repeated = Repeated::new(Cluster::start(rng).await).await;
+            repeated.cluster.kill_all();
+            repeated.cluster.start_all_and_wait().await;
+            repeated.check("after all were killed").await;
+            for node in &mut repeated.cluster.nodes {
+                node.stop().await;
+            }
+            repeated.cluster.start_all_and_wait().await;
+            repeated.check("after all were stopped").await;
+        });
+    }
+
+    /// The limits of the retry table are replicated state. A later change of the configuration has no effect, so replicas
+    /// with different configurations stay equal.
+    #[test]
+    #[ignore = "slow"]
+    fn the_bounds_of_the_table_are_those_that_the_keyspace_was_founded_with() {
+        run(async |rng| {
+            let mut cluster =
+                Cluster::start_with(rng, |config| config.limits.retry_clients_max = 2).await;
+            for node in &mut cluster.nodes {
+                node.stop().await;
+                node.configure(|config| config.limits.retry_clients_max = 100);
+            }
+            cluster.start_all_and_wait().await;
+            let node = cluster.node(1);
+            let first = Sender::register(node).await;
+            put(node, &first, put_of("k", "1")).await.unwrap();
+            for _ in 0..2 {
+                Sender::register(node).await;
+            }
+            let refused = put(node, &first.again(), put_of("k", "1")).await;
+            assert_unknown(&refused.unwrap_err());
         });
     }
 }

@@ -58,26 +58,6 @@ async fn until_led_by(cluster: &Cluster, leader: u64) {
 }
 
 #[test]
-fn an_arbiter_passes_on_the_entries_that_only_it_has_and_then_the_leadership() {
-    run(async |rng| {
-        let (mut cluster, client) = start(rng).await;
-        cluster.node_mut(2).kill9();
-        until_led_by(&cluster, 1).await;
-        assert!(client.transfer_leader(ARBITER).await.is_err());
-        client.put("late", "2").await.unwrap();
-        cluster.node_mut(1).kill9();
-        cluster.node_mut(2).start();
-        until_led_by(&cluster, 2).await;
-        assert_eq!(client.get("late").await.unwrap().kvs[0].value, "2");
-
-        // etcd's clients sync their endpoints to the members that have a URL and are no learners.
-        let members = client.members().await.unwrap().into_iter();
-        let offered = members.filter(|it| !it.is_learner && !it.client_ur_ls.is_empty());
-        assert_eq!(Vec::from_iter(offered.map(|it| it.id)), [1, 2]);
-    });
-}
-
-#[test]
 fn a_reader_that_loses_its_setting_and_its_disk_stays_a_reader() {
     run(async |rng| {
         let (mut cluster, client) = start(rng).await;
@@ -126,6 +106,27 @@ mod slow {
             assert_eq!(client.get("").from_key().await.unwrap().count, 3);
             let refusal = ["keeps its former role", "no other node could lead"];
             cluster.node(READER).until_line(0, &refusal).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_arbiter_passes_on_the_entries_that_only_it_has_and_then_the_leadership() {
+        run(async |rng| {
+            let (mut cluster, client) = start(rng).await;
+            cluster.node_mut(2).kill9();
+            until_led_by(&cluster, 1).await;
+            assert!(client.transfer_leader(ARBITER).await.is_err());
+            client.put("late", "2").await.unwrap();
+            cluster.node_mut(1).kill9();
+            cluster.node_mut(2).start();
+            until_led_by(&cluster, 2).await;
+            assert_eq!(client.get("late").await.unwrap().kvs[0].value, "2");
+
+            // etcd's clients sync their endpoints to the members that have a URL and are no learners.
+            let members = client.members().await.unwrap().into_iter();
+            let offered = members.filter(|it| !it.is_learner && !it.client_ur_ls.is_empty());
+            assert_eq!(Vec::from_iter(offered.map(|it| it.id)), [1, 2]);
         });
     }
 }

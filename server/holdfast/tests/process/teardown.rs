@@ -98,21 +98,26 @@ fn a_paused_second_process_ends_with_its_node() {
     });
 }
 
-#[test]
-fn the_second_process_gets_no_signal_of_its_node_and_may_be_lost() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let [first, second] = [1, 2].map(|id| teardown_of(cluster.node(id)));
-        let directory = fs::read_link(format!("/proc/{first}/cwd")).unwrap();
-        assert_eq!(directory.to_str(), Some("/"));
-        assert_eq!(status(first, "NSpgid:"), Some(first.to_string()));
-        signal(first, libc::SIGTERM);
-        signal(second, libc::SIGKILL);
-        cluster.write(4, 100).await.assert_no_failures();
-        assert!(has_memory(first));
-        for (id, teardown) in [(1, first), (2, second)] {
-            cluster.node_mut(id).stop().await;
-            assert_eq!(status(teardown, "Name:"), None, "the node has reaped it");
-        }
-    });
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_second_process_gets_no_signal_of_its_node_and_may_be_lost() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let [first, second] = [1, 2].map(|id| teardown_of(cluster.node(id)));
+            let directory = fs::read_link(format!("/proc/{first}/cwd")).unwrap();
+            assert_eq!(directory.to_str(), Some("/"));
+            assert_eq!(status(first, "NSpgid:"), Some(first.to_string()));
+            signal(first, libc::SIGTERM);
+            signal(second, libc::SIGKILL);
+            cluster.write(4, 100).await.assert_no_failures();
+            assert!(has_memory(first));
+            for (id, teardown) in [(1, first), (2, second)] {
+                cluster.node_mut(id).stop().await;
+                assert_eq!(status(teardown, "Name:"), None, "the node has reaped it");
+            }
+        });
+    }
 }

@@ -106,79 +106,6 @@ async fn create_orders(root: &Client) -> [u64; 2] {
 }
 
 #[test]
-fn a_permission_holds_for_keys_transactions_leases_locks_and_watches_also_without_a_replica() {
-    run(async |rng| {
-        let (cluster, root) = start(rng, 4, |_| {}).await;
-        let (nodes, orders) = (create_orders(&root).await, root.keyspace("orders").unwrap());
-        for node in nodes {
-            let elsewhere = ann_in_orders(&cluster, node).await;
-            assert_denied(elsewhere.get("a/1").await);
-            assert_denied(elsewhere.lease_grant(60).await);
-        }
-        grant(&orders, "a/").await;
-        let foreign = orders.lease_grant(600).await.unwrap().id;
-        orders.put("b/1", "secret").lease(foreign).await.unwrap();
-        for node in nodes {
-            let ann = ann_in_orders(&cluster, node).await;
-            let mut watch = ann.watch("a/").prefix().await.unwrap();
-            let own = ann.lease_grant(600).await.unwrap().id;
-            ann.put("a/1", "v").lease(own).await.unwrap();
-            assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
-            ann.lease_keep_alive_once(own).await.unwrap();
-
-            assert_denied(ann.get("b/1").await);
-            assert_denied(ann.get("a/").from_key().await);
-            assert_denied(ann.put("b/1", "v").await);
-            assert_denied(ann.delete("a").prefix().await);
-            assert_denied(ann.watch("b/1").await);
-            let nested =
-                Txn::new().or_else([Op::from(Get::new("a/1")), Put::new("b/1", "v").into()]);
-            assert_denied(
-                ann.txn()
-                    .and_then([Op::from(Get::new("a/1")), nested.into()])
-                    .await,
-            );
-            assert_denied(ann.put("a/2", "v").lease(foreign).await);
-            assert_denied(ann.lease_keep_alive_once(foreign).await);
-            assert_denied(ann.lease_time_to_live(foreign).keys().await);
-            assert_denied(ann.lease_revoke(foreign).await);
-            assert_denied(ann.leases().await);
-            assert_denied(ann.snapshot().await);
-
-            let token = root.authenticate("ann", PASSWORD).await.unwrap();
-            let wire = Wire::connect(cluster.node(node)).await;
-            let beside = [(TOKEN, &*token), (KEYSPACE, "orders")];
-            let lock = |name: &'static str| holdfast_proto::v3lockpb::LockRequest {
-                name: name.into(),
-                lease: own,
-            };
-            let path = "/v3lockpb.Lock/Lock";
-            wire.ask(path, &lock("a/lock"), &beside).await.unwrap();
-            let refusal = wire.ask(path, &lock("b/lock"), &beside).await.unwrap_err();
-            assert_eq!(refusal.message(), "etcdserver: permission denied");
-            ann.lease_revoke(own).await.unwrap();
-        }
-        assert_eq!(
-            orders.get("b/1").first().await.unwrap().unwrap().value,
-            "secret"
-        );
-
-        let mut watches = Vec::new();
-        for node in nodes {
-            let ann = ann_in_orders(&cluster, node).await;
-            watches.push(ann.watch("a/").prefix().await.unwrap());
-        }
-        orders
-            .role_revoke_permission("ann", "a/", "a0")
-            .await
-            .unwrap();
-        for mut watch in watches {
-            assert_denied(watch.message().await);
-        }
-    });
-}
-
-#[test]
 fn a_token_works_on_every_node_until_its_password_or_its_user_goes() {
     run(async |rng| {
         let (cluster, root) = start(rng, 3, |_| {}).await;
@@ -218,60 +145,6 @@ fn a_token_works_on_every_node_until_its_password_or_its_user_goes() {
             .user("root", "wrong");
         let refused = wrong.connect_timeout(PATIENCE).connect().await;
         assert_error(refused, "invalid user ID or password");
-    });
-}
-
-#[test]
-fn a_node_without_a_quorum_stops_serving_data_but_still_reports_its_state() {
-    run(async |rng| {
-        let (mut cluster, root) =
-            start(rng, 3, |config| config.auth.staleness_max_ms = 1_000).await;
-        root.put("a/1", "v").await.unwrap();
-        let ann = through(&cluster, 1, "ann").await;
-        let token = ann.authenticate("ann", PASSWORD).await.unwrap();
-        let wire = Wire::connect(cluster.node(1)).await;
-        let read = serializable_get("a/1");
-        cluster.node_mut(2).kill9();
-        cluster.node_mut(3).kill9();
-        let ask = async || wire.ask(RANGE, &read, &[(TOKEN, &token)]).await;
-        until_error("cannot confirm its permissions", ask).await;
-        let operator = cluster
-            .connect(1, |client| client.user("root", PASSWORD).timeout(PATIENCE))
-            .await;
-        assert_eq!(operator.node_list().await.unwrap().members.len(), 3);
-
-        // The node's last checkpoint on disk is older than the enabling of authentication.
-        cluster.node_mut(1).kill9();
-        cluster.node_mut(1).start();
-        until("the node has opened its state", PATIENCE, async || {
-            let refusal = fails(cluster.node(1).kv().range(read.clone())).await;
-            let has_state = refusal.message().contains("cannot confirm")
-                && !refusal.message().contains("does not run");
-            has_state.then_some(()).ok_or(refusal.to_string())
-        })
-        .await;
-    });
-}
-
-#[test]
-fn a_new_node_joins_and_never_answers_without_a_user() {
-    run(async |rng| {
-        let (mut cluster, root) = start(rng, 3, |_| {}).await;
-        root.put("a/1", "v").await.unwrap();
-        let new = cluster.add_node(rng, "zone-c");
-        let node = cluster.node_mut(new);
-        node.start();
-        assert!(!node.exit(PATIENCE).await.success());
-        assert!(node.log().contains("holdfastctl node add"));
-        root.add_node("", &node.peer_url()).await.unwrap();
-        node.start();
-        until("the node asks for a user", PATIENCE, async || {
-            let refusal = fails(cluster.node(new).kv().range(get_request("a/1"))).await;
-            ensure(refusal.code() == Code::InvalidArgument, &refusal)
-        })
-        .await;
-        let ann = through(&cluster, new, "ann").await;
-        assert_eq!(ann.get("a/1").await.unwrap().count, 1);
     });
 }
 
@@ -335,4 +208,138 @@ fn neither_the_gateway_nor_the_peer_port_nor_a_foreign_client_id_is_a_way_around
             );
         }
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_permission_holds_for_keys_transactions_leases_locks_and_watches_also_without_a_replica() {
+        run(async |rng| {
+            let (cluster, root) = start(rng, 4, |_| {}).await;
+            let (nodes, orders) = (create_orders(&root).await, root.keyspace("orders").unwrap());
+            for node in nodes {
+                let elsewhere = ann_in_orders(&cluster, node).await;
+                assert_denied(elsewhere.get("a/1").await);
+                assert_denied(elsewhere.lease_grant(60).await);
+            }
+            grant(&orders, "a/").await;
+            let foreign = orders.lease_grant(600).await.unwrap().id;
+            orders.put("b/1", "secret").lease(foreign).await.unwrap();
+            for node in nodes {
+                let ann = ann_in_orders(&cluster, node).await;
+                let mut watch = ann.watch("a/").prefix().await.unwrap();
+                let own = ann.lease_grant(600).await.unwrap().id;
+                ann.put("a/1", "v").lease(own).await.unwrap();
+                assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
+                ann.lease_keep_alive_once(own).await.unwrap();
+
+                assert_denied(ann.get("b/1").await);
+                assert_denied(ann.get("a/").from_key().await);
+                assert_denied(ann.put("b/1", "v").await);
+                assert_denied(ann.delete("a").prefix().await);
+                assert_denied(ann.watch("b/1").await);
+                let nested =
+                    Txn::new().or_else([Op::from(Get::new("a/1")), Put::new("b/1", "v").into()]);
+                assert_denied(
+                    ann.txn()
+                        .and_then([Op::from(Get::new("a/1")), nested.into()])
+                        .await,
+                );
+                assert_denied(ann.put("a/2", "v").lease(foreign).await);
+                assert_denied(ann.lease_keep_alive_once(foreign).await);
+                assert_denied(ann.lease_time_to_live(foreign).keys().await);
+                assert_denied(ann.lease_revoke(foreign).await);
+                assert_denied(ann.leases().await);
+                assert_denied(ann.snapshot().await);
+
+                let token = root.authenticate("ann", PASSWORD).await.unwrap();
+                let wire = Wire::connect(cluster.node(node)).await;
+                let beside = [(TOKEN, &*token), (KEYSPACE, "orders")];
+                let lock = |name: &'static str| holdfast_proto::v3lockpb::LockRequest {
+                    name: name.into(),
+                    lease: own,
+                };
+                let path = "/v3lockpb.Lock/Lock";
+                wire.ask(path, &lock("a/lock"), &beside).await.unwrap();
+                let refusal = wire.ask(path, &lock("b/lock"), &beside).await.unwrap_err();
+                assert_eq!(refusal.message(), "etcdserver: permission denied");
+                ann.lease_revoke(own).await.unwrap();
+            }
+            assert_eq!(
+                orders.get("b/1").first().await.unwrap().unwrap().value,
+                "secret"
+            );
+
+            let mut watches = Vec::new();
+            for node in nodes {
+                let ann = ann_in_orders(&cluster, node).await;
+                watches.push(ann.watch("a/").prefix().await.unwrap());
+            }
+            orders
+                .role_revoke_permission("ann", "a/", "a0")
+                .await
+                .unwrap();
+            for mut watch in watches {
+                assert_denied(watch.message().await);
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_without_a_quorum_stops_serving_data_but_still_reports_its_state() {
+        run(async |rng| {
+            let (mut cluster, root) =
+                start(rng, 3, |config| config.auth.staleness_max_ms = 1_000).await;
+            root.put("a/1", "v").await.unwrap();
+            let ann = through(&cluster, 1, "ann").await;
+            let token = ann.authenticate("ann", PASSWORD).await.unwrap();
+            let wire = Wire::connect(cluster.node(1)).await;
+            let read = serializable_get("a/1");
+            cluster.node_mut(2).kill9();
+            cluster.node_mut(3).kill9();
+            let ask = async || wire.ask(RANGE, &read, &[(TOKEN, &token)]).await;
+            until_error("cannot confirm its permissions", ask).await;
+            let operator = cluster
+                .connect(1, |client| client.user("root", PASSWORD).timeout(PATIENCE))
+                .await;
+            assert_eq!(operator.node_list().await.unwrap().members.len(), 3);
+
+            // The node's last checkpoint on disk is older than the enabling of authentication.
+            cluster.node_mut(1).kill9();
+            cluster.node_mut(1).start();
+            until("the node has opened its state", PATIENCE, async || {
+                let refusal = fails(cluster.node(1).kv().range(read.clone())).await;
+                let has_state = refusal.message().contains("cannot confirm")
+                    && !refusal.message().contains("does not run");
+                has_state.then_some(()).ok_or(refusal.to_string())
+            })
+            .await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_new_node_joins_and_never_answers_without_a_user() {
+        run(async |rng| {
+            let (mut cluster, root) = start(rng, 3, |_| {}).await;
+            root.put("a/1", "v").await.unwrap();
+            let new = cluster.add_node(rng, "zone-c");
+            let node = cluster.node_mut(new);
+            node.start();
+            assert!(!node.exit(PATIENCE).await.success());
+            assert!(node.log().contains("holdfastctl node add"));
+            root.add_node("", &node.peer_url()).await.unwrap();
+            node.start();
+            until("the node asks for a user", PATIENCE, async || {
+                let refusal = fails(cluster.node(new).kv().range(get_request("a/1"))).await;
+                ensure(refusal.code() == Code::InvalidArgument, &refusal)
+            })
+            .await;
+            let ann = through(&cluster, new, "ann").await;
+            assert_eq!(ann.get("a/1").await.unwrap().count, 1);
+        });
+    }
 }

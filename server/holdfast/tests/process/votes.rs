@@ -105,94 +105,100 @@ fn a_cluster_that_grows_as_with_kubeadm_survives_its_founder_at_once() {
     });
 }
 
-#[test]
-fn a_promotion_or_removal_that_has_not_moved_the_votes_fails_and_can_be_repeated() {
-    run(async |rng| {
-        let mut cluster = single_node(rng, |_| {});
-        cluster.start_and_wait(1).await;
-        let client = cluster.client(1).await;
-        let mut etcd = ClusterClient::new(cluster.node(1).channel());
-        let id = cluster.add_node(rng, "zone-b");
-        cluster.node_mut(id).start();
-        until_ready(cluster.node(id)).await;
-        let (first, second) = (cluster.node(1), cluster.node(id));
-        assert_eq!(listed(first).await, [(1, false), (id, true)]);
+mod slow {
+    use super::*;
 
-        // While the autopilot is paused, no replica moves, as if the keyspaces were large.
-        client.pause_autopilot(PATIENCE).await.unwrap();
-        let promote = || brief(MemberPromoteRequest { id });
-        let early = fails(etcd.member_promote(promote())).await;
-        assert!(early.message().ends_with("in sync with leader"), "{early}");
-        assert_eq!(listed(first).await, [(1, false), (id, true)]);
-        assert!(probe(second, "/readyz").await.is_err());
-        client.resume_autopilot().await.unwrap();
-        until("it is no learner", PATIENCE, async || {
-            let listed = listed(first).await;
-            ensure(listed == [(1, false), (id, false)], &listed)
-        })
-        .await;
-        succeeds(etcd.member_promote(promote())).await;
+    #[test]
+    #[ignore = "slow"]
+    fn a_promotion_or_removal_that_has_not_moved_the_votes_fails_and_can_be_repeated() {
+        run(async |rng| {
+            let mut cluster = single_node(rng, |_| {});
+            cluster.start_and_wait(1).await;
+            let client = cluster.client(1).await;
+            let mut etcd = ClusterClient::new(cluster.node(1).channel());
+            let id = cluster.add_node(rng, "zone-b");
+            cluster.node_mut(id).start();
+            until_ready(cluster.node(id)).await;
+            let (first, second) = (cluster.node(1), cluster.node(id));
+            assert_eq!(listed(first).await, [(1, false), (id, true)]);
 
-        client.pause_autopilot(PATIENCE).await.unwrap();
-        let early = fails(etcd.member_remove(brief(MemberRemoveRequest { id }))).await;
-        assert_eq!(early.code(), Code::Unavailable, "{early}");
-        assert_eq!(listed(first).await.len(), 2);
-        client.resume_autopilot().await.unwrap();
-        if let Err(late) = etcd.member_remove(MemberRemoveRequest { id }).await {
-            assert_eq!(late.code(), Code::NotFound, "{late}");
-        }
-        assert_eq!(listed(first).await, [(1, false)]);
-    });
-}
+            // While the autopilot is paused, no replica moves, as if the keyspaces were large.
+            client.pause_autopilot(PATIENCE).await.unwrap();
+            let promote = || brief(MemberPromoteRequest { id });
+            let early = fails(etcd.member_promote(promote())).await;
+            assert!(early.message().ends_with("in sync with leader"), "{early}");
+            assert_eq!(listed(first).await, [(1, false), (id, true)]);
+            assert!(probe(second, "/readyz").await.is_err());
+            client.resume_autopilot().await.unwrap();
+            until("it is no learner", PATIENCE, async || {
+                let listed = listed(first).await;
+                ensure(listed == [(1, false), (id, false)], &listed)
+            })
+            .await;
+            succeeds(etcd.member_promote(promote())).await;
 
-#[test]
-fn a_node_is_ready_only_as_a_voter_that_its_peers_reach() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let client = cluster.client(1).await;
-        for node in &cluster.nodes {
-            until_ready(node).await;
-        }
-        // Not all of these keyspaces can move at once.
-        for name in ["a", "b", "c", "d"] {
-            let settings = KeyspaceSettings::default();
-            client.create_keyspace(name, settings).await.unwrap();
-            for node in &cluster.nodes {
-                assert_eq!(probe(node, "/readyz").await, Ok(()));
+            client.pause_autopilot(PATIENCE).await.unwrap();
+            let early = fails(etcd.member_remove(brief(MemberRemoveRequest { id }))).await;
+            assert_eq!(early.code(), Code::Unavailable, "{early}");
+            assert_eq!(listed(first).await.len(), 2);
+            client.resume_autopilot().await.unwrap();
+            if let Err(late) = etcd.member_remove(MemberRemoveRequest { id }).await {
+                assert_eq!(late.code(), Code::NotFound, "{late}");
             }
-        }
-
-        cluster.node_mut(3).kill9();
-        cluster.node(3).wipe();
-        cluster.node_mut(3).start();
-        until_ready(cluster.node(3)).await;
-        assert_eq!(votes(cluster.node(1), 4).await, 6);
-
-        // The leader cannot send entries to the new address, so the node must have them all before it moves.
-        until("its former id is removed", PATIENCE, async || {
-            let list = client.node_list().await.map_err(|it| it.to_string())?;
-            let is_over = list.is_settled && list.members.len() == 3;
-            is_over.then_some(()).ok_or(format!("{list:?}"))
-        })
-        .await;
-        until_ready(cluster.node(3)).await;
-
-        let (advertised, elsewhere) = (cluster.node(3).peer_url(), free_address());
-        cluster.node_mut(3).stop().await;
-        cluster.node_mut(3).configure(|config| {
-            config.node.peer_addr = elsewhere;
-            config.node.advertise_peer_url.clone_from(&advertised);
+            assert_eq!(listed(first).await, [(1, false)]);
         });
-        cluster.node_mut(3).start();
-        let others = "/readyz?exclude=caught_up_voter";
-        until("it reads", PATIENCE, async || {
-            probe(cluster.node(3), others).await
-        })
-        .await;
-        let why = probe(cluster.node(3), "/readyz").await.unwrap_err();
-        assert!(why.contains("has not reached this node"), "{why}");
-        for id in [1, 2] {
-            assert_eq!(probe(cluster.node(id), "/readyz").await, Ok(()));
-        }
-    });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_is_ready_only_as_a_voter_that_its_peers_reach() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let client = cluster.client(1).await;
+            for node in &cluster.nodes {
+                until_ready(node).await;
+            }
+            // Not all of these keyspaces can move at once.
+            for name in ["a", "b", "c", "d"] {
+                let settings = KeyspaceSettings::default();
+                client.create_keyspace(name, settings).await.unwrap();
+                for node in &cluster.nodes {
+                    assert_eq!(probe(node, "/readyz").await, Ok(()));
+                }
+            }
+
+            cluster.node_mut(3).kill9();
+            cluster.node(3).wipe();
+            cluster.node_mut(3).start();
+            until_ready(cluster.node(3)).await;
+            assert_eq!(votes(cluster.node(1), 4).await, 6);
+
+            // The leader cannot send entries to the new address, so the node must have them all before it moves.
+            until("its former id is removed", PATIENCE, async || {
+                let list = client.node_list().await.map_err(|it| it.to_string())?;
+                let is_over = list.is_settled && list.members.len() == 3;
+                is_over.then_some(()).ok_or(format!("{list:?}"))
+            })
+            .await;
+            until_ready(cluster.node(3)).await;
+
+            let (advertised, elsewhere) = (cluster.node(3).peer_url(), free_address());
+            cluster.node_mut(3).stop().await;
+            cluster.node_mut(3).configure(|config| {
+                config.node.peer_addr = elsewhere;
+                config.node.advertise_peer_url.clone_from(&advertised);
+            });
+            cluster.node_mut(3).start();
+            let others = "/readyz?exclude=caught_up_voter";
+            until("it reads", PATIENCE, async || {
+                probe(cluster.node(3), others).await
+            })
+            .await;
+            let why = probe(cluster.node(3), "/readyz").await.unwrap_err();
+            assert!(why.contains("has not reached this node"), "{why}");
+            for id in [1, 2] {
+                assert_eq!(probe(cluster.node(id), "/readyz").await, Ok(()));
+            }
+        });
+    }
 }

@@ -102,45 +102,6 @@ async fn until_it_serves_what_was_written(cluster: &Cluster, id: u64, history: &
     .await;
 }
 
-#[test]
-fn a_group_that_waits_for_its_state_keeps_no_other_from_serving() {
-    run(async |rng| {
-        let (mut cluster, mut history) = without_the_state_of_system(rng).await;
-        cluster.start_all();
-        default_alone(&cluster).await;
-        for id in 1..=3 {
-            let waits = ["the state is behind the log; fetching it from a peer group=1"];
-            cluster.until_logged(id, 0, &waits).await;
-        }
-        // Each node in turn is down, so the other two must form a quorum.
-        for id in 1..=3 {
-            cluster.node_mut(id).kill9();
-            history.extend(cluster.write(8, 100).await);
-            cluster.node_mut(id).start();
-            default_alone(&cluster).await;
-        }
-        cluster.write_more(&mut history, 8, 100).await;
-        for id in 1..=3 {
-            until_it_serves_what_was_written(&cluster, id, &history).await;
-        }
-        default_alone(&cluster).await;
-
-        // Once one node has the state again, the others fetch it.
-        cluster.node_mut(2).kill9();
-        let data_dir = cluster.node(2).data_dir();
-        fs::remove_dir_all(state(data_dir)).unwrap();
-        fs::rename(aside(data_dir), state(data_dir)).unwrap();
-        cluster.start_and_wait(2).await;
-        for id in [1, 3] {
-            cluster
-                .until_logged(id, 0, &["state restored from a peer"])
-                .await;
-        }
-        cluster.write_more(&mut history, 8, 100).await;
-        cluster.verify(&history).await;
-    });
-}
-
 /// Returns the total size of a node's log segments in bytes.
 fn log_bytes(data_dir: &Path) -> u64 {
     let segments = crate::old_copies::segments(data_dir);
@@ -247,6 +208,46 @@ mod slow {
             for id in 1..=3 {
                 until_acks_are_saved(&cluster, id).await;
             }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_group_that_waits_for_its_state_keeps_no_other_from_serving() {
+        run(async |rng| {
+            let (mut cluster, mut history) = without_the_state_of_system(rng).await;
+            cluster.start_all();
+            default_alone(&cluster).await;
+            for id in 1..=3 {
+                let waits = ["the state is behind the log; fetching it from a peer group=1"];
+                cluster.until_logged(id, 0, &waits).await;
+            }
+            // Each node in turn is down, so the other two must form a quorum.
+            for id in 1..=3 {
+                cluster.node_mut(id).kill9();
+                history.extend(cluster.write(8, 100).await);
+                cluster.node_mut(id).start();
+                default_alone(&cluster).await;
+            }
+            cluster.write_more(&mut history, 8, 100).await;
+            for id in 1..=3 {
+                until_it_serves_what_was_written(&cluster, id, &history).await;
+            }
+            default_alone(&cluster).await;
+
+            // Once one node has the state again, the others fetch it.
+            cluster.node_mut(2).kill9();
+            let data_dir = cluster.node(2).data_dir();
+            fs::remove_dir_all(state(data_dir)).unwrap();
+            fs::rename(aside(data_dir), state(data_dir)).unwrap();
+            cluster.start_and_wait(2).await;
+            for id in [1, 3] {
+                cluster
+                    .until_logged(id, 0, &["state restored from a peer"])
+                    .await;
+            }
+            cluster.write_more(&mut history, 8, 100).await;
+            cluster.verify(&history).await;
         });
     }
 }

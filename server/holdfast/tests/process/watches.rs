@@ -133,60 +133,6 @@ fn live_and_past_watches_get_the_same_events() {
 }
 
 #[test]
-fn a_bad_watch_is_refused_and_the_stream_goes_on() {
-    run(async |rng| {
-        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
-        let mut stream = Stream::open(cluster.node(1), &[]).await;
-        let seven = WatchCreateRequest {
-            watch_id: 7,
-            progress_notify: true,
-            ..prefix("a", 0)
-        };
-        assert_eq!(stream.create(seven.clone()).await.watch_id, 7);
-        let empty = WatchCreateRequest {
-            range_end: "a".into(),
-            ..prefix("a", 0)
-        };
-        for (request, reason) in [
-            (seven, "duplicate watch ID"),
-            (empty, "watcher range is empty"),
-            (prefix("a", -1), "has been compacted"),
-        ] {
-            let refused = stream.create(request).await;
-            assert!(refused.canceled && refused.watch_id == -1, "{refused:?}");
-            assert!(refused.cancel_reason.contains(reason), "{refused:?}");
-        }
-        // A progress notification carries the latest revision, even if that revision changed no watched key.
-        let last = put(&cluster.client(1).await, "b", "").await;
-        loop {
-            let progress = stream.next().await;
-            assert!(progress.watch_id == 7 && progress.events.is_empty());
-            if progress.header.unwrap().revision == last {
-                break;
-            }
-        }
-
-        // A watch with a long key counts as several watches toward the limit.
-        let mut stream = Stream::open(cluster.node(1), &[]).await;
-        let units = 2000;
-        let long = WatchCreateRequest {
-            key: vec![b'k'; (units - 1) * limits::WATCH_KEY_BYTES_PER_UNIT].into(),
-            ..Default::default()
-        };
-        for _ in 0..limits::WATCHES_PER_STREAM_MAX / units {
-            assert!(!stream.create(long.clone()).await.canceled);
-        }
-        let refused = stream.create(prefix("a", 0)).await;
-        assert!(refused.cancel_reason.contains("too many watches"));
-        let mut other = Stream::open(cluster.node(1), &[]).await;
-        assert!(!other.create(prefix("a", 0)).await.canceled);
-        stream.cancel(0);
-        assert!(stream.next().await.canceled);
-        assert!(!stream.create(long).await.canceled);
-    });
-}
-
-#[test]
 fn progress_notifications_come_at_the_configured_interval() {
     run(async |rng| {
         let often = |config: &mut Config| config.limits.watch_progress_notify_interval_ms = 1;
@@ -203,34 +149,6 @@ fn progress_notifications_come_at_the_configured_interval() {
         }
         // The interval is raised to 100 ms. With the default, this would take 25 s.
         assert!((300..20_000).contains(&begun.elapsed().as_millis()));
-    });
-}
-
-#[test]
-fn a_node_without_a_replica_relays_a_watch_through_the_loss_of_each_replica() {
-    run(async |rng| {
-        let (mut cluster, replicas, others) = crate::elsewhere::start(rng).await;
-        let client = cluster.client(others[0]).await.keyspace("orders").unwrap();
-        let first = put(&client, "k", "before").await;
-        let mut stream = Stream::open(cluster.node(others[0]), ORDERS).await;
-        let created = stream.create(prefix("k", 0)).await.header.unwrap();
-        assert!(created.revision == first && created.raft_term > 0);
-        let (mut events, mut last) = (Vec::new(), 0);
-        for id in replicas {
-            put_many(&client, "k", 50, 10).await;
-            cluster.node_mut(id).kill9();
-            last = put_many(&client, "k", 50, 10).await;
-            events.extend(stream.events_until(last).await);
-            cluster.node_mut(id).start();
-        }
-        assert_one_event_per_revision(&events, first + 1, last);
-
-        client
-            .drop_keyspace("orders", "orders", true)
-            .await
-            .unwrap();
-        let ended = stream.try_next().await.unwrap_err();
-        assert_eq!(ended.code(), Code::NotFound, "{ended}");
     });
 }
 
@@ -390,6 +308,90 @@ mod slow {
             cluster.node_mut(watched).stop().await;
             let ended = stream.try_next().await.unwrap_err();
             assert_eq!(ended.code(), Code::Unavailable, "{ended}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_bad_watch_is_refused_and_the_stream_goes_on() {
+        run(async |rng| {
+            let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+            let mut stream = Stream::open(cluster.node(1), &[]).await;
+            let seven = WatchCreateRequest {
+                watch_id: 7,
+                progress_notify: true,
+                ..prefix("a", 0)
+            };
+            assert_eq!(stream.create(seven.clone()).await.watch_id, 7);
+            let empty = WatchCreateRequest {
+                range_end: "a".into(),
+                ..prefix("a", 0)
+            };
+            for (request, reason) in [
+                (seven, "duplicate watch ID"),
+                (empty, "watcher range is empty"),
+                (prefix("a", -1), "has been compacted"),
+            ] {
+                let refused = stream.create(request).await;
+                assert!(refused.canceled && refused.watch_id == -1, "{refused:?}");
+                assert!(refused.cancel_reason.contains(reason), "{refused:?}");
+            }
+            // A progress notification carries the latest revision, even if that revision changed no watched key.
+            let last = put(&cluster.client(1).await, "b", "").await;
+            loop {
+                let progress = stream.next().await;
+                assert!(progress.watch_id == 7 && progress.events.is_empty());
+                if progress.header.unwrap().revision == last {
+                    break;
+                }
+            }
+
+            // A watch with a long key counts as several watches toward the limit.
+            let mut stream = Stream::open(cluster.node(1), &[]).await;
+            let units = 2000;
+            let long = WatchCreateRequest {
+                key: vec![b'k'; (units - 1) * limits::WATCH_KEY_BYTES_PER_UNIT].into(),
+                ..Default::default()
+            };
+            for _ in 0..limits::WATCHES_PER_STREAM_MAX / units {
+                assert!(!stream.create(long.clone()).await.canceled);
+            }
+            let refused = stream.create(prefix("a", 0)).await;
+            assert!(refused.cancel_reason.contains("too many watches"));
+            let mut other = Stream::open(cluster.node(1), &[]).await;
+            assert!(!other.create(prefix("a", 0)).await.canceled);
+            stream.cancel(0);
+            assert!(stream.next().await.canceled);
+            assert!(!stream.create(long).await.canceled);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_without_a_replica_relays_a_watch_through_the_loss_of_each_replica() {
+        run(async |rng| {
+            let (mut cluster, replicas, others) = crate::elsewhere::start(rng).await;
+            let client = cluster.client(others[0]).await.keyspace("orders").unwrap();
+            let first = put(&client, "k", "before").await;
+            let mut stream = Stream::open(cluster.node(others[0]), ORDERS).await;
+            let created = stream.create(prefix("k", 0)).await.header.unwrap();
+            assert!(created.revision == first && created.raft_term > 0);
+            let (mut events, mut last) = (Vec::new(), 0);
+            for id in replicas {
+                put_many(&client, "k", 50, 10).await;
+                cluster.node_mut(id).kill9();
+                last = put_many(&client, "k", 50, 10).await;
+                events.extend(stream.events_until(last).await);
+                cluster.node_mut(id).start();
+            }
+            assert_one_event_per_revision(&events, first + 1, last);
+
+            client
+                .drop_keyspace("orders", "orders", true)
+                .await
+                .unwrap();
+            let ended = stream.try_next().await.unwrap_err();
+            assert_eq!(ended.code(), Code::NotFound, "{ended}");
         });
     }
 }

@@ -120,44 +120,6 @@ fn each_wildcard_address_takes_the_ip_families_of_the_machine() {
 }
 
 #[test]
-fn the_quota_raises_nospace_until_a_restart_raises_it_and_monitors_find_their_metrics() {
-    run(async |_| {
-        let workdir = Workdir::new();
-        let (dir, all) = (workdir.path(), ["a", "b"].map(Machine::new));
-        let flags = |bytes: u32| format!("{} --quota-backend-bytes {bytes}", initial_cluster(&all));
-        let [first, second] = all.each_ref().map(|it| it.start(dir, &flags(100_000)));
-        let client = all[0].client().await;
-        until_quota(&all[0], 1e5).await;
-        let put = async || client.put("key", vec![0_u8; 30_000]).await;
-        until_error("database space exceeded", put).await;
-        until("the alarm is raised", PATIENCE, async || {
-            let errors = status(&all[0], None).await.unwrap().errors;
-            holds_in(errors.concat().contains("NOSPACE"), errors)
-        })
-        .await;
-        until("no metric is missing", PATIENCE, async || {
-            let text = ask(connect(&all[0]), "GET /metrics");
-            let names = Vec::from_iter(text.lines().filter_map(|it| it.split([' ', '{']).next()));
-            let missing = MONITORED.split(' ').find(|it| !names.contains(it));
-            holds_in(missing.is_none(), missing)
-        })
-        .await;
-
-        drop((first, second));
-        fs::remove_file(dir.join("a.log")).unwrap();
-        let _first = all[0].start(dir, &flags(9_000_000));
-        until_logged(dir, &all[0], "this node serves clients").await;
-        status(&all[0], None).await.unwrap();
-        let log = fs::read_to_string(dir.join("a.log")).unwrap();
-        assert!(!log.contains(READY), "ready without a quorum: {log}");
-        let _second = all[1].start(dir, &flags(100_000));
-        until_logged(dir, &all[0], READY).await;
-        until_quota(&all[1], 9e6).await;
-        until_ok("there is space again", put).await;
-    });
-}
-
-#[test]
 fn every_user_gets_the_status_and_anyone_learns_that_authentication_is_on() {
     run(async |_| {
         let (workdir, machine) = (Workdir::new(), Machine::new("a"));
@@ -171,4 +133,49 @@ fn every_user_gets_the_status_and_anyone_learns_that_authentication_is_on() {
         let answer = anonymous.auth_status(AuthStatusRequest {}).await;
         assert!(answer.unwrap().into_inner().enabled);
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_quota_raises_nospace_until_a_restart_raises_it_and_monitors_find_their_metrics() {
+        run(async |_| {
+            let workdir = Workdir::new();
+            let (dir, all) = (workdir.path(), ["a", "b"].map(Machine::new));
+            let flags =
+                |bytes: u32| format!("{} --quota-backend-bytes {bytes}", initial_cluster(&all));
+            let [first, second] = all.each_ref().map(|it| it.start(dir, &flags(100_000)));
+            let client = all[0].client().await;
+            until_quota(&all[0], 1e5).await;
+            let put = async || client.put("key", vec![0_u8; 30_000]).await;
+            until_error("database space exceeded", put).await;
+            until("the alarm is raised", PATIENCE, async || {
+                let errors = status(&all[0], None).await.unwrap().errors;
+                holds_in(errors.concat().contains("NOSPACE"), errors)
+            })
+            .await;
+            until("no metric is missing", PATIENCE, async || {
+                let text = ask(connect(&all[0]), "GET /metrics");
+                let names =
+                    Vec::from_iter(text.lines().filter_map(|it| it.split([' ', '{']).next()));
+                let missing = MONITORED.split(' ').find(|it| !names.contains(it));
+                holds_in(missing.is_none(), missing)
+            })
+            .await;
+
+            drop((first, second));
+            fs::remove_file(dir.join("a.log")).unwrap();
+            let _first = all[0].start(dir, &flags(9_000_000));
+            until_logged(dir, &all[0], "this node serves clients").await;
+            status(&all[0], None).await.unwrap();
+            let log = fs::read_to_string(dir.join("a.log")).unwrap();
+            assert!(!log.contains(READY), "ready without a quorum: {log}");
+            let _second = all[1].start(dir, &flags(100_000));
+            until_logged(dir, &all[0], READY).await;
+            until_quota(&all[1], 9e6).await;
+            until_ok("there is space again", put).await;
+        });
+    }
 }

@@ -55,47 +55,6 @@ fn passes(machine: &Machine, path: &str) -> bool {
 }
 
 #[test]
-fn a_fourth_member_is_healthy_only_as_a_voter_and_can_then_lead() {
-    run(async |_| {
-        let workdir = Workdir::new();
-        let (dir, all) = (workdir.path(), ["a", "b", "c", "d"].map(Machine::new));
-        let _founders = found(&all[..3], dir).await;
-        let (client, new) = (all[0].client().await, &all[3]);
-        let systemd = UnixDatagram::bind(dir.join("notify")).unwrap();
-        systemd.set_nonblocking(true).unwrap();
-        let heard = || systemd.recv(&mut [0; 64]).map_err(|it| it.to_string());
-        let alarms = async || maintenance(new).alarm(AlarmRequest::default()).await;
-
-        // While the autopilot is paused, no replica moves, as if the keyspace were large.
-        client.pause_autopilot(PATIENCE).await.unwrap();
-        let mut program = as_etcd();
-        program.env("NOTIFY_SOCKET", dir.join("notify"));
-        let _fourth = new.run(program, dir, &add(&all[0], new, false).await);
-        until_logged(new, dir, "takes clients once").await;
-        assert!(!passes(new, "/health") && !passes(new, "/readyz"));
-        assert!(passes(new, "/livez") && passes(new, "/health?serializable=true"));
-        assert!(alarms().await.is_err() && heard().is_err());
-
-        client.resume_autopilot().await.unwrap();
-        until("systemd hears", PATIENCE, async || heard()).await;
-        alarms().await.unwrap();
-        assert!(passes(new, "/health"));
-        until_ok("the fourth member leads", async || {
-            let status = maintenance(new)
-                .status(StatusRequest {})
-                .await?
-                .into_inner();
-            assert!(!status.is_learner);
-            let leader = &all[status.leader.saturating_sub(1) as usize];
-            maintenance(leader)
-                .move_leader(MoveLeaderRequest { target_id: 4 })
-                .await
-        })
-        .await;
-    });
-}
-
-#[test]
 fn stale_and_missing_flags_change_no_record_of_a_member() {
     run(async |_| {
         let workdir = Workdir::new();
@@ -197,6 +156,48 @@ mod slow {
             drop((founder, process));
             assert_eq!(learner.start(dir, FORCE).exit_code(), 1);
             until_logged(learner, dir, "has no replica of keyspace").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_fourth_member_is_healthy_only_as_a_voter_and_can_then_lead() {
+        run(async |_| {
+            let workdir = Workdir::new();
+            let (dir, all) = (workdir.path(), ["a", "b", "c", "d"].map(Machine::new));
+            let _founders = found(&all[..3], dir).await;
+            let (client, new) = (all[0].client().await, &all[3]);
+            let systemd = UnixDatagram::bind(dir.join("notify")).unwrap();
+            systemd.set_nonblocking(true).unwrap();
+            let heard = || systemd.recv(&mut [0; 64]).map_err(|it| it.to_string());
+            let alarms = async || maintenance(new).alarm(AlarmRequest::default()).await;
+
+            // While the autopilot is paused, no replica moves, as if the keyspace were large.
+            client.pause_autopilot(PATIENCE).await.unwrap();
+            let mut program = as_etcd();
+            program.env("NOTIFY_SOCKET", dir.join("notify"));
+            let _fourth = new.run(program, dir, &add(&all[0], new, false).await);
+            until_logged(new, dir, "takes clients once").await;
+            assert!(!passes(new, "/health") && !passes(new, "/readyz"));
+            assert!(passes(new, "/livez") && passes(new, "/health?serializable=true"));
+            assert!(alarms().await.is_err() && heard().is_err());
+
+            client.resume_autopilot().await.unwrap();
+            until("systemd hears", PATIENCE, async || heard()).await;
+            alarms().await.unwrap();
+            assert!(passes(new, "/health"));
+            until_ok("the fourth member leads", async || {
+                let status = maintenance(new)
+                    .status(StatusRequest {})
+                    .await?
+                    .into_inner();
+                assert!(!status.is_learner);
+                let leader = &all[status.leader.saturating_sub(1) as usize];
+                maintenance(leader)
+                    .move_leader(MoveLeaderRequest { target_id: 4 })
+                    .await
+            })
+            .await;
         });
     }
 }

@@ -101,42 +101,6 @@ pub async fn metric(node: &Node, name: &str) -> Result<f64, String> {
 }
 
 #[test]
-fn a_broken_archive_stops_no_write_and_is_reported_until_it_recovers() {
-    run(async |rng| {
-        let archive = Workdir::new();
-        let to = archive.path().to_str().unwrap();
-        let cluster = Cluster::start_of(rng, 1, |it| it.backup.to = to.to_owned()).await;
-        let client = cluster.client(1).await;
-        until_archived(&cluster, put(&client, "a", "1").await).await;
-        let (folder, moved) = (archive.path().join("default"), cluster.dir().join("moved"));
-        fs::rename(&folder, &moved).unwrap();
-        fs::write(&folder, "a file is in the way").unwrap();
-        let lost = put(&client, "a", "2").await;
-        cluster.until_logged(1, 0, &["the backup has failed"]).await;
-        cluster.node(1).until_event("backup", "has failed").await;
-        put(&client, "a", "3").await;
-        let last = put(&client, "a", "4").await;
-        client.compact(last).await.unwrap();
-        let node = cluster.node(1);
-        let failures = metric(node, "holdfast_backup_failures_total").await;
-        assert!(failures.unwrap() > 0.0);
-        assert!(metric(node, "holdfast_backup_lag_seconds").await.unwrap() > 0.0);
-
-        fs::remove_file(&folder).unwrap();
-        fs::rename(&moved, &folder).unwrap();
-        let periods = until_archived(&cluster, last).await;
-        assert_eq!(periods.len(), 2, "the compaction has left a gap");
-        let line = format!("restore --at {lost} --as x");
-        refused(&cluster, &line, 1, "no backup").await;
-        until("the lag is gone", PATIENCE, async || {
-            let lag = metric(node, "holdfast_backup_lag_seconds").await?;
-            (lag == 0.0).then_some(()).ok_or(lag.to_string())
-        })
-        .await;
-    });
-}
-
-#[test]
 fn scheduled_backup_keeps_the_newest_bases() {
     run(async |rng| {
         let archive = Workdir::new();
@@ -183,6 +147,43 @@ mod slow {
         run(async |rng| {
             let archive = Workdir::new();
             check_continuous_backup(rng, archive.path().to_str().unwrap(), 1).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_broken_archive_stops_no_write_and_is_reported_until_it_recovers() {
+        run(async |rng| {
+            let archive = Workdir::new();
+            let to = archive.path().to_str().unwrap();
+            let cluster = Cluster::start_of(rng, 1, |it| it.backup.to = to.to_owned()).await;
+            let client = cluster.client(1).await;
+            until_archived(&cluster, put(&client, "a", "1").await).await;
+            let (folder, moved) = (archive.path().join("default"), cluster.dir().join("moved"));
+            fs::rename(&folder, &moved).unwrap();
+            fs::write(&folder, "a file is in the way").unwrap();
+            let lost = put(&client, "a", "2").await;
+            cluster.until_logged(1, 0, &["the backup has failed"]).await;
+            cluster.node(1).until_event("backup", "has failed").await;
+            put(&client, "a", "3").await;
+            let last = put(&client, "a", "4").await;
+            client.compact(last).await.unwrap();
+            let node = cluster.node(1);
+            let failures = metric(node, "holdfast_backup_failures_total").await;
+            assert!(failures.unwrap() > 0.0);
+            assert!(metric(node, "holdfast_backup_lag_seconds").await.unwrap() > 0.0);
+
+            fs::remove_file(&folder).unwrap();
+            fs::rename(&moved, &folder).unwrap();
+            let periods = until_archived(&cluster, last).await;
+            assert_eq!(periods.len(), 2, "the compaction has left a gap");
+            let line = format!("restore --at {lost} --as x");
+            refused(&cluster, &line, 1, "no backup").await;
+            until("the lag is gone", PATIENCE, async || {
+                let lag = metric(node, "holdfast_backup_lag_seconds").await?;
+                (lag == 0.0).then_some(()).ok_or(lag.to_string())
+            })
+            .await;
         });
     }
 }

@@ -59,30 +59,6 @@ fn an_encrypted_backup_is_restored_only_with_its_key() {
 }
 
 #[test]
-fn new_keys_get_a_new_base_although_nothing_is_written() {
-    run(async |rng| {
-        let archive = Workdir::new();
-        let to = archive.path().display().to_string();
-        let mut cluster = Cluster::start_of(rng, 1, |it| it.backup.to = to.clone()).await;
-        until_archived(&cluster, put(&cluster.client(1).await, "a", SECRET).await).await;
-        for _ in 0..2 {
-            let (private, public) = generate_key();
-            fs::write(cluster.dir().join("key"), private).unwrap();
-            let node = cluster.node_mut(1);
-            node.term().await;
-            node.configure(|it| it.backup.encrypt_to = vec![public.clone()]);
-            node.start();
-            until("only the new key reads the base", PATIENCE, async || {
-                try_ctl(&cluster, "backup verify --identity key").await?;
-                let without = try_ctl(&cluster, "backup verify").await;
-                without.err().map(drop).ok_or("it is plain text".to_owned())
-            })
-            .await;
-        }
-    });
-}
-
-#[test]
 fn a_new_cluster_without_the_key_writes_no_plain_text_into_the_archive() {
     run(async |rng| {
         let (archive, (private, public)) = (Workdir::new(), generate_key());
@@ -109,4 +85,33 @@ fn a_new_cluster_without_the_key_writes_no_plain_text_into_the_archive() {
         let of_users = metric(node, r#"holdfast_backup_is_healthy{keyspace="system"}"#);
         assert_eq!(of_users.await, Ok(0.0));
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn new_keys_get_a_new_base_although_nothing_is_written() {
+        run(async |rng| {
+            let archive = Workdir::new();
+            let to = archive.path().display().to_string();
+            let mut cluster = Cluster::start_of(rng, 1, |it| it.backup.to = to.clone()).await;
+            until_archived(&cluster, put(&cluster.client(1).await, "a", SECRET).await).await;
+            for _ in 0..2 {
+                let (private, public) = generate_key();
+                fs::write(cluster.dir().join("key"), private).unwrap();
+                let node = cluster.node_mut(1);
+                node.term().await;
+                node.configure(|it| it.backup.encrypt_to = vec![public.clone()]);
+                node.start();
+                until("only the new key reads the base", PATIENCE, async || {
+                    try_ctl(&cluster, "backup verify --identity key").await?;
+                    let without = try_ctl(&cluster, "backup verify").await;
+                    without.err().map(drop).ok_or("it is plain text".to_owned())
+                })
+                .await;
+            }
+        });
+    }
 }

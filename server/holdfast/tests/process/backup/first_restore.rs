@@ -29,76 +29,6 @@ async fn plain_read(node: &Node) -> Code {
 }
 
 #[test]
-fn no_client_is_served_before_the_data_and_the_users_are_in() {
-    run(async |rng| {
-        let folder = Folder::new();
-        let settings = |config: &mut Config| {
-            folder.as_destination(config);
-            config.auth.bcrypt_cost = 4;
-        };
-        let old = Cluster::start_of(rng, 1, settings).await;
-        until_archived(&old, put(&old.client(1).await, "a", "1").await).await;
-        for line in ["restore --as orders", "user add root:secret", "auth enable"] {
-            try_ctl(&old, line).await.unwrap();
-        }
-        ctl(&old, "--user root:secret backup verify --all").await;
-        drop(old);
-
-        folder.begin_outage();
-        let mut new = Cluster::down(rng, |config| {
-            settings(config);
-            config.restore.from.clone_from(&config.backup.to);
-        });
-        // Node 2 lacks the setting, and node 3 is lost before the users are in.
-        new.node_mut(2).configure(|it| it.restore.from.clear());
-        new.start_all();
-        for node in &new.nodes {
-            until("a node says why it waits", PATIENCE, async || {
-                let warnings = format!("{:?}", node.admin().warnings(WarningsRequest {}).await);
-                holds_in(warnings.contains("which fails"), warnings)
-            })
-            .await;
-        }
-        let role = AuthRoleAddRequest {
-            name: "early".into(),
-        };
-        let refusal = AuthClient::new(new.node(1).channel())
-            .role_add(role)
-            .await
-            .unwrap_err();
-        assert!(refusal.message().contains("restore.from"), "{refusal}");
-        new.node_mut(3).kill9();
-        folder.end_outage();
-        for node in &new.nodes[..2] {
-            until("a node asks for a user", PATIENCE, async || {
-                let code = plain_read(node).await;
-                assert_ne!(
-                    code,
-                    Code::Ok,
-                    "node {} has served without its users",
-                    node.id
-                );
-                holds_in(code == Code::InvalidArgument, code)
-            })
-            .await;
-        }
-        let root = new
-            .connect(1, |it| it.user("root", "secret").timeout(PATIENCE))
-            .await;
-        assert_eq!(keys(&root, "orders", 0).await.len(), 1);
-        put(&root, "a", "2").await;
-
-        new.kill_all();
-        new.start_all();
-        assert_eq!(
-            pairs(&root).await,
-            ["a=2"],
-            "the setting stays, and has no effect any more"
-        );
-    });
-}
-
-#[test]
 fn the_log_has_the_plan_of_each_of_many_similar_keyspaces() {
     run(async |rng| {
         let old = Cluster::start_of(rng, 1, |_| {}).await;
@@ -143,4 +73,79 @@ fn a_snapshot_starts_a_cluster_but_never_replaces_the_data_of_one() {
             "{old_read}"
         );
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn no_client_is_served_before_the_data_and_the_users_are_in() {
+        run(async |rng| {
+            let folder = Folder::new();
+            let settings = |config: &mut Config| {
+                folder.as_destination(config);
+                config.auth.bcrypt_cost = 4;
+            };
+            let old = Cluster::start_of(rng, 1, settings).await;
+            until_archived(&old, put(&old.client(1).await, "a", "1").await).await;
+            for line in ["restore --as orders", "user add root:secret", "auth enable"] {
+                try_ctl(&old, line).await.unwrap();
+            }
+            ctl(&old, "--user root:secret backup verify --all").await;
+            drop(old);
+
+            folder.begin_outage();
+            let mut new = Cluster::down(rng, |config| {
+                settings(config);
+                config.restore.from.clone_from(&config.backup.to);
+            });
+            // Node 2 lacks the setting, and node 3 is lost before the users are in.
+            new.node_mut(2).configure(|it| it.restore.from.clear());
+            new.start_all();
+            for node in &new.nodes {
+                until("a node says why it waits", PATIENCE, async || {
+                    let warnings = format!("{:?}", node.admin().warnings(WarningsRequest {}).await);
+                    holds_in(warnings.contains("which fails"), warnings)
+                })
+                .await;
+            }
+            let role = AuthRoleAddRequest {
+                name: "early".into(),
+            };
+            let refusal = AuthClient::new(new.node(1).channel())
+                .role_add(role)
+                .await
+                .unwrap_err();
+            assert!(refusal.message().contains("restore.from"), "{refusal}");
+            new.node_mut(3).kill9();
+            folder.end_outage();
+            for node in &new.nodes[..2] {
+                until("a node asks for a user", PATIENCE, async || {
+                    let code = plain_read(node).await;
+                    assert_ne!(
+                        code,
+                        Code::Ok,
+                        "node {} has served without its users",
+                        node.id
+                    );
+                    holds_in(code == Code::InvalidArgument, code)
+                })
+                .await;
+            }
+            let root = new
+                .connect(1, |it| it.user("root", "secret").timeout(PATIENCE))
+                .await;
+            assert_eq!(keys(&root, "orders", 0).await.len(), 1);
+            put(&root, "a", "2").await;
+
+            new.kill_all();
+            new.start_all();
+            assert_eq!(
+                pairs(&root).await,
+                ["a=2"],
+                "the setting stays, and has no effect any more"
+            );
+        });
+    }
 }

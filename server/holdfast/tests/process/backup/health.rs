@@ -118,60 +118,6 @@ fn a_base_appears_only_after_the_changes_that_lead_to_it() {
     });
 }
 
-/// Such a leader cannot know whether it has a successor. Its base could give an old revision a new time.
-#[test]
-fn a_leader_without_a_quorum_writes_no_base() {
-    run(async |rng| {
-        let archive = Workdir::new();
-        let settings = |config: &mut Config| {
-            to(&archive)(config);
-            config.backup.interval_ms = 10_000;
-        };
-        let mut cluster = Cluster::start_of(rng, 3, settings).await;
-        let history = back_up(&cluster, "a").await;
-        put(&cluster.client(1).await, "b", "value").await;
-        let leader = cluster.leader().await;
-        cluster.kill_others(leader);
-        until("the leader gives up", PATIENCE, async || {
-            assert_eq!(objects(archive.path(), &history, "bases").len(), 1);
-            let log = cluster.node(leader).log();
-            // A node that has only just become the leader fails before it tries a base.
-            let failures = ["the base was not written", "the backup has failed"];
-            holds_in(failures.iter().any(|it| log.contains(it)), failures)
-        })
-        .await;
-    });
-}
-
-#[test]
-fn a_damaged_object_is_found_and_repaired_without_the_private_key() {
-    run(async |rng| {
-        let (archive, (private, public)) = (Workdir::new(), generate_key());
-        let settings = |config: &mut Config| {
-            to(&archive)(config);
-            config.backup.encrypt_to = vec![public.clone()];
-        };
-        let mut cluster = Cluster::start_of(rng, 1, settings).await;
-        fs::write(cluster.dir().join("key"), private).unwrap();
-        back_up(&cluster, "a").await;
-        let history = back_up(&cluster, "b").await;
-        let damaged = objects(archive.path(), &history, "changes").remove(0);
-        let mut bytes = fs::read(&damaged).unwrap();
-        *bytes.last_mut().unwrap() ^= 1;
-        fs::write(&damaged, bytes).unwrap();
-        refused(&cluster, "backup verify --identity key", 6, "").await;
-
-        stop_all(&mut cluster).await;
-        cluster.start_all_and_wait().await;
-        cluster.node(1).until_event("backup", "is damaged").await;
-        cluster
-            .node(1)
-            .until_event("backup", "restorable again")
-            .await;
-        assert_restorable(&cluster, " --identity key").await;
-    });
-}
-
 /// Rolls the data directory back to before three archived writes, and writes `new_keys` while the archive is
 /// unreachable. Returns the ids of the history before and after.
 async fn roll_back(rng: &mut StdRng, new_keys: &[&str], has_receipts: bool) -> (String, String) {
@@ -212,75 +158,6 @@ async fn roll_back(rng: &mut StdRng, new_keys: &[&str], has_receipts: bool) -> (
     assert_eq!(objects(archive.path(), &first, "changes").len(), 3);
     assert_restorable(&cluster, "").await;
     (first, next)
-}
-
-#[test]
-fn rolled_back_disks_start_a_successor_although_the_last_write_is_the_same() {
-    run(async |rng| {
-        let (first, next) = roll_back(rng, &["new-1", "new-2", "same", "more"], true).await;
-        assert!(next.starts_with(&format!("{first}-")), "{next}");
-    });
-}
-
-#[test]
-fn an_archive_that_is_ahead_gets_a_successor() {
-    run(async |rng| {
-        let (first, next) = roll_back(rng, &["new-1"], true).await;
-        assert_ne!(first, next);
-    });
-}
-
-#[test]
-fn no_change_builds_on_objects_of_an_older_program() {
-    run(async |rng| {
-        let (first, next) = roll_back(rng, &["new-1", "new-2", "new-3", "new-4"], false).await;
-        assert_eq!(first, next);
-    });
-}
-
-#[test]
-fn a_base_that_differs_from_the_replica_is_replaced() {
-    run(async |rng| {
-        let archive = Workdir::new();
-        let mut cluster = one_node(rng, &archive).await;
-        back_up(&cluster, "greeting").await;
-        let first = back_up(&cluster, "later").await;
-        stop_all(&mut cluster).await;
-        // The archive and the replica now differ in an old key, but not in the recent events.
-        let mut alter = holdfast_command();
-        alter.args(["debug", "alter-key", "--keyspace", "default"]);
-        alter.args(["--key", "greeting", "--data-dir"]);
-        let altered = alter.arg(cluster.node(1).data_dir()).output().unwrap();
-        assert!(altered.status.success(), "{altered:?}");
-        cluster.start_all_and_wait().await;
-        let is_successor = |it: &BackupState| it.history.len() > first.len() && it.error.is_empty();
-        until_state(&cluster, is_successor).await;
-        assert_restorable(&cluster, "").await;
-    });
-}
-
-#[test]
-fn a_leader_without_settings_uses_the_place_and_the_key_of_the_cluster() {
-    run(async |rng| {
-        let (archive, (private, public)) = (Workdir::new(), generate_key());
-        let mut cluster = Cluster::down(rng, |_| {});
-        cluster.node_mut(2).configure(to(&archive));
-        cluster.node_mut(3).configure(to(&archive));
-        (cluster.node_mut(3)).configure(|it| it.backup.encrypt_to = vec![public.clone()]);
-        cluster.start_all_and_wait().await;
-        fs::write(cluster.dir().join("key"), private).unwrap();
-        let mut history = String::new();
-        for leader in [1, 2, 3] {
-            cluster.make_leader(leader).await;
-            history = back_up(&cluster, &format!("key-{leader}")).await;
-        }
-        for folder in ["bases", "changes"] {
-            for object in objects(archive.path(), &history, folder) {
-                assert!(fs::read(object).unwrap().starts_with(b"age-encryption"));
-            }
-        }
-        assert_restorable(&cluster, " --identity key").await;
-    });
 }
 
 #[test]
@@ -334,28 +211,6 @@ fn a_node_that_does_not_see_the_directory_reports_it_and_writes_nothing() {
     });
 }
 
-#[test]
-fn a_copy_of_the_cluster_and_its_original_never_share_a_history() {
-    run(async |rng| {
-        let archive = Workdir::new();
-        let mut original = one_node(rng, &archive).await;
-        back_up(&original, "base").await;
-        let mut copy = Cluster::start_of(rng, 1, |_| {}).await;
-        stop_all(&mut original).await;
-        stop_all(&mut copy).await;
-        fs::remove_dir_all(copy.node(1).data_dir()).unwrap();
-        copy_dir(original.node(1).data_dir(), copy.node(1).data_dir());
-        original.start_all_and_wait().await;
-        until_healthy(&original, 2).await;
-        copy.start_all_and_wait().await;
-        let of_copy = back_up(&copy, "only in the copy").await;
-        assert_ne!(back_up(&original, "only in the original").await, of_copy);
-        for cluster in [&original, &copy] {
-            ctl(cluster, "backup verify").await;
-        }
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -375,6 +230,160 @@ mod slow {
             .await;
             until_healthy(&cluster, 2).await;
             assert_restorable(&cluster, "").await;
+        });
+    }
+
+    /// Such a leader cannot know whether it has a successor. Its base could give an old revision a new time.
+    #[test]
+    #[ignore = "slow"]
+    fn a_leader_without_a_quorum_writes_no_base() {
+        run(async |rng| {
+            let archive = Workdir::new();
+            let settings = |config: &mut Config| {
+                to(&archive)(config);
+                config.backup.interval_ms = 10_000;
+            };
+            let mut cluster = Cluster::start_of(rng, 3, settings).await;
+            let history = back_up(&cluster, "a").await;
+            put(&cluster.client(1).await, "b", "value").await;
+            let leader = cluster.leader().await;
+            cluster.kill_others(leader);
+            until("the leader gives up", PATIENCE, async || {
+                assert_eq!(objects(archive.path(), &history, "bases").len(), 1);
+                let log = cluster.node(leader).log();
+                // A node that has only just become the leader fails before it tries a base.
+                let failures = ["the base was not written", "the backup has failed"];
+                holds_in(failures.iter().any(|it| log.contains(it)), failures)
+            })
+            .await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_damaged_object_is_found_and_repaired_without_the_private_key() {
+        run(async |rng| {
+            let (archive, (private, public)) = (Workdir::new(), generate_key());
+            let settings = |config: &mut Config| {
+                to(&archive)(config);
+                config.backup.encrypt_to = vec![public.clone()];
+            };
+            let mut cluster = Cluster::start_of(rng, 1, settings).await;
+            fs::write(cluster.dir().join("key"), private).unwrap();
+            back_up(&cluster, "a").await;
+            let history = back_up(&cluster, "b").await;
+            let damaged = objects(archive.path(), &history, "changes").remove(0);
+            let mut bytes = fs::read(&damaged).unwrap();
+            *bytes.last_mut().unwrap() ^= 1;
+            fs::write(&damaged, bytes).unwrap();
+            refused(&cluster, "backup verify --identity key", 6, "").await;
+
+            stop_all(&mut cluster).await;
+            cluster.start_all_and_wait().await;
+            cluster.node(1).until_event("backup", "is damaged").await;
+            cluster
+                .node(1)
+                .until_event("backup", "restorable again")
+                .await;
+            assert_restorable(&cluster, " --identity key").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn rolled_back_disks_start_a_successor_although_the_last_write_is_the_same() {
+        run(async |rng| {
+            let (first, next) = roll_back(rng, &["new-1", "new-2", "same", "more"], true).await;
+            assert!(next.starts_with(&format!("{first}-")), "{next}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_archive_that_is_ahead_gets_a_successor() {
+        run(async |rng| {
+            let (first, next) = roll_back(rng, &["new-1"], true).await;
+            assert_ne!(first, next);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn no_change_builds_on_objects_of_an_older_program() {
+        run(async |rng| {
+            let (first, next) = roll_back(rng, &["new-1", "new-2", "new-3", "new-4"], false).await;
+            assert_eq!(first, next);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_base_that_differs_from_the_replica_is_replaced() {
+        run(async |rng| {
+            let archive = Workdir::new();
+            let mut cluster = one_node(rng, &archive).await;
+            back_up(&cluster, "greeting").await;
+            let first = back_up(&cluster, "later").await;
+            stop_all(&mut cluster).await;
+            // The archive and the replica now differ in an old key, but not in the recent events.
+            let mut alter = holdfast_command();
+            alter.args(["debug", "alter-key", "--keyspace", "default"]);
+            alter.args(["--key", "greeting", "--data-dir"]);
+            let altered = alter.arg(cluster.node(1).data_dir()).output().unwrap();
+            assert!(altered.status.success(), "{altered:?}");
+            cluster.start_all_and_wait().await;
+            let is_successor =
+                |it: &BackupState| it.history.len() > first.len() && it.error.is_empty();
+            until_state(&cluster, is_successor).await;
+            assert_restorable(&cluster, "").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_leader_without_settings_uses_the_place_and_the_key_of_the_cluster() {
+        run(async |rng| {
+            let (archive, (private, public)) = (Workdir::new(), generate_key());
+            let mut cluster = Cluster::down(rng, |_| {});
+            cluster.node_mut(2).configure(to(&archive));
+            cluster.node_mut(3).configure(to(&archive));
+            (cluster.node_mut(3)).configure(|it| it.backup.encrypt_to = vec![public.clone()]);
+            cluster.start_all_and_wait().await;
+            fs::write(cluster.dir().join("key"), private).unwrap();
+            let mut history = String::new();
+            for leader in [1, 2, 3] {
+                cluster.make_leader(leader).await;
+                history = back_up(&cluster, &format!("key-{leader}")).await;
+            }
+            for folder in ["bases", "changes"] {
+                for object in objects(archive.path(), &history, folder) {
+                    assert!(fs::read(object).unwrap().starts_with(b"age-encryption"));
+                }
+            }
+            assert_restorable(&cluster, " --identity key").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_copy_of_the_cluster_and_its_original_never_share_a_history() {
+        run(async |rng| {
+            let archive = Workdir::new();
+            let mut original = one_node(rng, &archive).await;
+            back_up(&original, "base").await;
+            let mut copy = Cluster::start_of(rng, 1, |_| {}).await;
+            stop_all(&mut original).await;
+            stop_all(&mut copy).await;
+            fs::remove_dir_all(copy.node(1).data_dir()).unwrap();
+            copy_dir(original.node(1).data_dir(), copy.node(1).data_dir());
+            original.start_all_and_wait().await;
+            until_healthy(&original, 2).await;
+            copy.start_all_and_wait().await;
+            let of_copy = back_up(&copy, "only in the copy").await;
+            assert_ne!(back_up(&original, "only in the original").await, of_copy);
+            for cluster in [&original, &copy] {
+                ctl(cluster, "backup verify").await;
+            }
         });
     }
 }

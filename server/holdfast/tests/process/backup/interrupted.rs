@@ -86,29 +86,6 @@ async fn unfinished(cluster: &Cluster) -> Value {
 }
 
 #[test]
-fn a_repeat_with_an_age_keeps_the_time_and_its_undo_covers_both_runs() {
-    run(async |rng| {
-        let folder = Folder::new();
-        let (cluster, client) = archived(rng, &folder, "old").await;
-        let line = "restore --all --at 0s --replace";
-        kill_after_first_keyspace(&cluster, line).await;
-        put_in(&client, &["d"], "new").await;
-        put_in(&client, &["a"], "later").await;
-        assert_eq!(unfinished(&cluster).await[0]["id"], 1);
-        refused(&cluster, "restore --keyspace d --replace", 1, "--give-up 1").await;
-
-        let done = try_ctl(&cluster, line).await.unwrap();
-        assert_eq!(done["undo"], "holdfastctl restore --undo 1");
-        assert_eq!(keys(&client, "a", 0).await[0].value, "later");
-        assert_eq!(keys(&client, "d", 0).await[0].value, "old");
-        assert_eq!(unfinished(&cluster).await, json!([]));
-        ctl(&cluster, "restore --undo 1").await;
-        assert_eq!(keys(&client, "a", 0).await[0].value, "old");
-        assert_eq!(keys(&client, "d", 0).await[0].value, "new");
-    });
-}
-
-#[test]
 fn a_half_loaded_keyspace_fails_the_check_until_its_restore_is_given_up() {
     run(async |rng| {
         let cluster = Cluster::start_of(rng, 1, |_| {}).await;
@@ -262,6 +239,30 @@ mod slow {
             new.until_logged(1, 0, &["ready to serve client requests"])
                 .await;
             assert_all(&new.client(1).await, "first").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_repeat_with_an_age_keeps_the_time_and_its_undo_covers_both_runs() {
+        run(async |rng| {
+            let folder = Folder::new();
+            let (cluster, client) = archived(rng, &folder, "old").await;
+            let line = "restore --all --at 0s --replace";
+            kill_after_first_keyspace(&cluster, line).await;
+            put_in(&client, &["d"], "new").await;
+            put_in(&client, &["a"], "later").await;
+            assert_eq!(unfinished(&cluster).await[0]["id"], 1);
+            refused(&cluster, "restore --keyspace d --replace", 1, "--give-up 1").await;
+
+            let done = try_ctl(&cluster, line).await.unwrap();
+            assert_eq!(done["undo"], "holdfastctl restore --undo 1");
+            assert_eq!(keys(&client, "a", 0).await[0].value, "later");
+            assert_eq!(keys(&client, "d", 0).await[0].value, "old");
+            assert_eq!(unfinished(&cluster).await, json!([]));
+            ctl(&cluster, "restore --undo 1").await;
+            assert_eq!(keys(&client, "a", 0).await[0].value, "old");
+            assert_eq!(keys(&client, "d", 0).await[0].value, "new");
         });
     }
 }

@@ -29,71 +29,76 @@ async fn until_catalog(cluster: &Cluster, archive: &Path, revision: i64) -> (Ver
     .await
 }
 
-#[test]
-fn a_restore_names_what_a_copy_lacks_and_a_flag_salvages_the_rest() {
-    run(async |rng| {
-        let folder = Folder::new();
-        let old = Cluster::start_of(rng, 1, |it| folder.as_destination(it)).await;
-        let client = old.client(1).await;
-        put(&client, "a", "1").await;
-        ctl(&old, "backup verify --all").await;
-        try_ctl(&old, "role add audit").await.unwrap();
-        ctl(&old, "backup verify --all").await;
-        let (before, _) = until_catalog(&old, &folder.archive(), 2).await;
-        let last = put(&client, "b", "2").await;
-        let (version, catalog) = until_catalog(&old, &folder.archive(), last).await;
-        assert_eq!(version.number, before.number, "a write adds no catalog");
-        drop((client, old));
+mod slow {
+    use super::*;
 
-        let id = catalog.manifest.unwrap().cluster;
-        let history = format!("default/{}", catalog.keyspaces["default"].history);
-        let newest = format!(
-            "system/{id}/catalogs/{:020}-{}",
-            version.number, version.time_ms
-        );
-        let note = format!("system/{id}/catalog");
-        let tail = ["changes", "change-receipts"].map(|it| format!("{history}/{it}"));
-        let new = Cluster::start_of(rng, 1, |it| folder.as_destination(it)).await;
-        let plan = warnings(
-            &new,
-            &format!(
-                "restore --all --dry-run --from {}",
-                folder.archive().display()
-            ),
-        )
-        .await;
-        assert!(
-            !plan.contains("incomplete") && !plan.contains("cannot be checked"),
-            "{plan}"
-        );
-        for (copy, missing, why) in [
-            ("1", vec!["system"], "the catalog with the users"),
-            (
-                "2",
-                vec![&newest],
-                &*format!("catalog {} is missing", version.number),
-            ),
-            ("3", vec![&newest, &note], "a change of the users"),
-            ("4", vec!["default"], "has no base"),
-            ("5", vec![&tail[0], &tail[1]], "had reached 3"),
-        ] {
-            let root = new.dir().join(copy);
-            for part in ["default".to_owned(), format!("system/{id}")] {
-                fs::create_dir_all(root.join("system")).unwrap();
-                copy_dir(&folder.archive().join(&part), &root.join(&part));
-            }
-            for path in missing.iter().map(|it| root.join(it)) {
-                fs::remove_file(&path)
-                    .or_else(|_| fs::remove_dir_all(&path))
-                    .unwrap();
-            }
-            refused(&new, &format!("restore --all --from {copy}"), 1, why).await;
-        }
+    #[test]
+    #[ignore = "slow"]
+    fn a_restore_names_what_a_copy_lacks_and_a_flag_salvages_the_rest() {
+        run(async |rng| {
+            let folder = Folder::new();
+            let old = Cluster::start_of(rng, 1, |it| folder.as_destination(it)).await;
+            let client = old.client(1).await;
+            put(&client, "a", "1").await;
+            ctl(&old, "backup verify --all").await;
+            try_ctl(&old, "role add audit").await.unwrap();
+            ctl(&old, "backup verify --all").await;
+            let (before, _) = until_catalog(&old, &folder.archive(), 2).await;
+            let last = put(&client, "b", "2").await;
+            let (version, catalog) = until_catalog(&old, &folder.archive(), last).await;
+            assert_eq!(version.number, before.number, "a write adds no catalog");
+            drop((client, old));
 
-        let said = warnings(&new, "restore --all --from 5 --allow-incomplete").await;
-        assert!(said.contains("had reached 3"), "{said}");
-        assert_eq!(pairs(&new.client(1).await).await, ["a=1"]);
-        let (_, catalog) = until_catalog(&new, &folder.archive(), 2).await;
-        assert_eq!(catalog.manifest.unwrap().predecessors, [id]);
-    });
+            let id = catalog.manifest.unwrap().cluster;
+            let history = format!("default/{}", catalog.keyspaces["default"].history);
+            let newest = format!(
+                "system/{id}/catalogs/{:020}-{}",
+                version.number, version.time_ms
+            );
+            let note = format!("system/{id}/catalog");
+            let tail = ["changes", "change-receipts"].map(|it| format!("{history}/{it}"));
+            let new = Cluster::start_of(rng, 1, |it| folder.as_destination(it)).await;
+            let plan = warnings(
+                &new,
+                &format!(
+                    "restore --all --dry-run --from {}",
+                    folder.archive().display()
+                ),
+            )
+            .await;
+            assert!(
+                !plan.contains("incomplete") && !plan.contains("cannot be checked"),
+                "{plan}"
+            );
+            for (copy, missing, why) in [
+                ("1", vec!["system"], "the catalog with the users"),
+                (
+                    "2",
+                    vec![&newest],
+                    &*format!("catalog {} is missing", version.number),
+                ),
+                ("3", vec![&newest, &note], "a change of the users"),
+                ("4", vec!["default"], "has no base"),
+                ("5", vec![&tail[0], &tail[1]], "had reached 3"),
+            ] {
+                let root = new.dir().join(copy);
+                for part in ["default".to_owned(), format!("system/{id}")] {
+                    fs::create_dir_all(root.join("system")).unwrap();
+                    copy_dir(&folder.archive().join(&part), &root.join(&part));
+                }
+                for path in missing.iter().map(|it| root.join(it)) {
+                    fs::remove_file(&path)
+                        .or_else(|_| fs::remove_dir_all(&path))
+                        .unwrap();
+                }
+                refused(&new, &format!("restore --all --from {copy}"), 1, why).await;
+            }
+
+            let said = warnings(&new, "restore --all --from 5 --allow-incomplete").await;
+            assert!(said.contains("had reached 3"), "{said}");
+            assert_eq!(pairs(&new.client(1).await).await, ["a=1"]);
+            let (_, catalog) = until_catalog(&new, &folder.archive(), 2).await;
+            assert_eq!(catalog.manifest.unwrap().predecessors, [id]);
+        });
+    }
 }

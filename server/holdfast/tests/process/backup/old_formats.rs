@@ -197,28 +197,8 @@ fn backups_are_restored_whole(recording: &Recording) {
 }
 
 #[test]
-fn the_snapshots_and_archives_of_d88dfa2_are_restored_whole() {
-    backups_are_restored_whole(&D88DFA2);
-}
-
-#[test]
-fn the_snapshots_and_archives_of_8d4d06a8_are_restored_with_their_users() {
-    backups_are_restored_whole(&OF_8D4D06A8);
-}
-
-#[test]
 fn the_snapshots_and_archives_of_32f224f2_are_restored_with_their_users() {
     backups_are_restored_whole(&OF_32F224F2);
-}
-
-#[test]
-fn the_snapshots_and_archives_of_32f224f2_start_a_cluster() {
-    backups_start_a_cluster(&OF_32F224F2);
-}
-
-#[test]
-fn a_directory_of_d88dfa2_keeps_its_users_its_long_revisions_and_its_archive() {
-    directory_opens_whole(&D88DFA2);
 }
 
 #[test]
@@ -281,5 +261,29 @@ mod slow {
     fn the_snapshots_and_archives_of_0_2_0_are_restored_in_both_ways() {
         backups_are_restored_whole(&OF_0_2_0);
         backups_start_a_cluster(&OF_0_2_0);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_snapshots_and_archives_of_d88dfa2_are_restored_whole() {
+        backups_are_restored_whole(&D88DFA2);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_snapshots_and_archives_of_8d4d06a8_are_restored_with_their_users() {
+        backups_are_restored_whole(&OF_8D4D06A8);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_snapshots_and_archives_of_32f224f2_start_a_cluster() {
+        backups_start_a_cluster(&OF_32F224F2);
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_directory_of_d88dfa2_keeps_its_users_its_long_revisions_and_its_archive() {
+        directory_opens_whole(&D88DFA2);
     }
 }

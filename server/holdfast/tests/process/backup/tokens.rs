@@ -42,61 +42,67 @@ async fn assert_refused(cluster: &Cluster, tokens: &[String]) {
     }
 }
 
-#[test]
-fn tokens_from_before_and_after_a_backup_stay_refused() {
-    run(async |rng| {
-        let (files, folder) = (Workdir::new(), Folder::new());
-        let path = |name: &str| files.path().join(name).display().to_string();
-        std::fs::write(path("key"), "key").unwrap();
-        let with_key = |config: &mut Config| {
-            config.auth.bcrypt_cost = 4;
-            config.auth.token = format!("jwt,sign-method=HS256,ttl=1h,priv-key={}", path("key"));
-        };
-        let old = Cluster::start_of(rng, 1, |config| {
-            with_key(config);
-            folder.as_destination(config);
-        })
-        .await;
-        put(&old.client(1).await, "a", "1").await;
-        for line in PROTECT {
-            try_ctl(&old, line).await.unwrap();
-        }
-        let root = old
-            .connect(1, |it| it.user("root", "secret").timeout(PATIENCE))
-            .await;
-        let mut tokens = vec![root.authenticate("root", "secret").await.unwrap()];
-        root.user_add("ann", Password::None).await.unwrap();
-        root.auth_rotate_secret().await.unwrap();
-        for line in [
-            format!("snapshot save --all {}", path("all")),
-            format!("snapshot save --format etcd {}", path("etcd")),
-            "backup verify --all".to_owned(),
-            "role add later".to_owned(),
-            "role delete later".to_owned(),
-        ] {
-            try_ctl(&old, &format!("--user root:secret {line}"))
-                .await
-                .unwrap();
-            tokens.push(root.authenticate("root", "secret").await.unwrap());
-        }
-        root.auth_raise_revision(u64::MAX).await.unwrap_err();
-        drop(old);
+mod slow {
+    use super::*;
 
-        for from in [path("etcd"), folder.archive().display().to_string()] {
-            let new = Cluster::start_of(rng, 1, |config| {
+    #[test]
+    #[ignore = "slow"]
+    fn tokens_from_before_and_after_a_backup_stay_refused() {
+        run(async |rng| {
+            let (files, folder) = (Workdir::new(), Folder::new());
+            let path = |name: &str| files.path().join(name).display().to_string();
+            std::fs::write(path("key"), "key").unwrap();
+            let with_key = |config: &mut Config| {
+                config.auth.bcrypt_cost = 4;
+                config.auth.token =
+                    format!("jwt,sign-method=HS256,ttl=1h,priv-key={}", path("key"));
+            };
+            let old = Cluster::start_of(rng, 1, |config| {
                 with_key(config);
-                config.restore.from.clone_from(&from);
+                folder.as_destination(config);
             })
             .await;
+            put(&old.client(1).await, "a", "1").await;
+            for line in PROTECT {
+                try_ctl(&old, line).await.unwrap();
+            }
+            let root = old
+                .connect(1, |it| it.user("root", "secret").timeout(PATIENCE))
+                .await;
+            let mut tokens = vec![root.authenticate("root", "secret").await.unwrap()];
+            root.user_add("ann", Password::None).await.unwrap();
+            root.auth_rotate_secret().await.unwrap();
+            for line in [
+                format!("snapshot save --all {}", path("all")),
+                format!("snapshot save --format etcd {}", path("etcd")),
+                "backup verify --all".to_owned(),
+                "role add later".to_owned(),
+                "role delete later".to_owned(),
+            ] {
+                try_ctl(&old, &format!("--user root:secret {line}"))
+                    .await
+                    .unwrap();
+                tokens.push(root.authenticate("root", "secret").await.unwrap());
+            }
+            root.auth_raise_revision(u64::MAX).await.unwrap_err();
+            drop(old);
+
+            for from in [path("etcd"), folder.archive().display().to_string()] {
+                let new = Cluster::start_of(rng, 1, |config| {
+                    with_key(config);
+                    config.restore.from.clone_from(&from);
+                })
+                .await;
+                assert_refused(&new, &tokens).await;
+            }
+            // Here the user of the tokens exists before the restore, and runs it.
+            let new = Cluster::start_of(rng, 1, with_key).await;
+            for line in PROTECT {
+                try_ctl(&new, line).await.unwrap();
+            }
+            let line = format!("--user root:secret snapshot restore {}", path("all"));
+            try_ctl(&new, &line).await.unwrap();
             assert_refused(&new, &tokens).await;
-        }
-        // Here the user of the tokens exists before the restore, and runs it.
-        let new = Cluster::start_of(rng, 1, with_key).await;
-        for line in PROTECT {
-            try_ctl(&new, line).await.unwrap();
-        }
-        let line = format!("--user root:secret snapshot restore {}", path("all"));
-        try_ctl(&new, &line).await.unwrap();
-        assert_refused(&new, &tokens).await;
-    });
+        });
+    }
 }

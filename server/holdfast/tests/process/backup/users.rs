@@ -89,108 +89,6 @@ async fn until_protected_in(archive: &Path, keys: &Identities) {
 }
 
 #[test]
-fn a_snapshot_of_all_keyspaces_has_the_users_and_only_root_gets_it() {
-    run(async |rng| {
-        let (old, new) = (start(rng, 1, |_| {}).await, start(rng, 1, |_| {}).await);
-        put(&old.client(1).await, "card/1", "number").await;
-        ctl(&old, "snapshot save first").await;
-        ctl(&old, "snapshot restore first --as orders").await;
-        protect(&old).await;
-        let refusal = sign_in(&old, "ann").await.accounts().await.unwrap_err();
-        assert!(matches!(refusal.kind(), ErrorKind::Denied(_)), "{refusal}");
-        let (all, one) = (new.dir().join("all"), new.dir().join("one"));
-        let line = format!("{ROOT} snapshot save --all {}", all.display());
-        ctl(&old, &line).await;
-        ctl(&old, &format!("{ROOT} snapshot save {}", one.display())).await;
-        let has_hash = |file| String::from_utf8_lossy(&fs::read(file).unwrap()).contains("$2a$");
-        assert!(has_hash(&all) && !has_hash(&one));
-
-        refused(&new, "snapshot restore one --users", 2, "has no users").await;
-        for line in [
-            "one",
-            "all --replace --no-users",
-            "all --replace --keyspace default",
-        ] {
-            let said = warnings(&new, &format!("snapshot restore {line}")).await;
-            assert!(said.contains(OPEN), "{line}: {said}");
-        }
-        ctl(&new, "snapshot restore all --replace").await;
-        assert_same(&old, &new).await;
-
-        // A restore brings a deleted user back only on request.
-        let root = sign_in(&new, "root").await;
-        root.user_delete("ann").await.unwrap();
-        let said = warnings(&new, &format!("{ROOT} snapshot restore all --replace")).await;
-        assert!(said.contains("has its own users"), "{said}");
-        assert_eq!(root.user_list().await.unwrap(), ["robot", "root"]);
-        let line = format!("{ROOT} snapshot restore all --users-only");
-        assert_eq!(try_ctl(&new, &line).await.unwrap()["users"], 3);
-        assert_same(&old, &new).await;
-    });
-}
-
-#[test]
-fn a_second_run_completes_an_import_of_users_and_verify_reads_them() {
-    run(async |rng| {
-        let archive = Workdir::new();
-        let to = |config: &mut Config| config.backup.to = archive.path().display().to_string();
-        let old = start(rng, 1, to).await;
-        let client = old.client(1).await;
-        until_archived(&old, put(&client, "card/1", "number").await).await;
-        ctl(&old, "restore --as orders").await;
-        protect(&old).await;
-        let verify = format!("{ROOT} backup verify --all");
-        let history = ctl(&old, &verify).await["history"].take();
-
-        let new = start(rng, 1, to).await;
-        // `--history` names one keyspace's sequence of backups. It also selects the source cluster for the others.
-        let first = format!(
-            "restore --all --no-users --history {}",
-            history.as_str().unwrap()
-        );
-        let first = try_ctl(&new, &first).await.unwrap();
-        assert_eq!(first["keyspaces"].as_array().unwrap().len(), 2);
-        // Simulate an interrupted import of the users: only one user exists so far.
-        try_ctl(&new, "user add robot --no-password").await.unwrap();
-        ctl(&new, "backup verify --all").await;
-        try_ctl(&new, "restore --all").await.unwrap();
-        assert_same(&old, &new).await;
-        ctl(&new, &verify).await;
-        let line = format!("{ROOT} restore --users-only");
-        refused(&new, &line, 1, "--history").await;
-
-        let (cluster, _) = history.as_str().unwrap().split_once('-').unwrap();
-        let catalogs = archive.path().join("system").join(cluster).join("catalogs");
-        let mut refusals = 0;
-        // Try twice, because the leader repairs a damaged catalog (the backup of users and settings) every 30 s and may
-        // do so before the check reads it.
-        for _ in 0..2 {
-            for entry in fs::read_dir(&catalogs).unwrap() {
-                fs::write(entry.unwrap().path(), "damaged").unwrap();
-            }
-            let verified = try_ctl(&old, &verify).await;
-            refusals += u32::from(verified.is_err_and(|it| it.starts_with("6: ")));
-        }
-        assert!(refusals > 0);
-    });
-}
-
-#[test]
-fn a_mirror_from_a_protected_cluster_to_an_open_one_warns() {
-    run(async |rng| {
-        let (from, to) = (start(rng, 1, |_| {}).await, start(rng, 1, |_| {}).await);
-        let mirror = format!("mirror {} --once", to.node(1).client_url());
-        assert!(!warnings(&from, &mirror).await.contains(OPEN));
-        protect(&from).await;
-        let said = warnings(&from, &format!("{ROOT} {mirror}")).await;
-        assert!(said.contains(OPEN), "{said}");
-        protect(&to).await;
-        let said = warnings(&from, &format!("{ROOT} {mirror} --dest-user root:secret")).await;
-        assert!(!said.contains(OPEN), "{said}");
-    });
-}
-
-#[test]
 fn a_permission_for_a_missing_keyspace_is_granted_with_a_warning() {
     run(async |rng| {
         let cluster = start(rng, 1, |_| {}).await;
@@ -200,28 +98,6 @@ fn a_permission_for_a_missing_keyspace_is_granted_with_a_warning() {
         assert!(said.contains("\"typo\" does not exist"), "{said}");
         let said = warnings(&cluster, &format!("{grant} default")).await;
         assert!(!said.contains("does not exist"), "{said}");
-    });
-}
-
-#[test]
-fn a_snapshot_carries_the_default_keyspace_of_a_user() {
-    run(async |rng| {
-        let (old, new) = (start(rng, 1, |_| {}).await, start(rng, 1, |_| {}).await);
-        let add = "user add ann:secret --default-keyspace";
-        refused(&old, &format!("{add} No_Name"), 1, "No_Name").await;
-        let said = warnings(&old, &format!("{add} orders")).await;
-        assert!(
-            said.contains("does not exist") && said.contains("auth enable"),
-            "{said}"
-        );
-        let file = old.dir().join("all").display().to_string();
-        ctl(&old, &format!("snapshot save --all {file}")).await;
-        warnings(&new, &format!("snapshot restore --users-only {file}")).await;
-        let ann = try_ctl(&new, "user get ann").await.unwrap();
-        assert_eq!(ann["default_keyspace"], "orders");
-        warnings(&new, "user set-default-keyspace ann --clear").await;
-        let ann = try_ctl(&new, "user get ann").await.unwrap();
-        assert!(ann["default_keyspace"].is_null());
     });
 }
 
@@ -272,6 +148,135 @@ mod slow {
                 .unwrap();
             let ann = sign_in(&only_users, "ann").await;
             assert_eq!(ann.get("card/1").await.unwrap().kvs, []);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_snapshot_of_all_keyspaces_has_the_users_and_only_root_gets_it() {
+        run(async |rng| {
+            let (old, new) = (start(rng, 1, |_| {}).await, start(rng, 1, |_| {}).await);
+            put(&old.client(1).await, "card/1", "number").await;
+            ctl(&old, "snapshot save first").await;
+            ctl(&old, "snapshot restore first --as orders").await;
+            protect(&old).await;
+            let refusal = sign_in(&old, "ann").await.accounts().await.unwrap_err();
+            assert!(matches!(refusal.kind(), ErrorKind::Denied(_)), "{refusal}");
+            let (all, one) = (new.dir().join("all"), new.dir().join("one"));
+            let line = format!("{ROOT} snapshot save --all {}", all.display());
+            ctl(&old, &line).await;
+            ctl(&old, &format!("{ROOT} snapshot save {}", one.display())).await;
+            let has_hash =
+                |file| String::from_utf8_lossy(&fs::read(file).unwrap()).contains("$2a$");
+            assert!(has_hash(&all) && !has_hash(&one));
+
+            refused(&new, "snapshot restore one --users", 2, "has no users").await;
+            for line in [
+                "one",
+                "all --replace --no-users",
+                "all --replace --keyspace default",
+            ] {
+                let said = warnings(&new, &format!("snapshot restore {line}")).await;
+                assert!(said.contains(OPEN), "{line}: {said}");
+            }
+            ctl(&new, "snapshot restore all --replace").await;
+            assert_same(&old, &new).await;
+
+            // A restore brings a deleted user back only on request.
+            let root = sign_in(&new, "root").await;
+            root.user_delete("ann").await.unwrap();
+            let said = warnings(&new, &format!("{ROOT} snapshot restore all --replace")).await;
+            assert!(said.contains("has its own users"), "{said}");
+            assert_eq!(root.user_list().await.unwrap(), ["robot", "root"]);
+            let line = format!("{ROOT} snapshot restore all --users-only");
+            assert_eq!(try_ctl(&new, &line).await.unwrap()["users"], 3);
+            assert_same(&old, &new).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_second_run_completes_an_import_of_users_and_verify_reads_them() {
+        run(async |rng| {
+            let archive = Workdir::new();
+            let to = |config: &mut Config| config.backup.to = archive.path().display().to_string();
+            let old = start(rng, 1, to).await;
+            let client = old.client(1).await;
+            until_archived(&old, put(&client, "card/1", "number").await).await;
+            ctl(&old, "restore --as orders").await;
+            protect(&old).await;
+            let verify = format!("{ROOT} backup verify --all");
+            let history = ctl(&old, &verify).await["history"].take();
+
+            let new = start(rng, 1, to).await;
+            // `--history` names one keyspace's sequence of backups. It also selects the source cluster for the others.
+            let first = format!(
+                "restore --all --no-users --history {}",
+                history.as_str().unwrap()
+            );
+            let first = try_ctl(&new, &first).await.unwrap();
+            assert_eq!(first["keyspaces"].as_array().unwrap().len(), 2);
+            // Simulate an interrupted import of the users: only one user exists so far.
+            try_ctl(&new, "user add robot --no-password").await.unwrap();
+            ctl(&new, "backup verify --all").await;
+            try_ctl(&new, "restore --all").await.unwrap();
+            assert_same(&old, &new).await;
+            ctl(&new, &verify).await;
+            let line = format!("{ROOT} restore --users-only");
+            refused(&new, &line, 1, "--history").await;
+
+            let (cluster, _) = history.as_str().unwrap().split_once('-').unwrap();
+            let catalogs = archive.path().join("system").join(cluster).join("catalogs");
+            let mut refusals = 0;
+            // Try twice, because the leader repairs a damaged catalog (the backup of users and settings) every 30 s and may
+            // do so before the check reads it.
+            for _ in 0..2 {
+                for entry in fs::read_dir(&catalogs).unwrap() {
+                    fs::write(entry.unwrap().path(), "damaged").unwrap();
+                }
+                let verified = try_ctl(&old, &verify).await;
+                refusals += u32::from(verified.is_err_and(|it| it.starts_with("6: ")));
+            }
+            assert!(refusals > 0);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_mirror_from_a_protected_cluster_to_an_open_one_warns() {
+        run(async |rng| {
+            let (from, to) = (start(rng, 1, |_| {}).await, start(rng, 1, |_| {}).await);
+            let mirror = format!("mirror {} --once", to.node(1).client_url());
+            assert!(!warnings(&from, &mirror).await.contains(OPEN));
+            protect(&from).await;
+            let said = warnings(&from, &format!("{ROOT} {mirror}")).await;
+            assert!(said.contains(OPEN), "{said}");
+            protect(&to).await;
+            let said = warnings(&from, &format!("{ROOT} {mirror} --dest-user root:secret")).await;
+            assert!(!said.contains(OPEN), "{said}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_snapshot_carries_the_default_keyspace_of_a_user() {
+        run(async |rng| {
+            let (old, new) = (start(rng, 1, |_| {}).await, start(rng, 1, |_| {}).await);
+            let add = "user add ann:secret --default-keyspace";
+            refused(&old, &format!("{add} No_Name"), 1, "No_Name").await;
+            let said = warnings(&old, &format!("{add} orders")).await;
+            assert!(
+                said.contains("does not exist") && said.contains("auth enable"),
+                "{said}"
+            );
+            let file = old.dir().join("all").display().to_string();
+            ctl(&old, &format!("snapshot save --all {file}")).await;
+            warnings(&new, &format!("snapshot restore --users-only {file}")).await;
+            let ann = try_ctl(&new, "user get ann").await.unwrap();
+            assert_eq!(ann["default_keyspace"], "orders");
+            warnings(&new, "user set-default-keyspace ann --clear").await;
+            let ann = try_ctl(&new, "user get ann").await.unwrap();
+            assert!(ann["default_keyspace"].is_null());
         });
     }
 }

@@ -68,25 +68,6 @@ fn the_samples_of_start_work() {
 }
 
 #[test]
-fn the_samples_of_dev_work() {
-    let _shared = MACHINE.read();
-    let dir = tempfile::tempdir().unwrap();
-    let port = free_base_port();
-    let mut running = None;
-    for args in samples("dev") {
-        if args.starts_with(" kill") {
-            succeeds(&mut holdfast_in(dir.path(), &format!("dev {args}")));
-        } else {
-            running.take().into_iter().for_each(stop);
-            let mut command = holdfast_in(dir.path(), &format!("dev --base-port {port} {args}"));
-            running = Some(Dev::spawn(&mut command).ready());
-        }
-        put(port + 10);
-    }
-    stop(running.unwrap());
-}
-
-#[test]
 fn the_samples_of_proxy_work() {
     let _shared = MACHINE.read();
     let dir = tempfile::tempdir().unwrap();
@@ -122,5 +103,30 @@ fn the_samples_of_completions_work() {
             Path::new("."),
             &format!("completions {args}"),
         ));
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn the_samples_of_dev_work() {
+        let _shared = MACHINE.read();
+        let dir = tempfile::tempdir().unwrap();
+        let port = free_base_port();
+        let mut running = None;
+        for args in samples("dev") {
+            if args.starts_with(" kill") {
+                succeeds(&mut holdfast_in(dir.path(), &format!("dev {args}")));
+            } else {
+                running.take().into_iter().for_each(stop);
+                let mut command =
+                    holdfast_in(dir.path(), &format!("dev --base-port {port} {args}"));
+                running = Some(Dev::spawn(&mut command).ready());
+            }
+            put(port + 10);
+        }
+        stop(running.unwrap());
     }
 }

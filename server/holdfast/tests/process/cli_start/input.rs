@@ -130,24 +130,6 @@ fn client_addresses_may_be_names_and_lists() {
 }
 
 #[test]
-fn an_empty_variable_counts_as_not_set() {
-    let unset = accepted(&flags(""));
-    for name in SETTINGS
-        .iter()
-        .map(|setting| setting.variable())
-        .chain(["HOLDFAST_CONFIG".to_owned()])
-    {
-        let (config, warnings) = variable(&name, "");
-        if name == "HOLDFAST_NODE_KEYSPACE_DOMAINS" {
-            assert!(config.node.keyspace_domains.is_empty());
-            assert!(warnings.contains("means an empty list"), "{warnings}");
-        } else {
-            assert_eq!((config, warnings), unset, "{name}");
-        }
-    }
-}
-
-#[test]
 fn a_misnamed_variable_gets_a_warning_with_the_right_name() {
     for (name, advice) in [
         ("HOLDFAST_INITIAL_CLUSTER", "use HOLDFAST_CLUSTER_MEMBERS"),
@@ -246,4 +228,27 @@ fn other_etcd_flags_are_refused_with_tips() {
         refused(&flags(line), &[tip]);
     }
     refused(&holdfast(&["--data-dir", "data"]), &["`holdfast start`"]);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_empty_variable_counts_as_not_set() {
+        let unset = accepted(&flags(""));
+        for name in SETTINGS
+            .iter()
+            .map(|setting| setting.variable())
+            .chain(["HOLDFAST_CONFIG".to_owned()])
+        {
+            let (config, warnings) = variable(&name, "");
+            if name == "HOLDFAST_NODE_KEYSPACE_DOMAINS" {
+                assert!(config.node.keyspace_domains.is_empty());
+                assert!(warnings.contains("means an empty list"), "{warnings}");
+            } else {
+                assert_eq!((config, warnings), unset, "{name}");
+            }
+        }
+    }
 }

@@ -63,29 +63,34 @@ fn a_cluster_that_serves_outlives_a_rehearsal_and_both_sides_warn() {
     });
 }
 
-#[test]
-fn founders_that_are_set_up_again_join_the_cluster_that_was_recovered_from_a_reader() {
-    run(async |rng| {
-        let mut cluster = recover_standby(rng).await;
-        for id in [1, 2, 3] {
-            cluster.node_mut(id).kill9();
-            cluster.node(id).wipe();
-        }
-        cluster.node_mut(STANDBY).start();
-        let recovered = cluster.client(STANDBY).await;
-        recovered.put("late", "2").await.unwrap();
-        let cluster_id = cluster.node(STANDBY).members().await.unwrap().cluster_id;
-        for id in [1, 2, 3] {
-            cluster.node_mut(id).start();
-        }
-        for id in [1, 2, 3] {
-            until("the founder has joined", PATIENCE, async || {
-                let listed = cluster.node(id).members().await?;
-                holds_in(listed.cluster_id == cluster_id, &listed)
-            })
-            .await;
-        }
-        let found = cluster.client(1).await.get("").from_key().await.unwrap();
-        assert_eq!(found.count, 2);
-    });
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn founders_that_are_set_up_again_join_the_cluster_that_was_recovered_from_a_reader() {
+        run(async |rng| {
+            let mut cluster = recover_standby(rng).await;
+            for id in [1, 2, 3] {
+                cluster.node_mut(id).kill9();
+                cluster.node(id).wipe();
+            }
+            cluster.node_mut(STANDBY).start();
+            let recovered = cluster.client(STANDBY).await;
+            recovered.put("late", "2").await.unwrap();
+            let cluster_id = cluster.node(STANDBY).members().await.unwrap().cluster_id;
+            for id in [1, 2, 3] {
+                cluster.node_mut(id).start();
+            }
+            for id in [1, 2, 3] {
+                until("the founder has joined", PATIENCE, async || {
+                    let listed = cluster.node(id).members().await?;
+                    holds_in(listed.cluster_id == cluster_id, &listed)
+                })
+                .await;
+            }
+            let found = cluster.client(1).await.get("").from_key().await.unwrap();
+            assert_eq!(found.count, 2);
+        });
+    }
 }

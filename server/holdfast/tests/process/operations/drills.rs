@@ -49,67 +49,6 @@ async fn assert_healed(dev: &Dev) {
     assert_eq!(header.revision, 1, "the probes have made revisions");
 }
 
-#[test]
-fn a_bad_plan_is_refused_with_its_line_before_any_fault() {
-    run(async |_| {
-        let dev = start().await;
-        let first = "[[faults]]\naction = 'kill'\nnode = 1\nfor = '9s'\n";
-        for (second, cause) in [
-            (
-                "action = 'kill'\nzone = 'zone-x'",
-                "matches no node; the nodes are 1 (node-1) in zone-a",
-            ),
-            (
-                "action = 'kill'\nleader_of = 'orders'",
-                "there is no keyspace \"orders\"",
-            ),
-            ("action = 'isolate'\nnode = 2", "cannot isolate"),
-            (
-                "action = 'pause'\nnode = 1",
-                "still down from an earlier fault",
-            ),
-            ("action = 'pause'\nnode = 2", "blast_radius.zones is 1"),
-            (
-                "action = 'pause'\nnode = 2\n[blast_radius]\nzones = 2",
-                "has no quorum",
-            ),
-        ] {
-            let plan = format!("{first}[[faults]]\nat = '1s'\nfor = '1s'\n{second}");
-            write_plan(&dev, &plan);
-            let text = drill(&dev, "plan.toml", 2, cause).await;
-            assert!(text.contains("plan.toml: line 8: "), "{text}");
-        }
-        write_plan(&dev, first);
-        drill(&dev, "plan.toml --dry-run", 0, "kill node 1 for 9s").await;
-        let read = dev.client().await.get("key").await.unwrap();
-        assert_eq!(read.header.unwrap().revision, 1);
-        assert!(!dev.printed().contains("SIGKILL"), "{}", dev.printed());
-
-        dev.ctl("keyspace alter default --requests-per-second-max 1")
-            .await;
-        drill(&dev, "plan.toml", 2, "could miss this fault").await;
-    });
-}
-
-#[test]
-fn a_drill_without_certificates_names_the_flags_that_make_it_work() {
-    run(async |_| {
-        let dev = Dev::start("--tls").await;
-        write_plan(&dev, "[[faults]]\naction = 'kill'\nnode = 1\nfor = '1s'");
-        drill(&dev, "plan.toml", 2, "give --cacert, --cert and --key").await;
-        let dir = "holdfast-data/certs";
-        let tls =
-            format!("--cacert {dir}/ca.pem --cert {dir}/client.pem --key {dir}/client-key.pem");
-        drill(
-            &dev,
-            &format!("plan.toml --dry-run {tls}"),
-            0,
-            "the plan can run",
-        )
-        .await;
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -253,6 +192,69 @@ mod slow {
             .await;
             let flags = "plan.toml --dry-run --ignore-budget";
             drill(&dev, flags, 0, "the plan can run").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_bad_plan_is_refused_with_its_line_before_any_fault() {
+        run(async |_| {
+            let dev = start().await;
+            let first = "[[faults]]\naction = 'kill'\nnode = 1\nfor = '9s'\n";
+            for (second, cause) in [
+                (
+                    "action = 'kill'\nzone = 'zone-x'",
+                    "matches no node; the nodes are 1 (node-1) in zone-a",
+                ),
+                (
+                    "action = 'kill'\nleader_of = 'orders'",
+                    "there is no keyspace \"orders\"",
+                ),
+                ("action = 'isolate'\nnode = 2", "cannot isolate"),
+                (
+                    "action = 'pause'\nnode = 1",
+                    "still down from an earlier fault",
+                ),
+                ("action = 'pause'\nnode = 2", "blast_radius.zones is 1"),
+                (
+                    "action = 'pause'\nnode = 2\n[blast_radius]\nzones = 2",
+                    "has no quorum",
+                ),
+            ] {
+                let plan = format!("{first}[[faults]]\nat = '1s'\nfor = '1s'\n{second}");
+                write_plan(&dev, &plan);
+                let text = drill(&dev, "plan.toml", 2, cause).await;
+                assert!(text.contains("plan.toml: line 8: "), "{text}");
+            }
+            write_plan(&dev, first);
+            drill(&dev, "plan.toml --dry-run", 0, "kill node 1 for 9s").await;
+            let read = dev.client().await.get("key").await.unwrap();
+            assert_eq!(read.header.unwrap().revision, 1);
+            assert!(!dev.printed().contains("SIGKILL"), "{}", dev.printed());
+
+            dev.ctl("keyspace alter default --requests-per-second-max 1")
+                .await;
+            drill(&dev, "plan.toml", 2, "could miss this fault").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_drill_without_certificates_names_the_flags_that_make_it_work() {
+        run(async |_| {
+            let dev = Dev::start("--tls").await;
+            write_plan(&dev, "[[faults]]\naction = 'kill'\nnode = 1\nfor = '1s'");
+            drill(&dev, "plan.toml", 2, "give --cacert, --cert and --key").await;
+            let dir = "holdfast-data/certs";
+            let tls =
+                format!("--cacert {dir}/ca.pem --cert {dir}/client.pem --key {dir}/client-key.pem");
+            drill(
+                &dev,
+                &format!("plan.toml --dry-run {tls}"),
+                0,
+                "the plan can run",
+            )
+            .await;
         });
     }
 }

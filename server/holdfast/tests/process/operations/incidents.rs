@@ -27,69 +27,6 @@ async fn until_incident(client: &Client, is_wanted: impl Fn(&Incident) -> bool) 
     .await
 }
 
-#[test]
-fn a_lost_quorum_is_shown_while_it_lasts_and_reported_afterwards() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        let (urls, dir) = ([cluster.node(3).client_url()], cluster.dir().to_owned());
-        let ctl =
-            async |line: &str| output(command(&dir, &urls, &format!("holdfastctl {line}"))).await;
-        let (code, text) = ctl("keyspace alter default --rto 100ms --owner <shop>").await;
-        assert_eq!(code, 0, "{text}");
-        let (_, described) = ctl("keyspace describe default").await;
-        assert!(described.contains("objectives: RTO 100 ms"), "{described}");
-        let client = Client::builder()
-            .endpoints(&urls)
-            .discover(false)
-            .max_attempts(1);
-        let client = client.connect().await.unwrap();
-        cluster.node_mut(1).kill9();
-        cluster.node_mut(2).kill9();
-        let is_stopped = |it: &Incident| it.keyspaces.first().is_some_and(|it| it.is_stopped);
-        let open = until_incident(&client, |it| is_stopped(it) && it.objectives_missed == 1).await;
-        assert_eq!((open.ended_at_ms, &*open.owners[0]), (0, "<shop>"));
-        let impatient = client.with_timeout(Duration::from_secs(1));
-        impatient.get("key").await.unwrap_err();
-        cluster.node_mut(1).start();
-        cluster.node_mut(2).start();
-        // Another node reads the incident from the replicated records.
-        let other = Client::builder()
-            .endpoints([cluster.node(1).client_url()])
-            .discover(false);
-        let over = until_incident(&other.connect_lazy().unwrap(), |it| {
-            it.ended_at_ms > 0 && it.failed_requests == 1
-        })
-        .await;
-        assert!(over.rto_ms >= 900, "{over:?}");
-
-        let (code, text) = ctl(&format!("incident note {} a|*power*|cut", open.id)).await;
-        assert_eq!(code, 0, "{text}");
-        let wanted = [
-            r"a \*power\* cut",
-            "zone-a: process gone",
-            "zone-b: process gone",
-            "100 ms: missed",
-            "resumed when a quorum was back",
-            "was started again",
-            "## Affected owners\n\n- \\<shop\\>",
-        ];
-        // Each node adds its observations at its own time.
-        let report = until("the whole report", PATIENCE, async || {
-            let (_, report) = ctl("incident report latest").await;
-            let missing = wanted.iter().find(|it| !report.contains(**it));
-            holds_in(missing.is_none(), (missing, &report)).map(|()| report)
-        })
-        .await;
-        println!(
-            "{report}\n{}{}",
-            ctl("incident show latest").await.1,
-            ctl("incident list").await.1
-        );
-        let (code, why) = ctl("incident show 20200101-000000").await;
-        assert!(code != 0 && why.contains("there is no incident"), "{why}");
-    });
-}
-
 /// Waits until the file in which a node keeps its observations contains `text`.
 async fn until_saved(cluster: &Cluster, node: u64, text: &str) {
     let path = cluster.node(node).data_dir().join("last-run");
@@ -104,26 +41,6 @@ async fn until_saved(cluster: &Cluster, node: u64, text: &str) {
 const OUTAGE: Duration = Duration::from_secs(3);
 /// A node estimates when a fault began, so an incident may be a little shorter than the outage.
 const RECORDED_MS_MIN: u64 = 2_400;
-
-#[test]
-fn a_pause_of_the_only_node_is_an_outage() {
-    run(async |rng| {
-        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
-        until_saved(&cluster, 1, "").await;
-        cluster.node(1).signal(libc::SIGSTOP);
-        tokio::time::sleep(OUTAGE).await;
-        cluster.node(1).resume();
-        let is_reported = |it: &Incident| it.ended_at_ms > 0 && it.rto_ms >= RECORDED_MS_MIN;
-        until_incident(&cluster.client(1).await, is_reported).await;
-
-        let urls = [cluster.node(1).client_url()];
-        let (_, status) = output(command(cluster.dir(), &urls, "holdfastctl status")).await;
-        assert!(
-            status.contains("have only one voter") && !status.contains("none of"),
-            "{status}"
-        );
-    });
-}
 
 /// Starts three nodes with node 1 as the leader. If `has_link`, node 1 reaches the others through the returned link.
 async fn start(rng: &mut StdRng, has_link: bool) -> (Cluster, Arc<LinkState>) {
@@ -411,6 +328,93 @@ mod slow {
                 let is_named = |it: &Incident| it.causes.iter().any(|it| it == cause);
                 until_incident(&client, |it| it.ended_at_ms > 0 && is_named(it)).await;
             }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_lost_quorum_is_shown_while_it_lasts_and_reported_afterwards() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            let (urls, dir) = ([cluster.node(3).client_url()], cluster.dir().to_owned());
+            let ctl = async |line: &str| {
+                output(command(&dir, &urls, &format!("holdfastctl {line}"))).await
+            };
+            let (code, text) = ctl("keyspace alter default --rto 100ms --owner <shop>").await;
+            assert_eq!(code, 0, "{text}");
+            let (_, described) = ctl("keyspace describe default").await;
+            assert!(described.contains("objectives: RTO 100 ms"), "{described}");
+            let client = Client::builder()
+                .endpoints(&urls)
+                .discover(false)
+                .max_attempts(1);
+            let client = client.connect().await.unwrap();
+            cluster.node_mut(1).kill9();
+            cluster.node_mut(2).kill9();
+            let is_stopped = |it: &Incident| it.keyspaces.first().is_some_and(|it| it.is_stopped);
+            let open =
+                until_incident(&client, |it| is_stopped(it) && it.objectives_missed == 1).await;
+            assert_eq!((open.ended_at_ms, &*open.owners[0]), (0, "<shop>"));
+            let impatient = client.with_timeout(Duration::from_secs(1));
+            impatient.get("key").await.unwrap_err();
+            cluster.node_mut(1).start();
+            cluster.node_mut(2).start();
+            // Another node reads the incident from the replicated records.
+            let other = Client::builder()
+                .endpoints([cluster.node(1).client_url()])
+                .discover(false);
+            let over = until_incident(&other.connect_lazy().unwrap(), |it| {
+                it.ended_at_ms > 0 && it.failed_requests == 1
+            })
+            .await;
+            assert!(over.rto_ms >= 900, "{over:?}");
+
+            let (code, text) = ctl(&format!("incident note {} a|*power*|cut", open.id)).await;
+            assert_eq!(code, 0, "{text}");
+            let wanted = [
+                r"a \*power\* cut",
+                "zone-a: process gone",
+                "zone-b: process gone",
+                "100 ms: missed",
+                "resumed when a quorum was back",
+                "was started again",
+                "## Affected owners\n\n- \\<shop\\>",
+            ];
+            // Each node adds its observations at its own time.
+            let report = until("the whole report", PATIENCE, async || {
+                let (_, report) = ctl("incident report latest").await;
+                let missing = wanted.iter().find(|it| !report.contains(**it));
+                holds_in(missing.is_none(), (missing, &report)).map(|()| report)
+            })
+            .await;
+            println!(
+                "{report}\n{}{}",
+                ctl("incident show latest").await.1,
+                ctl("incident list").await.1
+            );
+            let (code, why) = ctl("incident show 20200101-000000").await;
+            assert!(code != 0 && why.contains("there is no incident"), "{why}");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_pause_of_the_only_node_is_an_outage() {
+        run(async |rng| {
+            let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+            until_saved(&cluster, 1, "").await;
+            cluster.node(1).signal(libc::SIGSTOP);
+            tokio::time::sleep(OUTAGE).await;
+            cluster.node(1).resume();
+            let is_reported = |it: &Incident| it.ended_at_ms > 0 && it.rto_ms >= RECORDED_MS_MIN;
+            until_incident(&cluster.client(1).await, is_reported).await;
+
+            let urls = [cluster.node(1).client_url()];
+            let (_, status) = output(command(cluster.dir(), &urls, "holdfastctl status")).await;
+            assert!(
+                status.contains("have only one voter") && !status.contains("none of"),
+                "{status}"
+            );
         });
     }
 }

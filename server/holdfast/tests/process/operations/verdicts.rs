@@ -23,30 +23,6 @@ async fn until_says(cluster: &Cluster, line: &str, code: i32, wanted: &str) -> S
 }
 
 #[test]
-fn a_node_that_was_not_asked_passes_no_check() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        cluster.node_mut(3).kill9();
-        let upgrade = concat!("upgrade check --to ", env!("CARGO_PKG_VERSION"));
-        let text = until_says(&cluster, upgrade, 6, "the version of node-3 is unknown").await;
-        assert!(!text.contains("away from every node"), "{text}");
-        until_says(&cluster, "status --check", 6, "zone-c").await;
-        until_says(&cluster, "endpoint health --cluster", 1, "is unhealthy").await;
-        until_says(&cluster, "what-if --lose zone-b --check", 6, "no quorum").await;
-    });
-}
-
-#[test]
-fn an_objective_or_a_backup_that_does_not_exist_is_not_called_good() {
-    run(async |rng| {
-        let cluster = Cluster::start_of(rng, 1, |_| {}).await;
-        until_says(&cluster, "slo --check", 0, "no keyspace has an objective").await;
-        until_says(&cluster, "slo --check default", 5, "has an objective").await;
-        until_says(&cluster, "backup verify", 6, "makes no backups").await;
-    });
-}
-
-#[test]
 fn a_directory_without_data_is_not_verified() {
     run(async |_| {
         let dir = Workdir::new();
@@ -58,19 +34,50 @@ fn a_directory_without_data_is_not_verified() {
     });
 }
 
-#[test]
-fn a_suite_whose_nodes_never_ran_is_no_pass() {
-    run(async |_| {
-        let dir = Workdir::new();
-        let node = dir.path().join("node");
-        fs::write(&node, "#!/bin/sh\necho holdfast 0.1.0\n").unwrap();
-        fs::set_permissions(&node, fs::Permissions::from_mode(0o755)).unwrap();
-        let line = "holdfast-jepsen suite smoke --only watch-kill-leader --seed 1 --bin ./node";
-        let (code, text) = output(command(dir.path(), &[], line)).await;
-        assert_eq!(code, 2, "{text}");
-        assert!(
-            text.contains("0 operations checked, 0 faults applied"),
-            "{text}"
-        );
-    });
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_that_was_not_asked_passes_no_check() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            cluster.node_mut(3).kill9();
+            let upgrade = concat!("upgrade check --to ", env!("CARGO_PKG_VERSION"));
+            let text = until_says(&cluster, upgrade, 6, "the version of node-3 is unknown").await;
+            assert!(!text.contains("away from every node"), "{text}");
+            until_says(&cluster, "status --check", 6, "zone-c").await;
+            until_says(&cluster, "endpoint health --cluster", 1, "is unhealthy").await;
+            until_says(&cluster, "what-if --lose zone-b --check", 6, "no quorum").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_objective_or_a_backup_that_does_not_exist_is_not_called_good() {
+        run(async |rng| {
+            let cluster = Cluster::start_of(rng, 1, |_| {}).await;
+            until_says(&cluster, "slo --check", 0, "no keyspace has an objective").await;
+            until_says(&cluster, "slo --check default", 5, "has an objective").await;
+            until_says(&cluster, "backup verify", 6, "makes no backups").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_suite_whose_nodes_never_ran_is_no_pass() {
+        run(async |_| {
+            let dir = Workdir::new();
+            let node = dir.path().join("node");
+            fs::write(&node, "#!/bin/sh\necho holdfast 0.1.0\n").unwrap();
+            fs::set_permissions(&node, fs::Permissions::from_mode(0o755)).unwrap();
+            let line = "holdfast-jepsen suite smoke --only watch-kill-leader --seed 1 --bin ./node";
+            let (code, text) = output(command(dir.path(), &[], line)).await;
+            assert_eq!(code, 2, "{text}");
+            assert!(
+                text.contains("0 operations checked, 0 faults applied"),
+                "{text}"
+            );
+        });
+    }
 }

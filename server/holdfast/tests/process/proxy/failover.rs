@@ -180,28 +180,6 @@ fn an_idle_watch_leaves_a_node_that_hangs_without_any_other_call() {
     });
 }
 
-#[test]
-fn without_a_quorum_local_reads_work_and_a_watch_waits() {
-    run(async |rng| {
-        let (mut cluster, proxy) = start(rng).await;
-        let (mut watch, mut kv) = (proxy.watch_all().await, proxy.kv());
-        cluster.kill_others(1);
-        succeeds(kv.range(serializable_get("a"))).await;
-        // A read that arrives before the node has noticed its loss times out instead.
-        until("the refusal", PATIENCE, async || {
-            let mut request = with_metadata(get_request("a"), &[(HAS_LEADER, "true")]);
-            request.set_timeout(Duration::from_secs(50));
-            let refusal = fails(proxy.kv().range(request)).await;
-            let is_right = refusal.message() == "etcdserver: no leader";
-            is_right.then_some(()).ok_or(refusal.to_string())
-        })
-        .await;
-        cluster.start_and_wait(2).await;
-        succeeds(kv.put(put_request("a", "1"))).await;
-        assert_eq!(next(&mut watch).await.events.len(), 1);
-    });
-}
-
 mod slow {
     use super::*;
 
@@ -233,6 +211,29 @@ mod slow {
                     assert_eq!(event.kv.unwrap().mod_revision, revision);
                 }
             }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn without_a_quorum_local_reads_work_and_a_watch_waits() {
+        run(async |rng| {
+            let (mut cluster, proxy) = start(rng).await;
+            let (mut watch, mut kv) = (proxy.watch_all().await, proxy.kv());
+            cluster.kill_others(1);
+            succeeds(kv.range(serializable_get("a"))).await;
+            // A read that arrives before the node has noticed its loss times out instead.
+            until("the refusal", PATIENCE, async || {
+                let mut request = with_metadata(get_request("a"), &[(HAS_LEADER, "true")]);
+                request.set_timeout(Duration::from_secs(50));
+                let refusal = fails(proxy.kv().range(request)).await;
+                let is_right = refusal.message() == "etcdserver: no leader";
+                is_right.then_some(()).ok_or(refusal.to_string())
+            })
+            .await;
+            cluster.start_and_wait(2).await;
+            succeeds(kv.put(put_request("a", "1"))).await;
+            assert_eq!(next(&mut watch).await.events.len(), 1);
         });
     }
 }

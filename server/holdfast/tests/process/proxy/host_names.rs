@@ -66,7 +66,12 @@ fn writes_stay_in_the_keyspace_of_an_endpoint() {
     });
 }
 
-#[test]
-fn writes_stay_in_the_keyspace_of_an_endpoint_with_tls_and_users() {
-    run(async |rng| writes_stay_in_the_keyspace(&secure_cluster(rng).await, true).await);
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn writes_stay_in_the_keyspace_of_an_endpoint_with_tls_and_users() {
+        run(async |rng| writes_stay_in_the_keyspace(&secure_cluster(rng).await, true).await);
+    }
 }

@@ -12,20 +12,6 @@ use crate::{
 };
 
 #[test]
-fn an_election_leaves_a_node_that_answers_but_has_lost_its_peers() {
-    run(async |rng| {
-        let (cluster, links) = grey_failures::start(rng, Role::Keep).await;
-        let proxy = Proxy::start(&cluster);
-        proxy.until_it_uses(1).await;
-        let mut succession = Succession::begin("default", cluster.node(2), proxy.channel()).await;
-        links.iter().for_each(|link| link.set(grey_failures::cut()));
-        let leader = succession.hand_over(cluster.node(2)).await;
-        links.iter().for_each(|link| link.set(Default::default()));
-        succession.end(leader, cluster.node(1)).await;
-    });
-}
-
-#[test]
 fn a_waiter_that_gives_up_leaves_the_queue_while_its_node_hangs() {
     run(async |rng| {
         let cluster = Cluster::start(rng).await;
@@ -44,4 +30,24 @@ fn a_waiter_that_gives_up_leaves_the_queue_while_its_node_hangs() {
         waiter.abort();
         until_contenders(cluster.node(2), &["job/1"]).await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_election_leaves_a_node_that_answers_but_has_lost_its_peers() {
+        run(async |rng| {
+            let (cluster, links) = grey_failures::start(rng, Role::Keep).await;
+            let proxy = Proxy::start(&cluster);
+            proxy.until_it_uses(1).await;
+            let mut succession =
+                Succession::begin("default", cluster.node(2), proxy.channel()).await;
+            links.iter().for_each(|link| link.set(grey_failures::cut()));
+            let leader = succession.hand_over(cluster.node(2)).await;
+            links.iter().for_each(|link| link.set(Default::default()));
+            succession.end(leader, cluster.node(1)).await;
+        });
+    }
 }

@@ -50,36 +50,6 @@ fn a_recovered_cluster_is_followed_and_the_old_watches_end() {
 }
 
 #[test]
-fn a_recovered_cluster_with_users_is_followed_with_the_token_of_a_caller() {
-    run(async |rng| {
-        let mut cluster = Cluster::start_with(rng, |config| config.auth.bcrypt_cost = 4).await;
-        enable(
-            &cluster
-                .connect(1, |it| it.user("root", "secret").timeout(PATIENCE))
-                .await,
-        )
-        .await;
-        let proxy = Proxy::start(&cluster);
-        let write = async || {
-            let client = proxy
-                .stock_client()
-                .user("root", "secret")
-                .connect_lazy()
-                .unwrap();
-            client.put("a", "").await.map_err(|error| error.to_string())
-        };
-        until("a write", PATIENCE, async || write().await).await;
-        lose_and_recover(&mut cluster, &proxy).await;
-        until("the proxy follows", PATIENCE, async || {
-            write().await?;
-            holds_in(proxy.log().contains("has taken its place"), proxy.log())
-        })
-        .await;
-        write().await.unwrap();
-    });
-}
-
-#[test]
 fn a_cluster_that_ran_beside_ours_gets_no_write_and_fails_the_liveness_check() {
     run(async |rng| {
         let mut ours = Cluster::start_of(rng, 1, |_| {}).await;
@@ -143,4 +113,39 @@ fn a_cluster_that_the_proxy_cannot_identify_fails_the_liveness_check() {
         })
         .await;
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_recovered_cluster_with_users_is_followed_with_the_token_of_a_caller() {
+        run(async |rng| {
+            let mut cluster = Cluster::start_with(rng, |config| config.auth.bcrypt_cost = 4).await;
+            enable(
+                &cluster
+                    .connect(1, |it| it.user("root", "secret").timeout(PATIENCE))
+                    .await,
+            )
+            .await;
+            let proxy = Proxy::start(&cluster);
+            let write = async || {
+                let client = proxy
+                    .stock_client()
+                    .user("root", "secret")
+                    .connect_lazy()
+                    .unwrap();
+                client.put("a", "").await.map_err(|error| error.to_string())
+            };
+            until("a write", PATIENCE, async || write().await).await;
+            lose_and_recover(&mut cluster, &proxy).await;
+            until("the proxy follows", PATIENCE, async || {
+                write().await?;
+                holds_in(proxy.log().contains("has taken its place"), proxy.log())
+            })
+            .await;
+            write().await.unwrap();
+        });
+    }
 }

@@ -111,39 +111,6 @@ fn a_node_joins_without_a_certificate_that_the_client_port_accepts() {
 }
 
 #[test]
-fn with_users_a_client_stays_out_and_nodes_join() {
-    run(async |rng| {
-        let (mut cluster, ca) = start(rng, 1, |_| {}).await;
-        let (dir, root) = (certs(&cluster), cluster.client(1).await);
-        crate::users::enable(&root).await;
-        until_warnings(cluster.node(1), &["no list of peers"]).await;
-
-        let ann = applicant(&mut cluster, rng, "ann");
-        ann.start();
-        assert!(!ann.exit(PATIENCE).await.success());
-        assert!(ann.log().contains(r#""ann" may be a client's"#));
-        let warnings = ["could join the cluster", "no list of peers"];
-        until_warnings(cluster.node(1), &warnings).await;
-        cluster
-            .until_logged(1, 0, &["could join the cluster"])
-            .await;
-
-        issue(&dir, "db-2", Holder::Node(&[]));
-        applicant(&mut cluster, rng, "db-2").start();
-        until_member(&cluster, "db-2").await;
-
-        ca.issue("db-3", "db-3", Usage::Unset, &["127.0.0.1"]);
-        let announced = applicant(&mut cluster, rng, "db-3");
-        announced.start();
-        assert!(!announced.exit(PATIENCE).await.success());
-        let url = announced.peer_url().replace("http:", "https:");
-        root.add_node("db-3", &url).await.unwrap();
-        announced.start();
-        until_member(&cluster, "db-3").await;
-    });
-}
-
-#[test]
 fn a_deleted_user_stays_out_until_root_announces_it_and_each_join_is_audited() {
     run(async |rng| {
         let (mut cluster, ca) = start(rng, 1, |_| {}).await;
@@ -182,18 +149,6 @@ fn a_deleted_user_stays_out_until_root_announces_it_and_each_join_is_audited() {
 }
 
 #[test]
-fn with_users_a_member_with_such_a_certificate_heals() {
-    run(async |rng| {
-        let (mut cluster, _) = start(rng, 3, |_| {}).await;
-        crate::users::enable(&cluster.client(1).await).await;
-        cluster.node_mut(2).kill9();
-        cluster.node(2).wipe();
-        cluster.node_mut(2).start();
-        cluster.until_voters(1, &[1, 3, 4]).await;
-    });
-}
-
-#[test]
 fn with_users_a_client_brings_no_roster() {
     run(async |rng| {
         let (cluster, _) = start(rng, 1, |_| {}).await;
@@ -225,25 +180,77 @@ fn with_users_a_client_brings_no_roster() {
     });
 }
 
-#[test]
-fn a_list_of_allowed_peers_counts_on_both_sides_of_a_connection() {
-    run(async |rng| {
-        let allowed = ["node-1", "node-2", "node-3"].map(str::to_owned);
-        let (mut cluster, ca) =
-            start(rng, 3, |tls| tls.peer_cert_allowed_cn = allowed.to_vec()).await;
-        let refusal = exchange_as_ann(&cluster, RosterNews::default()).await;
-        refusal.unwrap_err();
-        let refused = [
-            "a connection was refused",
-            "is not in --peer-cert-allowed-cn",
-        ];
-        cluster.until_logged(1, 0, &refused).await;
+mod slow {
+    use super::*;
 
-        // The certificate's DNS name matches node 2, so only the list of allowed common names refuses it.
-        ca.issue("node-2", "other", Usage::Both, &["node-2", "127.0.0.1"]);
-        cluster.node_mut(2).kill9();
-        cluster.node_mut(2).start();
-        let refused = ["TLS with the server failed: the common name"];
-        cluster.until_logged(1, 0, &refused).await;
-    });
+    #[test]
+    #[ignore = "slow"]
+    fn with_users_a_client_stays_out_and_nodes_join() {
+        run(async |rng| {
+            let (mut cluster, ca) = start(rng, 1, |_| {}).await;
+            let (dir, root) = (certs(&cluster), cluster.client(1).await);
+            crate::users::enable(&root).await;
+            until_warnings(cluster.node(1), &["no list of peers"]).await;
+
+            let ann = applicant(&mut cluster, rng, "ann");
+            ann.start();
+            assert!(!ann.exit(PATIENCE).await.success());
+            assert!(ann.log().contains(r#""ann" may be a client's"#));
+            let warnings = ["could join the cluster", "no list of peers"];
+            until_warnings(cluster.node(1), &warnings).await;
+            cluster
+                .until_logged(1, 0, &["could join the cluster"])
+                .await;
+
+            issue(&dir, "db-2", Holder::Node(&[]));
+            applicant(&mut cluster, rng, "db-2").start();
+            until_member(&cluster, "db-2").await;
+
+            ca.issue("db-3", "db-3", Usage::Unset, &["127.0.0.1"]);
+            let announced = applicant(&mut cluster, rng, "db-3");
+            announced.start();
+            assert!(!announced.exit(PATIENCE).await.success());
+            let url = announced.peer_url().replace("http:", "https:");
+            root.add_node("db-3", &url).await.unwrap();
+            announced.start();
+            until_member(&cluster, "db-3").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn with_users_a_member_with_such_a_certificate_heals() {
+        run(async |rng| {
+            let (mut cluster, _) = start(rng, 3, |_| {}).await;
+            crate::users::enable(&cluster.client(1).await).await;
+            cluster.node_mut(2).kill9();
+            cluster.node(2).wipe();
+            cluster.node_mut(2).start();
+            cluster.until_voters(1, &[1, 3, 4]).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_list_of_allowed_peers_counts_on_both_sides_of_a_connection() {
+        run(async |rng| {
+            let allowed = ["node-1", "node-2", "node-3"].map(str::to_owned);
+            let (mut cluster, ca) =
+                start(rng, 3, |tls| tls.peer_cert_allowed_cn = allowed.to_vec()).await;
+            let refusal = exchange_as_ann(&cluster, RosterNews::default()).await;
+            refusal.unwrap_err();
+            let refused = [
+                "a connection was refused",
+                "is not in --peer-cert-allowed-cn",
+            ];
+            cluster.until_logged(1, 0, &refused).await;
+
+            // The certificate's DNS name matches node 2, so only the list of allowed common names refuses it.
+            ca.issue("node-2", "other", Usage::Both, &["node-2", "127.0.0.1"]);
+            cluster.node_mut(2).kill9();
+            cluster.node_mut(2).start();
+            let refused = ["TLS with the server failed: the common name"];
+            cluster.until_logged(1, 0, &refused).await;
+        });
+    }
 }

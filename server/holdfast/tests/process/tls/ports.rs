@@ -77,57 +77,6 @@ fn the_metrics_urls_need_no_client_certificate() {
 }
 
 #[test]
-fn both_ports_refuse_callers_without_a_valid_certificate() {
-    run(async |rng| {
-        let cluster = secure_cluster(rng).await;
-        let (dir, node) = (certs(&cluster), cluster.node(1));
-        let ca = Some(dir.join("ca.pem"));
-        let foreign = issue(&cluster.dir().join("other"), "node-2", Holder::Node(&[]));
-        let authority = Authority::open(&dir).unwrap();
-        let expired = authority.issue("old", Holder::Node(&[]), SystemTime::now() - DAY);
-        let anonymous = Files {
-            ca: ca.clone(),
-            ..Files::default()
-        };
-        for (files, logged, message) in [
-            (None, "it speaks plain text to a TLS port", ""),
-            (
-                Some(anonymous),
-                "it sent no certificate",
-                "requires a client certificate",
-            ),
-            (
-                Some(Files { ca, ..foreign }),
-                "not from a trusted CA",
-                "does not trust the CA",
-            ),
-            (
-                Some(expired.unwrap()),
-                "certificate expired",
-                "our certificate has expired",
-            ),
-        ] {
-            let client = Client::builder().endpoints([node.client_url()]);
-            let client = client
-                .tls(files.clone())
-                .connect_timeout(Duration::from_secs(1));
-            let error = client.connect().await.map(drop).unwrap_err();
-            assert!(error.to_string().contains(message), "{error}");
-            assert_eq!(error.effect(), Effect::None);
-            let request = b"GET /health HTTP/1.0\r\n\r\n";
-            assert_eq!(
-                exchange(&node.client_url(), files.clone(), request).await,
-                ""
-            );
-            read_as_node_2(&cluster, files).await.unwrap_err();
-            cluster
-                .until_logged(1, 0, &[logged, "from=127.0.0.1"])
-                .await;
-        }
-    });
-}
-
-#[test]
 fn the_peer_port_answers_a_node_only_in_its_own_name() {
     run(async |rng| {
         let cluster = secure_cluster(rng).await;
@@ -155,28 +104,85 @@ fn the_peer_port_answers_a_node_only_in_its_own_name() {
     });
 }
 
-#[test]
-fn a_node_with_the_certificate_of_another_gets_no_connection() {
-    run(async |rng| {
-        let mut cluster = secure_cluster(rng).await;
-        let anothers = authority::files(&certs(&cluster), "node-3");
-        cluster.node_mut(2).kill9();
-        secure(cluster.node_mut(2), anothers);
-        let from = cluster.node(1).log().len();
-        cluster.node_mut(2).start();
-        cluster
-            .until_logged(2, 0, &["other nodes refuse this node"])
-            .await;
-        cluster
-            .until_logged(1, from, &[r#"is not that of node-2"#])
-            .await;
-        // The puts give the failure detectors of both nodes time to attempt a connection.
-        let client = cluster.client(1).await;
-        for count in 0..100 {
-            client.put("a", count.to_string()).await.unwrap();
-        }
-        let seen = succeeds(cluster.node(1).admin().peers(PeersRequest {})).await;
-        let second = seen.peers.iter().find(|peer| peer.node_id == 2);
-        assert_ne!(second.unwrap().state(), PeerState::Alive);
-    });
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn both_ports_refuse_callers_without_a_valid_certificate() {
+        run(async |rng| {
+            let cluster = secure_cluster(rng).await;
+            let (dir, node) = (certs(&cluster), cluster.node(1));
+            let ca = Some(dir.join("ca.pem"));
+            let foreign = issue(&cluster.dir().join("other"), "node-2", Holder::Node(&[]));
+            let authority = Authority::open(&dir).unwrap();
+            let expired = authority.issue("old", Holder::Node(&[]), SystemTime::now() - DAY);
+            let anonymous = Files {
+                ca: ca.clone(),
+                ..Files::default()
+            };
+            for (files, logged, message) in [
+                (None, "it speaks plain text to a TLS port", ""),
+                (
+                    Some(anonymous),
+                    "it sent no certificate",
+                    "requires a client certificate",
+                ),
+                (
+                    Some(Files { ca, ..foreign }),
+                    "not from a trusted CA",
+                    "does not trust the CA",
+                ),
+                (
+                    Some(expired.unwrap()),
+                    "certificate expired",
+                    "our certificate has expired",
+                ),
+            ] {
+                let client = Client::builder().endpoints([node.client_url()]);
+                let client = client
+                    .tls(files.clone())
+                    .connect_timeout(Duration::from_secs(1));
+                let error = client.connect().await.map(drop).unwrap_err();
+                assert!(error.to_string().contains(message), "{error}");
+                assert_eq!(error.effect(), Effect::None);
+                let request = b"GET /health HTTP/1.0\r\n\r\n";
+                assert_eq!(
+                    exchange(&node.client_url(), files.clone(), request).await,
+                    ""
+                );
+                read_as_node_2(&cluster, files).await.unwrap_err();
+                cluster
+                    .until_logged(1, 0, &[logged, "from=127.0.0.1"])
+                    .await;
+            }
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_node_with_the_certificate_of_another_gets_no_connection() {
+        run(async |rng| {
+            let mut cluster = secure_cluster(rng).await;
+            let anothers = authority::files(&certs(&cluster), "node-3");
+            cluster.node_mut(2).kill9();
+            secure(cluster.node_mut(2), anothers);
+            let from = cluster.node(1).log().len();
+            cluster.node_mut(2).start();
+            cluster
+                .until_logged(2, 0, &["other nodes refuse this node"])
+                .await;
+            cluster
+                .until_logged(1, from, &[r#"is not that of node-2"#])
+                .await;
+            // The puts give the failure detectors of both nodes time to attempt a connection.
+            let client = cluster.client(1).await;
+            for count in 0..100 {
+                client.put("a", count.to_string()).await.unwrap();
+            }
+            let seen = succeeds(cluster.node(1).admin().peers(PeersRequest {})).await;
+            let second = seen.peers.iter().find(|peer| peer.node_id == 2);
+            assert_ne!(second.unwrap().state(), PeerState::Alive);
+        });
+    }
 }

@@ -38,31 +38,36 @@ fn sighup_reloads_the_files_and_a_bad_file_stops_only_a_start() {
     });
 }
 
-#[test]
-fn sighup_does_not_end_a_node_that_starts_or_restarts_itself() {
-    run(async |rng| {
-        let mut cluster = Cluster::start(rng).await;
-        cluster.node_mut(2).kill9();
-        cluster.node(2).wipe();
-        // No program can ignore a signal before its first instruction. The first line of the log shows that it runs.
-        let from = cluster.node(2).log().len();
-        cluster.node_mut(2).start();
-        until("the node logs", PATIENCE, async || {
-            ensure(cluster.node(2).log().len() > from, &"nothing")
-        })
-        .await;
-        let node = cluster.node(2);
-        let signalling = async {
-            loop {
-                node.signal(libc::SIGHUP);
-                tokio::time::sleep(Duration::from_millis(1)).await;
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn sighup_does_not_end_a_node_that_starts_or_restarts_itself() {
+        run(async |rng| {
+            let mut cluster = Cluster::start(rng).await;
+            cluster.node_mut(2).kill9();
+            cluster.node(2).wipe();
+            // No program can ignore a signal before its first instruction. The first line of the log shows that it runs.
+            let from = cluster.node(2).log().len();
+            cluster.node_mut(2).start();
+            until("the node logs", PATIENCE, async || {
+                ensure(cluster.node(2).log().len() > from, &"nothing")
+            })
+            .await;
+            let node = cluster.node(2);
+            let signalling = async {
+                loop {
+                    node.signal(libc::SIGHUP);
+                    tokio::time::sleep(Duration::from_millis(1)).await;
+                }
+            };
+            tokio::select! {
+                () = signalling => {}
+                _ = cluster.until_voters(1, &[1, 3, 4]) => {}
             }
-        };
-        tokio::select! {
-            () = signalling => {}
-            _ = cluster.until_voters(1, &[1, 3, 4]) => {}
-        }
-        assert!(node.log().contains("the node restarts itself"));
-        cluster.node_mut(2).check_alive().unwrap();
-    });
+            assert!(node.log().contains("the node restarts itself"));
+            cluster.node_mut(2).check_alive().unwrap();
+        });
+    }
 }

@@ -12,57 +12,6 @@ async fn count(client: &Client, key: &'static str) -> i64 {
 }
 
 #[test]
-fn a_password_selects_the_keyspace_on_every_node_unless_the_request_names_one() {
-    run(async |rng| {
-        let (cluster, root) = start(rng, 4, |_| {}).await;
-        let (nodes, orders) = (create_orders(&root).await, root.keyspace("orders").unwrap());
-        let set = root.user_set_default_keyspace("ann", Some("orders"));
-        set.await.unwrap();
-        grant(&orders, "a/").await;
-        for node in nodes {
-            let ann = through(&cluster, node, "ann").await;
-            assert_eq!(ann.keyspace_name().await.unwrap(), "orders");
-            assert_eq!(ann.members().await.unwrap().len(), 4);
-            let mut watch = ann.watch("a/1").await.unwrap();
-            let lease = ann.lease_grant(600).await.unwrap().id;
-            ann.put("a/1", "v").lease(lease).await.unwrap();
-            assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
-            assert_eq!(ann.lease_keep_alive_once(lease).await.unwrap().ttl, 600);
-
-            let token = ann.authenticate("ann", PASSWORD).await.unwrap();
-            let (wire, name) = (Wire::connect(cluster.node(node)).await, "a/lock".into());
-            let (lock, beside) = (LockRequest { name, lease }, [(TOKEN, &*token)]);
-            wire.ask("/v3lockpb.Lock/Lock", &lock, &beside)
-                .await
-                .unwrap();
-            let mut http = Http::connect(cluster.node(node)).await;
-            for (extra, keys) in [
-                ("", Some("2")),
-                ("Host: default.localhost\r\n", None),
-                ("Holdfast-Keyspace: default\r\n", None),
-            ] {
-                http.extra = format!("Authorization: {token}\r\n{extra}").leak();
-                // The prefix `a/` in base64.
-                let all = json!({"key": "YS8=", "range_end": "YTA="});
-                let answer = http.ok("/v3/kv/range", all).await;
-                assert_eq!(answer["count"].as_str(), keys, "{extra}");
-            }
-            assert_eq!(
-                (count(&orders, "a/").await, count(&root, "a/").await),
-                (2, 0)
-            );
-            ann.lease_revoke(lease).await.unwrap();
-        }
-        root.drop_keyspace("orders", "orders", true).await.unwrap();
-        for node in nodes {
-            let ann = through(&cluster, node, "ann").await;
-            until_error("does not exist", async || ann.put("a/1", "v").await).await;
-        }
-        assert_eq!(count(&root, "a/").await, 0);
-    });
-}
-
-#[test]
 fn a_change_ends_the_streams_that_relied_on_the_setting() {
     run(async |rng| {
         let (cluster, root) = start(rng, 1, |_| {}).await;
@@ -138,4 +87,60 @@ fn the_gateway_tells_a_caller_without_a_user_only_the_client_urls() {
         let whole = http.ok(path, json!({})).await;
         assert!(whole["members"][0]["peerURLs"].is_array(), "{whole}");
     });
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_password_selects_the_keyspace_on_every_node_unless_the_request_names_one() {
+        run(async |rng| {
+            let (cluster, root) = start(rng, 4, |_| {}).await;
+            let (nodes, orders) = (create_orders(&root).await, root.keyspace("orders").unwrap());
+            let set = root.user_set_default_keyspace("ann", Some("orders"));
+            set.await.unwrap();
+            grant(&orders, "a/").await;
+            for node in nodes {
+                let ann = through(&cluster, node, "ann").await;
+                assert_eq!(ann.keyspace_name().await.unwrap(), "orders");
+                assert_eq!(ann.members().await.unwrap().len(), 4);
+                let mut watch = ann.watch("a/1").await.unwrap();
+                let lease = ann.lease_grant(600).await.unwrap().id;
+                ann.put("a/1", "v").lease(lease).await.unwrap();
+                assert_eq!(watch.message().await.unwrap().unwrap().events.len(), 1);
+                assert_eq!(ann.lease_keep_alive_once(lease).await.unwrap().ttl, 600);
+
+                let token = ann.authenticate("ann", PASSWORD).await.unwrap();
+                let (wire, name) = (Wire::connect(cluster.node(node)).await, "a/lock".into());
+                let (lock, beside) = (LockRequest { name, lease }, [(TOKEN, &*token)]);
+                wire.ask("/v3lockpb.Lock/Lock", &lock, &beside)
+                    .await
+                    .unwrap();
+                let mut http = Http::connect(cluster.node(node)).await;
+                for (extra, keys) in [
+                    ("", Some("2")),
+                    ("Host: default.localhost\r\n", None),
+                    ("Holdfast-Keyspace: default\r\n", None),
+                ] {
+                    http.extra = format!("Authorization: {token}\r\n{extra}").leak();
+                    // The prefix `a/` in base64.
+                    let all = json!({"key": "YS8=", "range_end": "YTA="});
+                    let answer = http.ok("/v3/kv/range", all).await;
+                    assert_eq!(answer["count"].as_str(), keys, "{extra}");
+                }
+                assert_eq!(
+                    (count(&orders, "a/").await, count(&root, "a/").await),
+                    (2, 0)
+                );
+                ann.lease_revoke(lease).await.unwrap();
+            }
+            root.drop_keyspace("orders", "orders", true).await.unwrap();
+            for node in nodes {
+                let ann = through(&cluster, node, "ann").await;
+                until_error("does not exist", async || ann.put("a/1", "v").await).await;
+            }
+            assert_eq!(count(&root, "a/").await, 0);
+        });
+    }
 }

@@ -83,53 +83,6 @@ fn as_etcd(config: &mut Config) {
 }
 
 #[test]
-fn only_root_grants_and_revokes_a_right_and_a_roles_name_gives_none() {
-    run(async |rng| {
-        let (cluster, root) = start(rng, 1, |_| {}).await;
-        root.role_add("monitor").await.unwrap();
-        root.user_grant_role("ann", "monitor").await.unwrap();
-        denied(&cluster, "ann", "events").await;
-        denied(&cluster, "ann", "role grant-right ann monitor").await;
-
-        let said = ctl(&cluster, "root", "role grant-right ann own later").await;
-        assert!(said.contains("does not exist"), "{said}");
-        for _ in 0..2 {
-            ctl(&cluster, "root", "role grant-right ann monitor").await;
-        }
-        ctl(&cluster, "ann", "events").await;
-        let shown = ctl(&cluster, "ann", "role get ann").await;
-        assert!(
-            shown.ends_with("Rights:\n\tmonitor\n\town later\n"),
-            "{shown}"
-        );
-        let shown = ctl(&cluster, "ann", "role get ann -o json").await;
-        let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
-        assert_eq!(
-            shown["rights"][1],
-            json!({"right": "own", "keyspace": "later"})
-        );
-        assert_denied(through(&cluster, 1, "ann").await.role_rights("other").await);
-
-        for (line, code, why) in [
-            ("role grant-right ann own", 2, "name the keyspace"),
-            ("role grant-right ann backup later", 2, "all keyspaces"),
-            ("role grant-right ann own system", 1, "reserved"),
-            ("role grant-right other backup", 1, "role name not found"),
-            ("role revoke-right ann own other", 1, "does not have"),
-        ] {
-            refused(&cluster, "root", line, code, why).await;
-        }
-        let mut limited = Right::BACKUP;
-        limited.keyspace = "later".to_owned();
-        for invalid in [limited, Right::default()] {
-            assert_error(root.role_grant_right("ann", invalid).await, "a right is");
-        }
-        ctl(&cluster, "root", "role revoke-right ann monitor").await;
-        denied(&cluster, "ann", "events").await;
-    });
-}
-
-#[test]
 fn a_password_file_signs_in_as_any_editor_writes_it() {
     run(async |rng| {
         let (cluster, _) = start(rng, 1, |_| {}).await;
@@ -161,137 +114,6 @@ fn a_password_file_signs_in_as_any_editor_writes_it() {
         exits(&cluster, "--password-file pw members", &[], 2).await;
         let anonymous = exits(&cluster, "get k", &[lost], 1).await;
         assert!(anonymous.contains("user name is empty"), "{anonymous}");
-    });
-}
-
-#[test]
-fn backup_saves_and_verifies_all_keyspaces_with_the_rights_and_writes_nothing() {
-    run(async |rng| {
-        let archive = Workdir::new();
-        let to = archive.path().to_str().unwrap();
-        let (cluster, root) = start(rng, 1, |it| it.backup.to = to.to_owned()).await;
-        add_holders(&root).await;
-        root.create_keyspace("orders", Default::default())
-            .await
-            .unwrap();
-        let orders = root.keyspace("orders").unwrap();
-        let lease = orders.lease_grant(600).await.unwrap().id;
-        orders.put("k", "v").lease(lease).await.unwrap();
-        for line in [
-            "--keyspace orders snapshot save one",
-            "--keyspace orders snapshot save etcd --format etcd",
-            "snapshot save all --all",
-            "--keyspace orders backup verify",
-            "backup verify --all",
-            "restore --list",
-        ] {
-            ctl(&cluster, "backup", line).await;
-        }
-        assert!(has_users(&root, &fs::read(cluster.dir().join("etcd")).unwrap()).await);
-        denied(&cluster, "backup", "snapshot restore all --replace").await;
-        denied(&cluster, "backup", "put k w").await;
-        for line in [
-            "--keyspace system get auth/policy",
-            "--keyspace system snapshot save s",
-        ] {
-            refused(&cluster, "backup", line, 1, "system").await;
-        }
-        let saver = through(&cluster, 1, "backup").await;
-        let put = Op::from(Put::new("k", "w"));
-        assert_denied(saver.txn().and_then([put]).await);
-        // The probes of a drill revoke leases, but that must delete no key.
-        let operator = through(&cluster, 1, "operate").await;
-        assert_denied(
-            operator
-                .keyspace("orders")
-                .unwrap()
-                .lease_revoke(lease)
-                .await,
-        );
-
-        let new = Cluster::start_of(rng, 1, |_| {}).await;
-        fs::copy(cluster.dir().join("all"), new.dir().join("all")).unwrap();
-        exits(&new, "snapshot restore all", &[], 0).await;
-        let restored = through(&new, 1, "backup").await.accounts().await.unwrap();
-        assert_eq!(restored.roles, root.accounts().await.unwrap().roles);
-    });
-}
-
-#[test]
-fn an_owner_compacts_and_saves_without_the_users_also_through_a_node_without_a_replica() {
-    run(async |rng| {
-        let (cluster, root) = start(rng, 4, as_etcd).await;
-        add_holders(&root).await;
-        let (nodes, orders) = (create_orders(&root).await, root.keyspace("orders").unwrap());
-        let write = async || orders.put("k", "v").await.unwrap().header.unwrap().revision;
-        let of_owner = root.authenticate("own", PASSWORD).await.unwrap();
-        let of_saver = root.authenticate("backup", PASSWORD).await.unwrap();
-        for id in nodes {
-            let (node, owner) = (cluster.node(id), through(&cluster, id, "own").await);
-            let own = owner.keyspace("orders").unwrap();
-            own.compact(write().await).await.unwrap();
-            assert_denied(own.get("k").await);
-            assert_denied(owner.compact(1).await);
-            assert_denied(owner.snapshot().await);
-            assert!(!has_users(&root, &stock_snapshot(node.channel(), &of_owner).await).await);
-            assert!(has_users(&root, &stock_snapshot(node.channel(), &of_saver).await).await);
-
-            let mut http = Http::connect(node).await;
-            for (extra, status) in [
-                ("Host: orders.localhost\r\n", 200),
-                (
-                    "Host: orders.localhost\r\nHoldfast-Keyspace: default\r\n",
-                    403,
-                ),
-                ("Holdfast-Keyspace: system\r\n", 403),
-            ] {
-                http.extra = format!("Authorization: {of_owner}\r\n{extra}").leak();
-                let request = json!({"revision": write().await}).to_string();
-                let answer = http.post("/v3/kv/compaction", &request).await;
-                assert_eq!(answer.0, status, "{extra}: {answer:?}");
-            }
-        }
-        assert_error(orders.get("k").revision(2).await, "compacted");
-    });
-}
-
-#[test]
-fn own_stays_with_the_name_and_does_not_cover_a_kept_copy() {
-    run(async |rng| {
-        let (cluster, root) = start(rng, 1, |_| {}).await;
-        add_holders(&root).await;
-        for line in [
-            "user set-default-keyspace own orders",
-            "keyspace create orders",
-            "keyspace drop orders --confirm orders --force",
-            "keyspace create orders",
-            "--keyspace orders put k v",
-        ] {
-            ctl(&cluster, "root", line).await;
-        }
-        ctl(&cluster, "own", "compact 2").await;
-        ctl(&cluster, "own", "snapshot save one").await;
-        let said = ctl(&cluster, "own", "snapshot save etcd --format etcd").await;
-        assert!(said.contains("has no users"), "{said}");
-        assert!(!has_users(&root, &fs::read(cluster.dir().join("etcd")).unwrap()).await);
-        refused(
-            &cluster,
-            "root",
-            "snapshot restore one --users-only",
-            2,
-            "no users",
-        )
-        .await;
-        denied(&cluster, "own", "snapshot save all --all").await;
-        denied(&cluster, "own", "keyspace alter orders --bytes-max 9GiB").await;
-
-        ctl(&cluster, "root", "snapshot restore one --replace").await;
-        ctl(&cluster, "own", "snapshot save again").await;
-        let all = root.keyspaces().await.unwrap();
-        let kept = all.iter().find(|it| it.is_kept()).unwrap();
-        let line = format!("--keyspace {} snapshot save kept", kept.name);
-        denied(&cluster, "own", &line).await;
-        ctl(&cluster, "backup", &line).await;
     });
 }
 
@@ -330,71 +152,6 @@ fn a_revocation_ends_the_snapshots_and_watches_of_a_right() {
     });
 }
 
-#[test]
-fn monitor_reads_reports_and_operate_drains_but_changes_no_membership() {
-    run(async |rng| {
-        let (cluster, root) = start(rng, 4, |_| {}).await;
-        add_holders(&root).await;
-        let [voter, _] = create_orders(&root).await;
-        for node in cluster.up() {
-            let monitor = through(&cluster, node, "monitor").await;
-            assert_denied(monitor.get("a/1").await);
-        }
-        for line in [
-            "status",
-            "endpoint status",
-            "events",
-            "incident list",
-            "node list",
-        ] {
-            ctl(&cluster, "monitor", line).await;
-        }
-        let token = root.authenticate("monitor", PASSWORD).await.unwrap();
-        let mut http = Http::connect(cluster.node(1)).await;
-        http.extra = format!("Authorization: {token}\r\n").leak();
-        let caller = http.ok("/v3/holdfast/caller", json!({})).await;
-        let denied_routes = caller["denied_routes"].as_array().unwrap();
-        assert!(denied_routes.contains(&json!("holdfast/note")), "{caller}");
-        for report in ["history", "incidents", "events", "clients"] {
-            let route = format!("holdfast/report/{report}");
-            http.ok(&format!("/v3/{route}"), json!({})).await;
-            assert!(!denied_routes.contains(&json!(route)), "{caller}");
-        }
-
-        ctl(&cluster, "operate", "status --hash").await;
-        for line in [
-            format!("--keyspace orders move-leader {voter}"),
-            "switch off fast-path".to_owned(),
-            format!("node drain {voter} --no-wait --force"),
-            format!("node drain {voter} --no-wait --cancel"),
-        ] {
-            denied(&cluster, "monitor", &line).await;
-            ctl(&cluster, "operate", &line).await;
-        }
-        let operator = through(&cluster, 1, "operate").await;
-        assert_denied(operator.get("a/1").await);
-        assert_denied(
-            operator
-                .alarm(AlarmAction::Activate, AlarmType::Nospace, 1)
-                .await,
-        );
-        let url = format!("http://{}", holdfast_testing::ports::free_address());
-        let learner = root
-            .member_add(vec![url], true)
-            .await
-            .unwrap()
-            .member
-            .unwrap();
-        // The pause keeps the removal from finishing.
-        operator.pause_autopilot(PATIENCE).await.unwrap();
-        root.remove_node(voter, true).await.unwrap();
-        for id in [voter, learner.id] {
-            assert_error(operator.cancel_drain(id).await, "only root");
-            assert_error(operator.drain_node(id, true).await, "only root");
-        }
-    });
-}
-
 mod needs_etcd {
     use super::*;
 
@@ -421,6 +178,258 @@ mod needs_etcd {
                 }
                 let snapshot = fs::read(cluster.dir().join(user)).unwrap();
                 assert_eq!(has_users(&root, &snapshot).await, user == "backup");
+            }
+        });
+    }
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn only_root_grants_and_revokes_a_right_and_a_roles_name_gives_none() {
+        run(async |rng| {
+            let (cluster, root) = start(rng, 1, |_| {}).await;
+            root.role_add("monitor").await.unwrap();
+            root.user_grant_role("ann", "monitor").await.unwrap();
+            denied(&cluster, "ann", "events").await;
+            denied(&cluster, "ann", "role grant-right ann monitor").await;
+
+            let said = ctl(&cluster, "root", "role grant-right ann own later").await;
+            assert!(said.contains("does not exist"), "{said}");
+            for _ in 0..2 {
+                ctl(&cluster, "root", "role grant-right ann monitor").await;
+            }
+            ctl(&cluster, "ann", "events").await;
+            let shown = ctl(&cluster, "ann", "role get ann").await;
+            assert!(
+                shown.ends_with("Rights:\n\tmonitor\n\town later\n"),
+                "{shown}"
+            );
+            let shown = ctl(&cluster, "ann", "role get ann -o json").await;
+            let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+            assert_eq!(
+                shown["rights"][1],
+                json!({"right": "own", "keyspace": "later"})
+            );
+            assert_denied(through(&cluster, 1, "ann").await.role_rights("other").await);
+
+            for (line, code, why) in [
+                ("role grant-right ann own", 2, "name the keyspace"),
+                ("role grant-right ann backup later", 2, "all keyspaces"),
+                ("role grant-right ann own system", 1, "reserved"),
+                ("role grant-right other backup", 1, "role name not found"),
+                ("role revoke-right ann own other", 1, "does not have"),
+            ] {
+                refused(&cluster, "root", line, code, why).await;
+            }
+            let mut limited = Right::BACKUP;
+            limited.keyspace = "later".to_owned();
+            for invalid in [limited, Right::default()] {
+                assert_error(root.role_grant_right("ann", invalid).await, "a right is");
+            }
+            ctl(&cluster, "root", "role revoke-right ann monitor").await;
+            denied(&cluster, "ann", "events").await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn backup_saves_and_verifies_all_keyspaces_with_the_rights_and_writes_nothing() {
+        run(async |rng| {
+            let archive = Workdir::new();
+            let to = archive.path().to_str().unwrap();
+            let (cluster, root) = start(rng, 1, |it| it.backup.to = to.to_owned()).await;
+            add_holders(&root).await;
+            root.create_keyspace("orders", Default::default())
+                .await
+                .unwrap();
+            let orders = root.keyspace("orders").unwrap();
+            let lease = orders.lease_grant(600).await.unwrap().id;
+            orders.put("k", "v").lease(lease).await.unwrap();
+            for line in [
+                "--keyspace orders snapshot save one",
+                "--keyspace orders snapshot save etcd --format etcd",
+                "snapshot save all --all",
+                "--keyspace orders backup verify",
+                "backup verify --all",
+                "restore --list",
+            ] {
+                ctl(&cluster, "backup", line).await;
+            }
+            assert!(has_users(&root, &fs::read(cluster.dir().join("etcd")).unwrap()).await);
+            denied(&cluster, "backup", "snapshot restore all --replace").await;
+            denied(&cluster, "backup", "put k w").await;
+            for line in [
+                "--keyspace system get auth/policy",
+                "--keyspace system snapshot save s",
+            ] {
+                refused(&cluster, "backup", line, 1, "system").await;
+            }
+            let saver = through(&cluster, 1, "backup").await;
+            let put = Op::from(Put::new("k", "w"));
+            assert_denied(saver.txn().and_then([put]).await);
+            // The probes of a drill revoke leases, but that must delete no key.
+            let operator = through(&cluster, 1, "operate").await;
+            assert_denied(
+                operator
+                    .keyspace("orders")
+                    .unwrap()
+                    .lease_revoke(lease)
+                    .await,
+            );
+
+            let new = Cluster::start_of(rng, 1, |_| {}).await;
+            fs::copy(cluster.dir().join("all"), new.dir().join("all")).unwrap();
+            exits(&new, "snapshot restore all", &[], 0).await;
+            let restored = through(&new, 1, "backup").await.accounts().await.unwrap();
+            assert_eq!(restored.roles, root.accounts().await.unwrap().roles);
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn an_owner_compacts_and_saves_without_the_users_also_through_a_node_without_a_replica() {
+        run(async |rng| {
+            let (cluster, root) = start(rng, 4, as_etcd).await;
+            add_holders(&root).await;
+            let (nodes, orders) = (create_orders(&root).await, root.keyspace("orders").unwrap());
+            let write = async || orders.put("k", "v").await.unwrap().header.unwrap().revision;
+            let of_owner = root.authenticate("own", PASSWORD).await.unwrap();
+            let of_saver = root.authenticate("backup", PASSWORD).await.unwrap();
+            for id in nodes {
+                let (node, owner) = (cluster.node(id), through(&cluster, id, "own").await);
+                let own = owner.keyspace("orders").unwrap();
+                own.compact(write().await).await.unwrap();
+                assert_denied(own.get("k").await);
+                assert_denied(owner.compact(1).await);
+                assert_denied(owner.snapshot().await);
+                assert!(!has_users(&root, &stock_snapshot(node.channel(), &of_owner).await).await);
+                assert!(has_users(&root, &stock_snapshot(node.channel(), &of_saver).await).await);
+
+                let mut http = Http::connect(node).await;
+                for (extra, status) in [
+                    ("Host: orders.localhost\r\n", 200),
+                    (
+                        "Host: orders.localhost\r\nHoldfast-Keyspace: default\r\n",
+                        403,
+                    ),
+                    ("Holdfast-Keyspace: system\r\n", 403),
+                ] {
+                    http.extra = format!("Authorization: {of_owner}\r\n{extra}").leak();
+                    let request = json!({"revision": write().await}).to_string();
+                    let answer = http.post("/v3/kv/compaction", &request).await;
+                    assert_eq!(answer.0, status, "{extra}: {answer:?}");
+                }
+            }
+            assert_error(orders.get("k").revision(2).await, "compacted");
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn own_stays_with_the_name_and_does_not_cover_a_kept_copy() {
+        run(async |rng| {
+            let (cluster, root) = start(rng, 1, |_| {}).await;
+            add_holders(&root).await;
+            for line in [
+                "user set-default-keyspace own orders",
+                "keyspace create orders",
+                "keyspace drop orders --confirm orders --force",
+                "keyspace create orders",
+                "--keyspace orders put k v",
+            ] {
+                ctl(&cluster, "root", line).await;
+            }
+            ctl(&cluster, "own", "compact 2").await;
+            ctl(&cluster, "own", "snapshot save one").await;
+            let said = ctl(&cluster, "own", "snapshot save etcd --format etcd").await;
+            assert!(said.contains("has no users"), "{said}");
+            assert!(!has_users(&root, &fs::read(cluster.dir().join("etcd")).unwrap()).await);
+            refused(
+                &cluster,
+                "root",
+                "snapshot restore one --users-only",
+                2,
+                "no users",
+            )
+            .await;
+            denied(&cluster, "own", "snapshot save all --all").await;
+            denied(&cluster, "own", "keyspace alter orders --bytes-max 9GiB").await;
+
+            ctl(&cluster, "root", "snapshot restore one --replace").await;
+            ctl(&cluster, "own", "snapshot save again").await;
+            let all = root.keyspaces().await.unwrap();
+            let kept = all.iter().find(|it| it.is_kept()).unwrap();
+            let line = format!("--keyspace {} snapshot save kept", kept.name);
+            denied(&cluster, "own", &line).await;
+            ctl(&cluster, "backup", &line).await;
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn monitor_reads_reports_and_operate_drains_but_changes_no_membership() {
+        run(async |rng| {
+            let (cluster, root) = start(rng, 4, |_| {}).await;
+            add_holders(&root).await;
+            let [voter, _] = create_orders(&root).await;
+            for node in cluster.up() {
+                let monitor = through(&cluster, node, "monitor").await;
+                assert_denied(monitor.get("a/1").await);
+            }
+            for line in [
+                "status",
+                "endpoint status",
+                "events",
+                "incident list",
+                "node list",
+            ] {
+                ctl(&cluster, "monitor", line).await;
+            }
+            let token = root.authenticate("monitor", PASSWORD).await.unwrap();
+            let mut http = Http::connect(cluster.node(1)).await;
+            http.extra = format!("Authorization: {token}\r\n").leak();
+            let caller = http.ok("/v3/holdfast/caller", json!({})).await;
+            let denied_routes = caller["denied_routes"].as_array().unwrap();
+            assert!(denied_routes.contains(&json!("holdfast/note")), "{caller}");
+            for report in ["history", "incidents", "events", "clients"] {
+                let route = format!("holdfast/report/{report}");
+                http.ok(&format!("/v3/{route}"), json!({})).await;
+                assert!(!denied_routes.contains(&json!(route)), "{caller}");
+            }
+
+            ctl(&cluster, "operate", "status --hash").await;
+            for line in [
+                format!("--keyspace orders move-leader {voter}"),
+                "switch off fast-path".to_owned(),
+                format!("node drain {voter} --no-wait --force"),
+                format!("node drain {voter} --no-wait --cancel"),
+            ] {
+                denied(&cluster, "monitor", &line).await;
+                ctl(&cluster, "operate", &line).await;
+            }
+            let operator = through(&cluster, 1, "operate").await;
+            assert_denied(operator.get("a/1").await);
+            assert_denied(
+                operator
+                    .alarm(AlarmAction::Activate, AlarmType::Nospace, 1)
+                    .await,
+            );
+            let url = format!("http://{}", holdfast_testing::ports::free_address());
+            let learner = root
+                .member_add(vec![url], true)
+                .await
+                .unwrap()
+                .member
+                .unwrap();
+            // The pause keeps the removal from finishing.
+            operator.pause_autopilot(PATIENCE).await.unwrap();
+            root.remove_node(voter, true).await.unwrap();
+            for id in [voter, learner.id] {
+                assert_error(operator.cancel_drain(id).await, "only root");
+                assert_error(operator.drain_node(id, true).await, "only root");
             }
         });
     }

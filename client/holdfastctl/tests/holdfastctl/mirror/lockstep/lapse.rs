@@ -25,35 +25,6 @@ impl Move<'_> {
 }
 
 #[test]
-fn a_destination_whose_leases_have_ended_is_filled_again() {
-    between_two_clusters(|stores| {
-        let (source, destination) = (stores.client(&stores.from), stores.client(&stores.to));
-        stores.runtime.block_on(async {
-            for id in 1..=20 {
-                source.lease_grant(600).id(id).await.unwrap();
-                source.put(format!("k{id}"), "v").lease(id).await.unwrap();
-            }
-        });
-        stores.exits(0, "--once");
-        // The destination is first far ahead of the source, and then behind it.
-        for ended in [20, 1] {
-            for id in 1..=ended {
-                let revoke = destination.lease_revoke(id);
-                stores.runtime.block_on(revoke).unwrap();
-            }
-            stores.output("src put a 1; src put a 2");
-            let before = stores.revision("dst");
-            let ran = stores.exits(0, "--once");
-            assert!(ran.stderr.contains("copying all keys again"), "{ran:?}");
-            let kept = ran.stderr.split_whitespace().last().unwrap();
-            assert_eq!(stores.revision(&format!("dst --keyspace {kept}")), before);
-            assert!(stores.revision("dst") > before);
-        }
-        stores.switch();
-    });
-}
-
-#[test]
 fn a_mirror_that_restarts_after_the_switch_revives_no_lock() {
     between_two_clusters(|stores| {
         let lease = stores.grant(600);
@@ -63,11 +34,6 @@ fn a_mirror_that_restarts_after_the_switch_revives_no_lock() {
         stores.exits(1, "--once");
         assert_eq!(stores.output("dst get lock --prefix --count-only"), "0\n");
     });
-}
-
-#[test]
-fn a_foreign_put_before_the_end_of_a_lease_is_left_alone() {
-    leaves_alone("put mine 1");
 }
 
 /// A client makes a change in the destination, and then the lease of the keys `a` and `b` ends there.
@@ -101,35 +67,76 @@ fn a_keyspace_at_another_revision_is_not_set_aside() {
     });
 }
 
-#[test]
-fn a_put_that_only_the_old_copy_has_stops_each_later_mirror() {
-    between_two_clusters(|stores| {
-        stores.output("src put a 1");
-        stores.exits(0, "--once");
-        let (destination, reached) = (stores.client(&stores.to), stores.revision("dst"));
-        stores.output("dst put mine 1");
-        let kept = stores
-            .runtime
-            .block_on(destination.set_aside(reached + 1))
-            .unwrap();
-        // The empty keyspace becomes as if the put had arrived between the check of the revision and the seal.
-        stores.output("dst keyspace drop default --confirm default --force");
-        let empty = RestoreRequest {
-            begin: Some(BeginRestoreRequest {
-                backup_revision: reached,
-                revision_bump: 1,
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_destination_whose_leases_have_ended_is_filled_again() {
+        between_two_clusters(|stores| {
+            let (source, destination) = (stores.client(&stores.from), stores.client(&stores.to));
+            stores.runtime.block_on(async {
+                for id in 1..=20 {
+                    source.lease_grant(600).id(id).await.unwrap();
+                    source.put(format!("k{id}"), "v").lease(id).await.unwrap();
+                }
+            });
+            stores.exits(0, "--once");
+            // The destination is first far ahead of the source, and then behind it.
+            for ended in [20, 1] {
+                for id in 1..=ended {
+                    let revoke = destination.lease_revoke(id);
+                    stores.runtime.block_on(revoke).unwrap();
+                }
+                stores.output("src put a 1; src put a 2");
+                let before = stores.revision("dst");
+                let ran = stores.exits(0, "--once");
+                assert!(ran.stderr.contains("copying all keys again"), "{ran:?}");
+                let kept = ran.stderr.split_whitespace().last().unwrap();
+                assert_eq!(stores.revision(&format!("dst --keyspace {kept}")), before);
+                assert!(stores.revision("dst") > before);
+            }
+            stores.switch();
+        });
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_foreign_put_before_the_end_of_a_lease_is_left_alone() {
+        leaves_alone("put mine 1");
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_put_that_only_the_old_copy_has_stops_each_later_mirror() {
+        between_two_clusters(|stores| {
+            stores.output("src put a 1");
+            stores.exits(0, "--once");
+            let (destination, reached) = (stores.client(&stores.to), stores.revision("dst"));
+            stores.output("dst put mine 1");
+            let kept = stores
+                .runtime
+                .block_on(destination.set_aside(reached + 1))
+                .unwrap();
+            // The empty keyspace becomes as if the put had arrived between the check of the revision and the seal.
+            stores.output("dst keyspace drop default --confirm default --force");
+            let empty = RestoreRequest {
+                begin: Some(BeginRestoreRequest {
+                    backup_revision: reached,
+                    revision_bump: 1,
+                    ..Default::default()
+                }),
+                origin: set_aside_origin(reached),
                 ..Default::default()
-            }),
-            origin: set_aside_origin(reached),
-            ..Default::default()
-        };
-        stores.runtime.block_on(destination.restore(empty)).unwrap();
-        let ran = stores.exits(1, "--once");
-        assert!(
-            ran.stderr.contains(&format!("restore --undo {kept}")),
-            "{ran:?}"
-        );
-        stores.output(&format!("dst restore --undo {kept}"));
-        assert_eq!(stores.output("dst get mine"), "mine\n1\n");
-    });
+            };
+            stores.runtime.block_on(destination.restore(empty)).unwrap();
+            let ran = stores.exits(1, "--once");
+            assert!(
+                ran.stderr.contains(&format!("restore --undo {kept}")),
+                "{ran:?}"
+            );
+            stores.output(&format!("dst restore --undo {kept}"));
+            assert_eq!(stores.output("dst get mine"), "mine\n1\n");
+        });
+    }
 }

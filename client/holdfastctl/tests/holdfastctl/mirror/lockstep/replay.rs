@@ -44,43 +44,6 @@ impl Move<'_> {
     }
 }
 
-#[test]
-fn a_backlog_takes_few_entries_of_the_log() {
-    between_two_clusters(|stores| stores.writes_a_backlog_in_few_entries());
-}
-
-#[test]
-fn a_replay_is_applied_once_through_any_node_and_ends_at_a_failure() {
-    let cluster = Cluster::start(&THREE_ZONES);
-    let txn = |op: Op| Txn::new().and_then([op]).into_request();
-    let (put, delete) = (txn(Put::new("k", "v").into()), txn(Delete::new("k").into()));
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let connect = async |id| {
-            let builder = Client::builder().endpoints([cluster.endpoint(id)]);
-            let builder = builder.timeout(holdfast_testing::wait::PATIENCE);
-            builder.discover(false).connect().await.unwrap()
-        };
-        let nodes = join_all([1, 2, 3].map(connect)).await;
-        let revision = async || nodes[0].get("k").await.unwrap().header.unwrap().revision;
-        for node in &nodes {
-            let before = revision().await;
-            let copies = (0..8).map(|_| node.replay(before, vec![put.clone(), delete.clone()]));
-            let applied: u64 = join_all(copies).await.into_iter().map(Result::unwrap).sum();
-            assert!(applied <= 2, "{applied}");
-            assert_eq!(revision().await, before + 2);
-        }
-
-        let mut fails = put.clone();
-        fails.compare = vec![Compare::version("k").equal(9).into_request()];
-        nodes[0].replay(7, vec![put, fails, delete]).await.unwrap();
-        assert_eq!(revision().await, 8);
-
-        let range = txn(Delete::new("k").prefix().into());
-        let refusal = nodes[0].replay(8, vec![range]).await.unwrap_err();
-        assert!(refusal.to_string().contains("single keys"), "{refusal}");
-    });
-}
-
 /// A mirror that loses answers is replaced by a second one, while the leader of the destination hangs and dies.
 pub fn survives_failovers_and_a_second_mirror() {
     let (from, to) = (
@@ -125,4 +88,47 @@ pub fn survives_failovers_and_a_second_mirror() {
     drop(first);
     direct.switch();
     direct.assert_same_history(start);
+}
+
+mod slow {
+    use super::*;
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_backlog_takes_few_entries_of_the_log() {
+        between_two_clusters(|stores| stores.writes_a_backlog_in_few_entries());
+    }
+
+    #[test]
+    #[ignore = "slow"]
+    fn a_replay_is_applied_once_through_any_node_and_ends_at_a_failure() {
+        let cluster = Cluster::start(&THREE_ZONES);
+        let txn = |op: Op| Txn::new().and_then([op]).into_request();
+        let (put, delete) = (txn(Put::new("k", "v").into()), txn(Delete::new("k").into()));
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let connect = async |id| {
+                let builder = Client::builder().endpoints([cluster.endpoint(id)]);
+                let builder = builder.timeout(holdfast_testing::wait::PATIENCE);
+                builder.discover(false).connect().await.unwrap()
+            };
+            let nodes = join_all([1, 2, 3].map(connect)).await;
+            let revision = async || nodes[0].get("k").await.unwrap().header.unwrap().revision;
+            for node in &nodes {
+                let before = revision().await;
+                let copies = (0..8).map(|_| node.replay(before, vec![put.clone(), delete.clone()]));
+                let applied: u64 = join_all(copies).await.into_iter().map(Result::unwrap).sum();
+                assert!(applied <= 2, "{applied}");
+                assert_eq!(revision().await, before + 2);
+            }
+
+            let mut fails = put.clone();
+            fails.compare = vec![Compare::version("k").equal(9).into_request()];
+            nodes[0].replay(7, vec![put, fails, delete]).await.unwrap();
+            assert_eq!(revision().await, 8);
+
+            let range = txn(Delete::new("k").prefix().into());
+            let refusal = nodes[0].replay(8, vec![range]).await.unwrap_err();
+            assert!(refusal.to_string().contains("single keys"), "{refusal}");
+        });
+    }
 }
