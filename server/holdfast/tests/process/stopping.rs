@@ -4,9 +4,11 @@ use std::time::{Duration, Instant};
 
 use holdfast_proto::etcdserverpb::CompactionRequest;
 use holdfast_server::{exit::EXIT_FORCED, limits};
+use holdfast_testing::wait::holds;
 
 use crate::{
-    harness::{Cluster, run},
+    harness::{Cluster, PATIENCE, run, until},
+    integrity::metric,
     protocol::requests::{put_request, succeeds, with_timeout},
 };
 
@@ -19,11 +21,16 @@ fn a_second_signal_ends_a_stop_that_waits() {
     run(async |rng| {
         let mut cluster = Cluster::start(rng).await;
         let left = cluster.leader().await;
-        cluster.kill_others(left);
         let mut kv = cluster.node(left).kv();
+        kv.put(put_request("quorum", "")).await.unwrap();
+        cluster.kill_others(left);
         let request = with_timeout(put_request("no-quorum", ""), Duration::from_secs(60));
         let waiting = tokio::spawn(async move { kv.put(request).await });
         let node = cluster.node_mut(left);
+        until("the write waits for a quorum", PATIENCE, async || {
+            holds(metric(node, "etcd_server_proposals_pending").await > 0.0)
+        })
+        .await;
         node.signal(libc::SIGTERM);
         node.until_line(0, &["hands its leaderships over and stops"])
             .await;
